@@ -142,9 +142,9 @@ crash: deps
 power-cuts: deps
 	POWER_CUTS=$(CUTS) $(CARGO) test --quiet --package etcd-storage --lib power_cut -- --nocapture
 
-## bit-flips  flip every bit of a small log and a small database; each must be harmless or detected
+## bit-flips  flip every bit and destroy every block of a small log and database; no result may be wrong
 bit-flips: deps
-	FLIP_EVERY=1 $(CARGO) test --quiet --package etcd-storage --lib every_flipped_bit -- --nocapture
+	FLIP_EVERY=1 $(CARGO) test --quiet --package etcd-storage --lib -- every_flipped_bit every_lost_block --nocapture
 
 ## watch      test etcdctl watch across $(RESTARTS) restarts of the server (or of ETCD=path)
 watch: deps

@@ -1,6 +1,7 @@
 //! Corrupt and full disks, with real processes and files.
 
 mod copies;
+mod lost_blocks;
 
 use std::fs;
 use std::io::Write;

@@ -53,12 +53,15 @@ const SMOKE_SEEDS: u64 = 40;
 /// Seeds of leaders that stop.
 const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 /// Rare paths that the smoke set must reach, each with the seed at which its search starts.
-const PATHS: [(&str, u64); 10] = [
+const PATHS: &[(&str, u64)] = &[
     ("torn_large_record", 78),
     ("retired_segment", 47),
     ("backpressure", 1),
     ("compaction_with_lost_records", 19),
     ("header_of_earlier_file", 51),
+    ("unreadable_at_start", 1),
+    ("unreadable_block_rewritten", 1),
+    ("unreadable_segment_retired", 1),
     ("member_change_during_stop", 1),
     ("member_change_after_snapshot", 141),
     ("blocked_apply", 1),
@@ -152,7 +155,7 @@ fn main() -> ExitCode {
             .chain((1..=SMOKE_SEEDS).map(|seed| random_failures(seed, false)))
             .chain((1..=WITNESS_SEEDS).map(|seed| random_failures(seed, true)))
             .chain((1..=PAIR_SEEDS).map(pair_fails))
-            .chain(PATHS.map(reaches))
+            .chain(PATHS.iter().copied().map(reaches))
             .collect()
     };
     let print_panic = std::panic::take_hook();

@@ -9,6 +9,7 @@ mod observe;
 mod scenarios;
 mod schedule;
 mod transport;
+mod unreadable;
 mod users;
 mod wal;
 mod watchers;

@@ -20,7 +20,7 @@ use etcd_ctl::latest_state::MemberRevision;
 use etcd_ctl::log::log;
 use etcd_platform::logging::Line;
 use etcd_storage::store::{
-    self, Frozen, Loaded, Rescue, RevisionRow, Store, StoreError, shown_key,
+    self, Bucket, Frozen, Loaded, Remains, RevisionRow, Store, StoreError, shown_key,
 };
 use etcd_storage::wal::{self, WalError};
 
@@ -46,6 +46,15 @@ pub(super) struct ReplayedState {
     pub(super) revision: i64,
     /// Has the copy of a corrupt database.
     _scratch: Option<TempDir>,
+}
+
+struct Opened {
+    store: Store,
+    loaded: Loaded,
+    corrupt: Vec<RevisionRow>,
+    scratch: Option<TempDir>,
+    /// Its revision, if the log has been replayed already or cannot be.
+    final_revision: Option<i64>,
 }
 
 /// The revision of a stopped member's database, which is committed, unlike the end of its log. `None`: its files cannot be read,
@@ -92,11 +101,21 @@ impl Files {
             .and_then(|dir| wal::last_snapshot(&RealDisk, dir).ok()?);
         let marked = marked.map_or(0, |mark| mark.index);
         // The member ended while it installed a snapshot from the leader.
-        if marked > opened.1.applied_index && received.exists() {
+        if marked > opened.loaded.applied_index
+            && opened.final_revision.is_none()
+            && received.exists()
+        {
             opened = self.open(&received, scratch)?;
         }
-        let (store, loaded, corrupt, scratch) = opened;
+        let Opened {
+            store,
+            loaded,
+            corrupt,
+            scratch,
+            final_revision,
+        } = opened;
         let entries = match &self.wal_dir {
+            _ if final_revision.is_some() => Vec::new(),
             Some(wal_dir) => self.entries(wal_dir, &loaded)?,
             None => {
                 let line = Line::warn(
@@ -108,7 +127,7 @@ impl Files {
             }
         };
         let (store, revision) = if entries.is_empty() {
-            (store, loaded.current_revision())
+            (store, final_revision.unwrap_or(loaded.current_revision()))
         } else {
             replay(store, &loaded, &entries)?
         };
@@ -127,40 +146,103 @@ impl Files {
         })
     }
 
-    fn open(
-        &self,
-        path: &Path,
-        scratch: &Path,
-    ) -> Result<(Store, Loaded, Vec<RevisionRow>, Option<TempDir>), BoxError> {
-        let failure: BoxError = match Store::open_copy(&RealDisk, path) {
+    fn open(&self, path: &Path, scratch: &Path) -> Result<Opened, BoxError> {
+        let failure = match Store::open_copy(&RealDisk, path) {
             // A defragmentation leaves no trace of a corrupt value but its row.
             Ok((store, loaded)) => match store.frozen()?.hash() {
-                Ok(_) => return Ok((store, loaded, Vec::new(), None)),
-                Err(error) => error.into(),
+                Ok(_) => {
+                    return Ok(Opened {
+                        store,
+                        loaded,
+                        corrupt: Vec::new(),
+                        scratch: None,
+                        final_revision: None,
+                    });
+                }
+                Err(error) => error,
             },
+            Err(error @ StoreError::Torn { .. }) if self.omit_damaged => error,
             Err(
                 error @ StoreError::Torn {
                     has_corrupt_blocks: true,
                     ..
                 },
-            ) => error.into(),
+            ) => error,
             Err(error) => return Err(error.into()),
         };
-        let rescue = Rescue::open(Arc::new(RealDisk), path);
-        let found = rescue.and_then(|rescue| Ok((rescue.corrupt()?, rescue)));
-        let (corrupt, rescue) = match found {
-            Ok((corrupt, rescue)) if self.omit_damaged || !corrupt.is_empty() => (corrupt, rescue),
+        match Remains::read(&RealDisk, path) {
+            Ok(remains) if self.omit_damaged => self.rescue(remains, scratch),
             Err(error) if self.omit_damaged => {
-                return Err(format!("nothing can be rescued: {error}").into());
+                let error = error.without_remedy();
+                Err(
+                    format!("nothing can be rescued: {error}. Use another member or a backup")
+                        .into(),
+                )
             }
-            _ => return Err(failure),
-        };
-        if !self.omit_damaged {
-            return Err(name_keys(path, &corrupt).into());
+            Ok(remains) if !remains.corrupt.is_empty() => {
+                Err(name_keys(path, &remains.corrupt).into())
+            }
+            Ok(_) => {
+                let failure = failure.without_remedy();
+                Err(format!("{failure}. Or add --omit-damaged to rescue what is readable").into())
+            }
+            Err(_) => Err(failure.into()),
         }
-        let directory = tempfile::tempdir_in(scratch)?;
-        let store = rescue.copy_to(Arc::new(ScratchDisk), directory.path())?;
-        Ok((store, rescue.loaded, corrupt, Some(directory)))
+    }
+
+    fn rescue(&self, remains: Remains, scratch: &Path) -> Result<Opened, BoxError> {
+        let copy = |remains: &Remains| -> Result<_, BoxError> {
+            let directory = tempfile::tempdir_in(scratch)?;
+            let store = remains.copy_to(Arc::new(ScratchDisk), directory.path())?;
+            Ok((store, directory))
+        };
+        let opened = |remains: Remains, (store, directory), final_revision| Opened {
+            store,
+            loaded: remains.loaded,
+            corrupt: remains.corrupt,
+            scratch: Some(directory),
+            final_revision,
+        };
+        let revision = remains.loaded.current_revision();
+        if remains.may_be_outdated && self.continuation(&remains.loaded).is_none() {
+            return Err(format!(
+                "nothing can be rescued: the database has lost its header and more. It has a checkpoint at revision {revision}, but \
+                 only an intact WAL could add what came later. Check --wal-dir, or use another member or a backup"
+            )
+            .into());
+        }
+        if remains.is_searched {
+            let text =
+                "the header of the database is damaged: using its newest complete checkpoint";
+            log(Line::warn(text).with("revision", revision));
+        }
+        if remains.lost_rows > 0
+            && let Some(earlier) = remains.earlier()?
+            && let Some(entries) = self.continuation(&earlier.loaded)
+        {
+            let (store, directory) = copy(&earlier)?;
+            let (store, reached) = replay(store, &earlier.loaded, &entries)?;
+            if reached >= revision {
+                log(Line::warn(
+                    "the last checkpoint is damaged: rebuilt it from an earlier one and the WAL",
+                ));
+                return Ok(opened(earlier, (store, directory), Some(reached)));
+            }
+        }
+        let final_revision = (remains.lost_rows > 0).then_some(revision);
+        if final_revision.is_some() {
+            report_lost_rows(&remains);
+        }
+        let copied = copy(&remains)?;
+        Ok(opened(remains, copied, final_revision))
+    }
+
+    /// The entries after a checkpoint, if the log is intact and has them all.
+    fn continuation(&self, loaded: &Loaded) -> Option<Vec<Entry>> {
+        let (wal_dir, applied) = (self.wal_dir.as_ref()?, loaded.applied_index);
+        let restore_id = wal::metadata(&RealDisk, wal_dir).ok()?.restore_id;
+        let entries = self.read_log(wal_dir, applied).ok()?.ok();
+        entries.filter(|_| loaded.restore_id.is_none_or(|id| Some(id) == restore_id))
     }
 
     /// The entries that the database has not applied.
@@ -298,6 +380,34 @@ fn replay(store: Store, loaded: &Loaded, entries: &[Entry]) -> Result<(Store, i6
         .with("revision", revision)
         .with("entries", replayed));
     Ok((replay.finish()?.0, revision))
+}
+
+fn report_lost_rows(remains: &Remains) {
+    for (bucket, keys) in &remains.lost_ranges {
+        let effect = match bucket {
+            Bucket::Auth => "authentication may be off after a restore: check etcdctl auth status",
+            Bucket::AuthRoles | Bucket::AuthUsers => {
+                "add them again; if root is lost, restore with --disable-auth"
+            }
+            Bucket::Lease => "keys that were attached to them no longer expire",
+            Bucket::Meta => "history may be compacted up to the last revision",
+            Bucket::Alarm => "these alarms are off",
+            Bucket::Cluster | Bucket::Members | Bucket::MembersRemoved => {
+                "none: a restore replaces them"
+            }
+        };
+        log(Line::warn("omitted the rows of a damaged page")
+            .with("bucket", bucket.name().to_owned())
+            .with("keys", keys.clone())
+            .with("effect", effect.to_owned()));
+    }
+    // The outcome of a write depends on leases and permissions.
+    log(Line::warn(
+        "omitted the WAL, which cannot be replayed without those rows: changes after this revision are lost. There are none if \
+         the member was stopped cleanly",
+    )
+    .with("omitted-rows", remains.lost_rows)
+    .with("revision", remains.loaded.current_revision()));
 }
 
 fn name_keys(path: &Path, corrupt: &[RevisionRow]) -> String {

@@ -107,6 +107,9 @@ impl World {
             member.is_full = true;
             return self.after(SECOND, 5 * SECOND, Event::FreeSpace(id));
         }
+        if self.random.one_in(5) {
+            return self.make_unreadable(id, fault);
+        }
         self.replicas.set_reachable(!self.random.one_in(3));
         // A start finds either file complete, so that the loss of the other is no first start.
         let may_delete = self.up(id).is_some() && self.random.one_in(6);
@@ -254,18 +257,21 @@ impl World {
 
     /// Verifies a member's files, and takes a backup of it.
     pub(super) fn scrub(&mut self, id: u64) {
+        self.scrub_blocks(id);
         let Some(up) = self.members.get_mut(&id).and_then(|it| it.up.as_mut()) else {
             return;
         };
         let Some((wal, store)) = up.pipeline.files() else {
             return;
         };
-        let mut retired = 0;
+        let mut retired = Vec::new();
         let mut scrub = || -> Result<(), Box<dyn std::error::Error>> {
             let mut log = wal.scrub()?;
             while !log.is_finished() {
                 match log.step()? {
-                    Some(corrupt) if wal.retire(Some((&corrupt, ".damaged")))? => retired += 1,
+                    Some(corrupt) if wal.retire(Some((&corrupt, ".damaged")))? => {
+                        retired.push(corrupt.reason)
+                    }
                     Some(_) => wal.rotate()?,
                     None => {}
                 }
@@ -276,8 +282,9 @@ impl World {
         };
         let scrubbed = scrub();
         self.summary.repaired_values += store.corruption().take_repaired().len() as u64;
-        self.summary.retired_segments += retired;
-        (0..retired).for_each(|_| self.reach("retired_segment"));
+        self.summary.retired_segments += retired.len() as u64;
+        retired.iter().for_each(|_| self.reach("retired_segment"));
+        self.reach_if_unreadable("unreadable_segment_retired", &retired.concat());
         let again = Event::Scrub(id, self.members[&id].incarnation);
         self.after(SECOND, 3 * SECOND, again);
         self.unless_failed(id, "scrubs", scrubbed);

@@ -42,6 +42,7 @@ impl World {
             && why.contains(REBUILD)
         {
             self.note("corrupt", &[id], format_args!("{id}: {why}"));
+            self.reach_if_unreadable("unreadable_at_start", why);
             return self.repair(id);
         }
         let is_removal =

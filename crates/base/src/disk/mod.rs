@@ -20,6 +20,7 @@ mod replace;
 mod reserve;
 mod scratch;
 mod simulated;
+mod unreadable;
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
@@ -33,6 +34,7 @@ pub use replace::{StagedFile, replace_file, sync_parent};
 pub use reserve::{RESERVE_FILE, ReserveDisk};
 pub use scratch::ScratchDisk;
 pub use simulated::{Fault, SimulatedDisk};
+pub use unreadable::{Unreadable, read_around};
 
 /// The unit that a disk writes atomically.
 pub const SECTOR_BYTES: u64 = 512;

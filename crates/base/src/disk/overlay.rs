@@ -57,12 +57,20 @@ impl DiskFile for Overlay {
         let changes = self.changes.read();
         let end = changes.size.clamp(offset, offset + buffer.len() as u64);
         let buffer = &mut buffer[..(end - offset) as usize];
-        self.read_base(buffer, offset, changes.base_bytes)?;
+        // The base may be unreadable where it has been overwritten.
+        let (mut done, within) = (offset, |at: u64| (at - offset) as usize);
         for (&start, block) in changes.blocks.range(offset - offset % BLOCK..end) {
             let (from, to) = (start.max(offset), end.min(start + BLOCK));
-            buffer[(from - offset) as usize..(to - offset) as usize]
+            self.read_base(
+                &mut buffer[within(done)..within(from)],
+                done,
+                changes.base_bytes,
+            )?;
+            buffer[within(from)..within(to)]
                 .copy_from_slice(&block[(from - start) as usize..(to - start) as usize]);
+            done = to;
         }
+        self.read_base(&mut buffer[within(done)..], done, changes.base_bytes)?;
         Ok(buffer.len())
     }
 
@@ -74,7 +82,9 @@ impl DiskFile for Overlay {
                 Entry::Occupied(block) => block.into_mut(),
                 Entry::Vacant(place) => {
                     let mut block = vec![0; BLOCK_BYTES];
-                    self.read_base(&mut block, *place.key(), changes.base_bytes)?;
+                    if within > 0 || bytes.len() < BLOCK_BYTES {
+                        self.read_base(&mut block, *place.key(), changes.base_bytes)?;
+                    }
                     place.insert(block)
                 }
             };

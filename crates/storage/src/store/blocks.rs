@@ -20,7 +20,7 @@
 //!   an interrupted write or corruption.
 //!
 //! Corrupt pages in the table of records are repaired as far as possible (`salvage`); corruption
-//! anywhere else is an error.
+//! anywhere else is an error, and so is a block that the disk cannot read.
 //!
 //! While building a database that need not survive a crash, syncs only start writeback, so that the next rows are
 //! prepared while the disk writes.
@@ -42,7 +42,7 @@ use redb::StorageBackend;
 
 use super::salvage::keep_records;
 use super::write_buffer::{BLOCK_BYTES, WriteBuffer};
-use etcd_base::disk::DiskFile;
+use etcd_base::disk::{DiskFile, Unreadable, read_around};
 
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
@@ -67,6 +67,21 @@ pub(super) fn has_head(block: &[u8; BLOCK_BYTES]) -> bool {
     HEAD_COPIES
         .iter()
         .any(|at| block[*at..].starts_with(&HEAD_MAGIC))
+}
+
+/// Whether the second block of a file has checksums, which identify a file whose head is lost.
+pub(super) fn has_sums(block: &[u8; BLOCK_BYTES]) -> bool {
+    decode_sums(block).is_ok_and(|sums| sums.iter().any(|sum| *sum != 0))
+}
+
+/// Whether both copies of the head are intact.
+pub(super) fn is_intact_head(block: &[u8]) -> bool {
+    let copy = |at: &usize| {
+        block
+            .get(*at..at + SECTOR_BYTES)
+            .and_then(Head::decode_copy)
+    };
+    HEAD_COPIES.iter().all(|at| copy(at).is_some())
 }
 
 /// The error for a corrupt block, wrapped in an [`io::Error`].
@@ -206,6 +221,12 @@ impl BlockFile {
         };
         this.resize_groups(blocks);
         Ok(this)
+    }
+
+    /// Reads all checksums, including those that only a write would need.
+    pub(super) fn check_sums(&self) -> io::Result<()> {
+        let groups = self.groups.read().len();
+        (0..groups).try_for_each(|group| self.with_group(group, |_, _| ()))
     }
 
     /// Counters of data written from now on.
@@ -368,9 +389,12 @@ impl StorageBackend for BlockFile {
             if is_buffered {
                 self.write_buffered()?;
             }
-            read_whole(&*self.file, part, run.file_offset)?;
+            // Disk errors may be temporary, so nothing is salvaged after one: that would discard the rest of the page.
+            read_whole(&*self.file, part, run.file_offset).inspect_err(|error| {
+                let is_corrupt = error.kind() == io::ErrorKind::InvalidData;
+                self.has_corruption.fetch_or(is_corrupt, Ordering::Relaxed);
+            })?;
             match self.check_run(&run, part) {
-                // Disk errors may be temporary, and data must not be discarded because of them.
                 Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
                 checked => corruption = corruption.or(checked.err()),
             }
@@ -495,10 +519,59 @@ impl Run {
 }
 
 fn read_whole(file: &dyn DiskFile, out: &mut [u8], offset: u64) -> io::Result<()> {
-    if file.read_at(out, offset)? < out.len() {
+    let (read, unreadable) = read_around(out, offset, |part, at| file.read_at(part, at))?;
+    if let Some(offset) = unreadable.first() {
+        return Err(corrupt(*offset, Unreadable::REASON));
+    }
+    if read < out.len() {
         return Err(corrupt(offset, "the file ends within this block"));
     }
     Ok(())
+}
+
+/// redb's header.
+pub(super) fn read_header(file: &dyn DiskFile) -> io::Result<[u8; HEAD_CONTENT_BYTES]> {
+    let mut block = [0; BLOCK_BYTES];
+    read_whole(file, &mut block, 0)?;
+    Ok(Head::decode(&block)?.content)
+}
+
+/// Reads data blocks from number `first` on, with zeros for unreadable ones. Returns the first corruption.
+pub(super) fn read_unverified(
+    file: &dyn DiskFile,
+    first: u64,
+    out: &mut [u8],
+) -> io::Result<Option<io::Error>> {
+    let read = |part: &mut [u8], at| read_around(part, at, |part, at| file.read_at(part, at));
+    let mut corruption = None;
+    for run in runs((1 + first) * BLOCK_BYTES as u64, out.len())? {
+        let part = &mut out[run.buffer_offset..run.buffer_offset + run.blocks * BLOCK_BYTES];
+        let (mut sums, sums_at) = ([0; BLOCK_BYTES], group_offset(run.group));
+        let unreadable = [read(&mut sums, sums_at)?.1, read(part, run.file_offset)?.1].concat();
+        let sums = decode_sums(&sums);
+        let mut blocks = part.chunks(BLOCK_BYTES).enumerate();
+        let wrong = blocks.position(|(index, block)| {
+            let is_intact = |sum| matches_sum(sum, run.number(index), block);
+            !sums
+                .as_ref()
+                .is_ok_and(|sums| is_intact(sums[run.first + index]))
+        });
+        let wrong = wrong.map(|index| run.file_offset + (index * BLOCK_BYTES) as u64);
+        let unreadable = unreadable
+            .first()
+            .map(|at| corrupt(*at, Unreadable::REASON));
+        let wrong = wrong.map(|at| corrupt(at, "this block does not match its checksum"));
+        corruption = corruption.or(unreadable).or(wrong);
+    }
+    Ok(corruption)
+}
+
+/// Whether a block is intact or was never written.
+fn matches_sum(sum: u32, number: u64, block: &[u8]) -> bool {
+    match sum {
+        0 => *block == [0; BLOCK_BYTES],
+        sum => sum == block_sum(number, block),
+    }
 }
 
 /// The checksum of a block, never 0.
@@ -546,10 +619,7 @@ pub(super) fn check_group(group: usize, content: &[u8]) -> Vec<bool> {
     };
     let numbers = (group * GROUP_BLOCKS) as u64..;
     let data = numbers.zip(&blocks[1..]).zip(sums.iter());
-    let data = data.map(|((number, block), sum)| match sum {
-        0 => *block == [0; BLOCK_BYTES],
-        sum => *sum == block_sum(number, block),
-    });
+    let data = data.map(|((number, block), sum)| matches_sum(*sum, number, block));
     std::iter::once(true).chain(data).collect()
 }
 
@@ -564,7 +634,7 @@ fn file_bytes(blocks: u64) -> u64 {
 }
 
 /// Number of complete data blocks in a file of this size.
-fn logical_blocks(file_bytes: u64) -> u64 {
+pub(super) fn logical_blocks(file_bytes: u64) -> u64 {
     let group_blocks = 1 + GROUP_BLOCKS as u64;
     let blocks = (file_bytes / BLOCK_BYTES as u64).saturating_sub(1);
     blocks / group_blocks * GROUP_BLOCKS as u64 + (blocks % group_blocks).saturating_sub(1)

@@ -118,8 +118,16 @@ impl Database {
     ) -> Result<Self, StoreError> {
         let path = paths.path();
         let failed = |error| StoreError::io(&path, error);
-        let mut file = BlockFile::open(file).map_err(failed)?;
-        file.has_corruption = paths.corruption().has_corrupt_blocks.clone();
+        let has_corruption = &paths.corruption().has_corrupt_blocks;
+        let opened = BlockFile::open(file).and_then(|file| match opening {
+            Opening::Verifying => file.check_sums().map(|()| file),
+            _ => Ok(file),
+        });
+        let mut file = opened.map_err(failed).inspect_err(|error| {
+            let is_corrupt = matches!(error, StoreError::Damaged { .. });
+            has_corruption.fetch_or(is_corrupt, Ordering::Relaxed);
+        })?;
+        file.has_corruption = has_corruption.clone();
         let (traffic, is_draft) = (file.traffic(), file.is_draft());
         let is_detached = file.is_detached();
         let mut builder = redb::Builder::new();

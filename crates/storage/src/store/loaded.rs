@@ -1,5 +1,7 @@
 //! The state read from the database at startup: everything except the revisions.
 
+use std::path::Path;
+
 use bytes::Bytes;
 use redb::{ReadOnlyTable, ReadableTable, TableDefinition};
 
@@ -70,18 +72,34 @@ pub(super) fn load_by(
     database: &Database,
     table: TableDefinition<'static, StoredKey, &'static [u8]>,
 ) -> Result<Loaded, StoreError> {
-    let mut loaded = Loaded::default();
-    loaded.last_revision = database.read(|txn| {
+    let last_revision = database.read(|txn| {
         let rows = txn.open_table(table)?;
         let last = rows.last()?;
         Ok(last.map(|(key, _)| revision_of(key.value())))
     })?;
-    loaded.restore_id = database.restore_id()?;
-    loaded.owner = database.owner()?;
-    loaded.buckets = latest_bucket_rows(database)?;
+    let (restore_id, buckets) = (database.restore_id()?, latest_bucket_rows(database)?);
+    Ok(Loaded {
+        owner: database.owner()?,
+        ..loaded_of(database.path(), buckets, last_revision, restore_id)?
+    })
+}
+
+/// Decodes the rows of the bucket `meta`.
+pub(super) fn loaded_of(
+    path: &Path,
+    buckets: Vec<BucketRow>,
+    last_revision: Option<Revision>,
+    restore_id: Option<RestoreId>,
+) -> Result<Loaded, StoreError> {
+    let mut loaded = Loaded {
+        buckets,
+        last_revision,
+        restore_id,
+        ..Loaded::default()
+    };
     let malformed = |key: &[u8]| {
         let reason = format!("meta row {} is malformed", String::from_utf8_lossy(key));
-        StoreError::corrupt(database.path(), None, reason)
+        StoreError::corrupt(path, None, reason)
     };
     for row in loaded
         .buckets
@@ -130,13 +148,17 @@ pub(super) fn bucket_rows(
     let mut rows = Vec::new();
     for entry in entries {
         let (key, value) = database.check(|| Ok(entry?))?;
-        let (bucket, key) = split_bucket_key(key.value())
-            .ok_or_else(|| StoreError::corrupt(database.path(), None, "unknown bucket"))?;
-        rows.push(BucketRow {
-            bucket,
-            key: Bytes::copy_from_slice(key),
-            value: Bytes::copy_from_slice(value.value()),
-        });
+        rows.push(bucket_row(database.path(), key.value(), value.value())?);
     }
     Ok(rows)
+}
+
+pub(super) fn bucket_row(path: &Path, key: &[u8], value: &[u8]) -> Result<BucketRow, StoreError> {
+    let (bucket, key) =
+        split_bucket_key(key).ok_or_else(|| StoreError::corrupt(path, None, "unknown bucket"))?;
+    Ok(BucketRow {
+        bucket,
+        key: Bytes::copy_from_slice(key),
+        value: Bytes::copy_from_slice(value),
+    })
 }

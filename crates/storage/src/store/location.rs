@@ -8,9 +8,9 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::blocks::has_head;
+use super::blocks::{has_head, has_sums};
 use crate::bbolt;
-use etcd_base::disk::{Access, BLOCK_BYTES, Disk, create_dir_all, follow_links};
+use etcd_base::disk::{Access, BLOCK_BYTES, Disk, create_dir_all, follow_links, read_around};
 
 const STAGED: &str = "state.redb";
 const PLACE: &str = "snap/db";
@@ -27,9 +27,22 @@ pub fn staged_path(member_dir: &Path) -> PathBuf {
     member_dir.join(STAGED)
 }
 
-/// Whether a file is a database of this server, judging by its first block.
+/// Whether a file is a database of this server, judging by its first blocks.
 pub fn is_native(disk: &dyn Disk, path: &Path) -> bool {
-    first_block(disk, path).is_ok_and(|block| has_head(&block))
+    first_block(disk, path).is_ok_and(|block| has_head(&block)) || has_lost_head(disk, path)
+}
+
+/// Whether the second block shows that a file whose first one is corrupt or unreadable is this server's.
+fn has_lost_head(disk: &dyn Disk, path: &Path) -> bool {
+    let mut blocks = [[0; BLOCK_BYTES]; 2];
+    let is_read = !path.metadata().is_ok_and(|found| !found.is_file())
+        && disk.open(path, Access::Read).is_ok_and(|file| {
+            read_around(blocks.as_flattened_mut(), 0, |part, at| {
+                file.read_at(part, at)
+            })
+            .is_ok()
+        });
+    is_read && !bbolt::has_magic(&blocks[0]) && has_sums(&blocks[1])
 }
 
 fn first_block(disk: &dyn Disk, path: &Path) -> io::Result<[u8; BLOCK_BYTES]> {
@@ -56,10 +69,12 @@ fn is_staged(disk: &dyn Disk, member_dir: &Path) -> bool {
 /// recognition, or unreadable. Without it, a read error must not pass for "no": the file would be
 /// moved aside as an upstream database.
 pub(super) fn try_is_in_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<bool> {
-    match first_block(disk, &database_path(member_dir)) {
-        Ok(block) => Ok(has_head(&block) || has_link(member_dir) && !bbolt::has_magic(&block)),
+    let path = database_path(member_dir);
+    let is_ours = || has_link(member_dir) || has_lost_head(disk, &path);
+    match first_block(disk, &path) {
+        Ok(block) => Ok(has_head(&block) || !bbolt::has_magic(&block) && is_ours()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        Err(_) if has_link(member_dir) => Ok(true),
+        Err(_) if is_ours() => Ok(true),
         Err(error) => Err(error),
     }
 }

@@ -16,6 +16,7 @@
 //! - `location`: where in a member's directory the file is.
 //! - `successor`: a database that replaces the current one after defragmentation or `import`.
 //! - `corruption`, `scrub`, `rescue`: corrupt records are repaired from other members, searched for, or omitted (ADR 43).
+//! - `pages`, `tables`: how a rescue reads the file without redb (ADR 11).
 //!
 //! # Invariants
 //! - Applied index and effects are one transaction.
@@ -38,6 +39,7 @@ mod frozen;
 mod import;
 mod loaded;
 mod location;
+mod pages;
 mod paths;
 mod reader;
 mod rescue;
@@ -49,6 +51,7 @@ mod scrub;
 mod store;
 mod stream;
 mod successor;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod unfinished;
@@ -71,7 +74,7 @@ pub use location::{
 };
 pub use paths::received_path;
 pub use reader::Reader;
-pub use rescue::Rescue;
+pub use rescue::{Remains, Rescue};
 pub use scrub::{BlockScrub, ScrubView, TreeScrub};
 pub use store::{Defragmented, Size, Store};
 pub use stream::{STREAM_MAGIC, StreamReader, StreamWriter};

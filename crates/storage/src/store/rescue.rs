@@ -1,27 +1,26 @@
-//! Reads what is left of a corrupt database that is not in use, without changing it.
+//! Reads what is left of a corrupt database that is not in use, without changing it (ADR 11).
 //!
-//! Unlike the store, this survives the loss of whole pages of records: the engine that has read one
-//! is replaced. Lost rows are derived from their records. The other buckets must be intact.
+//! Rows and records stand in for each other: a lost row is derived from its record, and a row names its lost record.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use redb::TableDefinition;
 
 use super::database::{Database, PAGE_CACHE_BYTES};
 use super::loaded::load_by;
+use super::pages::{KeyRange, Pages, Pair};
 use super::paths::{DatabasePaths, open_read_only};
-use super::reader::{open, stored_record};
-use super::revisions::{RevisionTable, record_of_row, scan_rows};
+use super::revisions::record_of_row;
 use super::schema::{
-    RECORDS, ROWS, RevisionKey, StoredKey, bucket_key, decode_record, encode_row, revision_key,
-    revision_of,
+    META_SCHEDULED_COMPACT, RECORDS, ROWS, RevisionKey, bucket_key, decode_record, decode_row,
+    encode_row, revision_key, revision_of,
 };
 use super::successor::Successor;
-use super::{Loaded, RevisionRow, Store, StoreError};
-use etcd_base::disk::{Access, Disk, Overlay};
+use super::tables::{Table, Tables, load};
+use super::{Bucket, Loaded, RevisionRow, Store, StoreError};
+use etcd_base::disk::{Access, Disk};
 use etcd_base::pb::KeyValueFields;
 use etcd_base::types::Revision;
 
@@ -30,7 +29,7 @@ const BATCH_BYTES: usize = 4 << 20;
 
 type Records = [(RevisionRow, Option<Bytes>)];
 
-/// See the module documentation.
+/// A database that redb can open, but whose revisions may be corrupt. Opening it reads little.
 pub struct Rescue {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -64,9 +63,112 @@ impl Rescue {
         self.database.content_bytes()
     }
 
-    /// The rows whose records are corrupt.
+    /// The rows whose records are corrupt. If there are none, any other corruption is an error.
     pub fn corrupt(&self) -> Result<Vec<RevisionRow>, StoreError> {
-        Ok(self.scan(|_| Ok(()))?.0)
+        let remains = self.remains()?;
+        match remains.pages.corruption.get() {
+            Some(error) if remains.corrupt.is_empty() => Err(error.clone()),
+            _ => Ok(remains.corrupt),
+        }
+    }
+
+    /// See [`Remains::copy_to`].
+    pub fn copy_to(&self, disk: Arc<dyn Disk>, directory: &Path) -> Result<Store, StoreError> {
+        self.remains()?.copy_to(disk, directory)
+    }
+
+    fn remains(&self) -> Result<Remains, StoreError> {
+        let file = self.disk.open(&self.path, Access::Read);
+        let file = file.map_err(|error| StoreError::io(&self.path, error))?;
+        Remains::of(Pages::new(file, &self.path)?)
+    }
+}
+
+/// All that is left of one checkpoint, whichever block is lost.
+pub struct Remains {
+    pages: Arc<Pages>,
+    tables: Tables,
+    /// Everything except the revisions and the lost rows.
+    pub loaded: Loaded,
+    /// The rows whose records are lost.
+    pub corrupt: Vec<RevisionRow>,
+    /// The number of lost rows of the other buckets.
+    pub lost_rows: u64,
+    /// The buckets that these may have been in, each with a description of their keys.
+    pub lost_ranges: Vec<(Bucket, String)>,
+    /// Whether the checkpoint was searched for, because the header does not lead to it.
+    pub is_searched: bool,
+    /// Whether the file may have had a later checkpoint.
+    pub may_be_outdated: bool,
+}
+
+impl Remains {
+    /// Reads all of the last checkpoint.
+    pub fn read(disk: &dyn Disk, path: &Path) -> Result<Self, StoreError> {
+        Self::of(Pages::new(open_read_only(disk, path)?, path)?)
+    }
+
+    fn of(pages: Pages) -> Result<Self, StoreError> {
+        let pages = Arc::new(pages);
+        if let Some(commit) = pages.last_commit()?
+            && let Some(tables) = Tables::of_commit(&pages, commit)?
+        {
+            return Self::new(pages, tables);
+        }
+        let reason = "its header leads to no checkpoint, and no complete one was found";
+        let _ = pages
+            .corruption
+            .set(pages.corrupt("its header leads to no checkpoint"));
+        Self::search(&pages)?.ok_or_else(|| pages.corrupt(reason))
+    }
+
+    /// The newest checkpoint in the file that has no lost page. Only the log can bring it up to date.
+    pub fn earlier(&self) -> Result<Option<Self>, StoreError> {
+        let earlier = Self::search(&self.pages)?;
+        Ok(earlier.filter(|it| it.loaded.restore_id == self.loaded.restore_id))
+    }
+
+    fn search(pages: &Arc<Pages>) -> Result<Option<Self>, StoreError> {
+        let Some((tables, is_intact)) = Tables::newest_complete(pages)? else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            is_searched: true,
+            may_be_outdated: !is_intact,
+            ..Self::new(pages.clone(), tables)?
+        }))
+    }
+
+    fn new(pages: Arc<Pages>, tables: Tables) -> Result<Self, StoreError> {
+        let (mut corrupt, mut last) = (Vec::new(), None);
+        scan(&pages, &tables, |records| {
+            let lost = records.iter().filter(|(_, record)| record.is_none());
+            corrupt.extend(lost.map(|(row, _)| row.clone()));
+            last = records.last().map(|(row, _)| row.revision).or(last);
+            Ok(())
+        })?;
+        let [about, buckets, ..] = &tables.all;
+        let all = |table: &Table| table.pairs(&pages).collect::<Result<Vec<Pair>, _>>();
+        let mut rows = all(buckets)?;
+        // Otherwise reads of compacted revisions would succeed, with keys missing.
+        let scheduled = bucket_key(Bucket::Meta, META_SCHEDULED_COMPACT);
+        if let Some(last) = last.filter(|_| buckets.may_have_lost(&scheduled))
+            && let Err(at) = rows.binary_search_by(|(key, _)| key[..].cmp(&scheduled))
+        {
+            let revision = Revision::new(last.main, 0).to_key();
+            rows.insert(at, (scheduled.into(), revision.to_vec().into()));
+        }
+        let loaded = load(&pages, &all(about)?, &rows, last)?;
+        Ok(Self {
+            loaded,
+            corrupt,
+            lost_rows: buckets.length - buckets.found,
+            lost_ranges: buckets.lost().flat_map(describe).collect(),
+            is_searched: false,
+            may_be_outdated: false,
+            pages,
+            tables,
+        })
     }
 
     /// Copies it to a directory without a database. Corrupt records stay corrupt.
@@ -74,7 +176,7 @@ impl Rescue {
         let paths = DatabasePaths::new(disk, directory);
         paths.require_vacant()?;
         let mut successor = Successor::begin(&paths, PAGE_CACHE_BYTES, false)?;
-        let (_, lost_rows) = self.scan(|records| {
+        scan(&self.pages, &self.tables, |records| {
             successor.step(|transaction| {
                 transaction.append(|appender| {
                     records.iter().try_for_each(|(row, record)| match record {
@@ -91,127 +193,92 @@ impl Rescue {
         let rows = self.loaded.buckets.iter();
         let writes = rows.map(|row| (bucket_key(row.bucket, &row.key), Some(&row.value)));
         let finished = successor.finish(|transaction| transaction.write_buckets(writes))?;
-        let applied_index = self.loaded.applied_index;
-        let copy = finished.install()?;
-        // Only the total shows whether a lost row had no record.
-        if let Some(error) = lost_rows
-            && copy.0.content_bytes()? != self.content_bytes()?
-        {
-            return Err(error);
-        }
+        let (copy, applied_index) = (finished.install()?, self.loaded.applied_index);
         Ok(Store::new(paths, PAGE_CACHE_BYTES, copy, applied_index))
     }
+}
 
-    /// Passes all rows with their records to `take`, in batches. Returns those without one, and the error if rows were lost.
-    fn scan(
-        &self,
-        mut take: impl FnMut(&Records) -> Result<(), StoreError>,
-    ) -> Result<(Vec<RevisionRow>, Option<StoreError>), StoreError> {
-        let (rows, database) = match self.open_table(ROWS) {
-            Err(error @ StoreError::Damaged { .. }) => {
-                self.scan_records(Revision::default(), &mut take)?;
-                return Ok((Vec::new(), Some(error)));
+/// Passes all rows with their records to `take`, in batches.
+fn scan(
+    pages: &Pages,
+    tables: &Tables,
+    mut take: impl FnMut(&Records) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let [_, _, record_table, row_table] = &tables.all;
+    let (mut rows, mut records) = (row_table.pairs(pages), record_table.pairs(pages));
+    let (mut row, mut record) = (rows.next().transpose()?, records.next().transpose()?);
+    let (mut batch, mut bytes, mut count) = (Vec::new(), 0, 0);
+    let invalid = || pages.corrupt("a row is invalid");
+    while let Some(key) = row.iter().chain(&record).map(|(key, _)| key).min() {
+        let key: RevisionKey = *key.first_chunk().ok_or_else(invalid)?;
+        let stored_row = row.take_if(|it| it.0[..] == key);
+        if stored_row.is_some() {
+            row = rows.next().transpose()?;
+        }
+        let stored = record.take_if(|it| it.0[..] == key).map(|it| it.1);
+        if stored.is_some() {
+            record = records.next().transpose()?;
+        }
+        let decode = |stored: &Bytes| Some(stored.slice_ref(decode_record(&key, stored)?));
+        let revision = match stored_row {
+            Some((_, row)) => {
+                let row = decode_row(revision_of(&key), &row).ok_or_else(invalid)?;
+                let stored = stored.as_ref().or(tables.salvaged.get(&key));
+                let record = record_of_row(&row).or_else(|| stored.and_then(decode));
+                Some((row.to_row(), record))
             }
-            opened => opened?,
+            None if row_table.may_have_lost(&key) => {
+                let record = stored.as_ref().and_then(decode);
+                record.and_then(|record| Some((row_of_record(&key, &record)?, Some(record))))
+            }
+            None => None,
         };
-        let (mut records, mut corrupt) = (None, Vec::new());
-        let mut next = Some(Revision::default());
-        while let Some(from) = next.take() {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            let scanned = scan_rows(&database, &rows, from, i64::MAX, &mut |row| {
-                if bytes < BATCH_BYTES {
-                    batch.push((row.to_row(), record_of_row(&row)))
-                } else {
-                    next = Some(row.revision)
-                }
-                bytes += row.record_bytes as usize;
-                next.is_none()
-            });
-            if let Err(error @ StoreError::Damaged { .. }) = scanned {
-                self.scan_records(from, &mut take)?;
-                return Ok((corrupt, Some(error)));
-            }
-            scanned?;
-            for (row, record) in batch.iter_mut().filter(|(_, record)| record.is_none()) {
-                *record = self.record(&mut records, row.revision)?;
-                if record.is_none() {
-                    corrupt.push(row.clone());
-                }
-            }
-            take(&batch)?;
+        if let Some(revision) = revision {
+            bytes += revision.0.record_bytes as usize + revision.0.key.len();
+            count += 1;
+            batch.push(revision);
         }
-        Ok((corrupt, None))
-    }
-
-    /// Passes the records from a revision on to `take`, without reading rows.
-    fn scan_records(
-        &self,
-        from: Revision,
-        take: &mut impl FnMut(&Records) -> Result<(), StoreError>,
-    ) -> Result<(), StoreError> {
-        let (records, database) = self.open_table(RECORDS)?;
-        let (from, mut batch, mut bytes) = (revision_key(from), Vec::new(), 0);
-        for entry in database.check(|| Ok(records.range::<&RevisionKey>(&from..)?))? {
-            let (key, stored) = database.check(|| Ok(entry?))?;
-            let record = decode_record(key.value(), stored.value()).map(Bytes::copy_from_slice);
-            let fields = record
-                .clone()
-                .and_then(|it| KeyValueFields::decode(it).ok());
-            let invalid = || {
-                StoreError::corrupt(
-                    &self.path,
-                    None,
-                    "both a row and its record are lost".to_owned(),
-                )
-            };
-            let (record, fields) = record.zip(fields).ok_or_else(invalid)?;
-            let row = RevisionRow {
-                revision: revision_of(key.value()),
-                tombstone: !record.is_empty() && fields.version == 0,
-                key: fields.key,
-                create_revision: fields.create_revision,
-                version: fields.version,
-                lease: fields.lease,
-                record_bytes: u32::try_from(record.len()).map_err(|_| invalid())?,
-            };
-            bytes += record.len();
-            batch.push((row, Some(record)));
-            if bytes >= BATCH_BYTES {
-                take(&std::mem::take(&mut batch))?;
-                bytes = 0;
-            }
+        if bytes >= BATCH_BYTES {
+            take(&std::mem::take(&mut batch))?;
+            bytes = 0;
         }
-        take(&batch)
     }
+    if count != row_table.length {
+        return Err(pages.corrupt("both a row and its record are lost"));
+    }
+    take(&batch)
+}
 
-    fn record(
-        &self,
-        records: &mut Option<(RevisionTable, Database)>,
-        revision: Revision,
-    ) -> Result<Option<Bytes>, StoreError> {
-        let (table, database) = match records {
-            Some(records) => records,
-            None => records.insert(self.open_table(RECORDS)?),
+fn row_of_record(key: &RevisionKey, record: &Bytes) -> Option<RevisionRow> {
+    let fields = KeyValueFields::decode(record.clone()).ok()?;
+    Some(RevisionRow {
+        revision: revision_of(key),
+        tombstone: !record.is_empty() && fields.version == 0,
+        key: fields.key,
+        create_revision: fields.create_revision,
+        version: fields.version,
+        lease: fields.lease,
+        record_bytes: u32::try_from(record.len()).ok()?,
+    })
+}
+
+/// The buckets that a range of keys overlaps, each with its part of the range.
+fn describe((after, up_to): &KeyRange) -> Vec<(Bucket, String)> {
+    let number = |bound: &Option<Bytes>| bound.as_ref()?.first().copied();
+    let numbers = number(after).unwrap_or(0)..=number(up_to).unwrap_or(u8::MAX);
+    let part = |bucket: Bucket| {
+        let bound = |word: &str, bound: &Option<Bytes>| {
+            let key = bound.as_ref()?.strip_prefix(&[bucket as u8])?;
+            Some(match bucket {
+                Bucket::Lease | Bucket::Alarm => format!(" {word} {}", hex::encode(key)),
+                _ => format!(" {word} \"{}\"", key.escape_ascii()),
+            })
         };
-        match stored_record(database, table, revision) {
-            Err(StoreError::Damaged { .. }) => {
-                *records = None;
-                Ok(None)
-            }
-            record => record,
-        }
-    }
-
-    fn open_table(
-        &self,
-        table: TableDefinition<'static, StoredKey, &'static [u8]>,
-    ) -> Result<(RevisionTable, Database), StoreError> {
-        let file = self
-            .disk
-            .open(&self.path, Access::Read)
-            .and_then(Overlay::new);
-        let file = Box::new(file.map_err(|error| StoreError::io(&self.path, error))?);
-        let database = Database::open(file, &DatabasePaths::of_file(&self.path), PAGE_CACHE_BYTES)?;
-        Ok((open(&database, &database.begin_read()?, table)?, database))
-    }
+        let bounds = [bound("after", after), bound("up to", up_to)];
+        let bounds: String = bounds.into_iter().flatten().collect();
+        (bucket, format!("all{bounds}"))
+    };
+    let buckets = Bucket::ALL.into_iter();
+    let buckets = buckets.filter(|bucket| numbers.contains(&(*bucket as u8)));
+    buckets.map(part).collect()
 }

@@ -24,8 +24,7 @@ const END_BYTES: usize = 4;
 /// Reduces a corrupt page to the records that are intact, or at least in the right place. Returns false and leaves the
 /// page unchanged if there are none, or if it might not be a leaf of the table of records.
 pub(super) fn keep_records(page: &mut [u8]) -> bool {
-    let whole = |key: &RevisionKey, stored: &[u8]| decode_record(key, stored).is_some();
-    let mut kept = pairs(page, whole);
+    let mut kept = intact_records(page);
     if kept.is_empty() {
         kept = pairs(page, is_in_its_place);
     }
@@ -35,6 +34,11 @@ pub(super) fn keep_records(page: &mut [u8]) -> bool {
     let rebuilt = leaf(&kept, page.len());
     page.copy_from_slice(&rebuilt);
     true
+}
+
+/// The records in a page that match their checksums.
+pub(super) fn intact_records(page: &[u8]) -> Vec<(RevisionKey, Vec<u8>)> {
+    pairs(page, |key, stored| decode_record(key, stored).is_some())
 }
 
 /// The pairs of a leaf accepted by `belongs`, as far as the page has the layout of a leaf.

@@ -1,19 +1,23 @@
 //! Verifies a database that is in use, in steps (ADR 43).
 //!
 //! [`BlockScrub`] compares the disk with the page cache, which hides corruption for as long as it
-//! has a block. It does not know which blocks are in use, so it only rewrites what it can.
+//! has a block. It does not know which blocks are in use, so it only rewrites what it can,
+//! and reports blocks that the disk cannot read.
 //! [`TreeScrub`] then reads everything that is in use, and finds what is lost.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::blocks::{GROUP_BLOCKS, check_group, group_offset};
+use parking_lot::Mutex;
+
+use super::blocks::{GROUP_BLOCKS, check_group, group_offset, is_intact_head};
 use super::database::Database;
 use super::loaded::bucket_rows;
 use super::paths::DatabasePaths;
 use super::schema::RevisionKey;
 use super::{Frozen, Store, StoreError};
-use etcd_base::disk::{Access, BLOCK_BYTES, DiskFile, Overlay};
+use etcd_base::disk::{Access, BLOCK_BYTES, DiskFile, Overlay, Unreadable, read_around};
 
 /// Amount of data that a step of a [`TreeScrub`] reads.
 const STEP_BYTES: u64 = if cfg!(test) { 2_000 } else { 512 << 10 };
@@ -26,7 +30,10 @@ const GROUP_BYTES: usize = (1 + GROUP_BLOCKS) * BLOCK_BYTES;
 pub struct BlockScrub {
     file: Box<dyn DiskFile>,
     path: PathBuf,
-    next_group: usize,
+    /// The head is the first part, and each group is another.
+    next_part: usize,
+    /// Offsets of corrupt blocks that a [`TreeScrub`] may not meet, and why they are.
+    corrupt: Mutex<BTreeMap<u64, &'static str>>,
 }
 
 impl BlockScrub {
@@ -34,40 +41,53 @@ impl BlockScrub {
         Ok(Self {
             file: paths.open_unlocked(Access::Write)?,
             path: paths.path(),
-            next_group: 0,
+            next_part: 0,
+            corrupt: Mutex::default(),
         })
     }
 
     /// Reads the next 4 MiB from the disk. Returns whether they need [`BlockScrub::rewrite`], or `None` at the end.
     pub fn step(&mut self) -> Result<Option<bool>, StoreError> {
-        let group = self.next_group;
-        let stored = self.read(group, GROUP_BYTES, true)?;
+        let part = self.next_part;
+        let (stored, unreadable) = self.read(part, GROUP_BYTES, true)?;
         if stored.is_empty() {
             return Ok(None);
         }
-        self.next_group += 1;
+        self.next_part += 1;
+        let reasons = unreadable.iter().map(|at| (*at, Unreadable::REASON));
+        self.corrupt.get_mut().extend(reasons);
         // Zeros in place of both checksums and blocks look like unused space.
-        let has_same_sums = stored.starts_with(&self.read(group, BLOCK_BYTES, false)?);
+        let has_same_sums = stored.starts_with(&self.read(part, BLOCK_BYTES, false)?.0);
         Ok(Some(
-            !has_same_sums || check_group(group, &stored).contains(&false),
+            !has_same_sums || !unreadable.is_empty() || check(part, &stored).contains(&false),
         ))
     }
 
-    /// Rewrites the blocks of the last step that are intact in the page cache but differ on the disk. Returns their number. The
+    /// Rewrites the blocks of the last step that are intact in the page cache but not on the disk. Returns their number. The
     /// store is borrowed so that nothing else writes meanwhile.
     pub fn rewrite(&self, _: &mut Store) -> Result<usize, StoreError> {
-        let group = self.next_group.saturating_sub(1);
-        let stored = self.read(group, GROUP_BYTES, true)?;
-        let cached = self.read(group, GROUP_BYTES, false)?;
+        let part = self.next_part.saturating_sub(1);
+        let (stored, unreadable) = self.read(part, GROUP_BYTES, true)?;
+        let (cached, missing) = self.read(part, GROUP_BYTES, false)?;
+        let (start, intact) = (offset_of(part), check(part, &cached));
+        // Without its checksums, nothing is known about a group.
+        if missing.contains(&start) {
+            return Ok(0);
+        }
+        let mut corrupt = self.corrupt.lock();
+        corrupt.retain(|at, _| *at < start || unreadable.contains(at));
+        if part > 0 && intact.first() == Some(&false) {
+            corrupt.insert(start, "a sector of checksums is corrupted");
+        }
         let blocks = cached.chunks(BLOCK_BYTES).zip(stored.chunks(BLOCK_BYTES));
-        let offsets = (group_offset(group)..).step_by(BLOCK_BYTES);
+        let offsets = (start..).step_by(BLOCK_BYTES);
         let failed = |error| StoreError::io(&self.path, error);
         let mut rewritten = 0;
-        for ((offset, is_intact), (cached, stored)) in
-            offsets.zip(check_group(group, &cached)).zip(blocks)
-        {
-            if is_intact && cached != stored {
+        for ((offset, is_intact), (cached, stored)) in offsets.zip(intact).zip(blocks) {
+            let is_needed = cached != stored || unreadable.contains(&offset);
+            if is_needed && is_intact && !missing.contains(&offset) {
                 self.file.write_at(cached, offset).map_err(failed)?;
+                corrupt.remove(&offset);
                 rewritten += 1;
             }
         }
@@ -77,15 +97,43 @@ impl BlockScrub {
         Ok(rewritten)
     }
 
-    fn read(&self, group: usize, bytes: usize, is_uncached: bool) -> Result<Vec<u8>, StoreError> {
-        let mut content = vec![0; bytes];
-        let read = if is_uncached {
-            self.file.read_uncached(&mut content, group_offset(group))
-        } else {
-            self.file.read_at(&mut content, group_offset(group))
-        };
-        content.truncate(read.map_err(|error| StoreError::io(&self.path, error))?);
-        Ok(content)
+    /// The first block so far that is unreadable or has corrupt checksums, and was not rewritten. It need not be in use.
+    pub fn corruption(&self) -> Option<StoreError> {
+        let corrupt = self.corrupt.lock();
+        let (offset, reason) = corrupt.first_key_value()?;
+        Some(StoreError::corrupt(&self.path, Some(*offset), *reason))
+    }
+
+    /// The start of a part, and the offsets of its unreadable blocks.
+    fn read(
+        &self,
+        part: usize,
+        bytes: usize,
+        is_uncached: bool,
+    ) -> Result<(Vec<u8>, Vec<u64>), StoreError> {
+        let mut content = vec![0; if part == 0 { BLOCK_BYTES } else { bytes }];
+        let read = read_around(&mut content, offset_of(part), |buffer, at| {
+            if is_uncached {
+                self.file.read_uncached(buffer, at)
+            } else {
+                self.file.read_at(buffer, at)
+            }
+        });
+        let (read, unreadable) = read.map_err(|error| StoreError::io(&self.path, error))?;
+        content.truncate(read);
+        Ok((content, unreadable))
+    }
+}
+
+fn offset_of(part: usize) -> u64 {
+    part.checked_sub(1).map_or(0, group_offset)
+}
+
+/// Whether each block of a part is intact.
+fn check(part: usize, content: &[u8]) -> Vec<bool> {
+    match part.checked_sub(1) {
+        None => vec![is_intact_head(content)],
+        Some(group) => check_group(group, content),
     }
 }
 

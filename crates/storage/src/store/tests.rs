@@ -3,6 +3,7 @@
 mod copies;
 mod corruption;
 mod crash;
+mod lost_blocks;
 mod sample;
 mod snapshots;
 

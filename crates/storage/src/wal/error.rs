@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use etcd_base::disk::REBUILD;
+use etcd_base::disk::{REBUILD, Unreadable};
 
 /// Why the log could not be read or written. Every text says where and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -115,11 +115,18 @@ fn advice(error: &io::Error) -> &'static str {
     }
 }
 
-/// Adds operation and path to an I/O error.
+/// Adds operation and path to an I/O error. An unreadable block is corruption.
 pub(super) fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
-    move |source| WalError::Io {
-        operation,
-        path: path.to_owned(),
-        source,
+    move |source| match source.downcast::<Unreadable>() {
+        Ok(Unreadable { offset }) => WalError::Corrupt {
+            path: path.to_owned(),
+            offset,
+            what: Unreadable::REASON.to_owned(),
+        },
+        Err(source) => WalError::Io {
+            operation,
+            path: path.to_owned(),
+            source,
+        },
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 
 use bytes::{Bytes, BytesMut};
 
-use etcd_base::disk::DiskFile;
+use etcd_base::disk::{DiskFile, Unreadable, read_around};
 
 /// Size of a window.
 const WINDOW_BYTES: u64 = 256 << 10;
@@ -81,12 +81,20 @@ impl<'a> SegmentReader<'a> {
 
     fn read(&mut self, at: u64, end: u64) -> io::Result<()> {
         let Some(file) = self.file else { return Ok(()) };
-        let end = end.max(at + WINDOW_BYTES).min(self.size);
-        let mut window = BytesMut::zeroed((end - at) as usize);
-        let read = if self.is_uncached {
-            file.read_uncached(&mut window, at)?
-        } else {
-            file.read_at(&mut window, at)?
+        let window_end = end.max(at + WINDOW_BYTES).min(self.size);
+        let mut window = BytesMut::zeroed((window_end - at) as usize);
+        let (read, unreadable) = read_around(&mut window, at, |part, at| {
+            if self.is_uncached {
+                file.read_uncached(part, at)
+            } else {
+                file.read_at(part, at)
+            }
+        })?;
+        // The records before an unreadable block are still needed.
+        let read = match unreadable.first() {
+            Some(&offset) if offset < end => return Err(io::Error::other(Unreadable { offset })),
+            Some(&offset) => (offset - at) as usize,
+            None => read,
         };
         window.truncate(read);
         self.window = window.freeze();

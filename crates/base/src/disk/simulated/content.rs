@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::disk::SECTOR_BYTES;
+use crate::disk::{BLOCK_BYTES, SECTOR_BYTES};
 
 /// How much unsynced data survives a power failure.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +49,8 @@ pub(super) struct Content {
     written: Vec<u8>,
     changes: Vec<Change>,
     locked_by: Option<u64>,
+    /// The offsets of unreadable blocks, and whether the page cache still has each.
+    pub(super) unreadable: BTreeMap<u64, bool>,
     /// Number of open handles.
     pub(super) handles: usize,
 }
@@ -103,7 +105,21 @@ impl Content {
         }
     }
 
+    /// Whether a read of these bytes succeeds.
+    pub(super) fn is_readable(&self, offset: u64, bytes: usize, uses_cache: bool) -> bool {
+        let from = offset - offset % BLOCK_BYTES as u64;
+        let mut blocks = self.unreadable.range(from..offset + bytes as u64);
+        bytes == 0 || blocks.all(|(_, is_cached)| *is_cached && uses_cache)
+    }
+
     fn change(&mut self, change: Change) {
+        // A disk remaps a block that is written as a whole.
+        let (from, to) = match &change {
+            Change::Write { offset, bytes } => (*offset, offset + bytes.len() as u64),
+            Change::Zeros { from, .. } | Change::Size(from) => (*from, u64::MAX),
+        };
+        self.unreadable
+            .retain(|at, _| *at < from || at + BLOCK_BYTES as u64 > to);
         apply(&mut self.written, &change, 0, u64::MAX);
         self.changes.push(change);
     }
@@ -162,6 +178,7 @@ impl Content {
         }
         content.truncate(size as usize);
         self.put(&content);
+        self.unreadable.values_mut().for_each(|it| *it = false);
         self.close_all();
     }
 }

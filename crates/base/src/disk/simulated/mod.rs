@@ -127,6 +127,17 @@ impl SimulatedDisk {
         machine.tree.sync_parent(path)
     }
 
+    /// Makes reads of the block at `offset` fail with `EIO` until it is overwritten. If it `is_cached`, only those that bypass the page
+    /// cache fail before the next crash.
+    pub fn make_unreadable(&self, path: &Path, offset: u64, is_cached: bool) -> io::Result<()> {
+        let mut machine = self.0.lock();
+        let id = machine.tree.find(path)?;
+        let block = offset - offset % super::BLOCK_BYTES as u64;
+        let blocks = &mut machine.tree.file(id)?.unreadable;
+        *blocks.entry(block).or_insert(true) &= is_cached;
+        Ok(())
+    }
+
     /// Runs one call, or `failing` if it is due to fail.
     fn call<T>(
         &self,
@@ -235,6 +246,19 @@ impl SimulatedFile {
     fn call<T>(&self, work: impl FnOnce(&mut Tree) -> io::Result<T>) -> io::Result<T> {
         self.disk.call(Some(self.boot), work, |_, _| {})
     }
+
+    fn read(&self, buffer: &mut [u8], offset: u64, uses_cache: bool) -> io::Result<usize> {
+        self.call(|tree| {
+            let file = tree.file(self.inode)?;
+            let rest = file.content().get(offset as usize..).unwrap_or_default();
+            let read = rest.len().min(buffer.len());
+            if !file.is_readable(offset, read, uses_cache) {
+                return Err(io::Error::from_raw_os_error(libc::EIO));
+            }
+            buffer[..read].copy_from_slice(&rest[..read]);
+            Ok(read)
+        })
+    }
 }
 
 impl DiskFile for SimulatedFile {
@@ -243,13 +267,11 @@ impl DiskFile for SimulatedFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.call(|tree| {
-            let content = tree.file(self.inode)?.content();
-            let rest = content.get(offset as usize..).unwrap_or_default();
-            let read = rest.len().min(buffer.len());
-            buffer[..read].copy_from_slice(&rest[..read]);
-            Ok(read)
-        })
+        self.read(buffer, offset, true)
+    }
+
+    fn read_uncached(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.read(buffer, offset, false)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -56,9 +56,7 @@ pub(super) async fn database(
         let cause = format!("{} has been deleted", path.display());
         return Ok((0, Some(Diagnosis::new(cause.clone(), cause))));
     }
-    if node.settings().auto_repair >= AutoRepair::Data {
-        blocks(node).await?;
-    }
+    let corrupt_block = blocks(node).await?;
     let (mut scrub, mut failures) = (TreeScrub::default(), 0);
     loop {
         let mut outcome = Ok(false);
@@ -77,7 +75,7 @@ pub(super) async fn database(
         }
         match outcome {
             Ok(false) => {}
-            Ok(true) => return Ok((scrub.bytes, None)),
+            Ok(true) => return Ok((scrub.bytes, corrupt_block.map(without_data))),
             // It may have read checksums while a checkpoint wrote them.
             Err(StoreError::Damaged { .. }) if failures == 0 => failures += 1,
             Err(error @ StoreError::Damaged { .. }) => {
@@ -88,7 +86,16 @@ pub(super) async fn database(
     }
 }
 
-async fn blocks(node: &impl MaintainStorage) -> Result<(), BoxError> {
+/// The diagnosis for a corrupt block in a database whose data can all be read.
+fn without_data(error: StoreError) -> Diagnosis {
+    let cause = error.without_remedy();
+    let message =
+        format!("{cause}. No data is lost: check the disk, and run etcdctl defrag for a new file");
+    Diagnosis::new(cause, message)
+}
+
+/// Returns the corruption that remains.
+async fn blocks(node: &impl MaintainStorage) -> Result<Option<StoreError>, BoxError> {
     let mut scrub = node.with_store(|store| store.scrub_blocks()).await??;
     loop {
         let (is_suspect, rewritten);
@@ -96,9 +103,9 @@ async fn blocks(node: &impl MaintainStorage) -> Result<(), BoxError> {
             .step(scrub, |scrub| scrub.step())
             .await?;
         match is_suspect? {
-            None => return Ok(()),
-            Some(false) => continue,
-            Some(true) => {}
+            None => return Ok(scrub.corruption()),
+            Some(true) if node.settings().auto_repair >= AutoRepair::Data => {}
+            Some(_) => continue,
         }
         (rewritten, scrub) = node
             .with_store(|store| (scrub.rewrite(store), scrub))

@@ -465,7 +465,7 @@ fn a_rescue_derives_lost_rows_from_their_records() {
     assert!(rows.map(|page| page.fill(0)).count() > 0);
     disk.put(Path::new(FILE), &content).unwrap();
     let rescue = Rescue::open(Arc::new(disk.clone()), Path::new(FILE)).unwrap();
-    assert!(rescue.corrupt().unwrap().is_empty());
+    assert!(matches!(rescue.corrupt(), Err(StoreError::Damaged { .. })));
     let copy = rescue.copy_to(Arc::new(disk), Path::new("/")).unwrap();
     assert_eq!(copy.frozen().unwrap().hash().unwrap(), expected);
 }

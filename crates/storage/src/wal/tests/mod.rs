@@ -6,6 +6,7 @@ mod interchange;
 mod power_cuts;
 mod reader;
 mod tailer;
+mod unreadable;
 mod use_cases;
 
 use std::path::{Path, PathBuf};

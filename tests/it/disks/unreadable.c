@@ -1,0 +1,23 @@
+/* For LD_PRELOAD: a read fails with EIO if it touches a block of 4 KiB that starts with MARK. */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <stdint.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#define MARK "UNREADABLE BLOCK"
+#define BLOCK 4096
+
+ssize_t pread64(int file, void *buffer, size_t bytes, off64_t offset) {
+    ssize_t done = syscall(SYS_pread64, file, buffer, bytes, offset);
+    for (off64_t at = offset - offset % BLOCK; done > 0 && at < offset + done; at += BLOCK) {
+        /* Direct I/O needs an aligned buffer. */
+        char space[2 * BLOCK], *block = space + -(uintptr_t)space % BLOCK;
+        if (syscall(SYS_pread64, file, block, BLOCK, at) == BLOCK && !memcmp(block, MARK, strlen(MARK))) {
+            errno = EIO;
+            return -1;
+        }
+    }
+    return done;
+}
