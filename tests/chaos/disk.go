@@ -15,6 +15,9 @@ import (
 
 const diskSize, diskBlockBytes = "1G", 4096
 
+// drawnReserveBytes is little enough to stop growth, and too much to stop a member.
+const drawnReserveBytes = 42_000_000
+
 func (r *round) createDisk(m *member) {
 	image := m.disk + ".image"
 	must(os.Mkdir(m.disk, 0o700))
@@ -46,7 +49,7 @@ func (s *step) fillDisk(m *member) {
 	if !cares {
 		return
 	}
-	// The member shrinks its WAL, which makes room again.
+	// The member may shorten its WAL, which makes room again.
 	s.await(fullDisks, []*member{m}, m.String()+" to report a full disk", func(ctx context.Context) error {
 		if fill() > 0 {
 			return errors.New("it has freed space")
@@ -100,7 +103,14 @@ func (s *step) fillAllDisks() {
 	}
 	probe := []byte("probe")
 	s.await(fullDisks, nil, "the NOSPACE alarm", func(ctx context.Context) error {
-		fillAll()
+		// Writes continue until they have drawn on the reserve, which would take minutes at this rate.
+		for i, m := range s.members {
+			reserve := filepath.Join(m.data(), "member/reserve.tmp")
+			if info, err := os.Stat(reserve); err == nil && info.Size() > drawnReserveBytes {
+				must(os.Truncate(reserve, drawnReserveBytes))
+			}
+			fills[i]()
+		}
 		s.restartExited()
 		_, err := s.members[0].kv.Put(ctx, &pb.PutRequest{Key: probe})
 		if errors.Is(err, rpctypes.ErrGRPCNoSpace) {

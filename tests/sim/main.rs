@@ -21,6 +21,7 @@
 //! world heals, and the cluster must agree and serve within a time limit. The checks in `checks/` watch throughout.
 //!
 //! In every fourth run, a minority of the disks also lose data and fill up (`world/corruption.rs`).
+//! In every sixteenth, all disks are small (`world/space.rs`).
 //!
 //! Which kinds of failure a run has, and how often, is drawn from its seed too: a run with all of them at
 //! once rarely gets far enough to break anything interesting.
@@ -34,6 +35,7 @@ mod random;
 mod request;
 mod swarm;
 mod trace;
+mod volume;
 mod world;
 
 use std::cell::Cell;
@@ -56,6 +58,13 @@ const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 const PATHS: &[(&str, u64)] = &[
     ("torn_large_record", 78),
     ("retired_segment", 47),
+    ("compaction_on_full_disk", 6),
+    ("deletion_on_full_disk", 6),
+    ("expiry_on_full_disk", 6),
+    ("shortened_wal", 6),
+    ("stop_for_space", 6),
+    ("wait_after_no_space", 6),
+    ("writes_on_full_disk", 6),
     ("backpressure", 1),
     ("compaction_with_lost_records", 19),
     ("header_of_earlier_file", 51),

@@ -7,12 +7,12 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use etcd_base::disk::{self, Disk, SimulatedDisk};
+use etcd_base::disk::{self, Disk, ReserveDisk, SimulatedDisk};
 use etcd_base::types::{BoxError, LeaseId, MemberId};
 use etcd_core::machine::{Published, Response};
 use etcd_core::raft::Restored;
 use etcd_core::raft::eraftpb::{Message, Snapshot};
-use etcd_member::node::simulation::{Limits, Pipeline, Thread, snapshot_of};
+use etcd_member::node::simulation::{Limits, Pipeline, Space, StartSpace, Thread, snapshot_of};
 use etcd_member::node::{
     self, Bootstrap, CorruptionChecks, Logins, NodeError, Settings, WatchStream,
 };
@@ -23,6 +23,7 @@ use tokio::runtime::Runtime;
 use crate::random::{Micros, Random};
 use crate::request::member;
 use crate::swarm::Swarm;
+use crate::volume::Volume;
 
 /// The start of virtual time.
 pub(crate) static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -82,6 +83,9 @@ pub(crate) struct Member {
     /// Counts starts; events of an earlier one are void.
     pub(crate) incarnation: u64,
     pub(crate) disk: SimulatedDisk,
+    /// The file system on it, if its size is limited.
+    pub(crate) volume: Option<Volume>,
+    pub(crate) start_space: Option<StartSpace>,
     pub(crate) settings: Settings,
     pub(crate) tick_every: Micros,
     pub(crate) frozen_until: Micros,
@@ -107,6 +111,7 @@ pub(crate) struct Member {
 /// What a member has in memory.
 pub(crate) struct Up {
     pub(crate) pipeline: Pipeline,
+    pub(crate) space: Option<Space>,
     /// For each thread: from when it is runnable, and when it takes that step.
     pub(crate) scheduled: [Option<(Micros, Micros)>; Thread::ALL.len()],
     pub(crate) calls: Vec<Call>,
@@ -189,11 +194,14 @@ impl Member {
             unsafe_no_fsync: false,
             logins: Logins::default(),
         };
+        let disk = SimulatedDisk::new();
         Self {
             id,
             up: None,
             incarnation: 0,
-            disk: SimulatedDisk::new(),
+            volume: swarm.disk_bytes.map(|it| Volume::new(disk.clone(), it)),
+            start_space: None,
+            disk,
             settings,
             tick_every: 0,
             frozen_until: 0,
@@ -212,7 +220,12 @@ impl Member {
 
     /// Starts from the disk; returns what raft started from.
     pub(crate) fn start(&mut self, swarm: &Swarm, seed: u64) -> Result<Restored, String> {
-        let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
+        let volume = self.volume.clone();
+        let reserve = volume.map(|it| ReserveDisk::new(Arc::new(it), &self.settings.member_dir));
+        let disk: Arc<dyn Disk> = match &reserve {
+            Some(reserve) => Arc::new(reserve.clone()),
+            None => Arc::new(self.disk.clone()),
+        };
         let opened = node::open(&disk, &self.settings).map_err(|error| error.to_string())?;
         if opened.is_corrected {
             return Err("the stored configuration differs from the membership".to_owned());
@@ -223,8 +236,10 @@ impl Member {
         let (restored, _context) = (opened.restored.clone(), RUNTIME.enter());
         let now = || *EPOCH + Duration::from_micros(NOW.get());
         let pipeline = Pipeline::start(opened, self.settings.clone(), limits, disk, now);
+        let pipeline = pipeline.map_err(|error| error.to_string())?;
         self.up = Some(Up {
-            pipeline: pipeline.map_err(|error| error.to_string())?,
+            space: reserve.map(|it| Space::new(&pipeline, it)),
+            pipeline,
             scheduled: Default::default(),
             calls: Vec::new(),
             streams: BTreeMap::new(),

@@ -88,6 +88,8 @@ pub(crate) struct Swarm {
     pub(crate) lag_bytes_max: u64,
     pub(crate) backlog_bytes_max: u64,
     pub(crate) wal_segment_bytes: u64,
+    /// The size of each disk, if it is limited.
+    pub(crate) disk_bytes: Option<u64>,
     pub(crate) log_bytes_max: u64,
     pub(crate) message_bytes_max: u64,
     pub(crate) inflight_messages_max: usize,
@@ -127,6 +129,7 @@ impl Swarm {
             backlog_bytes_max: limits.backlog_bytes_max,
             lag_bytes_max: limits.lag_bytes_max,
             wal_segment_bytes: 4 << 20,
+            disk_bytes: None,
             log_bytes_max: limits.log_bytes_max,
             message_bytes_max: limits.message_bytes_max,
             inflight_messages_max: limits.inflight_messages_max,
@@ -146,7 +149,9 @@ impl Swarm {
         raft.inflight_messages_max = self.inflight_messages_max;
         raft.committed_bytes_max = 500;
         limits.fetch_bytes = self.fetch_bytes_max;
-        limits.prune_keys = 5;
+        if self.disk_bytes.is_none() {
+            limits.prune_keys = 5;
+        }
         limits.retry = Duration::from_millis(20);
         if self.shrinks {
             limits.shrink_gain_bytes = 0;
@@ -266,6 +271,7 @@ impl Swarm {
             catch_up_bytes: some(random, &[0, 0, 1 << 30]),
             lag_bytes_max: some(random, &[0, 1 << 30]),
             wal_segment_bytes: some(random, &[8 << 10, 64 << 10]),
+            disk_bytes: None,
             log_bytes_max: some(random, &[0, 2_000, 1 << 20]),
             message_bytes_max: some(random, &[0, 200, 1 << 20]),
             inflight_messages_max: some(random, &[1, 4, 256]) as usize,

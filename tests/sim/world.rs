@@ -8,6 +8,7 @@ mod leases;
 mod observe;
 mod scenarios;
 mod schedule;
+mod space;
 mod transport;
 mod unreadable;
 mod users;
@@ -260,6 +261,7 @@ impl World {
                     FillDisk,
                 ]);
             }
+            None if seed % 16 == 6 => swarm.limit_disks(seed % 32 == 6),
             Some(Fault::ZerosForCorruption | Fault::RebuildDropsLog) => {
                 swarm.add_corruption(&[CorruptDatabase; 5])
             }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use etcd_core::machine::Response;
+use etcd_core::machine::{ApplyError, Response};
 use etcd_core::raft::Role;
 use etcd_member::node::NodeError;
 use etcd_member::node::simulation::Thread;
@@ -154,6 +154,9 @@ impl World {
             }
             (Writer::LeaseHolder(holder, called), Ok(_)) => self.has_lease(holder, called),
             (Writer::Renewal(lease, until), Ok(_)) => self.promise(lease, until, true),
+            (Writer::Client(client, operation, _), Err(NodeError::Apply(ApplyError::NoSpace))) => {
+                self.client_gives_up(client, operation)
+            }
             // The outcome is unknown, as after a crash.
             (_, Err(NodeError::Stopped)) | (Writer::Nobody, _) => {}
             (writer, Err(reason)) => self.reject(at, writer, &reason),

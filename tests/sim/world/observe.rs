@@ -170,6 +170,7 @@ impl World {
                 format_args!("{id} applies {}: {effect:?}", entry.index),
             );
         }
+        self.applied_on_full_disk(id, &applied);
         let Some(up) = self.up(id) else { return };
         match &applied.effect {
             Some(Effect::LoggedIn { token, .. }) => up.tokens.push((entry.index, token.clone())),

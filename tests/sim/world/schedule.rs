@@ -17,6 +17,9 @@ use crate::swarm::{FaultKind, Implementation};
 
 impl World {
     pub(super) fn start(&mut self, id: u64) {
+        if self.waits_for_space(id) {
+            return;
+        }
         let seed = self.random.number();
         let tick_every = self.random.between(80, 120) * MILLISECOND;
         let Some(member) = self.members.get_mut(&id) else {
@@ -117,6 +120,9 @@ impl World {
             Some(member) if member.has_failing_disk => self.crash(id),
             Some(member) if member.is_full && text.to_lowercase().contains("no space") => {
                 self.crash(id)
+            }
+            Some(member) if member.volume.is_some() && text.to_lowercase().contains("no space") => {
+                self.ran_out_of_space(id, does, &text)
             }
             // Only the request fails.
             Some(member) if member.has_bad_disk && text.contains("is damaged on disk") => {}
@@ -221,6 +227,7 @@ impl World {
             });
         });
         self.tick_leases(id);
+        self.tick_space(id);
     }
 
     /// Schedules a step for each thread that has become runnable. Its delay stands for the time that the step takes.

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::{Access, Disk, DiskFile, parent_of};
+use super::{Access, BLOCK_BYTES, Disk, DiskFile, parent_of};
 
 /// The name of a reserve file. etcd removes files with this extension from its WAL directory.
 pub const RESERVE_FILE: &str = "reserve.tmp";
-/// How much of a reserve is released at a time.
+/// The most that is released of a reserve at a time.
 const STEP_BYTES: u64 = 1 << 20;
 /// Extensions of databases under construction.
 const DRAFTS: [&str; 2] = ["new", "received"];
@@ -45,11 +45,18 @@ impl ReserveDisk {
         }))
     }
 
-    /// Creates the reserve in a directory, or grows it to this size.
+    /// Creates the reserve in a directory, or changes its size.
     pub fn refill(&self, directory: &Path, bytes: u64) -> io::Result<()> {
-        let _resizing = self.0.resizing.lock();
+        let resizing = self.0.resizing.lock();
         let path = directory.join(RESERVE_FILE);
-        self.0.disk.open(&path, Access::Create)?.allocate(bytes)
+        let reserve = self.0.disk.open(&path, Access::Create)?;
+        if reserve.size()? > bytes {
+            return reserve.set_size(bytes);
+        }
+        reserve.allocate(bytes)?;
+        drop(resizing);
+        reserve.sync_data()?;
+        self.0.disk.sync_dir(directory)
     }
 
     /// Releases a step of the reserve for a file. Returns whether there was any.
@@ -62,7 +69,10 @@ impl ReserveDisk {
         let reserve = open(parent_of(path)).or_else(|_| open(&self.0.member_dir));
         reserve.is_ok_and(|reserve| match reserve.size() {
             Ok(0) | Err(_) => false,
-            Ok(bytes) => reserve.set_size(bytes.saturating_sub(STEP_BYTES)).is_ok(),
+            Ok(bytes) => {
+                let step = (bytes / 16).clamp(BLOCK_BYTES as u64, STEP_BYTES);
+                reserve.set_size(bytes.saturating_sub(step)).is_ok()
+            }
         })
     }
 
@@ -157,14 +167,16 @@ impl ReserveFile {
         }
     }
 
-    /// Preallocates if that leaves as much again, and otherwise makes the file sparse from `offset` on.
+    /// Preallocates if that leaves as much again, or if the disk is so full that it can only keep what the file has. Otherwise
+    /// makes the file sparse from `offset` on.
     fn preallocate(
         &self,
         (offset, size): (u64, u64),
         allocate: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
         let free_bytes = self.disk.free_bytes(parent_of(&self.path));
-        if free_bytes.is_none_or(|free| free / 2 >= size.saturating_sub(offset)) {
+        let bytes = size.saturating_sub(offset);
+        if free_bytes.is_none_or(|free| free / 2 >= bytes || free < bytes / 8) {
             match allocate() {
                 Err(error) if is_full(&error) => {}
                 result => return result,
@@ -256,7 +268,7 @@ mod tests {
 
         disk.rename(&dir.join("db.new"), &dir.join("db")).unwrap();
         file.write_at(&data, 0).unwrap();
-        assert_eq!(reserve(), STEP_BYTES);
+        assert!((7 * STEP_BYTES / 4..2 * STEP_BYTES).contains(&reserve()));
         assert!(simulated.content(&dir.join("db")).unwrap() == data);
 
         assert!(is_full(&file.write_at(&data, 9 * STEP_BYTES).unwrap_err()));

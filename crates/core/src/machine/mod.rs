@@ -293,6 +293,8 @@ pub struct Published {
     pub quotas: Option<Quotas>,
     /// Size of the data at the last refresh, history that is not compacted yet included.
     pub size_bytes: i64,
+    /// See [`Mvcc::tombstone_bytes`].
+    pub tombstone_bytes: u64,
     /// When the last applied request was proposed, since 1970; 0 if an upstream member proposed it,
     /// or if nothing was applied since startup.
     pub time_milliseconds: u64,
@@ -368,6 +370,7 @@ impl Machine {
                 .tallies()
                 .map(|tallies| Quotas::new(self.quotas.clone(), tallies)),
             size_bytes: self.size_bytes,
+            tombstone_bytes: self.mvcc.tombstone_bytes(),
             time_milliseconds: self.time_milliseconds,
         }
     }

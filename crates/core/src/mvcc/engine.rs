@@ -27,6 +27,7 @@ pub struct Mvcc {
     /// the hash of each covers what the previous one left.
     pub(super) pruning: VecDeque<Pruning>,
     pub(super) stored_bytes: u64,
+    pub(super) tombstone_bytes: u64,
     /// Reusable buffer for the changes of the next write.
     pub(super) changes: Vec<Change>,
     /// Why the response to the last write is incomplete: a record it needs is corrupt.
@@ -66,6 +67,7 @@ impl Mvcc {
             compact_revision: -1,
             pruning: VecDeque::new(),
             stored_bytes: 0,
+            tombstone_bytes: 0,
             changes: Vec::new(),
             unread: None,
             operations: Operations::default(),
@@ -88,6 +90,11 @@ impl Mvcc {
     /// for a tombstone), the record, and a page element of 16 bytes.
     pub fn stored_bytes(&self) -> u64 {
         self.stored_bytes
+    }
+
+    /// The disk space that the deletion of all keys would take until the next compaction.
+    pub fn tombstone_bytes(&self) -> u64 {
+        self.tombstone_bytes
     }
 
     /// Returns why the response to the last write is incomplete although the write was applied: a record that only the

@@ -12,7 +12,7 @@ use super::fork::{FORKED_ROWS_MIN, Fork, Sequential};
 use super::leaf::Head;
 use super::record::stored_bytes;
 use etcd_base::types::{LeaseId, Revision};
-use etcd_storage::store::{RowRef, Values};
+use etcd_storage::store::{Change, RowRef, Values};
 
 /// The state of compaction stored with the rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,6 +79,7 @@ impl Loader {
         let places = self.rows.sort(cores);
         let built = self.build(cores, &places);
         mvcc.stored_bytes = built.stored_bytes;
+        mvcc.tombstone_bytes = built.tombstone_bytes;
         mvcc.tree = built.tree.finish();
         mvcc.load_marks(marks);
         Ok((mvcc, built.leased))
@@ -112,6 +113,9 @@ impl Loader {
                 0 => {
                     let key = self.rows.key(*place);
                     built.tree.key(key, head);
+                    if !tombstone {
+                        built.tombstone_bytes += Change::tombstone_bytes(key.len());
+                    }
                     if head.lease != 0 {
                         let key = Bytes::copy_from_slice(key);
                         built.leased.push((key, LeaseId(head.lease)));
@@ -129,6 +133,7 @@ impl Loader {
 struct Built {
     tree: Builder,
     stored_bytes: u64,
+    tombstone_bytes: u64,
     leased: Vec<(Bytes, LeaseId)>,
 }
 
@@ -137,6 +142,7 @@ impl Built {
     fn append(&mut self, mut greater: Self) {
         self.tree.append(greater.tree);
         self.stored_bytes += greater.stored_bytes;
+        self.tombstone_bytes += greater.tombstone_bytes;
         self.leased.append(&mut greater.leased);
     }
 }

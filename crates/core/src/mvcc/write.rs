@@ -394,6 +394,11 @@ impl WriteTxn<'_> {
             Arc::make_mut(tallies).follow(&row.key, &head, previous.as_ref());
         }
         let previous = previous.filter(|previous| !previous.is_tombstone());
+        match (row.tombstone, previous.is_some()) {
+            (false, false) => self.mvcc.tombstone_bytes += Change::tombstone_bytes(row.key.len()),
+            (true, true) => self.mvcc.tombstone_bytes -= Change::tombstone_bytes(row.key.len()),
+            _ => {}
+        }
         self.changes.push(Change {
             row,
             record,

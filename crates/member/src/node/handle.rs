@@ -474,10 +474,19 @@ impl NodeHandle {
         &self,
         work: impl FnOnce(&mut Wal) -> Result<R, WalError> + Send + 'static,
     ) -> Result<R, NodeError> {
+        let response = self.send_to_wal(work)?;
+        response.await.map_err(|_| NodeError::Stopped)
+    }
+
+    /// Like [`Self::with_wal`], for a caller that does not wait.
+    pub(crate) fn send_to_wal<R: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Wal) -> Result<R, WalError> + Send + 'static,
+    ) -> Result<oneshot::Receiver<R>, NodeError> {
         let (responder, response) = oneshot::channel();
         let run = move |wal: &mut Wal| work(wal).map(|result| drop(responder.send(result)));
         self.wal.try_send(WalTask::Run(Box::new(run)))?;
-        response.await.map_err(|_| NodeError::Stopped)
+        Ok(response)
     }
 
     /// Bytes that the current defragmentation has copied, and their total.

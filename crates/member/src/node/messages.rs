@@ -189,6 +189,8 @@ pub(crate) struct CheckpointTask {
     pub(crate) revision: i64,
     /// Size of the log entries since the previous checkpoint.
     pub(crate) log_bytes: usize,
+    /// The disk space that its changes may take.
+    pub(crate) disk_bytes: u64,
     /// If a snapshot of raft is due: the index of the previous one.
     pub(crate) snapshot: Option<u64>,
     pub(crate) membership: Arc<Membership>,

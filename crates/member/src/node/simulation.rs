@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::node::clock::Clock;
+pub use crate::node::disk_space::{Measurement, StartSpace};
 use crate::node::error::{NodeError, StartError};
 use crate::node::handle::NodeHandle;
 pub use crate::node::host::Limits;
@@ -19,6 +20,8 @@ use crate::node::queue::OrderedOutbox;
 use crate::node::settings::Settings;
 use crate::node::startup::open::Opened;
 use crate::node::startup::pipeline::{Channels, Surroundings, assemble};
+pub use crate::node::tasks::full_disk::Checked;
+use crate::node::tasks::full_disk::SpaceKeeper;
 use crate::node::tasks::snapshot_receiver::is_needed;
 use crate::node::tasks::snapshot_sender::describe;
 use crate::node::threads::apply::ApplyStage;
@@ -28,7 +31,7 @@ use crate::node::threads::raft::RaftStage;
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use crate::node::threads::wal::WalStage;
 use crate::node::threads::watch::WatchStage;
-use etcd_base::disk::Disk;
+use etcd_base::disk::{Disk, ReserveDisk};
 use etcd_base::pb::raftpb::{Entry, Message, Snapshot};
 use etcd_base::types::{BoxError, LeaseId, MemberId};
 use etcd_core::lease::Expiry;
@@ -422,6 +425,23 @@ impl Pipeline {
     /// The number of keys that a lease's permission check covers; `None` if there is no check.
     pub fn protected_keys(&self, lease: LeaseId) -> Option<u64> {
         Some(self.node.shared.lease_zones.read().as_ref()?.keys(lease))
+    }
+}
+
+/// The policy for full disks, on a single volume that the caller measures.
+pub struct Space(SpaceKeeper<NodeHandle>);
+
+impl Space {
+    pub fn at_start(disk: Arc<dyn Disk>, settings: &Settings, now: Measurement) -> StartSpace {
+        StartSpace::new(disk, settings, |_| Some(now))
+    }
+
+    pub fn new(pipeline: &Pipeline, disk: ReserveDisk) -> Self {
+        Self(SpaceKeeper::new(pipeline.node.clone(), disk))
+    }
+
+    pub fn check(&mut self, measure: impl Fn() -> Measurement) -> Checked {
+        self.0.check(|_| Some(measure()))
     }
 }
 

@@ -70,6 +70,24 @@ pub struct Change {
     pub previous_lease: i64,
 }
 
+impl Change {
+    /// An upper estimate of the disk space that a checkpoint needs for it.
+    pub fn disk_bytes(&self) -> u64 {
+        paged_bytes(self.row.key.len()) + paged_bytes(self.record.len())
+    }
+
+    /// [`Self::disk_bytes`] for the deletion of a key of this length.
+    pub fn tombstone_bytes(key_bytes: usize) -> u64 {
+        2 * paged_bytes(key_bytes)
+    }
+}
+
+/// A row with its revision, header and share of a page. Long rows may leave half of their pages empty.
+fn paged_bytes(bytes: usize) -> u64 {
+    let bytes = bytes as u64 + 32;
+    bytes + bytes * bytes.min(2048) / 2048
+}
+
 /// All buckets except `key`. Their keys and values are in etcd's encoding, so that snapshot files can be written
 /// without conversion. The buckets' own numbers are stored, too, and must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -307,6 +307,31 @@ impl Wal {
         Ok(true)
     }
 
+    /// Removes the oldest segments that the last snapshot record makes unnecessary, until they add up to `bytes`. Returns their size,
+    /// and the index of the snapshot record that the next one waits for, if it was wanted too.
+    pub fn shorten(&mut self, bytes: u64) -> Result<(u64, Option<u64>), WalError> {
+        let mut freed_bytes = 0;
+        for pair in segment::list(&*self.disk, &self.dir)?.windows(2) {
+            let (oldest, next) = (pair[0], pair[1]);
+            if freed_bytes >= bytes {
+                break;
+            }
+            if next.first_index > self.snapshot_index {
+                return Ok((freed_bytes, Some(next.first_index)));
+            }
+            self.segments.retain(|segment| segment.name > oldest);
+            let path = oldest.path(&self.dir);
+            let size = self.disk.open(&path, Access::Read).and_then(|it| it.size());
+            match size.and_then(|size| self.disk.remove_file(&path).map(|()| size)) {
+                // It may have been obsolete.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => freed_bytes += removed.map_err(io_error("remove", &path))?,
+            }
+            sync_dir(&*self.disk, &self.dir)?;
+        }
+        Ok((freed_bytes, None))
+    }
+
     /// Begins to verify everything that is durable now.
     pub fn scrub(&self) -> Result<LogScrub, WalError> {
         let held = self.segments.iter().map(|segment| segment.name).collect();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::BodyDataStream;
 
-use crate::node::disk_space::{Volume, is_exhausted};
+use crate::node::disk_space::{StartSpace, Volume};
 use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::repair::protocol::{self, RepairClient, collect, number};
 use crate::node::repair::rebuild::{Rebuild, log_start, set_member_aside};
@@ -97,20 +97,21 @@ impl Repairer {
         }
     }
 
-    /// Waits while the disk is full and the cluster does not need this member, which could only use up its reserve.
+    /// Waits while a start would fail again for lack of space. Also waits while the disk is full and the cluster does not need this
+    /// member, which could only use up its reserve.
     pub async fn wait_for_space(&self) {
         let settings = &*self.settings;
-        // With a margin, so that it does not stop again at once.
-        let is_short = || {
-            let volumes = Volume::of_member(settings).into_iter();
-            let mut measured = volumes.filter_map(|it| it.measure());
-            measured.any(|it| {
-                is_exhausted(
-                    it.available_bytes() / 2,
-                    it.unit(settings.wal_segment_bytes),
-                )
-            })
-        };
+        let space = || StartSpace::new(self.disk.clone(), settings, Volume::measure);
+        let mut is_told = false;
+        while space().is_futile() {
+            let text = "DISK FULL: waiting for free space; the last start has failed without it";
+            if !std::mem::replace(&mut is_told, true) {
+                tracing::error!(message_id = message_id::DISK_FULL, path = %settings.member_dir.display(), "{text}");
+            }
+            (self.status)(text);
+            tokio::time::sleep(RETRY).await;
+        }
+        let is_short = || space().is_short;
         // Only this member may be able to disarm its alarm, which blocks the others' writes.
         let has_alarm = || RepairState::load(&*self.disk, &settings.member_dir).has_disk_alarm;
         if settings.force_new_cluster || !is_short() || has_alarm() {

@@ -162,7 +162,7 @@ pub(crate) fn assemble(
         corruption: opened.store.corruption(),
         reader: opened.store.reader(),
         repairs,
-        disk_space: DiskSpace::new(settings.wal_segment_bytes),
+        disk_space: DiskSpace::default(),
         importer,
         raft: raft_sender,
         host,

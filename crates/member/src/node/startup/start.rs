@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::node::clock::Clock;
+use crate::node::disk_space::{StartSpace, Volume};
 use crate::node::error::{Exclusion, Failure, StartError};
 use crate::node::handle::NodeHandle;
 use crate::node::host::Limits;
@@ -47,7 +48,8 @@ pub struct Running {
 pub fn start(settings: Settings) -> Result<Running, StartError> {
     let reserve_disk = ReserveDisk::new(Arc::new(RealDisk), &settings.member_dir);
     let disk: Arc<dyn Disk> = Arc::new(reserve_disk.clone());
-    let opened = open::open(&disk, &settings)?;
+    let space = StartSpace::new(disk.clone(), &settings, Volume::measure);
+    let opened = open::open(&disk, &settings).inspect_err(|error| space.failed(error))?;
     first_run::check(&opened, &settings, &rejoin_advice(&settings))?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let seed = jiff::Timestamp::now().as_millisecond() as u64;
@@ -68,7 +70,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     );
     shared.corruption.set_handler(Arc::new(fetcher));
     let (failure_sender, removed) = (channels.inbox.failures.clone(), &channels.inbox.removed);
-    let reporter = (failure_sender.clone(), Arc::downgrade(shared));
+    let reporter = (failure_sender.clone(), Arc::downgrade(shared), space);
     let retry = shared.limits.retry;
     let mut threads = vec![
         spawn("raft", &reporter, move || run(stages.raft, retry))?,
@@ -230,13 +232,14 @@ impl Running {
 
 fn spawn(
     name: &'static str,
-    reporter: &(mpsc::UnboundedSender<Failure>, Weak<Shared>),
+    reporter: &(mpsc::UnboundedSender<Failure>, Weak<Shared>, StartSpace),
     run: impl FnOnce() -> Result<(), BoxError> + Send + 'static,
 ) -> Result<JoinHandle<()>, Failure> {
-    let (failures, shared) = reporter.clone();
+    let (failures, shared, space) = reporter.clone();
     let thread = std::thread::Builder::new().name(name.to_owned());
     let spawned = thread.spawn(move || {
         if let Err(error) = run() {
+            space.failed(&error);
             // After enough restarts there is another leader, which does not know what this member has lost.
             let is_final = matches!(error.downcast_ref(), Some(Rejected::LostData { .. }));
             let corruption = shared

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::node::backups::Backups;
 use crate::node::clock::Timed;
@@ -166,6 +166,9 @@ capability! {
         }
         fn with_wal<R>(&self, work: impl FnOnce(&mut Wal) -> Result<R, WalError> + Send + 'static) -> impl Future<Output = Result<R, NodeError>> + Send {
             NodeHandle::with_wal(self, work)
+        }
+        fn send_to_wal<R>(&self, work: impl FnOnce(&mut Wal) -> Result<R, WalError> + Send + 'static) -> Result<oneshot::Receiver<R>, NodeError> {
+            NodeHandle::send_to_wal(self, work)
         }
         fn request_snapshot_record(&self) -> Result<(), NodeError> { self.send_apply(ApplyInput::Checkpoint(AfterCheckpoint::Mark)) }
         fn reader(&self) -> &Reader { &self.shared.reader }

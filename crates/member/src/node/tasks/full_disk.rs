@@ -1,17 +1,18 @@
 //! Keeps the reserve, and acts on a disk that fills up (ADR 44).
 //!
-//! If the other members have a quorum with free space, the cluster keeps accepting writes, and this member stops before its reserve
-//! is gone. Otherwise it raises the NOSPACE alarm, which `space` disarms.
+//! A member that needs more space than there is first shortens its WAL. If that is not enough and the other members have a quorum
+//! with free space, the cluster keeps accepting writes, and this member stops before its reserve is gone. Otherwise it raises the
+//! NOSPACE alarm, which `space` disarms.
 
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::{mpsc, oneshot};
 
-use crate::node::disk_space::{Measurement, SpacePolicy, SpaceState, Volume};
+use crate::node::disk_space::{Demand, Measurement, SpacePolicy, SpaceState, Verdict, Volume};
 use crate::node::error::Failure;
-use crate::node::repair::online::retire;
 use crate::node::tasks::capabilities::{
-    DiskState, MaintainStorage, Observe, Propose, QueryPeers, SetAlarms,
+    DiskState, MaintainStorage, Observe, QueryPeers, SetAlarms,
 };
 use etcd_base::disk::ReserveDisk;
 use etcd_base::pb::etcdserverpb::AlarmType;
@@ -26,57 +27,23 @@ const FAST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Ends when it has stopped the member.
 pub(crate) async fn run(
-    node: impl MaintainStorage + Propose + QueryPeers + SetAlarms,
+    node: impl MaintainStorage + QueryPeers + SetAlarms,
     disk: ReserveDisk,
     failures: mpsc::UnboundedSender<Failure>,
 ) {
-    let (settings, metrics) = (node.settings(), metrics::global());
-    let unit = settings.wal_segment_bytes;
-    let volumes = Volume::of_member(settings);
-    let mut policies: Vec<_> = volumes.iter().map(|_| SpacePolicy::default()).collect();
-    let mut trimming = None;
+    let settings = node.settings();
+    let mut keeper = SpaceKeeper::new(node.clone(), disk);
     loop {
-        let (volumes, disk) = (volumes.clone(), disk.clone());
-        let measure =
-            move || -> Vec<_> { volumes.iter().map(|it| measure(it, &disk, unit)).collect() };
-        let Ok(measurements) = tokio::task::spawn_blocking(measure).await else {
+        let check = move || (keeper.check(Volume::measure), keeper);
+        let Ok((checked, returned)) = tokio::task::spawn_blocking(check).await else {
             return;
         };
-        let content_bytes = node.view().size_bytes.unsigned_abs();
-        let pending_bytes = metrics.checkpoint_lag_bytes.get().max(0).unsigned_abs();
-        let judged = policies.iter_mut().zip(&measurements);
-        let states = judged.filter_map(|(policy, now)| {
-            now.map(|now| policy.judge(now.unit(unit), now, content_bytes, pending_bytes))
-        });
-        let (before, state) = (
-            node.space().state(),
-            states.fold(SpaceState::default(), SpaceState::or),
-        );
-        let Some(free_bytes) = measurements.iter().flatten().map(|it| it.free_bytes).min() else {
-            tokio::time::sleep(INTERVAL).await;
-            continue;
-        };
-        node.space().set_state(state);
-        report(before, state, free_bytes);
-        let is_trimming = trimming
-            .as_ref()
-            .is_some_and(|it: &tokio::task::JoinHandle<()>| !it.is_finished());
-        if state.is_tight != before.is_tight || state.is_full && !before.is_full && !is_trimming {
-            trimming = Some(tokio::spawn(trim_log(node.clone())));
-        }
-        // The last checkpoint and the next start need space too, so the log's shrinking is not waited for.
-        let mut measured = measurements.iter().flatten();
-        let is_urgent = measured.any(|it| {
-            let unwritten_bytes = it.database_bytes.map_or(0, |_| 2 * pending_bytes);
-            it.available_bytes().saturating_sub(unwritten_bytes) < it.unit(unit) / 3
-        });
-        let is_needed = state.is_full && is_needed(&node).await;
+        keeper = returned;
+        let is_needed = checked.stops_growth && is_needed(&node).await;
         node.space().set_blocks_writes(is_needed);
         if is_needed {
             raise_alarm(&node).await;
-        } else if state.is_full && is_urgent
-            || state.is_exhausted && trimming.as_ref().is_none_or(|it| it.is_finished())
-        {
+        } else if checked.stops_member {
             // A leader that runs etcd would never disarm it.
             let own = node.identity().member_id;
             if has_own_alarm(&node) {
@@ -92,23 +59,141 @@ pub(crate) async fn run(
             );
             return drop(failures.send(Failure::orderly(text)));
         }
-        let is_near = free_bytes < FAST_SEGMENTS * unit;
-        tokio::time::sleep(if is_near { FAST_INTERVAL } else { INTERVAL }).await;
+        tokio::time::sleep(if checked.is_near {
+            FAST_INTERVAL
+        } else {
+            INTERVAL
+        })
+        .await;
     }
 }
 
-/// Also refills the reserve, unless that would take the last free space from other programs.
-fn measure(volume: &Volume, disk: &ReserveDisk, unit: u64) -> Option<Measurement> {
-    let now = volume.measure()?;
-    let unit = now.unit(unit);
-    let missing_bytes = unit.saturating_sub(now.reserve_size);
-    if missing_bytes == 0 || now.free_bytes < missing_bytes + unit / 8 {
-        return Some(now);
+/// What is left to do after a check.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Checked {
+    /// The alarm is due if the cluster needs this member.
+    pub stops_growth: bool,
+    /// The member must stop if the cluster does not need it.
+    pub stops_member: bool,
+    /// The disk could be full within [`INTERVAL`].
+    is_near: bool,
+}
+
+/// The part of the task that waits for nobody, which the simulation runs too.
+pub(crate) struct SpaceKeeper<Node> {
+    node: Node,
+    disk: ReserveDisk,
+    volumes: Vec<(Volume, SpacePolicy)>,
+    has_small_segments: bool,
+    /// The response to the last request to the WAL, as from `Wal::shorten`.
+    shortening: Option<oneshot::Receiver<(u64, Option<u64>)>>,
+    /// The last request has found nothing to remove.
+    is_wal_minimal: bool,
+}
+
+impl<Node: MaintainStorage> SpaceKeeper<Node> {
+    pub(crate) fn new(node: Node, disk: ReserveDisk) -> Self {
+        let was_stopped = node.repairs().state().has_disk_alarm;
+        let volumes = Volume::of_member(node.settings()).into_iter();
+        Self {
+            volumes: (volumes.map(|it| (it, SpacePolicy::new(was_stopped)))).collect(),
+            node,
+            disk,
+            has_small_segments: false,
+            shortening: None,
+            is_wal_minimal: false,
+        }
     }
-    if let Err(error) = disk.refill(&volume.directory, unit) {
-        tracing::debug!(%error, "failed to allocate the disk reserve");
+
+    /// Measures the volumes, and adjusts the reserves and the WAL. Blocks.
+    pub(crate) fn check(&mut self, measure: impl Fn(&Volume) -> Option<Measurement>) -> Checked {
+        // First, so that a request is never based on a measurement from before the last one.
+        let is_wal_busy = self.poll_wal();
+        let Some((verdict, free_bytes)) = self.judge(measure) else {
+            return Checked::default();
+        };
+        let space = self.node.space();
+        report(space.state(), verdict.state, free_bytes);
+        space.set_state(verdict.state);
+        if !is_wal_busy {
+            self.adjust_wal(verdict);
+        }
+        let has_no_more = verdict.wal_excess_bytes == 0 || self.is_wal_minimal;
+        Checked {
+            stops_growth: verdict.stops_growth,
+            stops_member: verdict.stops_growth
+                && (verdict.is_urgent || verdict.state.is_exhausted && has_no_more),
+            is_near: free_bytes < FAST_SEGMENTS * self.node.settings().wal_segment_bytes,
+        }
     }
-    volume.measure()
+
+    /// The worst verdict and the least free space; `None` if no file system reports its size.
+    fn judge(
+        &mut self,
+        measure: impl Fn(&Volume) -> Option<Measurement>,
+    ) -> Option<(Verdict, u64)> {
+        let node = &self.node;
+        let view = node.view();
+        // In this order, a deletion is counted at least once.
+        let demand = Demand {
+            content_bytes: view.size_bytes.unsigned_abs(),
+            tombstone_bytes: view.tombstone_bytes,
+            checkpoint_index: node.status().checkpoint_index,
+            unwritten_bytes: node.space().unwritten_bytes(),
+        };
+        drop(view);
+        let judged = self.volumes.iter_mut().filter_map(|(volume, policy)| {
+            let mut now = measure(volume)?;
+            let unit = now.unit(node.settings().wal_segment_bytes);
+            let demand = now.database_bytes.map(|_| demand).unwrap_or_default();
+            if let Some(size) = demand.reserve_size(unit, now) {
+                if let Err(error) = self.disk.refill(&volume.directory, size) {
+                    tracing::debug!(%error, "failed to allocate the disk reserve");
+                }
+                now = measure(volume)?;
+            }
+            Some((policy.judge(unit, now, demand), now.free_bytes))
+        });
+        judged.reduce(|one, other| (one.0.or(other.0), one.1.min(other.1)))
+    }
+
+    /// Returns whether the last request is still in progress.
+    fn poll_wal(&mut self) -> bool {
+        match self.shortening.as_mut().map(oneshot::Receiver::try_recv) {
+            Some(Err(TryRecvError::Empty)) => return true,
+            Some(Ok((freed_bytes, awaited))) => {
+                let is_due = awaited.is_some_and(|it| it <= self.node.status().applied_index);
+                if is_due {
+                    // If the queue is full, the next request leads here again.
+                    let _ = self.node.request_snapshot_record();
+                }
+                self.is_wal_minimal = freed_bytes == 0 && !is_due;
+            }
+            _ => self.is_wal_minimal = false,
+        }
+        self.shortening = None;
+        false
+    }
+
+    /// Gives up preallocated space first, and then the oldest entries: followers may need any of them.
+    fn adjust_wal(&mut self, verdict: Verdict) {
+        let (is_tight, excess_bytes) = (verdict.state.is_tight, verdict.wal_excess_bytes);
+        if is_tight != self.has_small_segments {
+            let bytes = self.node.settings().wal_segment_bytes;
+            let sent = self.node.send_to_wal(move |wal| {
+                wal.set_segment_bytes(if is_tight { bytes / 16 } else { bytes });
+                if is_tight {
+                    wal.rotate()?;
+                }
+                Ok((bytes, None))
+            });
+            self.has_small_segments ^= sent.is_ok();
+            self.shortening = sent.ok();
+        } else if excess_bytes > 0 {
+            let sent = self.node.send_to_wal(move |wal| wal.shorten(excess_bytes));
+            self.shortening = sent.ok();
+        }
+    }
 }
 
 fn report(before: SpaceState, state: SpaceState, free_bytes: u64) {
@@ -126,20 +211,6 @@ fn report(before: SpaceState, state: SpaceState, free_bytes: u64) {
         tracing::warn!(message_id = message_id::DISK_FULL, %free, fix, "the disk is filling up");
     } else if before.is_full && !state.is_full {
         tracing::info!(%free, "the disk is no longer full");
-    }
-}
-
-/// Sets the size of log segments and, if space is tight, removes all earlier ones.
-async fn trim_log(node: impl MaintainStorage + Propose) {
-    let member = node.clone();
-    let rotated = node.with_wal(move |wal| {
-        let small = member.space().small_segment_bytes();
-        wal.set_segment_bytes(small.unwrap_or(member.settings().wal_segment_bytes));
-        small.map(|_| wal.rotate()).transpose()
-    });
-    if let Ok(Some(())) = rotated.await {
-        // Otherwise the next snapshot records do it.
-        let _ = retire(&node, None).await;
     }
 }
 

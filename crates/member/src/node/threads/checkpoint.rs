@@ -26,11 +26,16 @@ use etcd_core::membership::Membership;
 use etcd_datadir::migration::snap_file;
 use etcd_datadir::state::State;
 use etcd_platform::metrics;
-use etcd_storage::store::{Checkpoint, DEFRAGMENT_STEP_BYTES, Defragmented, Store, StoreError};
+use etcd_storage::store::{
+    Bucket, Checkpoint, DEFRAGMENT_STEP_BYTES, Defragmented, Store, StoreError,
+};
 
 /// Interval of snapshot records in bytes of log; limits how much log a restart reads in addition to entries not yet
 /// checkpointed.
 const UNMARKED_LOG_BYTES_MAX: usize = 16 << 20;
+/// Removing a revision copies up to two pages in each table. The old ones are only free after the commit.
+const REMOVAL_BYTES: u64 = 16 << 10;
+const REMOVALS_MIN: u64 = 8;
 
 pub(crate) struct CheckpointStage {
     disk: Arc<dyn Disk>,
@@ -108,22 +113,21 @@ impl CheckpointStage {
     }
 
     fn write(&mut self, task: CheckpointTask) -> Result<(), StoreError> {
-        let (checkpoint, log_bytes) = (task.checkpoint, task.log_bytes);
-        let written = self.watched(|store| store.write(&checkpoint))?;
-        let metrics = metrics::global();
-        // Alerts take this for the speed of the disk. In etcd, hardly any other time passes during a commit.
-        metrics.backend_commit.observe_duration(written.commit);
-        metrics
-            .backend_commit_write
-            .observe_duration(written.commit);
-        metrics
-            .backend_commit_spill
-            .observe_duration(written.prepare);
-        metrics.checkpoint_lag_bytes.add(-(log_bytes as i64));
-        self.shared.frozen_views.written(written.bytes);
-        self.measure();
+        let (mut checkpoint, log_bytes) = (task.checkpoint, task.log_bytes);
+        let removals_max = self.removals_max();
+        let parts = split_removals(&mut checkpoint, removals_max);
+        let mut written_bytes = self.commit(&checkpoint)?;
+        self.shared.disk_space.written(task.disk_bytes);
         self.shared.values.durable(task.revision);
         self.shared.values.forget(&checkpoint.removed);
+        for part in parts {
+            written_bytes += self.commit(&part)?;
+            self.shared.values.forget(&part.removed);
+        }
+        metrics::global()
+            .checkpoint_lag_bytes
+            .add(-(log_bytes as i64));
+        self.measure();
         let status = &self.shared.checkpoint_status;
         let index = checkpoint.applied_index;
         status.index.store(index, Ordering::Release);
@@ -137,7 +141,31 @@ impl CheckpointStage {
         }
         self.mark_in_log(checkpoint, task.snapshot, &task.membership);
         self.follow_up(task.then);
-        self.outpace(written.bytes)
+        self.outpace(written_bytes)
+    }
+
+    /// How many revisions one transaction can remove with the free space and a small part of the reserve.
+    fn removals_max(&self) -> usize {
+        let spare_bytes = self.shared.settings.wal_segment_bytes / 16;
+        self.store.free_bytes().map_or(usize::MAX, |free_bytes| {
+            REMOVALS_MIN.max(free_bytes.saturating_add(spare_bytes) / REMOVAL_BYTES) as usize
+        })
+    }
+
+    /// Writes one transaction, and returns its size.
+    fn commit(&mut self, checkpoint: &Checkpoint) -> Result<u64, StoreError> {
+        let written = self.watched(|store| store.write(checkpoint))?;
+        let metrics = metrics::global();
+        // Alerts take this for the speed of the disk. In etcd, hardly any other time passes during a commit.
+        metrics.backend_commit.observe_duration(written.commit);
+        metrics
+            .backend_commit_write
+            .observe_duration(written.commit);
+        metrics
+            .backend_commit_spill
+            .observe_duration(written.prepare);
+        self.shared.frozen_views.written(written.bytes);
+        Ok(written.bytes)
     }
 
     /// Copies more than a checkpoint has added, so that a defragmentation with a caller ends under any load.
@@ -229,8 +257,11 @@ impl CheckpointStage {
 
     fn admit_defragmentation(&mut self) -> Result<(), StoreError> {
         let free_bytes = self.store.free_bytes();
-        let is_tight = self.shared.disk_space.state().is_tight;
-        self.shrink.limit_reserve(free_bytes.filter(|_| is_tight));
+        let is_tight = |free_bytes: &u64| {
+            self.shared.disk_space.state().is_tight
+                || *free_bytes < 2 * self.shared.settings.wal_segment_bytes
+        };
+        self.shrink.limit_reserve(free_bytes.filter(is_tight));
         self.shrink.require_space(self.store.size()?, free_bytes)
     }
 
@@ -293,9 +324,7 @@ impl CheckpointStage {
     fn mark_in_log(&mut self, checkpoint: Checkpoint, snapshot: Option<u64>, members: &Membership) {
         let (index, term) = (checkpoint.applied_index, checkpoint.applied_term);
         let is_due = snapshot.is_some();
-        let bytes_max = self.shared.disk_space.small_segment_bytes();
-        let bytes_max = bytes_max.map_or(UNMARKED_LOG_BYTES_MAX, |bytes| bytes as usize);
-        if !is_due && self.unmarked_log_bytes < bytes_max {
+        if !is_due && self.unmarked_log_bytes < UNMARKED_LOG_BYTES_MAX {
             return;
         }
         if let Some(former_index) = snapshot {
@@ -338,5 +367,60 @@ impl CheckpointStage {
             let path = snap_dir.display();
             tracing::warn!(%path, %error, "cannot write the .snap file that etcd's tools read");
         }
+    }
+}
+
+/// Moves too many removals to checkpoints that follow this one. A start can resume the compaction after each: old revisions go
+/// first, so that no deleted key returns, and the last one records that the compaction has finished.
+fn split_removals(checkpoint: &mut Checkpoint, removals_max: usize) -> Vec<Checkpoint> {
+    if checkpoint.removed.len() <= removals_max {
+        return Vec::new();
+    }
+    let mut removed = std::mem::take(&mut checkpoint.removed);
+    removed.sort_unstable();
+    let parts = removed.chunks(removals_max).map(|removed| Checkpoint {
+        applied_index: checkpoint.applied_index,
+        applied_term: checkpoint.applied_term,
+        conf_state: checkpoint.conf_state.clone(),
+        removed: removed.to_vec(),
+        ..Checkpoint::default()
+    });
+    let mut parts: Vec<_> = parts.collect();
+    if let Some(last) = parts.last_mut() {
+        let finished = checkpoint.buckets.extract_if(.., |write| {
+            write.bucket == Bucket::Meta && write.key == "finishedCompactRev"
+        });
+        last.buckets = finished.collect();
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etcd_base::types::Revision;
+    use etcd_storage::store::BucketWrite;
+
+    #[test]
+    fn a_split_compaction_removes_old_revisions_first_and_finishes_last() {
+        let marks = ["scheduledCompactRev", "finishedCompactRev"]
+            .map(|name| BucketWrite::put(Bucket::Meta, name, "9"));
+        let mut checkpoint = Checkpoint {
+            removed: [7, 2, 5].map(|main| Revision::new(main, 0)).into(),
+            buckets: marks.to_vec(),
+            ..Checkpoint::default()
+        };
+        assert!(split_removals(&mut checkpoint, 3).is_empty());
+        let parts = split_removals(&mut checkpoint, 2);
+        let all = std::iter::once(checkpoint).chain(parts);
+        let mains = |it: &Checkpoint| Vec::from_iter(it.removed.iter().map(|it| it.main));
+        assert_eq!(
+            Vec::from_iter(all.map(|it| (mains(&it), it.buckets))),
+            [
+                (vec![], marks[..1].to_vec()),
+                (vec![2, 5], vec![]),
+                (vec![7], marks[1..].to_vec())
+            ]
+        );
     }
 }

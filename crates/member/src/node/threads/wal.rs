@@ -21,8 +21,6 @@ use etcd_storage::wal::{Wal, WalError};
 const GROUP_WRITES_MAX: usize = 1024;
 /// Maximum time between iterations without work, so that a watchdog sees that the thread is alive.
 const IDLE_ROUND: Duration = Duration::from_secs(1);
-/// Number of segments kept on a nearly full disk.
-const TIGHT_SEGMENTS_MAX: usize = 3;
 /// Slower fsyncs are logged.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
@@ -112,14 +110,8 @@ impl WalStage {
                     let began = Instant::now();
                     self.wal.append_snapshot(index, term, &conf_state)?;
                     metrics.snap_fsync.observe_duration(began.elapsed());
-                    // On a nearly full disk, a lagging member gets a snapshot instead.
-                    let (kept_behind, segments_max) = if self.shared.disk_space.state().is_tight {
-                        (index, TIGHT_SEGMENTS_MAX)
-                    } else {
-                        (kept_behind, self.shared.settings.wal_segments_max)
-                    };
                     self.wal.release_to(kept_behind);
-                    self.purge(segments_max)?;
+                    self.purge(self.shared.settings.wal_segments_max)?;
                     metrics.snap_save.observe_duration(began.elapsed());
                 }
                 WalTask::Run(run) => run(&mut self.wal)?,

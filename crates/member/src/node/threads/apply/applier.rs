@@ -78,6 +78,7 @@ struct Batch {
 struct CheckpointDue {
     last: Instant,
     bytes: usize,
+    disk_bytes: u64,
     applied_index: u64,
     /// Index of the last snapshot of raft.
     snapshot_index: u64,
@@ -91,6 +92,7 @@ impl CheckpointDue {
         Self {
             last: now,
             bytes: 0,
+            disk_bytes: 0,
             applied_index,
             snapshot_index,
             then: Vec::new(),
@@ -151,6 +153,7 @@ impl Applier {
         metrics::global()
             .checkpoint_lag_bytes
             .add(-(self.checkpoint.bytes as i64));
+        self.shared.disk_space.written(self.checkpoint.disk_bytes);
         std::mem::take(&mut self.checkpoint.then)
     }
 
@@ -267,6 +270,10 @@ impl Applier {
         metrics::global()
             .checkpoint_lag_bytes
             .add(batch.log_bytes as i64);
+        let changes = batch.changes.iter().flat_map(|changes| changes.iter());
+        let disk_bytes = changes.map(Change::disk_bytes).sum();
+        self.checkpoint.disk_bytes += disk_bytes;
+        self.shared.disk_space.applied(disk_bytes);
         failpoint::hit("beforeWritebackBuf");
         self.publish(batch.changes)?;
         failpoint::hit("afterWritebackBuf");
@@ -444,6 +451,7 @@ impl Applier {
             checkpoint,
             revision: published.mvcc.revision(),
             log_bytes: due.bytes,
+            disk_bytes: due.disk_bytes,
             snapshot,
             membership: published.membership.clone(),
             then: due.then,
