@@ -22,7 +22,7 @@ use etcd_base::disk::{Access, Disk, RealDisk};
 use etcd_config::diagnostics::contradictions::Expected;
 use etcd_config::diagnostics::{ProblemKind, pitfalls};
 use etcd_config::{self as config, Check, Config, Done, Problem, Unit, exit_code_of};
-use etcd_datadir::migration::summarize;
+use etcd_datadir::migration::{self, Rejection, summarize};
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 
@@ -360,10 +360,14 @@ fn is_made_by_systemd(directory: &Path, unit: &Unit) -> bool {
 
 /// Removes the URLs of sockets that are free as soon as the running member has stopped, or that systemd listens on for it.
 fn leave_out_own(config: &mut Config, check: &Check) {
-    let runs = is_in_use(&config.member.member_dir());
-    let own = fs::metadata(config.member.member_dir())
-        .map(|found| found.uid())
-        .ok();
+    let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+    // Upstream etcd only locks its WAL.
+    let runs = is_in_use(&member_dir)
+        || matches!(
+            migration::lock(&RealDisk, &member_dir, &wal_dir),
+            Err(Rejection::InUse(_))
+        );
+    let own = fs::metadata(&member_dir).map(|found| found.uid()).ok();
     let listening = listening();
     let is_listening = || {
         let unit = check.unit.as_ref();

@@ -29,7 +29,7 @@ use etcd_platform::tls::{self, CertificateDer};
 const PEER_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Further addresses that are connected to the peer port are not tried.
 const SOURCES_MAX: usize = 16;
-const RESPONSE_BYTES_MAX: u64 = 4096;
+const RESPONSE_BYTES_MAX: usize = 4096;
 
 pub(super) struct PeerCheck {
     http: HttpClient,
@@ -174,17 +174,15 @@ async fn ask_version(url: &Url, stream: &mut Stream) -> io::Result<()> {
     } else {
         url.authority()
     };
-    let request = format!("GET /version HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    let request = format!("GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n");
     // If this fails, reading says why.
     let _ = stream.write_all(request.as_bytes()).await;
     let _ = stream.flush().await;
-    stream.read_u8().await?;
-    // Unread data would reset the connection, which the peer logs.
-    let _ = stream
-        .take(RESPONSE_BYTES_MAX)
-        .read_to_end(&mut Vec::new())
-        .await;
-    Ok(())
+    // Not up to the end of the stream: etcd may take seconds to close it.
+    match stream.read(&mut vec![0; RESPONSE_BYTES_MAX]).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(()),
+    }
 }
 
 /// `None` if the peer is down and has nothing to verify.

@@ -1,10 +1,13 @@
 //! `etcd config check` and `etcdctl doctor` verify the peers that are running.
 
 use std::fs;
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use etcd_base::disk::RealDisk;
+use etcd_datadir::migration;
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
@@ -156,6 +159,25 @@ fn config_check_verifies_a_running_peer_in_both_directions() {
     let _peer = start(directory, &url, "--peer-cert-file=@server.crt");
     let (passes, text) = check(directory, &url, "");
     assert!(passes && text.contains("--peer-client-cert-file"), "{text}");
+}
+
+/// Before a migration, the member that is running is upstream etcd.
+#[test]
+fn the_ports_of_a_member_that_only_locks_its_wal_count_as_free() {
+    let mut member = Member::start(&[]);
+    member.terminate();
+    let directory = member.data_dir().join("member");
+    let _lock = migration::lock(&RealDisk, &directory, &directory.join("wal")).unwrap();
+    let _port = TcpListener::bind(&member.peer_endpoint).unwrap();
+    let (passes, text) = run(Command::new(env!("CARGO_BIN_EXE_etcd")).args([
+        "config",
+        "check",
+        &format!("--data-dir={}", member.data_dir().display()),
+        &format!("--listen-peer-urls=http://{}", member.peer_endpoint),
+        &format!("--listen-client-urls=http://{}", member.endpoint),
+        &format!("--advertise-client-urls=http://{}", member.endpoint),
+    ]));
+    assert!(passes, "{text}");
 }
 
 #[test]
