@@ -26,9 +26,12 @@ pub fn peer_http_options(config: &Config) -> Result<HttpOptions, tls::TlsError> 
 /// The options for the run in which a member bootstraps or joins. As in etcd, only then must members that are found in DNS,
 /// and have no CA of their own, have certificates for the domain.
 pub fn bootstrap_http_options(config: &Config) -> Result<HttpOptions, tls::TlsError> {
+    http_options(config, certified_domain(config))
+}
+
+fn certified_domain(config: &Config) -> Option<String> {
     let domain = &config.cluster.discovery_domain;
-    let is_required = !domain.is_empty() && config.peer_tls.trusted_ca_file.is_none();
-    http_options(config, is_required.then(|| domain.clone()))
+    (!domain.is_empty() && config.peer_tls.trusted_ca_file.is_none()).then(|| domain.clone())
 }
 
 fn http_options(
@@ -50,6 +53,8 @@ fn http_options(
         trusted_ca_file: options.trusted_ca_file.clone(),
         certificate,
         server_name,
+        // Earlier releases required it in every run, so certificates may have no other name.
+        alternative_name: certified_domain(config),
         insecure_skip_verify: is_self_signed,
         allowed_common_names: options.allowed_cns.clone(),
         allowed_host_names: options.allowed_hostnames.clone(),
@@ -120,16 +125,22 @@ mod tests {
     #[test]
     fn the_discovery_domain_is_only_required_by_the_bootstrap() {
         let config = config_of(&["--discovery-srv=etcd.test"]);
-        let made = rcgen::generate_simple_self_signed(["a.etcd.test".to_owned()]).unwrap();
-        let is_for_host = |options: HttpOptions| {
+        let is_accepted = |name: &str, options: HttpOptions| {
+            let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
             let checked = options
                 .tls
                 .unwrap()
                 .check("a.etcd.test", std::slice::from_ref(made.cert.der()));
             !matches!(checked, Err(tls::VerificationError::NotForHost(_)))
         };
-        assert!(!is_for_host(bootstrap_http_options(&config).unwrap()));
-        assert!(is_for_host(peer_http_options(&config).unwrap()));
+        for (name, expected) in [
+            ("a.etcd.test", [false, true]),
+            ("etcd.test", [true, true]),
+            ("b.etcd.test", [false, false]),
+        ] {
+            let runs = [bootstrap_http_options(&config), peer_http_options(&config)];
+            assert_eq!(runs.map(|it| is_accepted(name, it.unwrap())), expected, "{name}");
+        }
     }
 
     #[test]

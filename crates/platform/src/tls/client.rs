@@ -30,6 +30,8 @@ pub struct ClientOptions {
     pub certificate: Option<(PathBuf, PathBuf)>,
     /// The name expected in the server's certificate, if it is not the host name.
     pub server_name: Option<String>,
+    /// A name that is accepted in the server's certificate besides the expected one.
+    pub alternative_name: Option<String>,
     /// Accepts any server certificate.
     pub insecure_skip_verify: bool,
     /// Common names accepted in the server's certificate; empty: all.
@@ -166,6 +168,7 @@ impl Loaded {
         };
         let verifier = Arc::new(ServerVerifier {
             trust,
+            alternative_name: options.alternative_name.clone().and_then(|it| it.try_into().ok()),
             allowed: Allowed::new(&options.allowed_common_names, &options.allowed_host_names)?,
             algorithms,
         });

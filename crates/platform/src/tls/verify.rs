@@ -170,6 +170,7 @@ impl ClientCertVerifier for ClientVerifier {
 pub(super) struct ServerVerifier {
     /// `None`: accepts any certificate.
     pub(super) trust: Option<Trust>,
+    pub(super) alternative_name: Option<ServerName<'static>>,
     pub(super) allowed: Allowed,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
@@ -187,7 +188,10 @@ impl ServerVerifier {
             return Ok(());
         };
         let certificates = parse(end_entity, others)?;
-        certificates[0].check_host(host)?;
+        let alternative = self.alternative_name.as_ref();
+        if alternative.is_none_or(|name| certificates[0].check_host(name).is_err()) {
+            certificates[0].check_host(host)?;
+        }
         trust.check(&certificates, Purpose::Server, now)
     }
 }

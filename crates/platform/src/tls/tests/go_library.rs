@@ -65,6 +65,7 @@ impl Report {
             trust
         };
         let of_servers = ServerVerifier {
+            alternative_name: None,
             trust: Some(trust()),
             allowed: Allowed::Any,
             algorithms,
