@@ -158,7 +158,11 @@ fn decisions() -> Decisions {
 }
 
 /// `None`: either outcome is right.
-fn admits(who: &str, caller: Caller, listener: &Listener, protocol: Protocol) -> Option<bool> {
+fn admits(who: &str, caller: Caller, listener: &Listener, probe: &Probe) -> Option<bool> {
+    let protocol = probe.protocol;
+    let is_own_list = listener.pages == "proxy" && probe.route.ends_with("/MemberList");
+    let who = if is_own_list { "anyone" } else { who };
+    let is_nameless = listener.transport == Transport::ClientCa && protocol == Protocol::Grpc;
     let caller = match caller {
         _ if listener.transport == Transport::PeerCa => Member,
         ForeignPage if protocol == Protocol::WebSocket => return Some(false),
@@ -166,6 +170,7 @@ fn admits(who: &str, caller: Caller, listener: &Listener, protocol: Protocol) ->
         ForeignPage => Root,
         // Any page can make a browser send its certificate.
         PermittedCertificate | RootCertificate if protocol == Protocol::WebSocket => Anonymous,
+        Anonymous | Member if is_nameless => Stranger,
         PermittedCertificate => Permitted,
         RootCertificate => Root,
         other => other,
@@ -493,13 +498,12 @@ impl World {
                 let (outcome, text) = self
                     .attempt(listener, certificate, probe.protocol, request)
                     .await;
-                let expected =
-                    match decision.map(|it| admits(it.who, caller, listener, probe.protocol)) {
-                        None => Outcome::Absent,
-                        Some(Some(true)) => Outcome::Admitted,
-                        Some(Some(false)) => Outcome::Denied,
-                        Some(None) => continue,
-                    };
+                let expected = match decision.map(|it| admits(it.who, caller, listener, probe)) {
+                    None => Outcome::Absent,
+                    Some(Some(true)) => Outcome::Admitted,
+                    Some(Some(false)) => Outcome::Denied,
+                    Some(None) => continue,
+                };
                 if outcome != expected {
                     let (name, Probe { protocol, path, .. }) = (listener.name, probe);
                     wrong.push(format!(
