@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::certificate::{Certificate, Purpose};
 use super::chain::Trust;
@@ -88,8 +88,9 @@ pub fn server_rejections(options: &ServerOptions, hosts: &[&str], roots: Roots<'
     let chain = chain_in(&options.cert_file);
     let chain = parsed(&chain);
     let mut found = defects(&chain, Purpose::Server, roots, options);
-    let names = hosts.iter().flat_map(|host| ServerName::try_from(*host));
-    let mismatches = names.filter_map(|name| chain.first()?.check_host(&name).err());
+    let mismatches = hosts
+        .iter()
+        .filter_map(|host| chain.first()?.check_name(host).err());
     found.extend(mismatches.map(|reason| reason.to_string()));
     found
 }

@@ -91,7 +91,8 @@ fn read_version(fields: &mut Der<'_>) -> Option<i64> {
     if !fields.is_at(0xa0) {
         return Some(1);
     }
-    let encoded = fields.enter(0xa0)?.number(INTEGER)?;
+    let mut field = fields.enter(0xa0)?;
+    let encoded = field.number(INTEGER).filter(|_| field.is_empty())?;
     (0..3).contains(&encoded).then(|| encoded + 1)
 }
 

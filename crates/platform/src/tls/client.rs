@@ -17,7 +17,7 @@ use super::certificate::Purpose;
 use super::defect::FileError;
 use super::error::HandshakeError;
 use super::files::{self, Watched};
-use super::verify::{Allowed, ServerVerifier};
+use super::verify::{Allowed, NamedVerifier, ServerVerifier};
 use super::{Protocol, TlsError, TlsFailure, VerificationError, handshake_error_text};
 use crate::environment::Environment;
 
@@ -115,11 +115,16 @@ impl Client {
         stream: S,
         protocol: &str,
     ) -> io::Result<TlsStream<S>> {
-        let name = self.server_name(host).map_err(|text| {
-            let failure = Some(TlsFailure::Other);
-            io::Error::other(HandshakeError { failure, text })
-        })?;
-        let connector = TlsConnector::from(self.config());
+        let (written, mut config) = (self.server_name(host), self.config());
+        // rustls drops a final dot, and rejects names that Go accepts, such as `node.1`. Those are not sent to the server.
+        let name = ServerName::try_from(written.to_owned());
+        if name.is_err() || written.ends_with('.') {
+            let verifier = NamedVerifier::new(self.current.load().verifier.clone(), written);
+            let mut config = Arc::make_mut(&mut config).dangerous();
+            config.set_certificate_verifier(Arc::new(verifier));
+        }
+        let name = name.unwrap_or(ServerName::from(std::net::Ipv4Addr::UNSPECIFIED));
+        let connector = TlsConnector::from(config);
         let connector = connector.with_alpn(vec![protocol.as_bytes().to_vec()]);
         let connected = connector.connect(name, stream).await;
         connected.map_err(|error| {
@@ -143,16 +148,13 @@ impl Client {
         let [own, others @ ..] = certificates else {
             return Err(VerificationError::Unfit("no certificate".to_owned()));
         };
-        let host = self.server_name(host).map_err(VerificationError::Unfit)?;
         let verifier = self.current.load().verifier.clone();
-        verifier.check(&host, own, others, UnixTime::now())
+        verifier.check(self.server_name(host), own, others, UnixTime::now())
     }
 
     /// The name expected in the server's certificate.
-    fn server_name(&self, host: &str) -> Result<ServerName<'static>, String> {
-        let name = self.options.server_name.as_deref().unwrap_or(host);
-        ServerName::try_from(name.to_owned())
-            .map_err(|_| format!("tls: {name:?} is not a valid server name"))
+    fn server_name<'a>(&'a self, host: &'a str) -> &'a str {
+        self.options.server_name.as_deref().unwrap_or(host)
     }
 }
 
@@ -168,7 +170,7 @@ impl Loaded {
         };
         let verifier = Arc::new(ServerVerifier {
             trust,
-            alternative_name: options.alternative_name.clone().and_then(|it| it.try_into().ok()),
+            alternative_name: options.alternative_name.clone(),
             allowed: Allowed::new(&options.allowed_common_names, &options.allowed_host_names)?,
             algorithms,
         });

@@ -54,17 +54,21 @@ impl Certificate<'_> {
 
     /// Checks that it is valid for a host. Errors have the text of Go's library.
     pub fn check_host(&self, host: &ServerName<'_>) -> Result<(), VerificationError> {
-        if self.is_for_host(host) {
+        self.check_name(&host.to_str())
+    }
+
+    /// The same for a host as it was written.
+    pub(super) fn check_name(&self, wanted: &str) -> Result<(), VerificationError> {
+        if self.has_allowed_name(wanted) {
             return Ok(());
         }
-        let wanted = host.to_str();
-        let is_address = matches!(host, ServerName::IpAddress(_));
+        let is_address = wanted.parse::<IpAddr>().is_ok();
         let names = self.extensions.names.iter();
         let alike = names.filter(|name| matches!(name, Name::Address(_)) == is_address);
         let alike = alike.filter_map(Name::host).collect::<Vec<_>>().join(", ");
         let is_common_name = || {
             let name = self.common_name();
-            name.is_some_and(|name| name.eq_ignore_ascii_case(&wanted))
+            name.is_some_and(|name| name.eq_ignore_ascii_case(wanted))
         };
         Err(VerificationError::NotForHost(if !alike.is_empty() {
             format!("certificate is valid for {alike}, not {wanted}")

@@ -571,6 +571,30 @@ async fn without_a_ca_file_the_bundle_and_the_directories_of_the_system_are_trus
 }
 
 #[tokio::test]
+async fn a_server_is_verified_for_the_name_as_it_was_dialled() {
+    let files = Files::new();
+    let names = ["absolute.example.", "relative.example", "node.1"];
+    (files.authority).write(files.dir.path(), "server", "server", &names, 10);
+    let acceptor = TlsAcceptor::from(Server::load(files.options()).unwrap().config());
+    let client = Client::load(ClientOptions {
+        trusted_ca_file: Some(files.path("ca.crt")),
+        ..ClientOptions::default()
+    })
+    .unwrap();
+    for (host, is_accepted) in [
+        ("absolute.example.", true),
+        ("absolute.example", false),
+        ("relative.example.", true),
+        ("node.1", true),
+        ("node.2", false),
+    ] {
+        let (near, far) = duplex(64 * 1024);
+        let (connected, _) = tokio::join!(client.connect(host, near, "h2"), acceptor.accept(far));
+        assert_eq!(connected.is_ok(), is_accepted, "{host}");
+    }
+}
+
+#[tokio::test]
 async fn self_signed_certificates_serve_and_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let directory = dir.path().join("fixtures/client");

@@ -1,6 +1,7 @@
 //! Certificate verifiers for rustls: of clients, including revocation and restrictions, and of servers.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -170,7 +171,7 @@ impl ClientCertVerifier for ClientVerifier {
 pub(super) struct ServerVerifier {
     /// `None`: accepts any certificate.
     pub(super) trust: Option<Trust>,
-    pub(super) alternative_name: Option<ServerName<'static>>,
+    pub(super) alternative_name: Option<String>,
     pub(super) allowed: Allowed,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
@@ -179,7 +180,7 @@ impl ServerVerifier {
     /// Verifies a server's certificate chain.
     pub(super) fn check(
         &self,
-        host: &ServerName<'_>,
+        host: &str,
         end_entity: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
         now: UnixTime,
@@ -188,11 +189,24 @@ impl ServerVerifier {
             return Ok(());
         };
         let certificates = parse(end_entity, others)?;
-        let alternative = self.alternative_name.as_ref();
-        if alternative.is_none_or(|name| certificates[0].check_host(name).is_err()) {
-            certificates[0].check_host(host)?;
+        let alternative = self.alternative_name.as_deref();
+        if alternative.is_none_or(|name| certificates[0].check_name(name).is_err()) {
+            certificates[0].check_name(host)?;
         }
         trust.check(&certificates, Purpose::Server, now)
+    }
+
+    /// Also applies the allow list.
+    fn verify(
+        &self,
+        host: &str,
+        end_entity: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.check(host, end_entity, others, now)?;
+        self.allowed.check(&Certificate::parse(end_entity)?)?;
+        Ok(ServerCertVerified::assertion())
     }
 }
 
@@ -205,9 +219,40 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(server_name, end_entity, intermediates, now)?;
-        self.allowed.check(&Certificate::parse(end_entity)?)?;
-        Ok(ServerCertVerified::assertion())
+        self.verify(&server_name.to_str(), end_entity, intermediates, now)
+    }
+
+    signatures!();
+}
+
+/// Verifies a server for a name that rustls would change or reject.
+#[derive(Debug)]
+pub(super) struct NamedVerifier {
+    verifier: Arc<ServerVerifier>,
+    name: String,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl NamedVerifier {
+    pub(super) fn new(verifier: Arc<ServerVerifier>, name: &str) -> Self {
+        Self {
+            algorithms: verifier.algorithms,
+            verifier,
+            name: name.to_owned(),
+        }
+    }
+}
+
+impl ServerCertVerifier for NamedVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        (self.verifier).verify(&self.name, end_entity, intermediates, now)
     }
 
     signatures!();

@@ -17,14 +17,12 @@ use tokio::net::UnixStream;
 
 use super::super::chain::Trust;
 use super::super::fuzz::verify_chain;
-use super::super::verify::{Allowed, ClientVerifier, ServerVerifier};
+use super::super::verify::{Allowed, ClientVerifier, NamedVerifier, ServerVerifier};
 use super::*;
 
 const QUICK_SEEDS: u64 = 3000;
 /// Chains that also go through the fuzz target, whose assertions must hold for them.
 const FUZZED_ONE_IN: u64 = 29;
-/// A difference that does not depend on the chain.
-const HOST_NAME: &str = "whose last label is numeric";
 
 /// A line of the generator's output, which describes the fields.
 #[derive(Debug, Deserialize)]
@@ -74,13 +72,11 @@ impl Report {
         let sent = decode(&self.sent);
         let now = UnixTime::since_unix_epoch(Duration::from_secs(self.now));
         let text = |error: rustls::Error| handshake_error_text(&io::Error::other(error));
-        let host = ServerName::try_from(self.host.as_str()).map_err(|it| it.to_string());
-        let as_server = host.and_then(|host| {
-            let verified = of_servers.verify_server_cert(&sent[0], &sent[1..], &host, &[], now);
-            verified.map(drop).map_err(text)
-        });
+        let of_servers = NamedVerifier::new(Arc::new(of_servers), &self.host);
+        let ignored = ServerName::try_from("ignored").unwrap();
+        let as_server = of_servers.verify_server_cert(&sent[0], &sent[1..], &ignored, &[], now);
         let as_client = of_clients.verify_client_cert(&sent[0], &sent[1..], now);
-        [as_server, as_client.map(drop).map_err(text)]
+        [as_server.map(drop), as_client.map(drop)].map(|it| it.map_err(text))
     }
 
     /// Loads the trusted certificates from a file, and lets the generator present the chain.
@@ -115,14 +111,8 @@ impl Report {
         theirs: &str,
         ours: &Result<(), String>,
     ) -> Result<String, String> {
-        let is_host_unusable =
-            role == "server" && ServerName::try_from(self.host.as_str()).is_err();
         let known = self.differences.iter().flatten().next().map(String::as_str);
-        match (
-            theirs,
-            ours,
-            known.or(is_host_unusable.then_some(HOST_NAME)),
-        ) {
+        match (theirs, ours, known) {
             ("", Ok(()), _) => Ok("accepted".to_owned()),
             ("", Err(_), Some(difference)) if is_documented(difference) => {
                 Ok(format!("only Go accepts: {difference}"))
