@@ -139,7 +139,11 @@ mod tests {
             ("b.etcd.test", [false, false]),
         ] {
             let runs = [bootstrap_http_options(&config), peer_http_options(&config)];
-            assert_eq!(runs.map(|it| is_accepted(name, it.unwrap())), expected, "{name}");
+            assert_eq!(
+                runs.map(|it| is_accepted(name, it.unwrap())),
+                expected,
+                "{name}"
+            );
         }
     }
 

@@ -241,7 +241,10 @@ impl Files {
     fn continuation(&self, loaded: &Loaded) -> Option<Vec<Entry>> {
         let (wal_dir, applied) = (self.wal_dir.as_ref()?, loaded.applied_index);
         let restore_id = wal::metadata(&RealDisk, wal_dir).ok()?.restore_id;
-        let entries = self.read_log(wal_dir, (applied, loaded.applied_term)).ok()?.ok();
+        let entries = self
+            .read_log(wal_dir, (applied, loaded.applied_term))
+            .ok()?
+            .ok();
         entries.filter(|_| loaded.restore_id.is_none_or(|id| Some(id) == restore_id))
     }
 

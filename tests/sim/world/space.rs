@@ -26,6 +26,8 @@ const KEY_BYTES: usize = 200;
 /// The lease of every other key, until it expires.
 const LEASE: LeaseId = LeaseId(1 << 40);
 const LEASE_SECONDS: i64 = 12;
+/// The client waits beyond this many entries: the reserve does not grow for what is not applied yet.
+const UNAPPLIED_MAX: u64 = 4;
 /// One with a reserve, and one to see if the files have room inside.
 const FAILURES_MAX: u64 = 2;
 
@@ -149,7 +151,7 @@ impl World {
 
     /// The client and the operator.
     fn use_space(&mut self, id: u64) {
-        let request = self.next_id();
+        let (request, last_index) = (self.next_id(), self.status(id).last_index);
         let Some(machine) = self.up(id).and_then(|up| up.pipeline.machine()) else {
             return;
         };
@@ -175,7 +177,7 @@ impl World {
         } else if !has_lease && self.now < 3 * SECOND {
             let data = grant(request, LEASE.0, LEASE_SECONDS);
             self.propose(id, request, data, Writer::Nobody);
-        } else {
+        } else if last_index <= view.applied_index + UNAPPLIED_MAX {
             let put = |number| PutRequest {
                 key: format!(
                     "{:KEY_BYTES$}",

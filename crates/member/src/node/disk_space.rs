@@ -258,9 +258,10 @@ impl Demand {
     /// The size that the reserve file should get, if it should change. It leaves the last free space to other programs.
     pub(crate) fn reserve_size(self, unit: u64, now: Measurement) -> Option<u64> {
         let step = (unit / 16).max(1);
-        let wanted = unit + self.tombstone_bytes / step * step;
-        // A deletion needs its part until the next checkpoint.
-        let kept = wanted + self.unwritten_bytes;
+        // The usual checkpoint fits into the unit, so the file rarely changes.
+        let wanted = self.tombstone_bytes + self.unwritten_bytes.saturating_sub(unit / 4);
+        let wanted = unit + wanted / step * step;
+        let kept = unit + self.tombstone_bytes + self.unwritten_bytes;
         if now.reserve_size > kept + unit / 4 {
             return Some(kept);
         }

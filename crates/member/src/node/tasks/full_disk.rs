@@ -84,6 +84,8 @@ pub(crate) struct SpaceKeeper<Node> {
     node: Node,
     disk: ReserveDisk,
     volumes: Vec<(Volume, SpacePolicy)>,
+    /// Until a checkpoint has passed this entry, the reserve may be meant for entries that are still to be replayed.
+    replayed_index: u64,
     has_small_segments: bool,
     /// The response to the last request to the WAL, as from `Wal::shorten`.
     shortening: Option<oneshot::Receiver<(u64, Option<u64>)>>,
@@ -97,6 +99,7 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
         let volumes = Volume::of_member(node.settings()).into_iter();
         Self {
             volumes: (volumes.map(|it| (it, SpacePolicy::new(was_stopped)))).collect(),
+            replayed_index: node.status().commit_index,
             node,
             disk,
             has_small_segments: false,
@@ -142,11 +145,13 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
             unwritten_bytes: node.space().unwritten_bytes(),
         };
         drop(view);
+        let has_replayed = demand.checkpoint_index > self.replayed_index;
         let judged = self.volumes.iter_mut().filter_map(|(volume, policy)| {
             let mut now = measure(volume)?;
             let unit = now.unit(node.settings().wal_segment_bytes);
             let demand = now.database_bytes.map(|_| demand).unwrap_or_default();
-            if let Some(size) = demand.reserve_size(unit, now) {
+            let size = demand.reserve_size(unit, now);
+            if let Some(size) = size.filter(|size| has_replayed || *size > now.reserve_size) {
                 if let Err(error) = self.disk.refill(&volume.directory, size) {
                     tracing::debug!(%error, "failed to allocate the disk reserve");
                 }
