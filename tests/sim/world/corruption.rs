@@ -264,14 +264,12 @@ impl World {
         let Some((wal, store)) = up.pipeline.files() else {
             return;
         };
-        let mut retired = Vec::new();
+        let mut retired = 0;
         let mut scrub = || -> Result<(), Box<dyn std::error::Error>> {
             let mut log = wal.scrub()?;
             while !log.is_finished() {
                 match log.step()? {
-                    Some(corrupt) if wal.retire(Some((&corrupt, ".damaged")))? => {
-                        retired.push(corrupt.reason)
-                    }
+                    Some(corrupt) if wal.retire(Some((&corrupt, ".damaged")))? => retired += 1,
                     Some(_) => wal.rotate()?,
                     None => {}
                 }
@@ -283,7 +281,6 @@ impl World {
         let scrubbed = scrub();
         self.summary.repaired_values += store.corruption().take_repaired().len() as u64;
         self.summary.retired_segments += retired.len() as u64;
-        retired.iter().for_each(|_| self.reach("retired_segment"));
         self.reach_if_unreadable("unreadable_segment_retired", &retired.concat());
         let again = Event::Scrub(id, self.members[&id].incarnation);
         self.after(SECOND, 3 * SECOND, again);

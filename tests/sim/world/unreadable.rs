@@ -44,6 +44,25 @@ impl World {
             &[id, offset],
             format_args!("{id}: {offset} of {}", path.display()),
         );
+        if fault == FaultKind::CorruptLog {
+            self.scrub_log(id);
+        }
+    }
+
+    fn scrub_log(&mut self, id: u64) {
+        let Some((wal, _)) = self.up(id).and_then(|up| up.pipeline.files()) else {
+            return;
+        };
+        let found = wal.scrub().and_then(|mut scrub| {
+            let mut found = None;
+            while !scrub.is_finished() {
+                found = scrub.step()?;
+            }
+            Ok(found)
+        });
+        if let Some(Some(corrupt)) = self.unless_failed(id, "scrubs its log", found) {
+            self.reach_if_unreadable("unreadable_segment_found", &corrupt.reason);
+        }
     }
 
     /// Notes the path if an error is about such a block.
