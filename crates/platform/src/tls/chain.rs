@@ -150,6 +150,8 @@ impl<'a> Search<'a> {
                     }
                     chain.pop();
                 }
+                // A peer's copy of its root says nothing about the one that should be trusted.
+                Err(_) if other.subject == other.issuer => {}
                 Err(reason) => self.note(reason),
             }
         }
