@@ -280,8 +280,8 @@ impl World {
         };
         let scrubbed = scrub();
         self.summary.repaired_values += store.corruption().take_repaired().len() as u64;
-        self.summary.retired_segments += retired.len() as u64;
-        self.reach_if_unreadable("unreadable_segment_retired", &retired.concat());
+        self.summary.retired_segments += retired;
+        (0..retired).for_each(|_| self.reach("retired_segment"));
         let again = Event::Scrub(id, self.members[&id].incarnation);
         self.after(SECOND, 3 * SECOND, again);
         self.unless_failed(id, "scrubs", scrubbed);

@@ -25,7 +25,7 @@ fn every_lost_block_of_a_log_is_reported_by_a_scrub_and_a_start() {
         drop(wal);
         disk.crash(0);
         assert!(open(&disk).is_err_and(|error| error.is_corruption()));
-        let rescued = read_until_corruption(&disk, dir(), 0).unwrap();
+        let rescued = salvage(&disk, dir(), (0, 0)).unwrap().log.entries;
         assert!(entries.starts_with(&rescued) && rescued.len() + 1 >= 4 * block);
     }
 }
