@@ -203,8 +203,9 @@ impl Flags {
         self.given.iter().any(|(flag, _)| flag.name == name)
     }
 
-    /// Fails if a flag would be ignored. For the command line only: a variable is meant for many commands.
-    pub fn check_combination(&self) -> Result<(), String> {
+    /// Says which flag has no effect. Not an error, because earlier releases accepted every combination. For the command line
+    /// only: a variable is meant for many commands.
+    pub fn ignored(&self) -> Option<String> {
         let given = self.given.iter();
         let changed = given.filter(|(flag, value)| *value != flag.default_value());
         let changed: Vec<_> = changed.map(|(flag, _)| *flag).collect();
@@ -217,13 +218,13 @@ impl Flags {
         } in &changed
         {
             if let Some(other) = excludes.iter().copied().find(is_changed) {
-                return Err(format!("--{name} cannot be combined with --{other}"));
+                return Some(format!("--{name} does not work with --{other}, so one of them is ignored"));
             }
             if !needs.is_empty() && !needs.iter().any(is_changed) {
-                return Err(format!("--{name} requires --{}", needs.join(" or --")));
+                return Some(format!("--{name} is ignored: it requires --{}", needs.join(" or --")));
             }
         }
-        Ok(())
+        None
     }
 
     /// Its value, or its default.

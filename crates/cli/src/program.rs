@@ -54,7 +54,9 @@ impl Program {
         if !command.choices.is_empty() {
             check_choice(&path, &args).map_err(|message| self.misused(&path, &message))?;
         }
-        flags.check_combination().map_err(Failure::args)?;
+        if let Some(warning) = flags.ignored() {
+            eprint(&format!("Warning: {warning}"));
+        }
         let invocation = Invocation {
             program: self,
             path,

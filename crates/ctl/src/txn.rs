@@ -136,12 +136,12 @@ fn parse_request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     };
     let request = match path.command().name {
         "put" => Request::RequestPut(put::request(&args, &flags)?),
-        "get" if flags.bool("tree") || flags.bool("decode") => {
-            return Err(Failure::args(
-                "--tree and --decode do not apply in a transaction",
-            ));
+        "get" => {
+            if flags.bool("tree") || flags.bool("decode") {
+                etcd_cli::eprint("Warning: --tree and --decode are ignored in a transaction");
+            }
+            Request::RequestRange(get::request(&args, &flags)?)
         }
-        "get" => Request::RequestRange(get::request(&args, &flags)?),
         "del" => Request::RequestDeleteRange(del::request(&args, &flags)?),
         _ => return Err(unknown()),
     };

@@ -84,9 +84,9 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         && request.limit == 0
         && (request.sort_order, request.sort_target) != (0, 0)
     {
-        return Err(Failure::args(
-            "--tree sorts by key: --order and --sort-by only select the keys for --limit",
-        ));
+        etcd_cli::eprint(
+            "Warning: --tree sorts by key: --order and --sort-by only select the keys for --limit",
+        );
     }
     let deadline = invocation.deadline();
     let (client, mut display) = invocation.connect().await?;

@@ -73,17 +73,13 @@ fn every_flag_has_been_reviewed() {
 }
 
 #[test]
-fn pointless_combinations_are_rejected() {
+fn pointless_combinations_get_a_warning() {
     for (line, expected) in [
         (
             "etcdctl get a --tree --decode",
-            "--tree cannot be combined with --decode",
+            "--tree does not work with --decode",
         ),
         ("etcdctl get a --tree --count-only", "with --count-only"),
-        (
-            "etcdctl get a --tree --order=DESCEND",
-            "--tree sorts by key",
-        ),
         ("etcdctl get a --decode -w json", "with --write-out"),
         (
             "etcdctl get a --decode --print-value-only",
@@ -109,12 +105,8 @@ fn pointless_combinations_are_rejected() {
             "requires --dry-run or --to",
         ),
         (
-            "etcdutl migrate --data-dir=d --dry-run=false --to=9",
-            "choose 3.5",
-        ),
-        (
             "etcdutl snapshot restore f --chain=t",
-            "--timeline requires --from",
+            "--timeline is ignored: it requires --from",
         ),
         (
             "etcdutl snapshot restore f --from=a --skip-hash-check",
@@ -122,18 +114,16 @@ fn pointless_combinations_are_rejected() {
         ),
         (
             "etcdutl log --data-dir=d --timeline=t",
-            "--timeline requires --from",
+            "--timeline is ignored: it requires --from",
         ),
     ] {
-        // The missing certificate keeps a command that is accepted from connecting.
-        let (program, line) = match line.starts_with("etcdctl") {
-            true => (&ETCDCTL, format!("{line} --cacert=")),
-            false => (&PROGRAM, line.to_owned()),
-        };
-        let failure = program
-            .run(line.split(' ').map(Vec::from).collect())
-            .unwrap_err();
-        let message = failure.message.unwrap_or_default();
+        let (name, args) = line.split_once(' ').unwrap();
+        let program = if name == "etcdctl" { &ETCDCTL } else { &PROGRAM };
+        let args: Vec<_> = args.split(' ').map(Vec::from).collect();
+        let (path, rest) = etcd_cli::find::find(program.root, &args).unwrap();
+        let mut flags = path.flags();
+        flags.parse(&rest).unwrap();
+        let message = flags.ignored().unwrap_or_default();
         assert!(message.contains(expected), "{line}: {message}");
     }
 }
