@@ -189,7 +189,10 @@ pub(super) fn system_trust(
         Some(file) => fs::read(file).ok(),
         None => BUNDLES.iter().find_map(|file| fs::read(file).ok()),
     };
-    let directories = variable("SSL_CERT_DIR").unwrap_or_else(|| DIRECTORIES.to_owned());
+    let given = variable("SSL_CERT_DIR");
+    // Beside a bundle, the default directories also hold certificates that nobody has chosen to trust.
+    let is_strict = given.is_none() && bundle.is_some();
+    let directories = given.unwrap_or_else(|| DIRECTORIES.to_owned());
     let entries = directories
         .split(':')
         .filter_map(|path| fs::read_dir(path).ok());
@@ -199,12 +202,17 @@ pub(super) fn system_trust(
     let paths = paths.filter(|path| !is_alias(path) && path.is_file());
     let files = paths.filter_map(|path| fs::read(path).ok());
     let mut trust = Trust::new(provider.signature_verification_algorithms);
-    for file in bundle.into_iter().chain(files) {
-        let (readable, _) = pem::certificates(&file, Some(purpose)).unwrap_or_default();
-        for one in readable {
-            // Of those that come with the system, what cannot be read is not missed.
-            let _ = trust.add(one.item);
+    let read = |file: Vec<u8>, is_strict: bool| {
+        if is_strict {
+            return pem::plain_certificates(&file);
         }
+        let (readable, _) = pem::certificates(&file, Some(purpose)).unwrap_or_default();
+        readable.into_iter().map(|one| one.item).collect()
+    };
+    let bundled = bundle.into_iter().flat_map(|file| read(file, false));
+    for one in bundled.chain(files.flat_map(|file| read(file, is_strict))) {
+        // Of those that come with the system, what cannot be read is not missed.
+        let _ = trust.add(one);
     }
     trust
 }

@@ -71,6 +71,15 @@ pub(super) fn certificates(
     Ok((found, defects))
 }
 
+/// Only the blocks that Go takes for certificates: those that start a line with the label `CERTIFICATE`.
+pub(super) fn plain_certificates(file: &[u8]) -> Vec<CertificateDer<'static>> {
+    let text = format!("\n{}", String::from_utf8_lossy(file));
+    let parts = text.split("\n-----BEGIN ").skip(1);
+    let plain = parts.filter(|part| part.starts_with("CERTIFICATE-----"));
+    let found = plain.filter_map(|part| block(part, 1).ok());
+    found.map(|it| CertificateDer::from(it.item)).collect()
+}
+
 /// The first certificate of a file.
 pub fn certificate(file: &[u8]) -> Result<Found<CertificateDer<'static>>, PemDefect> {
     let (found, _) = certificates(file, None)?;

@@ -570,6 +570,21 @@ async fn without_a_ca_file_the_bundle_and_the_directories_of_the_system_are_trus
     assert_eq!(server.certificates().len(), 1);
 }
 
+#[test]
+fn the_default_directories_only_contribute_plain_certificates() {
+    let text = Authority::new("one").pem;
+    let der = pem::certificate(text.as_bytes()).unwrap().item;
+    let count = |file: &[u8]| pem::plain_certificates(file).len();
+    assert_eq!(pem::plain_certificates(text.as_bytes())[0], der);
+    let twice = format!("# one\n{text}{text}").replace('\n', "\r\n");
+    assert_eq!(count(twice.as_bytes()), 2);
+    // OpenSSL's format also lists certificates that are no trust anchors.
+    let listed = text.replace("CERTIFICATE", "TRUSTED CERTIFICATE");
+    assert_eq!(count(listed.as_bytes()), 0);
+    assert_eq!(count(format!("#{text}").as_bytes()), 0);
+    assert_eq!(count(&der), 0);
+}
+
 #[tokio::test]
 async fn a_server_is_verified_for_the_name_as_it_was_dialled() {
     let files = Files::new();
