@@ -4,7 +4,7 @@
 //! the sender has. The receiver has it confirmed at the peer URL that is registered for that ID. No secret is shared, so a member
 //! whose data is corrupt can still prove who it is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::LazyLock;
@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 
 use etcd_base::disk::{Access, Disk, read_file};
 use etcd_base::types::MemberId;
-use etcd_core::membership::Membership;
+use etcd_core::membership::{Member, Membership};
 use etcd_platform::net::response::{HttpResponse, PLAIN_TEXT, error, ok};
 
 /// Where a member confirms its own proofs.
@@ -116,15 +116,21 @@ pub(crate) fn is_confirmation(response: &Response<Bytes>) -> bool {
 pub(crate) struct ConfirmedProofs {
     proofs: BTreeMap<MemberId, Vec<u8>>,
     /// Members that are being replaced at their request. Between removal and addition, they have no registered URL.
-    pub(crate) replaced: BTreeSet<MemberId>,
+    pub(crate) replaced: BTreeMap<MemberId, Member>,
 }
 
 impl ConfirmedProofs {
     pub(crate) fn contains(&mut self, proof: &Proof<'_>, membership: &Membership) -> bool {
         self.proofs
-            .retain(|id, _| membership.member(*id).is_some() || self.replaced.contains(id));
+            .retain(|id, _| membership.member(*id).is_some() || self.replaced.contains_key(id));
         let known = self.proofs.get(&proof.from);
         known.is_some_and(|it| verify_slices_are_equal(it, proof.header.as_bytes()).is_ok())
+    }
+
+    /// The member to ask about a proof. One that is being replaced may have restarted, and so have a new key.
+    pub(crate) fn sender(&self, proof: &Proof<'_>, membership: &Membership) -> Option<Member> {
+        let registered = membership.member(proof.from);
+        registered.or(self.replaced.get(&proof.from)).cloned()
     }
 
     pub(crate) fn insert(&mut self, proof: &Proof<'_>) {
@@ -136,7 +142,6 @@ impl ConfirmedProofs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use etcd_core::membership::Member;
 
     #[test]
     fn a_confirmed_proof_ends_with_the_membership_or_the_replacement() {
@@ -151,11 +156,16 @@ mod tests {
             id: 1,
             ..Member::default()
         };
-        let (with, without) = (Membership::from_iter([member]), Membership::default());
+        let (with, without) = (
+            Membership::from_iter([member.clone()]),
+            Membership::default(),
+        );
         let mut confirmed = ConfirmedProofs::default();
         confirmed.insert(&genuine);
         assert!(confirmed.contains(&genuine, &with) && !confirmed.contains(&forged, &with));
-        confirmed.replaced.insert(MemberId(1));
+        assert_eq!(confirmed.sender(&forged, &without), None);
+        confirmed.replaced.insert(MemberId(1), member.clone());
+        assert_eq!(confirmed.sender(&forged, &without), Some(member));
         assert!(confirmed.contains(&genuine, &without));
         confirmed.replaced.clear();
         assert!(!confirmed.contains(&genuine, &without));

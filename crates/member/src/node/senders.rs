@@ -27,8 +27,9 @@ impl NodeHandle {
             return Ok(());
         }
         let question = proof.question().map_err(|error| error.to_string())?;
-        if let Some(member) = membership.member(from) {
-            let reason = match self.shared.ask(member, &question).await {
+        let sender = confirmed.lock().sender(&proof, &membership);
+        if let Some(member) = sender {
+            let reason = match self.shared.ask(&member, &question).await {
                 Ok(response) if is_confirmation(&response) => {
                     confirmed.lock().insert(&proof);
                     return Ok(());

@@ -104,7 +104,8 @@ impl NodeHandle {
                 return Err("there is no room for another learner: wait for its promotion, or raise --max-learners".into());
             }
             tracing::warn!("member-id" = %old, "new-member-id" = %new, "replacing a member at its request");
-            self.shared.confirmed_proofs.lock().replaced.insert(old);
+            let proofs = &self.shared.confirmed_proofs;
+            proofs.lock().replaced.insert(old, member.clone());
             self.change_members(ConfigurationChange::Remove(old))
                 .await?;
         } else if !membership.is_removed(old) {
