@@ -16,7 +16,9 @@ use etcd_config::peer_http_options;
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_doctor::seconds_now;
-use etcd_member::node::{ProofKey, REPORT_PATH, WITNESS_PATH, WitnessCommand};
+use etcd_member::node::{
+    ProofKey, REPORT_PATH, WITNESS_PATH, WitnessCommand, partner_can_continue,
+};
 use etcd_pki::names;
 use etcd_platform::net::{HttpClient, Url};
 use etcd_storage::wal;
@@ -28,6 +30,7 @@ pub(super) struct PeerPorts {
     http: HttpClient,
     /// Stands in for a peer certificate while this host's member runs.
     proof: Option<(ProofKey, MemberId)>,
+    metadata: Option<wal::Metadata>,
     /// Why a member has withheld its report.
     pub(super) refusal: OnceLock<String>,
     pub(super) timeout: Duration,
@@ -45,9 +48,10 @@ impl PeerPorts {
         }
         // Most clusters need no proof, and the others say so.
         let key = ProofKey::load(&RealDisk, &config.member.member_dir());
-        let metadata = wal::metadata(&RealDisk, &config.member.wal_dir());
+        let metadata = wal::metadata(&RealDisk, &config.member.wal_dir()).ok();
         Ok(Self {
-            proof: key.ok().flatten().zip(metadata.ok().map(|it| it.node_id)),
+            proof: key.ok().flatten().zip(metadata.map(|it| it.node_id)),
+            metadata,
             refusal: OnceLock::new(),
             http: HttpClient::new(peer_http_options(&config)?),
             timeout: TIMEOUT,
@@ -140,6 +144,14 @@ impl PeerPorts {
             _ => MemberReport::default(),
         };
         Ok((report, ahead))
+    }
+
+    /// See [`partner_can_continue`].
+    pub(super) async fn has_standby(&self, stored: &StoredMember, is_eligible: bool) -> bool {
+        let Some(metadata) = self.metadata else {
+            return false;
+        };
+        partner_can_continue(self.http.clone(), stored, metadata, is_eligible).await
     }
 
     /// The cluster ID and member ID of what runs at a member's peer URL.

@@ -74,7 +74,7 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
         quorum_seen = Instant::now();
         let members = wire.iter().zip(probed.iter().map(Result::is_ok));
         let verdict = if has_witness {
-            Box::pin(super::witness::judge_stop(&peers, &voters, own)).await
+            Box::pin(super::witness::judge_stop(&peers, stored)).await
         } else {
             judge_stop(
                 members,

@@ -86,18 +86,26 @@ pub(super) async fn run(host: &Host, action: WitnessAction) -> Outcome {
 }
 
 /// Whether the other member can continue without this one.
-pub(super) async fn judge_stop(peers: &PeerPorts, voters: &[&Member], own: u64) -> StopVerdict {
-    let voters: Vec<_> = voters.iter().copied().cloned().collect();
-    let verdict = super::status::gather(peers, &voters)
-        .await
-        .judge_stop(&[own]);
-    let Some(other) = voters
-        .iter()
-        .find(|it| it.id != own)
-        .filter(|_| verdict == StopVerdict::Safe)
-    else {
+pub(super) async fn judge_stop(peers: &PeerPorts, stored: &StoredMember) -> StopVerdict {
+    let own = stored.member_id.0;
+    let voters: Vec<_> = stored.membership.voters().cloned().collect();
+    let facts = super::status::gather(peers, &voters).await;
+    let verdict = facts.judge_stop(&[own]);
+    let Some(other) = voters.iter().find(|it| it.id != own) else {
         return verdict;
     };
+    // An upgraded member withholds its report while this one runs an earlier release, which has no proof of membership.
+    if peers.refusal.get().is_some() && facts.metrics_of(other.id).is_none() {
+        let is_eligible = facts.leads_with_second_copy(own);
+        return if facts.is_healthy(other.id) && peers.has_standby(stored, is_eligible).await {
+            StopVerdict::Safe
+        } else {
+            StopVerdict::Waiting(vec![other.name.clone()])
+        };
+    }
+    if verdict != StopVerdict::Safe {
+        return verdict;
+    }
     // Its metrics may be ten election timeouts old.
     match peers.command_witness(other, &WitnessCommand::Probe).await {
         Ok(_) => verdict,
