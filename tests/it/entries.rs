@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use etcd_base::pb::authpb::Permission;
 use etcd_base::pb::etcdserverpb::auth_client::AuthClient;
+use etcd_base::pb::etcdserverpb::cluster_client::ClusterClient;
 use etcd_base::pb::etcdserverpb::kv_client::KvClient;
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest, PutRequest, RequestOp,
-    TxnRequest,
+    AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest, MemberAddRequest,
+    PutRequest, RequestOp, TxnRequest,
 };
 use etcd_base::pb::{TXN_DEPTH_MAX, names};
 
-use crate::member::Member;
+use crate::member::{Member, free_port};
 
 /// Returns the revision.
 async fn nested_put(member: &Member, depth: usize) -> Result<i64, String> {
@@ -136,6 +137,21 @@ async fn requests_are_proposed_only_if_every_member_applies_them_alike() {
         .await
         .unwrap();
     assert_eq!(role.into_inner().perm[5].range_end, "");
+}
+
+#[tokio::test]
+async fn a_member_that_has_never_started_blocks_no_request() {
+    let member = Member::start(&["--max-txn-ops=1000", "--strict-reconfig-check=false"]);
+    let mut client = ClusterClient::connect(format!("http://{}", member.endpoint))
+        .await
+        .unwrap();
+    let request = MemberAddRequest {
+        peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
+        is_learner: true,
+        promote: false,
+    };
+    client.member_add(request).await.unwrap();
+    assert_eq!(nested_put(&member, 50).await, Ok(2));
 }
 
 #[tokio::test]

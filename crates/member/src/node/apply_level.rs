@@ -88,6 +88,8 @@ impl NodeHandle {
             let reason = match found {
                 Ok(found) if found >= level => return Ok(()),
                 Ok(_) => "runs one: upgrade it".to_owned(),
+                // It has never started, so it is like a member that is added later.
+                Err(_) if member.name.is_empty() => return Ok(()),
                 Err(error) => {
                     format!("is unreachable ({error}): start it, or remove it from the cluster")
                 }
