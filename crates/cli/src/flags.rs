@@ -218,10 +218,15 @@ impl Flags {
         } in &changed
         {
             if let Some(other) = excludes.iter().copied().find(is_changed) {
-                return Some(format!("--{name} does not work with --{other}, so one of them is ignored"));
+                return Some(format!(
+                    "--{name} does not work with --{other}, so one of them is ignored"
+                ));
             }
             if !needs.is_empty() && !needs.iter().any(is_changed) {
-                return Some(format!("--{name} is ignored: it requires --{}", needs.join(" or --")));
+                return Some(format!(
+                    "--{name} is ignored: it requires --{}",
+                    needs.join(" or --")
+                ));
             }
         }
         None

@@ -55,7 +55,7 @@ impl Program {
             check_choice(&path, &args).map_err(|message| self.misused(&path, &message))?;
         }
         if let Some(warning) = flags.ignored() {
-            eprint(&format!("Warning: {warning}"));
+            eprint(format!("Warning: {warning}"));
         }
         let invocation = Invocation {
             program: self,

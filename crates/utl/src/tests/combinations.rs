@@ -118,7 +118,11 @@ fn pointless_combinations_get_a_warning() {
         ),
     ] {
         let (name, args) = line.split_once(' ').unwrap();
-        let program = if name == "etcdctl" { &ETCDCTL } else { &PROGRAM };
+        let program = if name == "etcdctl" {
+            &ETCDCTL
+        } else {
+            &PROGRAM
+        };
         let args: Vec<_> = args.split(' ').map(Vec::from).collect();
         let (path, rest) = etcd_cli::find::find(program.root, &args).unwrap();
         let mut flags = path.flags();
