@@ -104,6 +104,12 @@ impl BlockScrub {
         Some(StoreError::corrupt(&self.path, Some(*offset), *reason))
     }
 
+    /// Whether the disk has failed to read a block that was not rewritten.
+    pub fn has_unreadable_blocks(&self) -> bool {
+        let corrupt = self.corrupt.lock();
+        corrupt.values().any(|reason| *reason == Unreadable::REASON)
+    }
+
     /// The start of a part, and the offsets of its unreadable blocks.
     fn read(
         &self,

@@ -11,4 +11,5 @@ pub(crate) mod rebuild;
 mod scrub;
 mod serve;
 pub(crate) mod state;
+mod unreadable;
 pub(crate) mod values;

@@ -55,6 +55,14 @@ pub(crate) async fn run(
                 Err(_) => repairs.is_log_suspect.store(true, Ordering::Relaxed),
             }
         }
+        let unreadable = *repairs.unreadable_blocks.lock();
+        if is_due && unreadable.needs_scrub(Instant::now()) {
+            // It logs its failure. A task of its own, so that this one still notices fatal corruption.
+            if repairs.scrubbing.try_lock().is_ok() {
+                let node = node.clone();
+                tokio::spawn(async move { drop(Box::pin(scrub(&node)).await) });
+            }
+        }
         if is_due && let Some(failure) = stop_for_rebuild(&node).await {
             return drop(failures.send(failure));
         }
@@ -228,6 +236,9 @@ async fn stop_for_rebuild(node: &(impl DiskState + QueryPeers)) -> Option<Failur
         .stopped_at
         .is_some_and(|at| now().abs_diff(at) < FAILURE_PAUSE.as_secs());
     if has_tried || state.is_recent(RepairKind::Database) || !repairs.is_current() {
+        return None;
+    }
+    if repairs.unreadable_blocks.lock().may_be_temporary() {
         return None;
     }
     let (client, membership) = (node.repair_client(), node.view().membership.clone());

@@ -103,7 +103,11 @@ async fn blocks(node: &impl MaintainStorage) -> Result<Option<StoreError>, BoxEr
             .step(scrub, |scrub| scrub.step())
             .await?;
         match is_suspect? {
-            None => return Ok(scrub.corruption()),
+            None => {
+                let mut unreadable = node.repairs().unreadable_blocks.lock();
+                unreadable.scrubbed(scrub.has_unreadable_blocks(), Instant::now());
+                return Ok(scrub.corruption());
+            }
             Some(true) if node.settings().auto_repair >= AutoRepair::Data => {}
             Some(_) => continue,
         }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::node::error::Diagnosis;
+use crate::node::repair::unreadable::UnreadableBlocks;
 use etcd_base::disk::{Disk, read_file, replace_file};
 use etcd_platform::logging::message_id;
 use etcd_platform::metrics;
@@ -114,6 +115,7 @@ pub(crate) struct Repairs {
     /// See [`Repairs::is_current`].
     is_current: AtomicBool,
     pub(crate) is_log_suspect: AtomicBool,
+    pub(super) unreadable_blocks: Mutex<UnreadableBlocks>,
     /// Archivers cannot rely on the log up to this entry.
     pub(crate) unreadable_index: AtomicU64,
     /// Number of repairs by this process.
@@ -134,6 +136,7 @@ impl Repairs {
             changed: Notify::new(),
             scrubbing: tokio::sync::Mutex::default(),
             is_log_suspect: AtomicBool::default(),
+            unreadable_blocks: Mutex::default(),
             unreadable_index: AtomicU64::default(),
             count: AtomicU64::default(),
         }
