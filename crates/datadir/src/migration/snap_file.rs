@@ -15,6 +15,7 @@ use super::v2_keys::V2Keys;
 use etcd_base::disk::{Access, Disk};
 use etcd_base::pb::raftpb::{ConfState, Snapshot};
 use etcd_core::membership::{Member, Membership};
+use etcd_storage::store::Bucket;
 
 const SUFFIX: &str = ".snap";
 
@@ -33,6 +34,7 @@ pub(super) struct SnapFile {
     pub(super) members: Vec<Member>,
     pub(super) removed: Vec<u64>,
     pub(super) v2_keys: V2Keys,
+    conf_state: ConfState,
 }
 
 /// Durably writes the file of a snapshot. `membership` is in the format of [`Membership::to_tree`].
@@ -76,6 +78,35 @@ fn name(index: u64, term: u64) -> String {
     format!("{term:016x}-{index:016x}{SUFFIX}")
 }
 
+/// The index and term in the name of a file.
+fn parse_name(name: &str) -> Option<(u64, u64)> {
+    let (term, index) = name.strip_suffix(SUFFIX)?.split_once('-')?;
+    let number = |digits| u64::from_str_radix(digits, 16).ok();
+    Some((number(index)?, number(term)?))
+}
+
+/// Copies the readable files to another directory, without the keys of the v2 API.
+pub fn copy_membership(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+    let names = disk.names(from)?;
+    for (index, term) in names.iter().filter_map(|name| parse_name(name)) {
+        let Some(file) = read(disk, from, index, term) else {
+            continue;
+        };
+        let mut membership = Membership::from_iter(file.members);
+        for id in file.removed {
+            membership.restore(Bucket::MembersRemoved, format!("{id:x}").as_bytes(), &[]);
+        }
+        write(
+            disk,
+            to,
+            (index, term),
+            file.conf_state,
+            membership.to_tree(),
+        )?;
+    }
+    Ok(())
+}
+
 /// Reads the file for a snapshot. `None`: it is missing or corrupt, and etcd would not use it either.
 pub(super) fn read(disk: &dyn Disk, snap_dir: &Path, index: u64, term: u64) -> Option<SnapFile> {
     let file = disk
@@ -91,9 +122,8 @@ pub(super) fn read(disk: &dyn Disk, snap_dir: &Path, index: u64, term: u64) -> O
 pub fn newest_members(disk: &dyn Disk, snap_dir: &Path) -> Vec<Member> {
     let names = disk.names(snap_dir).unwrap_or_default();
     let newest = names.iter().rev().find_map(|name| {
-        let (term, index) = name.strip_suffix(SUFFIX)?.split_once('-')?;
-        let number = |digits| u64::from_str_radix(digits, 16).ok();
-        read(disk, snap_dir, number(index)?, number(term)?)
+        let (index, term) = parse_name(name)?;
+        read(disk, snap_dir, index, term)
     });
     let membership = Membership::from_iter(newest.unwrap_or_default().members);
     membership.members().cloned().collect()
@@ -109,7 +139,10 @@ fn decode(content: Bytes, index: u64, term: u64) -> Option<SnapFile> {
     if (metadata.index, metadata.term) != (index, term) {
         return None;
     }
-    decode_tree(&snapshot.data)
+    Some(SnapFile {
+        conf_state: metadata.get_conf_state().clone(),
+        ..decode_tree(&snapshot.data)?
+    })
 }
 
 /// Decodes the data of a raft snapshot.
@@ -135,6 +168,7 @@ pub(super) fn decode_tree(data: &[u8]) -> Option<SnapFile> {
                 .map(|(name, key)| (name, key.children.is_some()))
                 .collect(),
         ),
+        conf_state: ConfState::default(),
     })
 }
 

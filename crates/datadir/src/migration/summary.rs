@@ -60,7 +60,8 @@ pub fn summarize(
             .entries
             .last()
             .map_or((mark.index, mark.term), |it| (it.index, it.term)),
-        is_unused: mark.index == 0
+        // A restore by etcd shows only by its snapshot record, whose file may be missing.
+        is_unused: log.snapshots.iter().all(|it| it.index == 0)
             && !is_restored
             && is_alone
             && log.entries.iter().all(is_housekeeping),

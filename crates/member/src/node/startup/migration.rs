@@ -11,7 +11,7 @@ use crate::node::error::{StartError, failed};
 use crate::node::settings::Settings;
 use crate::node::startup::state::load_state;
 use etcd_base::disk::{Disk, DiskFile, create_dir_all};
-use etcd_datadir::migration::{self, Found, Rejection, UpstreamMember};
+use etcd_datadir::migration::{self, Found, Rejection, UpstreamMember, snap_file};
 use etcd_storage::store::{self, Importer, Mark, Store, StoreError, Unfinished, Values};
 
 /// The directory for etcd's database and snapshot files, beside the new database.
@@ -126,6 +126,10 @@ fn convert(
 /// Completes a migration.
 fn move_aside(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
     let kept = set_aside(disk, member_dir)?;
+    // Tools begin to read the log at such a file. A member does not, so a failure is no reason to stop.
+    if let Err(error) = snap_file::copy_membership(disk, &kept, &member_dir.join("snap")) {
+        tracing::warn!(path = %kept.display(), %error, "failed to copy the .snap files");
+    }
     let data_dir = member_dir.parent().unwrap_or(member_dir).display();
     tracing::warn!(
         "former-files" = %kept.display(),

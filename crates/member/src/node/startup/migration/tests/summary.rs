@@ -1,10 +1,11 @@
 //! The membership that is read from the files of a running member.
 
+use super::{member_settings, own_directories};
 use crate::node::start;
 use crate::test_support::{runtime, settings};
 use etcd_base::disk::RealDisk;
 use etcd_core::membership::{ConfigurationChange, Member};
-use etcd_datadir::migration::summarize;
+use etcd_datadir::migration::{snap_file, summarize};
 
 #[test]
 fn a_running_members_log_gives_its_membership_without_rejected_changes() {
@@ -37,4 +38,23 @@ fn a_running_members_log_gives_its_membership_without_rejected_changes() {
             .await
             .unwrap();
     });
+}
+
+#[test]
+fn a_migration_keeps_the_membership_readable() {
+    let directory = tempfile::tempdir().unwrap();
+    for state in own_directories(directory.path()) {
+        let settings = member_settings(&state, "m1");
+        let read = || {
+            let stored = summarize(&RealDisk, &settings.member_dir, &settings.wal_dir, 1);
+            let stored = stored.ok()??;
+            let members = stored.membership.members();
+            let members = members.map(|it| (it.id, it.peer_urls.clone()));
+            let marked = snap_file::newest_members(&RealDisk, &settings.member_dir.join("snap"));
+            Some((members.collect::<Vec<_>>(), marked.len(), stored.is_unused))
+        };
+        let Some(before) = read() else { continue };
+        drop(super::start(&settings).unwrap());
+        assert_eq!(read(), Some(before), "{}", state.display());
+    }
 }
