@@ -40,7 +40,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 use redb::StorageBackend;
 
-use super::salvage::keep_records;
+use super::salvage::{keep_records, looks_intact};
 use super::write_buffer::{BLOCK_BYTES, WriteBuffer};
 use etcd_base::disk::{DiskFile, Unreadable, read_around};
 
@@ -346,6 +346,23 @@ impl BlockFile {
         Ok(())
     }
 
+    /// Whether a block of a page differs from its checksum, unless that is lost.
+    fn contradicts_sums(&self, offset: u64, page: &[u8]) -> io::Result<bool> {
+        for run in runs(offset, page.len())? {
+            let blocks = page[run.buffer_offset..].chunks(BLOCK_BYTES);
+            for (index, block) in blocks.take(run.blocks).enumerate() {
+                let sum = match self.with_group(run.group, |sums, _| sums[run.first + index]) {
+                    Err(error) if error.kind() == io::ErrorKind::InvalidData => 0,
+                    sum => sum?,
+                };
+                if sum != 0 && sum != block_sum(run.number(index), block) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Writes changed checksums.
     fn write_sums(&self) -> io::Result<()> {
         let groups = self.groups.read().clone();
@@ -399,13 +416,17 @@ impl StorageBackend for BlockFile {
                 checked => corruption = corruption.or(checked.err()),
             }
         }
-        if corruption.is_some() {
-            self.has_corruption.store(true, Ordering::Relaxed);
-        }
-        // redb reads whole pages.
-        match corruption {
-            Some(corruption) if !keep_records(out) => Err(corruption),
-            _ => Ok(()),
+        let Some(corruption) = corruption else {
+            return Ok(());
+        };
+        self.has_corruption.store(true, Ordering::Relaxed);
+        // redb reads whole pages. A dropped write leaves an intact leaf where redb expects a page of any table, so such a leaf
+        // must match its checksums once its unused space is cleared.
+        let may_be_stale = looks_intact(out);
+        if keep_records(out) && !(may_be_stale && self.contradicts_sums(offset, out)?) {
+            Ok(())
+        } else {
+            Err(corruption)
         }
     }
 

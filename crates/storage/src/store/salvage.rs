@@ -36,6 +36,18 @@ pub(super) fn keep_records(page: &mut [u8]) -> bool {
     true
 }
 
+/// Whether a page has records, and all that end within it are intact.
+pub(super) fn looks_intact(page: &[u8]) -> bool {
+    let Some(([LEAF, _, low, high], rest)) = page.split_first_chunk::<ENDS_AT>() else {
+        return false;
+    };
+    let count = usize::from(u16::from_le_bytes([*low, *high]));
+    let ends = rest.as_chunks::<END_BYTES>().0.iter().take(count);
+    let within = ends.filter(|end| u32::from_le_bytes(**end) as usize <= page.len());
+    let intact = intact_records(page).len();
+    intact > 0 && intact == within.count()
+}
+
 /// The records in a page that match their checksums.
 pub(super) fn intact_records(page: &[u8]) -> Vec<(RevisionKey, Vec<u8>)> {
     pairs(page, |key, stored| decode_record(key, stored).is_some())

@@ -8,7 +8,9 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::sample::{Model, State, state};
-use crate::store::schema::{META_SCHEDULED_COMPACT, revision_key};
+use crate::store::pages::parse;
+use crate::store::salvage::looks_intact;
+use crate::store::schema::{META_SCHEDULED_COMPACT, REVISION_KEY_BYTES, revision_key};
 use crate::store::*;
 use etcd_base::disk::{BLOCK_BYTES, SimulatedDisk, Unreadable};
 
@@ -239,6 +241,42 @@ fn lose(sample: &Sample, block: usize, loss: Loss, outcomes: &mut Outcomes) {
         }
         Err(error) => panic!("{what}: {error}"),
     } += 1;
+}
+
+#[test]
+fn a_stale_leaf_of_records_never_passes_for_another_page() {
+    let sample = sample(0, 3, 10);
+    let blocks: Vec<_> = sample.content.chunks(BLOCK_BYTES).collect();
+    let widths = (Some(REVISION_KEY_BYTES), None);
+    let is_leaf =
+        |it: &&[u8]| looks_intact(it) && parse(&Bytes::copy_from_slice(it), widths).is_some();
+    let leaf = blocks.iter().copied().find(is_leaf).unwrap();
+    let is_page = |at: &usize| matches!(blocks[*at][0], 1 | 2) && blocks[*at] != leaf;
+    for block in (2..blocks.len()).filter(is_page) {
+        let (disk, mut content) = (SimulatedDisk::new(), sample.content.clone());
+        content[block * BLOCK_BYTES..][..BLOCK_BYTES].copy_from_slice(leaf);
+        disk.put(Path::new(FILE), &content).unwrap();
+        let checkpoint = Checkpoint {
+            applied_index: u64::MAX,
+            ..Checkpoint::default()
+        };
+        let opened = Store::open(Arc::new(disk), Path::new("/member"), PAGE_CACHE_BYTES);
+        let written = opened.and_then(|(mut store, loaded)| {
+            let found = state(&store, &loaded)?;
+            assert!(Some(&found) == sample.states.last(), "block {block}");
+            store.write(&checkpoint)
+        });
+        match written {
+            Ok(_)
+            | Err(
+                StoreError::Damaged {
+                    offset: Some(_), ..
+                }
+                | StoreError::DamagedRecord { .. },
+            ) => {}
+            Err(error) => panic!("block {block}: {error}"),
+        }
+    }
 }
 
 fn check_earlier(sample: &Sample, earlier: &Remains, what: &str) {
