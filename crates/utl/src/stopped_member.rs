@@ -206,7 +206,7 @@ impl Files {
         let revision = remains.loaded.current_revision();
         if remains.may_be_outdated && self.continuation(&remains.loaded).is_none() {
             return Err(format!(
-                "nothing can be rescued: the database has lost its header and more. It has a checkpoint at revision {revision}, but \
+                "nothing can be rescued: the database may have lost its last checkpoint. It has one at revision {revision}, but \
                  only an intact WAL could add what came later. Check --wal-dir, or use another member or a backup"
             )
             .into());

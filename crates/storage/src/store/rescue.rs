@@ -110,7 +110,8 @@ impl Remains {
 
     fn of(pages: Pages) -> Result<Self, StoreError> {
         let pages = Arc::new(pages);
-        if let Some(commit) = pages.last_commit()?
+        let commit = pages.last_commit()?;
+        if let Some(commit) = commit
             && let Some(tables) = Tables::of_commit(&pages, commit)?
         {
             return Self::new(pages, tables);
@@ -119,7 +120,11 @@ impl Remains {
         let _ = pages
             .corruption
             .set(pages.corrupt("its header leads to no checkpoint"));
-        Self::search(&pages)?.ok_or_else(|| pages.corrupt(reason))
+        let mut found = Self::search(&pages)?.ok_or_else(|| pages.corrupt(reason))?;
+        // All blocks of a truncated file are intact, but its last checkpoint is gone.
+        let root = commit.and_then(|it| it.data.root);
+        found.may_be_outdated |= root.is_some_and(|it| it.first + it.blocks > pages.blocks);
+        Ok(found)
     }
 
     /// The newest checkpoint in the file that has no lost page. Only the log can bring it up to date.

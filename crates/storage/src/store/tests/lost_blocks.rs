@@ -206,9 +206,11 @@ fn lose(sample: &Sample, block: usize, loss: Loss, outcomes: &mut Outcomes) {
     );
     let remains = Remains::read(&disk, Path::new(FILE));
     let remains = remains.unwrap_or_else(|error| panic!("{what}: {error}"));
-    assert!(!remains.may_be_outdated, "{what}");
+    // A stale header may point beyond the end of a file that has shrunk.
+    let is_header_stale = block == 0 && matches!(loss, Loss::Stale);
+    assert!(!remains.may_be_outdated || is_header_stale, "{what}");
     // As after a crash before the commit: the log has the rest.
-    if block == 0 && matches!(loss, Loss::Stale) && !remains.is_searched {
+    if is_header_stale && !remains.is_searched {
         return check_earlier(sample, &remains, &what);
     }
     sample.check(&remains, &[block], &what);
@@ -222,7 +224,7 @@ fn lose(sample: &Sample, block: usize, loss: Loss, outcomes: &mut Outcomes) {
     let (lost_values, lost_rows) = (remains.corrupt.len(), remains.lost_rows);
     drop(remains);
     // redb trusts a header that is intact.
-    if block == 0 && matches!(loss, Loss::Stale) {
+    if is_header_stale {
         return;
     }
     let opened = Store::open(Arc::new(disk), Path::new("/member"), PAGE_CACHE_BYTES);
@@ -275,6 +277,25 @@ fn a_stale_leaf_of_records_never_passes_for_another_page() {
                 | StoreError::DamagedRecord { .. },
             ) => {}
             Err(error) => panic!("block {block}: {error}"),
+        }
+    }
+}
+
+#[test]
+fn a_truncated_file_never_passes_off_an_earlier_checkpoint_as_the_last() {
+    for checkpoints in 2..6 {
+        let sample = sample(0, checkpoints, 10);
+        let blocks = sample.content.chunks(BLOCK_BYTES).enumerate();
+        let catalogs = blocks.filter(|it| it.1.windows(12).any(|it| it == b"aboutbuckets"));
+        for (block, _) in catalogs {
+            let (disk, content) = (SimulatedDisk::new(), &sample.content[..block * BLOCK_BYTES]);
+            disk.put(Path::new(FILE), content).unwrap();
+            let last = sample.states.last().unwrap().applied_index;
+            if let Ok(remains) = Remains::read(&disk, Path::new(FILE)) {
+                let is_last = remains.loaded.applied_index == last;
+                let is_reported = remains.may_be_outdated || remains.lost_rows > 0;
+                assert!(is_last || is_reported, "{checkpoints}: block {block}");
+            }
         }
     }
 }
