@@ -310,6 +310,8 @@ impl Wal {
     /// Removes the oldest segments that the last snapshot record makes unnecessary, until they add up to `bytes`. Returns their size,
     /// and the index of the snapshot record that the next one waits for, if it was wanted too.
     pub fn shorten(&mut self, bytes: u64) -> Result<(u64, Option<u64>), WalError> {
+        // A start ignores a snapshot from the leader without the hard state that follows its record.
+        self.sync()?;
         let mut freed_bytes = 0;
         for pair in segment::list(&*self.disk, &self.dir)?.windows(2) {
             let (oldest, next) = (pair[0], pair[1]);

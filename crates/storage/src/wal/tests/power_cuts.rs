@@ -245,3 +245,15 @@ fn power_cuts_lose_nothing_that_was_synced() {
         "the runs were too short to show anything: {synced}"
     );
 }
+
+#[test]
+fn shortening_right_after_a_snapshot_from_the_leader_leaves_a_snapshot_to_start_from() {
+    let disk = disk();
+    let mut wal = rich(&disk);
+    wal.append_snapshot(50, 4, &conf_state()).unwrap();
+    wal.append(Some(&state(4, 50)), &[]).unwrap();
+    assert!(wal.shorten(u64::MAX).unwrap().0 > 0);
+    disk.crash(0);
+    let found = crate::wal::last_snapshot(&disk, dir()).unwrap();
+    assert_eq!(found.map(|it| it.index), Some(50));
+}
