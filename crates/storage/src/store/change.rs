@@ -82,10 +82,11 @@ impl Change {
     }
 }
 
-/// A row with its revision, header and share of a page. Long rows may leave half of their pages empty.
+/// A row with its revision, header and share of a page. Long rows may leave half of their pages empty. One that exceeds a page
+/// gets its own, whose size is a power of two.
 fn paged_bytes(bytes: usize) -> u64 {
     let bytes = bytes as u64 + 32;
-    bytes + bytes * bytes.min(2048) / 2048
+    (bytes + bytes * bytes.min(2048) / 2048).min((bytes + 4096).next_power_of_two())
 }
 
 /// All buckets except `key`. Their keys and values are in etcd's encoding, so that snapshot files can be written
@@ -184,4 +185,15 @@ pub struct Checkpoint {
     pub removed: Vec<Revision>,
     /// Writes to the other buckets, in order.
     pub buckets: Vec<BucketWrite>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_row_takes_a_power_of_two() {
+        assert_eq!(paged_bytes(1_000_000), 1 << 20);
+        assert_eq!(paged_bytes(1 << 20), 2 << 20);
+    }
 }
