@@ -60,7 +60,7 @@ const PATHS: &[(&str, u64)] = &[
     ("retired_segment", 47),
     ("compaction_on_full_disk", 54),
     ("deletion_on_full_disk", 22),
-    ("expiry_on_full_disk", 278),
+    ("revocation_on_full_disk", 278),
     ("shortened_wal", 22),
     ("stop_for_space", 182),
     ("wait_after_no_space", 54),

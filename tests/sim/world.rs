@@ -261,7 +261,7 @@ impl World {
                     FillDisk,
                 ]);
             }
-            None if seed % 16 == 6 => swarm.limit_disks(seed % 32 == 6),
+            None if seed % 16 == 10 => swarm.limit_disks(seed % 32 == 10),
             Some(Fault::ZerosForCorruption | Fault::RebuildDropsLog) => {
                 swarm.add_corruption(&[CorruptDatabase; 5])
             }

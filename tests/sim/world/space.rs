@@ -17,13 +17,13 @@ use etcd_member::node::simulation::{Notice, Space};
 use super::{Event, World};
 use crate::member::{Member, Writer};
 use crate::random::SECOND;
-use crate::request::{compact, encode, grant};
+use crate::request::{compact, encode, grant, revoke};
 use crate::swarm::{FaultKind, Swarm};
 
 /// The keys that are written at each tick of the leader.
 const KEYS: u64 = 32;
 const KEY_BYTES: usize = 200;
-/// The lease of every other key, until it expires.
+/// The lease of every other key, until it expires or is revoked.
 const LEASE: LeaseId = LeaseId(1 << 40);
 const LEASE_SECONDS: i64 = 12;
 /// The client waits beyond this many entries: the reserve does not grow for what is not applied yet.
@@ -172,9 +172,10 @@ impl World {
                     let data = compact(request, view.mvcc.revision());
                     self.propose(id, request, data, Writer::Nobody);
                 }
+                2 => self.propose(id, request, revoke(request, LEASE.0), Writer::Nobody),
                 _ => {}
             }
-        } else if !has_lease && self.now < 3 * SECOND {
+        } else if !has_lease && self.random.one_in(2) {
             let data = grant(request, LEASE.0, LEASE_SECONDS);
             self.propose(id, request, data, Writer::Nobody);
         } else if last_index <= view.applied_index + UNAPPLIED_MAX {
@@ -214,7 +215,7 @@ impl World {
         match applied.effect {
             _ if !is_full => {}
             Some(Effect::CompactionScheduled { .. }) => self.reach("compaction_on_full_disk"),
-            Some(Effect::LeaseRevoked(_)) if is_large => self.reach("expiry_on_full_disk"),
+            Some(Effect::LeaseRevoked(_)) if is_large => self.reach("revocation_on_full_disk"),
             _ if is_large => self.reach("deletion_on_full_disk"),
             _ => {}
         }

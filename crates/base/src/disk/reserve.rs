@@ -59,6 +59,18 @@ impl ReserveDisk {
         self.0.disk.sync_dir(directory)
     }
 
+    /// Adds space that was just freed to a reserve, up to `size_max`, before another program takes it.
+    pub fn reclaim(&self, directory: &Path, freed_bytes: u64, size_max: u64) -> io::Result<()> {
+        let path = directory.join(RESERVE_FILE);
+        let size = self.0.disk.open(&path, Access::Create)?.size()?;
+        let bytes = freed_bytes.min(self.free_bytes(directory).unwrap_or(0));
+        let grown = size_max.min(size + bytes - bytes % BLOCK_BYTES as u64);
+        if grown > size {
+            self.refill(directory, grown)?;
+        }
+        Ok(())
+    }
+
     /// Releases a step of the reserve for a file. Returns whether there was any.
     fn release(&self, path: &Path) -> bool {
         let _resizing = self.0.resizing.lock();

@@ -252,15 +252,23 @@ pub(crate) struct Demand {
     /// What the changes since the last checkpoint will add.
     pub(crate) unwritten_bytes: u64,
     pub(crate) checkpoint_index: u64,
+    /// This member has raised the NOSPACE alarm.
+    pub(crate) has_alarm: bool,
 }
 
 impl Demand {
+    /// The size of a complete reserve.
+    pub(crate) fn reserve_bytes(self, unit: u64) -> u64 {
+        let step = (unit / 16).max(1);
+        // The usual checkpoint fits into the unit, so the file rarely changes.
+        let bytes = self.tombstone_bytes + self.unwritten_bytes.saturating_sub(unit / 4);
+        unit + bytes / step * step
+    }
+
     /// The size that the reserve file should get, if it should change. It leaves the last free space to other programs.
     pub(crate) fn reserve_size(self, unit: u64, now: Measurement) -> Option<u64> {
         let step = (unit / 16).max(1);
-        // The usual checkpoint fits into the unit, so the file rarely changes.
-        let wanted = self.tombstone_bytes + self.unwritten_bytes.saturating_sub(unit / 4);
-        let wanted = unit + wanted / step * step;
+        let wanted = self.reserve_bytes(unit);
         let kept = unit + self.tombstone_bytes + self.unwritten_bytes;
         if now.reserve_size > kept + unit / 4 {
             return Some(kept);
@@ -343,6 +351,8 @@ impl SpacePolicy {
         let floor = room.min(0).max(self.floor.unwrap_or(i64::MIN));
         self.floor = Some(floor);
         let is_exhausted = available < unit / 2;
+        // Otherwise each restart would lower the floor.
+        let floor = if demand.has_alarm { 0 } else { floor };
         let is_drawing = is_exhausted || room < floor - unit / 4;
         let reusable = self.reusable_bytes(unit, file, signed(demand.content_bytes));
         let reusable = if room < -unit / 2 { 0 } else { reusable };

@@ -4,6 +4,7 @@
 //! with free space, the cluster keeps accepting writes, and this member stops before its reserve is gone. Otherwise it raises the
 //! NOSPACE alarm, which `space` disarms.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::sync::oneshot::error::TryRecvError;
@@ -86,6 +87,8 @@ pub(crate) struct SpaceKeeper<Node> {
     volumes: Vec<(Volume, SpacePolicy)>,
     /// Until a checkpoint has passed this entry, the reserve may be meant for entries that are still to be replayed.
     replayed_index: u64,
+    /// The directory of the reserve on the WAL's volume, and its complete size.
+    wal_reserve: (PathBuf, u64),
     has_small_segments: bool,
     /// The response to the last request to the WAL, as from `Wal::shorten`.
     shortening: Option<oneshot::Receiver<(u64, Option<u64>)>>,
@@ -102,6 +105,7 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
             replayed_index: node.status().commit_index,
             node,
             disk,
+            wal_reserve: Default::default(),
             has_small_segments: false,
             shortening: None,
             is_wal_minimal: false,
@@ -143,6 +147,7 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
             tombstone_bytes: view.tombstone_bytes,
             checkpoint_index: node.status().checkpoint_index,
             unwritten_bytes: node.space().unwritten_bytes(),
+            has_alarm: has_own_alarm(node),
         };
         drop(view);
         let has_replayed = demand.checkpoint_index > self.replayed_index;
@@ -150,6 +155,9 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
             let mut now = measure(volume)?;
             let unit = now.unit(node.settings().wal_segment_bytes);
             let demand = now.database_bytes.map(|_| demand).unwrap_or_default();
+            if now.wal_bytes.is_some() {
+                self.wal_reserve = (volume.directory.clone(), demand.reserve_bytes(unit));
+            }
             let size = demand.reserve_size(unit, now);
             if let Some(size) = size.filter(|size| has_replayed || *size > now.reserve_size) {
                 if let Err(error) = self.disk.refill(&volume.directory, size) {
@@ -183,19 +191,27 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
     /// Gives up preallocated space first, and then the oldest entries: followers may need any of them.
     fn adjust_wal(&mut self, verdict: Verdict) {
         let (is_tight, excess_bytes) = (verdict.state.is_tight, verdict.wal_excess_bytes);
+        let (disk, (directory, size_max)) = (self.disk.clone(), self.wal_reserve.clone());
+        // The next check tries again.
+        let reclaim = move |freed_bytes| drop(disk.reclaim(&directory, freed_bytes, size_max));
         if is_tight != self.has_small_segments {
             let bytes = self.node.settings().wal_segment_bytes;
             let sent = self.node.send_to_wal(move |wal| {
                 wal.set_segment_bytes(if is_tight { bytes / 16 } else { bytes });
                 if is_tight {
                     wal.rotate()?;
+                    reclaim(bytes);
                 }
                 Ok((bytes, None))
             });
             self.has_small_segments ^= sent.is_ok();
             self.shortening = sent.ok();
         } else if excess_bytes > 0 {
-            let sent = self.node.send_to_wal(move |wal| wal.shorten(excess_bytes));
+            let sent = self.node.send_to_wal(move |wal| {
+                let shortened = wal.shorten(excess_bytes)?;
+                reclaim(shortened.0);
+                Ok(shortened)
+            });
             self.shortening = sent.ok();
         }
     }
