@@ -286,6 +286,8 @@ impl Wal {
         if last.is_some_and(|last| last >= kept) {
             return Ok(false);
         }
+        // See `shorten`.
+        self.sync()?;
         let is_retired = |name: &Name| last.map_or(*name < kept, |last| *name <= last);
         self.segments.retain(|segment| !is_retired(&segment.name));
         for name in segment::list(&*self.disk, &self.dir)?
