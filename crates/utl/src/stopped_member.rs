@@ -222,7 +222,17 @@ impl Files {
         {
             let (store, directory) = copy(&earlier)?;
             let (store, reached) = replay(store, &earlier.loaded, &entries)?;
-            if reached >= revision {
+            let last_index = entries
+                .last()
+                .map_or(earlier.loaded.applied_index, |it| it.index);
+            if reached >= revision && last_index >= remains.loaded.applied_index {
+                // Its index is among the lost rows, and these changes raise no revision.
+                if remains.lost_ranges.iter().any(|it| it.0 == Bucket::Meta) {
+                    log(Line::warn(
+                        "if the WAL was copied before the database, the last changes of users, roles and leases may be missing: \
+                         check etcdctl auth status after a restore",
+                    ));
+                }
                 log(Line::warn(
                     "the last checkpoint is damaged: rebuilt it from an earlier one and the WAL",
                 ));
