@@ -393,7 +393,14 @@ impl Trial<'_> {
             words
         };
         let good = identity("client", self.authority.server("client", 0, 400)?)?;
-        self.look(&with(Some(&good)), None, &[ALONE]).await?;
+        faults.push((
+            expect(
+                "peer-port-unauthenticated",
+                "warning",
+                "--peer-trusted-ca-file",
+            ),
+            with(Some(&good)),
+        ));
         let stranger = Authority::new("stranger")?;
         let bad = identity("stranger", stranger.server("client", 0, 400)?)?;
         let old = identity("old", self.authority.server("client", -20, -3)?)?;

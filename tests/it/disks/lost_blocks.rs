@@ -75,6 +75,17 @@ fn a_single_member_names_the_rescue_that_saves_its_keys() {
     ];
     for (blocks, start) in cases {
         let mut member = Member::start_binary(&programs.path("etcd"), &["--snapshot-count=2"]);
+        // Without a restore, the log would have every entry, and the member would replay it.
+        let empty = programs.path("empty").display().to_string();
+        ctl(&member, &format!("snapshot save {empty}")).unwrap();
+        member.terminate();
+        fs::remove_dir_all(member_dir(&member)).unwrap();
+        let restore = format!(
+            "snapshot restore {empty} --data-dir={}",
+            member.data_dir().display()
+        );
+        attempt(ETCDUTL, &restore, b"").unwrap();
+        member.restart();
         fill(&member);
         member.terminate();
         destroy(&database(&member), &blocks(&database(&member)), start);
