@@ -15,6 +15,8 @@ pub(super) struct SegmentReader<'a> {
     file: Option<&'a dyn DiskFile>,
     /// Whether reads bypass the page cache.
     is_uncached: bool,
+    /// Whether unreadable blocks read as zeros.
+    is_lenient: bool,
     size: u64,
     window: Bytes,
     window_at: u64,
@@ -26,6 +28,7 @@ impl<'a> SegmentReader<'a> {
         Ok(Self {
             file: Some(file),
             is_uncached: false,
+            is_lenient: false,
             size,
             window: Bytes::new(),
             window_at: 0,
@@ -37,6 +40,7 @@ impl<'a> SegmentReader<'a> {
         Self {
             file: None,
             is_uncached: false,
+            is_lenient: false,
             size: bytes.len() as u64,
             window: bytes,
             window_at: 0,
@@ -50,6 +54,15 @@ impl<'a> SegmentReader<'a> {
             size: self.size.min(end),
             ..self
         }
+    }
+
+    /// Runs a search to which unreadable blocks are zeros.
+    pub(super) fn leniently<R>(&mut self, search: impl FnOnce(&mut Self) -> R) -> R {
+        self.is_lenient = true;
+        let found = search(self);
+        self.is_lenient = false;
+        self.forget();
+        found
     }
 
     /// Drops the window, so that the next read goes to the file.
@@ -91,7 +104,7 @@ impl<'a> SegmentReader<'a> {
             }
         })?;
         // The records before an unreadable block are still needed.
-        let read = match unreadable.first() {
+        let read = match unreadable.first().filter(|_| !self.is_lenient) {
             Some(&offset) if offset < end => return Err(io::Error::other(Unreadable { offset })),
             Some(&offset) => (offset - at) as usize,
             None => read,
