@@ -48,7 +48,7 @@ pub(super) struct ReplayedState {
     _scratch: Option<TempDir>,
 }
 
-struct Opened {
+struct OpenedDatabase {
     store: Store,
     loaded: Loaded,
     corrupt: Vec<RevisionRow>,
@@ -107,7 +107,7 @@ impl Files {
         {
             opened = self.open(&received, scratch)?;
         }
-        let Opened {
+        let OpenedDatabase {
             store,
             loaded,
             corrupt,
@@ -146,12 +146,12 @@ impl Files {
         })
     }
 
-    fn open(&self, path: &Path, scratch: &Path) -> Result<Opened, BoxError> {
+    fn open(&self, path: &Path, scratch: &Path) -> Result<OpenedDatabase, BoxError> {
         let failure = match Store::open_copy(&RealDisk, path) {
             // A defragmentation leaves no trace of a corrupt value but its row.
             Ok((store, loaded)) => match store.frozen()?.hash() {
                 Ok(_) => {
-                    return Ok(Opened {
+                    return Ok(OpenedDatabase {
                         store,
                         loaded,
                         corrupt: Vec::new(),
@@ -190,13 +190,13 @@ impl Files {
         }
     }
 
-    fn rescue(&self, remains: Remains, scratch: &Path) -> Result<Opened, BoxError> {
+    fn rescue(&self, remains: Remains, scratch: &Path) -> Result<OpenedDatabase, BoxError> {
         let copy = |remains: &Remains| -> Result<_, BoxError> {
             let directory = tempfile::tempdir_in(scratch)?;
             let store = remains.copy_to(Arc::new(ScratchDisk), directory.path())?;
             Ok((store, directory))
         };
-        let opened = |remains: Remains, (store, directory), final_revision| Opened {
+        let opened = |remains: Remains, (store, directory), final_revision| OpenedDatabase {
             store,
             loaded: remains.loaded,
             corrupt: remains.corrupt,

@@ -20,7 +20,7 @@ use crate::node::queue::OrderedOutbox;
 use crate::node::settings::Settings;
 use crate::node::startup::open::Opened;
 use crate::node::startup::pipeline::{Channels, Surroundings, assemble};
-pub use crate::node::tasks::full_disk::Checked;
+pub use crate::node::tasks::full_disk::SpaceActions;
 use crate::node::tasks::full_disk::SpaceKeeper;
 use crate::node::tasks::snapshot_receiver::is_needed;
 use crate::node::tasks::snapshot_sender::describe;
@@ -440,7 +440,7 @@ impl Space {
         Self(SpaceKeeper::new(pipeline.node.clone(), disk))
     }
 
-    pub fn check(&mut self, measure: impl Fn() -> Measurement) -> Checked {
+    pub fn check(&mut self, measure: impl Fn() -> Measurement) -> SpaceActions {
         self.0.check(|_| Some(measure()))
     }
 }

@@ -22,7 +22,7 @@ const REGION_BITS: u32 = 20;
 
 /// The sizes of a tree's keys and values, if they are fixed.
 pub(super) type Widths = (Option<usize>, Option<usize>);
-pub(super) type Pair = (Bytes, Bytes);
+pub(super) type LeafEntry = (Bytes, Bytes);
 /// The tables of a commit, by name.
 pub(super) type Catalog = BTreeMap<Bytes, Tree>;
 
@@ -45,7 +45,7 @@ pub(super) struct Tree {
 }
 
 pub(super) enum Node {
-    Leaf(Vec<Pair>),
+    Leaf(Vec<LeafEntry>),
     /// The children, and the keys that separate them.
     Branch(Vec<Page>, Vec<Bytes>),
     /// The content does not match the checksum.
@@ -176,7 +176,7 @@ impl Pages {
         &self,
         tree: Tree,
         reached: &mut Vec<Page>,
-    ) -> Result<Option<Vec<Pair>>, StoreError> {
+    ) -> Result<Option<Vec<LeafEntry>>, StoreError> {
         let (mut all, mut is_complete) = (Vec::new(), true);
         self.walk(tree, |page, node, _| {
             reached.push(page);
@@ -284,7 +284,7 @@ fn page_list(list: &[u8]) -> Option<Vec<Page>> {
 }
 
 /// Decodes the definitions of tables.
-pub(super) fn catalog(pairs: Vec<Pair>) -> Option<Catalog> {
+pub(super) fn catalog(pairs: Vec<LeafEntry>) -> Option<Catalog> {
     let tree = |it: &[u8]| {
         let width = |at: usize| Some(u32_at(it, at + 1).filter(|_| it[at] != 0));
         it.get(51)?;

@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::database::{Database, PAGE_CACHE_BYTES};
 use super::loaded::load_by;
-use super::pages::{KeyRange, Pages, Pair};
+use super::pages::{KeyRange, LeafEntry, Pages};
 use super::paths::{DatabasePaths, open_read_only};
 use super::revisions::record_of_row;
 use super::schema::{
@@ -153,7 +153,7 @@ impl Remains {
             Ok(())
         })?;
         let [about, buckets, ..] = &tables.all;
-        let all = |table: &Table| table.pairs(&pages).collect::<Result<Vec<Pair>, _>>();
+        let all = |table: &Table| table.pairs(&pages).collect::<Result<Vec<LeafEntry>, _>>();
         let mut rows = all(buckets)?;
         // Otherwise reads of compacted revisions would succeed, with keys missing.
         let scheduled = bucket_key(Bucket::Meta, META_SCHEDULED_COMPACT);

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use super::StoreError;
 use super::loaded::{Loaded, bucket_row, loaded_of};
 use super::pages::{
-    Catalog, Commit, KeyRange, LEAF, Node, Page, Pages, Pair, Tree, Widths, catalog, parse, u64_at,
+    Catalog, Commit, KeyRange, LEAF, LeafEntry, Node, Page, Pages, Tree, Widths, catalog, parse,
+    u64_at,
 };
 use super::salvage::intact_records;
 use super::schema::{
@@ -39,7 +40,7 @@ impl Table {
     pub(super) fn pairs<'a>(
         &'a self,
         pages: &'a Pages,
-    ) -> impl Iterator<Item = Result<Pair, StoreError>> + 'a {
+    ) -> impl Iterator<Item = Result<LeafEntry, StoreError>> + 'a {
         self.leaves
             .iter()
             .flat_map(move |leaf| match pages.node(*leaf, self.widths) {
@@ -287,8 +288,8 @@ fn trees(catalog: &Catalog) -> Option<[Tree; 4]> {
 }
 
 /// The table of a leaf, and its pairs. No leaf passes the test of an earlier table: a revision starts with zeros, which are no offset.
-fn identify(page: &Bytes) -> Option<(usize, Vec<Pair>)> {
-    let tests: [fn(&[Pair]) -> bool; 4] = [
+fn identify(page: &Bytes) -> Option<(usize, Vec<LeafEntry>)> {
+    let tests: [fn(&[LeafEntry]) -> bool; 4] = [
         |pairs| pairs.iter().any(|(key, _)| *key == ABOUT_FORMAT),
         |pairs| pairs.iter().all(|(key, _)| split_bucket_key(key).is_some()),
         |pairs| {
@@ -298,7 +299,7 @@ fn identify(page: &Bytes) -> Option<(usize, Vec<Pair>)> {
             })
         },
         |pairs| {
-            let is_row = |(_, row): &Pair| decode_row(Revision::default(), row).is_some();
+            let is_row = |(_, row): &LeafEntry| decode_row(Revision::default(), row).is_some();
             pairs.iter().all(is_row)
         },
     ];
@@ -315,8 +316,8 @@ fn revision(key: &[u8]) -> Option<Revision> {
 /// Decodes everything except the revisions.
 pub(super) fn load(
     pages: &Pages,
-    about: &[Pair],
-    buckets: &[Pair],
+    about: &[LeafEntry],
+    buckets: &[LeafEntry],
     last_revision: Option<Revision>,
 ) -> Result<Loaded, StoreError> {
     let number = |name: &str| u64_at(&about.iter().find(|(key, _)| *key == name)?.1, 0);

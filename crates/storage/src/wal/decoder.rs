@@ -128,7 +128,9 @@ impl<'a> Decoder<'a> {
 
     /// Skips to the end of the next frame with an intact header, and takes the chain from there. Returns whether there is one.
     pub(super) fn skip(&mut self) -> Result<bool, WalError> {
-        let found = self.source.leniently(|source| tail::next_header(source, self.at, u64::MAX));
+        let found = self
+            .source
+            .leniently(|source| tail::next_header(source, self.at, u64::MAX));
         let Some((frame, header)) = found.map_err(io_error("read", &self.path))? else {
             return Ok(false);
         };

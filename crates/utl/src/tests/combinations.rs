@@ -8,7 +8,6 @@ use etcd_cli::{Path, Program};
 /// The flags that etcd lacks. Before you add one, compare it with every other flag of its command, and declare the pointless
 /// combinations with `Flag::needing` and `Flag::excluding`.
 const REVIEWED: &str = "\
-etcdctl auth explain: prefix from-key range-end
 etcdctl defrag: data-dir
 etcdctl get: tree decode
 etcdctl member add: promote force

@@ -71,7 +71,7 @@ pub(crate) async fn run(
 
 /// What is left to do after a check.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Checked {
+pub struct SpaceActions {
     /// The alarm is due if the cluster needs this member.
     pub stops_growth: bool,
     /// The member must stop if the cluster does not need it.
@@ -113,11 +113,14 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
     }
 
     /// Measures the volumes, and adjusts the reserves and the WAL. Blocks.
-    pub(crate) fn check(&mut self, measure: impl Fn(&Volume) -> Option<Measurement>) -> Checked {
+    pub(crate) fn check(
+        &mut self,
+        measure: impl Fn(&Volume) -> Option<Measurement>,
+    ) -> SpaceActions {
         // First, so that a request is never based on a measurement from before the last one.
         let is_wal_busy = self.poll_wal();
         let Some((verdict, free_bytes)) = self.judge(measure) else {
-            return Checked::default();
+            return SpaceActions::default();
         };
         let space = self.node.space();
         report(space.state(), verdict.state, free_bytes);
@@ -126,7 +129,7 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
             self.adjust_wal(verdict);
         }
         let has_no_more = verdict.wal_excess_bytes == 0 || self.is_wal_minimal;
-        Checked {
+        SpaceActions {
             stops_growth: verdict.stops_growth,
             stops_member: verdict.stops_growth
                 && (verdict.is_urgent || verdict.state.is_exhausted && has_no_more),
