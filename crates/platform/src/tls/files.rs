@@ -203,7 +203,8 @@ pub(super) fn system_trust(
     let files = paths.filter_map(|path| fs::read(path).ok());
     let mut trust = Trust::new(provider.signature_verification_algorithms);
     let read = |file: Vec<u8>, is_strict: bool| {
-        if is_strict {
+        // A CA of clients can name any user, so none may count that Go ignores.
+        if is_strict || purpose == Purpose::Client {
             return pem::plain_certificates(&file);
         }
         let (readable, _) = pem::certificates(&file, Some(purpose)).unwrap_or_default();

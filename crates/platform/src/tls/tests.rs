@@ -549,6 +549,8 @@ async fn without_a_ca_file_the_bundle_and_the_directories_of_the_system_are_trus
         authority.write_ca(&files.path(&format!("{name}.pem")));
         authority.write(files.dir.path(), name, "bob", &[], 30);
     }
+    let stranger = fs::read_to_string(files.path("stranger.pem")).unwrap();
+    fs::write(files.path("store/disabled.pem"), format!("# {stranger}")).unwrap();
     let variables = [("SSL_CERT_FILE", "bundled.pem"), ("SSL_CERT_DIR", "store")];
     let variables = variables.map(|(name, file)| (name.into(), files.path(file).into()));
     let environment = crate::environment::Environment::Given(Arc::new(variables.into()));
