@@ -17,7 +17,7 @@ use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_doctor::seconds_now;
 use etcd_member::node::{
-    ProofKey, REPORT_PATH, WITNESS_PATH, WitnessCommand, partner_can_continue,
+    ProofKey, REPORT_PATH, WITNESS_PATH, WitnessCommand, dependent_voters, partner_can_continue,
 };
 use etcd_pki::names;
 use etcd_platform::net::{HttpClient, Url};
@@ -152,6 +152,14 @@ impl PeerPorts {
             return false;
         };
         partner_can_continue(self.http.clone(), stored, metadata, is_eligible).await
+    }
+
+    /// See [`dependent_voters`]. Empty unless a report has been withheld, because reports tell more.
+    pub(super) async fn dependents(&self, stored: &StoredMember) -> Vec<u64> {
+        match self.metadata.filter(|_| self.refusal.get().is_some()) {
+            Some(metadata) => Box::pin(dependent_voters(self.http.clone(), stored, metadata)).await,
+            None => Vec::new(),
+        }
     }
 
     /// The cluster ID and member ID of what runs at a member's peer URL.

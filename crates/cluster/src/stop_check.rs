@@ -53,10 +53,13 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
     let wire: Vec<_> = voters.iter().copied().map(Member::to_wire).collect();
     let rank = voters.iter().position(|it| it.id == own).unwrap_or(0);
     loop {
-        let (probed, reports) = tokio::join!(
-            join_all(voters.iter().map(|it| peers.probe(it))),
-            join_all(voters.iter().map(|it| peers.report(it)))
-        );
+        let reports = async {
+            let reports = join_all(voters.iter().map(|it| peers.report(it))).await;
+            // Upgraded members withhold their reports while this one runs an earlier release.
+            (reports, peers.dependents(stored).await)
+        };
+        let (probed, (reports, dependents)) =
+            tokio::join!(join_all(voters.iter().map(|it| peers.probe(it))), reports);
         let metrics = voters.iter().zip(reports);
         let metrics: HashMap<_, _> = metrics
             .filter_map(|(it, report)| Some((it.id, Metrics::new(report.ok()?.0.metrics))))
@@ -78,7 +81,7 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
         } else {
             judge_stop(
                 members,
-                |from, to| metrics.get(&from).is_some_and(|it| is_cut(it, to)),
+                |from, to| lacks_link(&metrics, &dependents, from, to),
                 &[own],
             )
         };
@@ -104,6 +107,12 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
     }
 }
 
+/// It is unknown which links the `dependents` lack, so none of theirs counts.
+fn lacks_link(metrics: &HashMap<u64, Metrics>, dependents: &[u64], from: u64, to: u64) -> bool {
+    (from != to && dependents.contains(&from))
+        || metrics.get(&from).is_some_and(|it| is_cut(it, to))
+}
+
 fn is_turn(time: f64, rank: usize, voters: usize) -> bool {
     (time - rank as f64 * SLOT_SECONDS).rem_euclid(voters as f64 * SLOT_SECONDS) < DECISION_SECONDS
 }
@@ -111,6 +120,22 @@ fn is_turn(time: f64, rank: usize, voters: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_partition_between_members_that_withhold_their_reports_is_noticed() {
+        let members = [1, 2, 3].map(|id| {
+            Member {
+                id,
+                ..Member::default()
+            }
+            .to_wire()
+        });
+        let is_safe = |dependents: &[u64]| {
+            let is_cut = |from, to| lacks_link(&HashMap::new(), dependents, from, to);
+            judge_stop(members.iter().map(|it| (it, true)), is_cut, &[1]) == StopVerdict::Safe
+        };
+        assert!(is_safe(&[]) && !is_safe(&[2]) && !is_safe(&[2, 3]));
+    }
 
     #[test]
     fn every_voter_gets_turns_that_are_well_apart_from_the_others() {

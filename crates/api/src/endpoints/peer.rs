@@ -97,7 +97,7 @@ const ROUTES: RouteTable<(Route, Callers)> = RouteTable(&[
     (APPLY_LEVEL_PATH, (Route::ApplyLevel, Callers::Anyone)),
     // Additional routes.
     (PROOF_PATH, (Route::Proof, Callers::Anyone)),
-    // Six flags, for a member that waits for disk space with its ports closed, and so can prove nothing.
+    // A few flags, for members that can prove nothing: those of earlier releases, and one that waits for disk space with its ports closed.
     ("/members/repair/health", (Route::Repair, Callers::Anyone)),
     ("/members/repair/record/*", (Route::Repair, Callers::Members)),
     ("/members/repair/database", (Route::Repair, Callers::Members)),

@@ -66,7 +66,9 @@ pub use leases::LeaseLeft;
 pub use proof::{PROOF_PATH, ProofKey};
 pub use reads::frozen_views::FrozenView;
 pub use reads::read_pool::LongRead;
-pub use repair::offline::{Repairer, diagnose, others_can_repair, partner_can_continue};
+pub use repair::offline::{
+    Repairer, dependent_voters, diagnose, others_can_repair, partner_can_continue,
+};
 pub use repair::rebuild::{Rebuild, set_member_aside};
 pub use repair::state::{RepairKind, RepairRequest, RepairState};
 pub use reports::{BACKUPS_REPORT_URI, REPORT_PATH};

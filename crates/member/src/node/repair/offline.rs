@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http::{Response, StatusCode};
 use http_body_util::BodyDataStream;
 
@@ -690,6 +691,26 @@ pub async fn others_can_repair(
     );
     let others = client.others_have_quorum(&stored.membership, |_| true, |it| !it.is_corrupt);
     others.await
+}
+
+/// The voters that are connected to no majority without this member. Needs no proof of membership.
+pub async fn dependent_voters(
+    http: HttpClient,
+    stored: &StoredMember,
+    metadata: Metadata,
+) -> Vec<u64> {
+    let ids = (metadata.cluster_id, metadata.node_id);
+    let client = RepairClient::new(http, ids, metadata.restore_id);
+    let others = stored
+        .membership
+        .voters()
+        .filter(|it| it.id != stored.member_id.0);
+    let others: Vec<_> = others.collect();
+    let healths = join_all(others.iter().map(|it| client.health_of(it))).await;
+    let answers = others.into_iter().zip(healths);
+    answers
+        .filter_map(|(it, health)| health?.needs_sender.then_some(it.id))
+        .collect()
 }
 
 /// Whether the other member of a cluster with a witness can use it, and would lead without this one. `has_eligible_partner`: this

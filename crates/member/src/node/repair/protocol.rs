@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::proof::ProofKey;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
-use etcd_core::membership::Membership;
+use etcd_core::membership::{Member, Membership};
 use etcd_peer::{RESTORE_ID, restore_id_header};
 use etcd_platform::net::{HttpClient, ResponseBody, Url};
 
@@ -48,6 +48,8 @@ pub(crate) struct DiskHealth {
     pub(crate) is_leader: bool,
     pub(crate) has_witness: bool,
     pub(crate) can_use_witness: bool,
+    /// Without the member that asks, this one is not connected to a majority of the voters.
+    pub(crate) needs_sender: bool,
 }
 
 pub(crate) fn number(headers: &HeaderMap, name: &HeaderName, radix: u32) -> Option<u64> {
@@ -129,6 +131,19 @@ impl RepairClient {
         collect(self.send(urls, path, body).await?).await
     }
 
+    /// `None` if the member is unreachable.
+    pub(crate) async fn health_of(&self, member: &Member) -> Option<DiskHealth> {
+        let asking = self.ask(&member.peer_urls, HEALTH, Bytes::new());
+        let response = tokio::time::timeout(HEALTH_TIMEOUT, asking)
+            .await
+            .ok()?
+            .ok()?;
+        match response.status() {
+            StatusCode::NOT_FOUND => Some(DiskHealth::default()),
+            _ => serde_json::from_slice(response.body()).ok(),
+        }
+    }
+
     /// Whether the other voters have a quorum of members that are `wanted` and report a health that is `accepted`. Also returns
     /// whether one of those can help with a repair.
     pub(crate) async fn others_have_quorum(
@@ -140,17 +155,7 @@ impl RepairClient {
         let others = membership.voters().filter(|it| it.id != self.member_id.0);
         let asked = others
             .filter(|it| wanted(MemberId(it.id)))
-            .map(async |member| {
-                let asking = self.ask(&member.peer_urls, HEALTH, Bytes::new());
-                let response = tokio::time::timeout(HEALTH_TIMEOUT, asking)
-                    .await
-                    .ok()?
-                    .ok()?;
-                match response.status() {
-                    StatusCode::NOT_FOUND => Some(DiskHealth::default()),
-                    _ => serde_json::from_slice(response.body()).ok(),
-                }
-            });
+            .map(|it| self.health_of(it));
         let mut healths: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         healths.retain(|health| accepted(*health));
         let has_quorum = healths.len() > membership.voters().count() / 2

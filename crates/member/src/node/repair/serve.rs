@@ -37,7 +37,7 @@ impl NodeHandle {
                 let reason = "the sender is not a member of this cluster, or has other data";
                 return error(StatusCode::FORBIDDEN, reason);
             }
-            (&Method::GET, protocol::HEALTH) => self.disk_health(),
+            (&Method::GET, protocol::HEALTH) => self.disk_health(from),
             (&Method::GET, protocol::DATABASE) => self.database().await,
             (&Method::GET, path) => match revision(path) {
                 Some(revision) => self.record(revision).await,
@@ -48,7 +48,11 @@ impl NodeHandle {
         served.unwrap_or_else(|reason| error(StatusCode::SERVICE_UNAVAILABLE, reason))
     }
 
-    fn disk_health(&self) -> Result<HttpResponse, BoxError> {
+    fn disk_health(&self, sender: Option<u64>) -> Result<HttpResponse, BoxError> {
+        let membership = self.view().membership.clone();
+        let voters: Vec<_> = membership.voters().map(|it| MemberId(it.id)).collect();
+        let own = self.identity().member_id;
+        let is_connected = |id| id == own || self.peers().connected_since(id).is_some();
         let health = DiskHealth {
             is_full: self.shared.disk_space.state().is_full,
             is_corrupt: self.shared.repairs.state().database_corruption.is_some(),
@@ -56,6 +60,7 @@ impl NodeHandle {
             is_leader: self.status().leader == self.identity().member_id.0,
             has_witness: self.witness().is_some(),
             can_use_witness: self.can_use_witness(),
+            needs_sender: !has_majority(&voters, |id| Some(id.0) != sender && is_connected(id)),
         };
         Ok(ok(JSON, serde_json::to_vec(&health)?))
     }
@@ -135,6 +140,10 @@ impl NodeHandle {
         response.headers_mut().insert(RESTORE_ID, restore_id);
         Ok(response)
     }
+}
+
+fn has_majority(voters: &[MemberId], is_counted: impl Fn(MemberId) -> bool) -> bool {
+    voters.iter().filter(|id| is_counted(**id)).count() > voters.len() / 2
 }
 
 fn revision(path: &str) -> Option<Revision> {
