@@ -557,10 +557,12 @@ pub(super) fn read_header(file: &dyn DiskFile) -> io::Result<[u8; HEAD_CONTENT_B
     Ok(Head::decode(&block)?.content)
 }
 
-/// Reads data blocks from number `first` on, with zeros for unreadable ones. Returns the first corruption.
+/// Reads data blocks from number `first` on, with zeros for unreadable ones. Returns the first corruption. `is_used`: a block that
+/// was never written is corrupt too, since zeros in place of both a block and its checksum look like that.
 pub(super) fn read_unverified(
     file: &dyn DiskFile,
     first: u64,
+    is_used: bool,
     out: &mut [u8],
 ) -> io::Result<Option<io::Error>> {
     let read = |part: &mut [u8], at| read_around(part, at, |part, at| file.read_at(part, at));
@@ -572,7 +574,8 @@ pub(super) fn read_unverified(
         let sums = decode_sums(&sums);
         let mut blocks = part.chunks(BLOCK_BYTES).enumerate();
         let wrong = blocks.position(|(index, block)| {
-            let is_intact = |sum| matches_sum(sum, run.number(index), block);
+            let is_intact =
+                |sum: u32| (sum != 0 || !is_used) && matches_sum(sum, run.number(index), block);
             !sums
                 .as_ref()
                 .is_ok_and(|sums| is_intact(sums[run.first + index]))

@@ -116,8 +116,22 @@ impl Pages {
         Ok(commit())
     }
 
-    /// The content of blocks, and whether they match their block checksums.
+    /// The content of blocks that are in use, and whether they match their block checksums.
     pub(super) fn read(&self, first: u64, blocks: u64) -> Result<(Bytes, bool), StoreError> {
+        self.read_blocks(first, blocks, true)
+    }
+
+    /// Like [`Pages::read`], for a block that may never have been written.
+    pub(super) fn read_any(&self, block: u64) -> Result<(Bytes, bool), StoreError> {
+        self.read_blocks(block, 1, false)
+    }
+
+    fn read_blocks(
+        &self,
+        first: u64,
+        blocks: u64,
+        is_used: bool,
+    ) -> Result<(Bytes, bool), StoreError> {
         if first + blocks > self.blocks {
             let _ = self
                 .corruption
@@ -125,7 +139,7 @@ impl Pages {
             return Ok((Bytes::new(), false));
         }
         let mut content = vec![0; blocks as usize * BLOCK_BYTES];
-        let corrupt = read_unverified(&*self.file, first, &mut content);
+        let corrupt = read_unverified(&*self.file, first, is_used, &mut content);
         let corrupt = corrupt.map_err(|error| StoreError::io(&self.path, error))?;
         let is_intact = corrupt.is_none();
         if let Some(error) = corrupt {

@@ -110,20 +110,19 @@ impl Remains {
 
     fn of(pages: Pages) -> Result<Self, StoreError> {
         let pages = Arc::new(pages);
-        let commit = pages.last_commit()?;
-        if let Some(commit) = commit
+        if let Some(commit) = pages.last_commit()?
             && let Some(tables) = Tables::of_commit(&pages, commit)?
         {
             return Self::new(pages, tables);
         }
+        // Only the header shows that a page is missing from a file that ends early, or with zeros.
+        let has_lost_pages = pages.corruption.get().is_some();
         let reason = "its header leads to no checkpoint, and no complete one was found";
         let _ = pages
             .corruption
             .set(pages.corrupt("its header leads to no checkpoint"));
         let mut found = Self::search(&pages)?.ok_or_else(|| pages.corrupt(reason))?;
-        // All blocks of a truncated file are intact, but its last checkpoint is gone.
-        let root = commit.and_then(|it| it.data.root);
-        found.may_be_outdated |= root.is_some_and(|it| it.first + it.blocks > pages.blocks);
+        found.may_be_outdated |= has_lost_pages;
         Ok(found)
     }
 

@@ -131,7 +131,7 @@ impl Tables {
     pub(super) fn newest_complete(pages: &Pages) -> Result<Option<(Self, bool)>, StoreError> {
         let (mut candidates, mut is_intact) = (Vec::new(), true);
         for block in 0..pages.blocks {
-            let (content, is_block_intact) = pages.read(block, 1)?;
+            let (content, is_block_intact) = pages.read_any(block)?;
             is_intact &= is_block_intact;
             let Some((Node::Leaf(pairs), _)) = parse(&content, (None, None)) else {
                 continue;

@@ -300,6 +300,17 @@ fn a_truncated_file_never_passes_off_an_earlier_checkpoint_as_the_last() {
     }
 }
 
+#[test]
+fn zeros_in_place_of_a_page_and_its_checksum_are_no_unused_space() {
+    let sample = sample(0, 3, 10);
+    let blocks = sample.content.chunks(BLOCK_BYTES).enumerate().skip(2);
+    for (block, _) in blocks.filter(|it| looks_intact(it.1)) {
+        let disk = sample.without(&[1, block], Loss::Zeros);
+        let remains = Remains::read(&disk, Path::new(FILE)).unwrap();
+        assert!(!remains.is_searched, "block {block}");
+    }
+}
+
 fn check_earlier(sample: &Sample, earlier: &Remains, what: &str) {
     let copy = earlier.copy_to(Arc::new(SimulatedDisk::new()), Path::new("/"));
     let found = state(&copy.unwrap(), &earlier.loaded).unwrap();
