@@ -146,7 +146,7 @@ fn timed<R>(nanoseconds: &AtomicU64, with: impl FnOnce() -> R) -> R {
 
 /// The file as seen by redb, without checksums.
 pub(super) struct BlockFile {
-    file: Box<dyn DiskFile>,
+    file: Arc<dyn DiskFile>,
     head: Mutex<Head>,
     groups: RwLock<Vec<Arc<Mutex<Group>>>>,
     /// Blocks that redb has written but the file does not have yet. They are written before the head is, and before a
@@ -156,6 +156,8 @@ pub(super) struct BlockFile {
     is_detached: Arc<AtomicBool>,
     /// Set when a block does not match its checksum.
     pub(super) has_corruption: Arc<AtomicBool>,
+    /// Whether a salvaged leaf does not belong at this data block of the file.
+    pub(super) is_stale: fn(Arc<dyn DiskFile>, u64, &[u8]) -> bool,
     traffic: Arc<Traffic>,
 }
 
@@ -210,13 +212,14 @@ impl BlockFile {
             return Err(corrupt(file_bytes, "the rest of the file is missing"));
         }
         let this = Self {
-            file,
+            file: file.into(),
             head: Mutex::new(head),
             groups: RwLock::default(),
             buffered: RwLock::default(),
             is_draft: Arc::default(),
             is_detached: Arc::default(),
             has_corruption: Arc::default(),
+            is_stale: |_, _, _| false,
             traffic: Arc::default(),
         };
         this.resize_groups(blocks);
@@ -423,11 +426,14 @@ impl StorageBackend for BlockFile {
         // redb reads whole pages. A dropped write leaves an intact leaf where redb expects a page of any table, so such a leaf
         // must match its checksums once its unused space is cleared.
         let may_be_stale = looks_intact(out);
-        if keep_records(out) && !(may_be_stale && self.contradicts_sums(offset, out)?) {
-            Ok(())
-        } else {
-            Err(corruption)
+        let block = offset / BLOCK_BYTES as u64 - 1;
+        if !keep_records(out)
+            || (may_be_stale && self.contradicts_sums(offset, out)?)
+            || (self.is_stale)(self.file.clone(), block, out)
+        {
+            return Err(corruption);
         }
+        Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

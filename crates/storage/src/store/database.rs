@@ -14,6 +14,7 @@ use super::schema::{
     ABOUT, ABOUT_CONTENT_BYTES, ABOUT_FORMAT, ABOUT_OWNER, ABOUT_RESTORE, BUCKETS, FORMAT, RECORDS,
     ROWS,
 };
+use super::stale::is_stale;
 use super::write_behind::WriteBehind;
 use super::{Corruption, DiskUse, StoreError};
 use etcd_base::disk::DiskFile;
@@ -128,6 +129,7 @@ impl Database {
             has_corruption.fetch_or(is_corrupt, Ordering::Relaxed);
         })?;
         file.has_corruption = has_corruption.clone();
+        file.is_stale = is_stale;
         let (traffic, is_draft) = (file.traffic(), file.is_draft());
         let is_detached = file.is_detached();
         let mut builder = redb::Builder::new();

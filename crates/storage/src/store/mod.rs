@@ -47,6 +47,7 @@ mod revisions;
 mod salvage;
 mod schema;
 mod scrub;
+mod stale;
 #[allow(clippy::module_inception)]
 mod store;
 mod stream;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use twox_hash::XxHash3_128;
@@ -67,9 +67,9 @@ pub(super) struct Commit {
     id: u64,
 }
 
-/// A database file that does not change.
+/// A database file. The pages that are read must not change meanwhile.
 pub(super) struct Pages {
-    file: Box<dyn DiskFile>,
+    file: Arc<dyn DiskFile>,
     pub(super) path: PathBuf,
     pub(super) blocks: u64,
     /// The first corruption that a read has met.
@@ -77,7 +77,7 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    pub(super) fn new(file: Box<dyn DiskFile>, path: &Path) -> Result<Self, StoreError> {
+    pub(super) fn new(file: Arc<dyn DiskFile>, path: &Path) -> Result<Self, StoreError> {
         let bytes = file.size().map_err(|error| StoreError::io(path, error))?;
         Ok(Self {
             file,
@@ -214,6 +214,45 @@ impl Pages {
             };
         }
         Ok(None)
+    }
+
+    /// Whether a search for `key` ends in a leaf that begins at `block`, whose own content need not be intact.
+    pub(super) fn leads_to(&self, tree: Tree, key: &[u8], block: u64) -> Result<bool, StoreError> {
+        let (mut next, mut sibling) = (tree.root, None);
+        while let Some(page) = next.filter(|it| it.first != block) {
+            let Node::Branch(children, keys) = self.node(page, tree.widths)? else {
+                return Ok(false);
+            };
+            let at = keys.partition_point(|it| it[..] < *key);
+            (next, sibling) = (Some(children[at]), Some(children[usize::from(at == 0)]));
+        }
+        // All leaves have the same depth, and a root is a leaf only if it has all pairs.
+        if let Some(sibling) = sibling {
+            return Ok(!matches!(
+                self.node(sibling, tree.widths)?,
+                Node::Branch(..)
+            ));
+        }
+        let (content, _) = self.read(block, 1)?;
+        let count = u32_at(&content, 0).map(|it| (it >> 16) as u64);
+        Ok(next.is_some() && count == Some(tree.length))
+    }
+
+    /// Whether a page of an earlier commit begins at `block`, and stays allocated for its readers. Also true if the list of these is
+    /// lost in another block, which a running member may have reused meanwhile.
+    pub(super) fn may_be_retained(&self, commit: Commit, block: u64) -> Result<bool, StoreError> {
+        let mut reached = Vec::new();
+        let tables = self.pairs(commit.system, &mut reached)?.and_then(catalog);
+        let lists = match tables.map(|mut it| it.remove(&b"data_pages_unreachable"[..])) {
+            Some(Some(tree)) => self.pairs(tree, &mut reached)?,
+            Some(None) => Some(Vec::new()),
+            None => None,
+        };
+        let Some(lists) = lists else {
+            return Ok(reached.iter().all(|it| it.first != block));
+        };
+        let lists = lists.iter().filter_map(|(_, list)| page_list(list));
+        Ok(lists.flatten().any(|it| it.first == block))
     }
 
     /// Which blocks belong to a commit's data, but not to the `reached` pages: those below lost ones. Each commit stores the state of

@@ -80,7 +80,7 @@ impl Rescue {
     fn remains(&self) -> Result<Remains, StoreError> {
         let file = self.disk.open(&self.path, Access::Read);
         let file = file.map_err(|error| StoreError::io(&self.path, error))?;
-        Remains::of(Pages::new(file, &self.path)?)
+        Remains::of(Pages::new(file.into(), &self.path)?)
     }
 }
 
@@ -105,7 +105,7 @@ pub struct Remains {
 impl Remains {
     /// Reads all of the last checkpoint.
     pub fn read(disk: &dyn Disk, path: &Path) -> Result<Self, StoreError> {
-        Self::of(Pages::new(open_read_only(disk, path)?, path)?)
+        Self::of(Pages::new(open_read_only(disk, path)?.into(), path)?)
     }
 
     fn of(pages: Pages) -> Result<Self, StoreError> {

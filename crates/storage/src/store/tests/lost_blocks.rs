@@ -254,7 +254,11 @@ fn a_stale_leaf_of_records_never_passes_for_another_page() {
         |it: &&[u8]| looks_intact(it) && parse(&Bytes::copy_from_slice(it), widths).is_some();
     let leaf = blocks.iter().copied().find(is_leaf).unwrap();
     let is_page = |at: &usize| matches!(blocks[*at][0], 1 | 2) && blocks[*at] != leaf;
-    for block in (2..blocks.len()).filter(is_page) {
+    let mut damaged = leaf.to_vec();
+    let (_, end) = parse(&Bytes::copy_from_slice(leaf), widths).unwrap();
+    damaged[end - 1] ^= 1;
+    let pages = (2..blocks.len()).filter(is_page);
+    for (block, leaf) in pages.flat_map(|it| [(it, leaf), (it, &damaged[..])]) {
         let (disk, mut content) = (SimulatedDisk::new(), sample.content.clone());
         content[block * BLOCK_BYTES..][..BLOCK_BYTES].copy_from_slice(leaf);
         disk.put(Path::new(FILE), &content).unwrap();
