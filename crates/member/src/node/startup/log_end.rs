@@ -21,7 +21,12 @@ fn is_foreign(database: &Loaded, log: &Recovered) -> bool {
         .is_some_and(|owner| owner != log.metadata.node_id)
 }
 
-/// Whether no other member can depend on what a log has lost after `log`.
+/// Whether the database is known not to predate the restore that the log continues, if any.
+fn is_of_same_restore(database: &Loaded, log: &Recovered) -> bool {
+    database.restore_id == log.metadata.restore_id.filter(|id| id.is_of_snapshot())
+}
+
+/// Whether the files may be a copy of one member, and no other can depend on what its log has lost after `log`.
 pub(super) fn may_lose_end(settings: &Settings, database: &Loaded, log: &Recovered) -> bool {
     let own = log.metadata.node_id.0;
     let adds_itself = |entry: &Entry| {
@@ -38,7 +43,8 @@ pub(super) fn may_lose_end(settings: &Settings, database: &Loaded, log: &Recover
     let is_alone = database.applied_term.max(last_term) > BOOTSTRAP_TERM
         && members.all(|id| *id == own)
         && changes.all(adds_itself);
-    settings.force_new_cluster || is_alone && settings.auto_repair >= AutoRepair::Data
+    settings.force_new_cluster
+        || is_alone && is_of_same_restore(database, log) && settings.auto_repair >= AutoRepair::Data
 }
 
 /// Makes a log that lacks the last entry of the database continue after it, if that is safe. Returns whether it did.
@@ -59,7 +65,7 @@ pub(super) fn continue_after(
     }
     let (own, conf_state) = (log.metadata.node_id.0, &database.conf_state);
     let is_of_cluster = (conf_state.voters.contains(&own) || conf_state.learners.contains(&own))
-        && database.restore_id == log.metadata.restore_id.filter(|id| id.is_of_snapshot());
+        && is_of_same_restore(database, log);
     let last_index = log.entries.last().map_or(at.index, |entry| entry.index);
     if is_foreign(database, log) && is_of_cluster {
         tracing::warn!(
@@ -167,5 +173,34 @@ pub(crate) fn term_at(log: &Recovered, at: &WalSnapshot, index: u64) -> Option<u
     match index.checked_sub(at.index)? {
         0 => Some(at.term),
         distance => Some(log.entries.get(distance as usize - 1)?.term),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::test_support::settings;
+    use etcd_base::types::RestoreId;
+
+    #[test]
+    fn a_database_from_before_a_restore_is_no_copy() {
+        let settings = Settings {
+            auto_repair: AutoRepair::Data,
+            ..settings(Path::new("/data"))
+        };
+        let mut log = Recovered::default();
+        let mut database = Loaded {
+            applied_index: 18,
+            applied_term: 2,
+            ..Loaded::default()
+        };
+        database.conf_state.voters.push(log.metadata.node_id.0);
+        assert!(may_lose_end(&settings, &database, &log));
+        log.metadata.restore_id = Some(RestoreId(7));
+        assert!(!may_lose_end(&settings, &database, &log));
+        database.restore_id = log.metadata.restore_id;
+        assert!(may_lose_end(&settings, &database, &log));
     }
 }
