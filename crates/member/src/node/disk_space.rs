@@ -197,7 +197,7 @@ impl Volume {
 pub struct StartSpace {
     disk: Arc<dyn Disk>,
     member_dir: PathBuf,
-    /// Less than a reserve: a member that the cluster does not need would soon stop again.
+    /// A quarter of the reserve is gone: a member that the cluster does not need would soon stop again.
     pub is_short: bool,
     is_empty: bool,
 }
@@ -210,15 +210,15 @@ impl StartSpace {
     ) -> Self {
         let volumes = Volume::of_member(settings);
         let measured: Vec<_> = volumes.iter().filter_map(measure).collect();
-        let is_below = |part: u64| {
+        let is_below = |eighths: u64| {
             let mut all = measured.iter();
-            all.any(|it| it.available_bytes() < it.unit(settings.wal_segment_bytes) / part)
+            all.any(|it| it.available_bytes() < it.unit(settings.wal_segment_bytes) / 8 * eighths)
         };
         Self {
             disk,
             member_dir: settings.member_dir.clone(),
-            is_short: is_below(1),
-            is_empty: is_below(8),
+            is_short: is_below(6),
+            is_empty: is_below(1),
         }
     }
 
@@ -402,6 +402,7 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::*;
+    use etcd_base::disk::SimulatedDisk;
 
     const UNIT: u64 = 64_000_000;
 
@@ -455,6 +456,24 @@ mod tests {
             }
         }
         assert!(resumed > 50, "compaction has made room {resumed} times");
+    }
+
+    fn is_short_at_start(disk: &SimulatedDisk, reserve_bytes: u64) -> bool {
+        let mut settings = crate::test_support::settings(Path::new("/missing"));
+        settings.wal_segment_bytes = UNIT;
+        let now = Measurement {
+            total_bytes: 100 * UNIT,
+            reserve_bytes,
+            ..Measurement::default()
+        };
+        StartSpace::new(Arc::new(disk.clone()), &settings, |_| Some(now)).is_short
+    }
+
+    #[test]
+    fn a_member_that_has_used_a_little_of_its_reserve_starts() {
+        let disk = SimulatedDisk::new();
+        assert!(!is_short_at_start(&disk, UNIT - UNIT / 8));
+        assert!(is_short_at_start(&disk, UNIT / 2));
     }
 
     #[test]
