@@ -1,13 +1,14 @@
 //! A disk that falls back on a reserve file when its file system is full (ADR 44).
 //!
 //! A write that fails for lack of space truncates the reserve by a little and is repeated. Releasing it in small steps keeps it from
-//! other programs that are filling the same file system. Databases under construction do not get any of it.
+//! other programs that are filling the same file system. Databases under construction do not get any of it, except
+//! for what is lent to a snapshot from the leader.
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -18,7 +19,8 @@ pub const RESERVE_FILE: &str = "reserve.tmp";
 /// The most that is released of a reserve at a time.
 const STEP_BYTES: u64 = 1 << 20;
 /// Extensions of databases under construction.
-const DRAFTS: [&str; 2] = ["new", "received"];
+const DRAFTS: [&str; 2] = ["new", RECEIVED];
+const RECEIVED: &str = "received";
 
 /// See the module documentation. The caller creates and refills the reserve files.
 #[derive(Clone, Debug)]
@@ -33,6 +35,9 @@ struct Reserves {
     resizing: Mutex<()>,
     /// Cleared when the file is renamed.
     drafts: Mutex<HashMap<PathBuf, Arc<AtomicBool>>>,
+    /// What a snapshot from the leader leaves of the reserve.
+    kept_bytes: AtomicU64,
+    has_lent: AtomicBool,
 }
 
 impl ReserveDisk {
@@ -42,7 +47,19 @@ impl ReserveDisk {
             member_dir: member_dir.to_owned(),
             resizing: Mutex::default(),
             drafts: Mutex::default(),
+            kept_bytes: u64::MAX.into(),
+            has_lent: false.into(),
         }))
+    }
+
+    /// Lets a snapshot from the leader use the reserve, except for this much.
+    pub fn lend_above(&self, kept_bytes: u64) {
+        self.0.kept_bytes.store(kept_bytes, Ordering::Relaxed);
+    }
+
+    /// Whether a snapshot has asked for that since the last call.
+    pub fn take_has_lent(&self) -> bool {
+        self.0.has_lent.swap(false, Ordering::Relaxed)
     }
 
     /// Creates the reserve in a directory, or changes its size.
@@ -71,8 +88,8 @@ impl ReserveDisk {
         Ok(())
     }
 
-    /// Releases a step of the reserve for a file. Returns whether there was any.
-    fn release(&self, path: &Path) -> bool {
+    /// Releases a step of the reserve for a file. Returns whether there was any above `kept_bytes`.
+    fn release(&self, path: &Path, kept_bytes: u64) -> bool {
         let _resizing = self.0.resizing.lock();
         let open = |directory: &Path| {
             let reserve = directory.join(RESERVE_FILE);
@@ -80,11 +97,12 @@ impl ReserveDisk {
         };
         let reserve = open(parent_of(path)).or_else(|_| open(&self.0.member_dir));
         reserve.is_ok_and(|reserve| match reserve.size() {
-            Ok(0) | Err(_) => false,
-            Ok(bytes) => {
+            Ok(bytes) if bytes > kept_bytes => {
                 let step = (bytes / 16).clamp(BLOCK_BYTES as u64, STEP_BYTES);
-                reserve.set_size(bytes.saturating_sub(step)).is_ok()
+                let size = bytes.saturating_sub(step).max(kept_bytes);
+                reserve.set_size(size).is_ok()
             }
+            _ => false,
         })
     }
 
@@ -92,10 +110,19 @@ impl ReserveDisk {
     fn retry<T>(&self, path: &Path, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             match call() {
-                Err(error) if is_full(&error) && self.release(path) => {}
+                Err(error) if is_full(&error) && self.release(path, 0) => {}
                 result => return result,
             }
         }
+    }
+
+    /// Releases a step for a database under construction, if that is a snapshot from the leader.
+    fn lend(&self, path: &Path) -> bool {
+        if path.extension().is_none_or(|it| it != RECEIVED) {
+            return false;
+        }
+        self.0.has_lent.store(true, Ordering::Relaxed);
+        self.release(path, self.0.kept_bytes.load(Ordering::Relaxed))
     }
 }
 
@@ -172,10 +199,14 @@ struct ReserveFile {
 
 impl ReserveFile {
     fn retry<T>(&self, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        if self.is_draft.load(Ordering::Relaxed) {
-            call()
-        } else {
-            self.disk.retry(&self.path, call)
+        if !self.is_draft.load(Ordering::Relaxed) {
+            return self.disk.retry(&self.path, call);
+        }
+        loop {
+            match call() {
+                Err(error) if is_full(&error) && self.disk.lend(&self.path) => {}
+                result => return result,
+            }
         }
     }
 
@@ -285,5 +316,27 @@ mod tests {
 
         assert!(is_full(&file.write_at(&data, 9 * STEP_BYTES).unwrap_err()));
         assert_eq!(reserve(), 0);
+    }
+
+    #[test]
+    fn a_snapshot_from_the_leader_gets_what_is_lent() {
+        let (simulated, dir) = (SimulatedDisk::new(), Path::new("/m"));
+        simulated.create_dir_all(dir).unwrap();
+        let disk = ReserveDisk::new(Arc::new(simulated.clone()), dir);
+        disk.refill(dir, 3 * STEP_BYTES).unwrap();
+        disk.lend_above(STEP_BYTES);
+        simulated.limit_space(Some(0));
+        let data = vec![7; STEP_BYTES as usize];
+
+        let copy = disk.open(&dir.join("db.new"), Access::Create).unwrap();
+        assert!(is_full(&copy.write_at(&data, 0).unwrap_err()));
+        assert!(!disk.take_has_lent());
+
+        let file = disk.open(&dir.join("db.received"), Access::Create).unwrap();
+        file.write_at(&data, 0).unwrap();
+        assert!(disk.take_has_lent());
+        assert!(is_full(&file.write_at(&data, 9 * STEP_BYTES).unwrap_err()));
+        let reserve = simulated.content(&dir.join(RESERVE_FILE)).unwrap();
+        assert_eq!(reserve.len() as u64, STEP_BYTES);
     }
 }

@@ -214,10 +214,17 @@ impl StartSpace {
             let mut all = measured.iter();
             all.any(|it| it.available_bytes() < it.unit(settings.wal_segment_bytes) / 8 * eighths)
         };
+        // It may hold a part of the reserve, and a start removes it or the database that it replaces.
+        let has_snapshot = || {
+            let database = store::locate(&*disk, &settings.member_dir);
+            let received = store::received_path(&database);
+            disk.open(&received, Access::Read).is_ok()
+        };
+        let is_short = is_below(6) && !has_snapshot();
         Self {
             disk,
             member_dir: settings.member_dir.clone(),
-            is_short: is_below(6),
+            is_short,
             is_empty: is_below(1),
         }
     }
@@ -474,6 +481,16 @@ mod tests {
         let disk = SimulatedDisk::new();
         assert!(!is_short_at_start(&disk, UNIT - UNIT / 8));
         assert!(is_short_at_start(&disk, UNIT / 2));
+    }
+
+    #[test]
+    fn a_member_does_not_wait_for_the_space_of_an_unfinished_snapshot() {
+        let disk = SimulatedDisk::new();
+        let settings = crate::test_support::settings(Path::new("/missing"));
+        let received = store::received_path(&store::locate(&disk, &settings.member_dir));
+        disk.create_dir_all(parent_of(&received)).unwrap();
+        disk.put(&received, &[1]).unwrap();
+        assert!(!is_short_at_start(&disk, UNIT / 2));
     }
 
     #[test]

@@ -94,6 +94,8 @@ pub(crate) struct SpaceKeeper<Node> {
     shortening: Option<oneshot::Receiver<(u64, Option<u64>)>>,
     /// The last request has found nothing to remove.
     is_wal_minimal: bool,
+    /// The applied index when a snapshot from the leader last found no free space.
+    lent_at_index: Option<u64>,
 }
 
 impl<Node: MaintainStorage> SpaceKeeper<Node> {
@@ -109,6 +111,7 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
             has_small_segments: false,
             shortening: None,
             is_wal_minimal: false,
+            lent_at_index: None,
         }
     }
 
@@ -129,9 +132,15 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
             self.adjust_wal(verdict);
         }
         let has_no_more = verdict.wal_excess_bytes == 0 || self.is_wal_minimal;
+        let applied_index = Some(self.node.status().applied_index);
+        if self.disk.take_has_lent() {
+            self.lent_at_index = applied_index;
+        }
+        // A member that waits for a snapshot does not grow. Nor would it see its alarm, which only it disarms.
+        let stops_growth = verdict.stops_growth && self.lent_at_index != applied_index;
         SpaceActions {
-            stops_growth: verdict.stops_growth,
-            stops_member: verdict.stops_growth
+            stops_growth,
+            stops_member: stops_growth
                 && (verdict.is_urgent || verdict.state.is_exhausted && has_no_more),
             is_near: free_bytes < FAST_SEGMENTS * self.node.settings().wal_segment_bytes,
         }
@@ -160,6 +169,9 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
             let demand = now.database_bytes.map(|_| demand).unwrap_or_default();
             if now.wal_bytes.is_some() {
                 self.wal_reserve = (volume.directory.clone(), demand.reserve_bytes(unit));
+            }
+            if now.database_bytes.is_some() {
+                self.disk.lend_above(unit + demand.unwritten_bytes);
             }
             let size = demand.reserve_size(unit, now);
             if let Some(size) = size.filter(|size| has_replayed || *size > now.reserve_size) {
