@@ -172,18 +172,27 @@ fn blocks(file: &[u8]) -> Vec<Result<Found<Vec<u8>>, PemDefect>> {
     let text = text(file);
     let line_ends = |text: &str| text.matches('\n').count();
     let mut parts = text.split(BEGIN);
-    let mut line = 1 + line_ends(parts.next().unwrap_or_default());
-    let read = |part| {
-        let block = block(part, line);
-        line += line_ends(part);
-        block
-    };
-    let found: Vec<_> = parts.map(read).collect();
+    let mut before = parts.next().unwrap_or_default();
+    let (mut line, mut found) = (1, Vec::new());
+    for part in parts {
+        line += line_ends(before);
+        if !ends_in_comment_mark(before) {
+            found.push(block(part, line));
+        }
+        before = part;
+    }
     if found.is_empty() {
         vec![whole(file, &text)]
     } else {
         found
     }
+}
+
+/// Whether the last line of a text has a comment mark and no words. Go ignores a block that begins there, so a CA that is
+/// commented out must not be trusted.
+fn ends_in_comment_mark(text: &str) -> bool {
+    let last = text.rsplit_once('\n').map_or(text, |(_, last)| last);
+    last.contains(['#', ';', '/']) && !last.contains(char::is_alphanumeric)
 }
 
 /// The text of a file, which may be in UTF-16, with LF as line ends.

@@ -139,6 +139,23 @@ fn every_unambiguous_form_is_read() {
 }
 
 #[test]
+fn a_block_that_is_commented_out_is_ignored() {
+    let (old, new) = (Clean::new().cert, Clean::new().cert);
+    let read = |text: &str| {
+        let (found, defects) = pem::certificates(text.as_bytes(), None).unwrap();
+        assert!(defects.is_empty(), "{text}");
+        found.into_iter().map(|it| it.item).collect::<Vec<_>>()
+    };
+    for commented in [
+        old.replace("-----BEGIN", "#-----BEGIN"),
+        old.replace("-----BEGIN", " ; -----BEGIN"),
+        format!("# {}\n", old.replace('\n', "\n# ")),
+    ] {
+        assert_eq!(read(&format!("{commented}# In use\n{new}")), read(&new));
+    }
+}
+
+#[test]
 fn what_cannot_be_read_is_named_with_a_remedy() {
     let clean = Clean::new();
     let (cert, key) = (clean.cert.as_str(), clean.key.as_str());
