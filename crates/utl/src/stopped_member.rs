@@ -11,10 +11,11 @@ use tempfile::TempDir;
 
 use etcd_archive::Replay;
 use etcd_base::disk::{RealDisk, ScratchDisk, follow_links};
-use etcd_base::pb::raftpb::Entry;
-use etcd_base::types::BoxError;
+use etcd_base::pb::raftpb::{Entry, EntryType};
+use etcd_base::types::{BoxError, MemberId};
 use etcd_cli::Flag;
 use etcd_core::machine::{ApplyError, Fatal, Request};
+use etcd_core::membership::ConfigurationChange;
 use etcd_core::mvcc::MvccError;
 use etcd_ctl::latest_state::MemberRevision;
 use etcd_ctl::log::log;
@@ -116,7 +117,18 @@ impl Files {
         } = opened;
         let entries = match &self.wal_dir {
             _ if final_revision.is_some() => Vec::new(),
-            Some(wal_dir) => self.entries(wal_dir, &loaded)?,
+            Some(wal_dir) => {
+                let entries = self.entries(wal_dir, &loaded)?;
+                let metadata = wal::metadata(&RealDisk, wal_dir);
+                if metadata.is_ok_and(|it| is_of_other_cluster(it.node_id, &entries, &loaded)) {
+                    return Err(format!(
+                        "the log in {} belongs to another cluster than the database: check --wal-dir",
+                        wal_dir.display()
+                    )
+                    .into());
+                }
+                entries
+            }
             None => {
                 let line = Line::warn(
                     "restoring a database without its WAL: unless its member was stopped cleanly, the last seconds of changes are \
@@ -358,6 +370,23 @@ impl Files {
     }
 }
 
+/// Whether there are entries to replay from a member that neither the database knows, nor they add.
+fn is_of_other_cluster(writer: MemberId, entries: &[Entry], loaded: &Loaded) -> bool {
+    let adds_writer = |entry: &Entry| {
+        entry.entry_type() == EntryType::EntryConfChange
+            && matches!(
+                ConfigurationChange::decode(&entry.data),
+                Ok((_, ConfigurationChange::Add(member))) if member.id == writer.0
+            )
+    };
+    let conf_state = &loaded.conf_state;
+    let mut members = conf_state.voters.iter().chain(&conf_state.learners);
+    !entries.is_empty()
+        && loaded.owner.is_some_and(|owner| owner != writer)
+        && members.all(|id| *id != writer.0)
+        && !entries.iter().any(adds_writer)
+}
+
 /// Returns the database and its revision.
 fn replay(store: Store, loaded: &Loaded, entries: &[Entry]) -> Result<(Store, i64), BoxError> {
     let mut replay = Replay::resume(store, loaded)?;
@@ -443,4 +472,23 @@ fn name_keys(path: &Path, corrupt: &[RevisionRow]) -> String {
         path.display(),
         named.join(", ")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_log_of_a_known_member_is_replayed() {
+        let mut loaded = Loaded {
+            owner: Some(MemberId(1)),
+            ..Loaded::default()
+        };
+        loaded.conf_state.voters.push(2);
+        loaded.conf_state.learners.push(3);
+        let entries = [Entry::default()];
+        let rejected = [1, 2, 3, 4].map(|id| is_of_other_cluster(MemberId(id), &entries, &loaded));
+        assert_eq!(rejected, [false, false, false, true]);
+        assert!(!is_of_other_cluster(MemberId(4), &[], &loaded));
+    }
 }
