@@ -327,7 +327,8 @@ impl UpstreamMember {
 
     /// Writes the `.snap` file for the record of [`UpstreamMember::extend_log`], if any. Tools cannot read the log from an earlier one.
     pub fn write_snap_file(&self, disk: &dyn Disk, snap_dir: &Path) -> std::io::Result<()> {
-        if self.log_start.is_none() {
+        let (index, term) = self.applied;
+        if self.log_start.is_none() || snap_file::read(disk, snap_dir, index, term).is_some() {
             return Ok(());
         }
         let members = Membership::from_iter(self.members.iter().cloned()).to_tree();

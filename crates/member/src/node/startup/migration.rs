@@ -46,8 +46,18 @@ pub(crate) fn migrate(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(), S
     let member_dir = &settings.member_dir;
     if Store::exists(&**disk, member_dir) {
         // The previous attempt ended after its last important step.
-        if find(&**disk, member_dir)? == Mark::Database {
-            move_aside(&**disk, member_dir)?;
+        match find(&**disk, member_dir)? {
+            Mark::Database => move_aside(&**disk, member_dir)?,
+            // The new database is not in place yet, so the copies may be incomplete.
+            Mark::None => {
+                let mut kept = [LATER_FILES, FORMER_FILES]
+                    .map(|name| member_dir.join(name))
+                    .into_iter();
+                if let Some(kept) = kept.find(|dir| disk.names(dir).is_ok()) {
+                    copy_snap_files(&**disk, &kept, member_dir);
+                }
+            }
+            _ => {}
         }
         return Ok(());
     }
@@ -64,10 +74,7 @@ pub(crate) fn migrate(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(), S
             for note in &member.notes {
                 tracing::warn!("{note}");
             }
-            move_aside(&**disk, member_dir)?;
-            let snap_dir = member_dir.join("snap");
-            let written = member.write_snap_file(&**disk, &snap_dir);
-            written.map_err(|error| failed(format!("write to {}: {error}", snap_dir.display())))
+            move_aside(&**disk, member_dir)
         }
     }
 }
@@ -116,6 +123,10 @@ fn convert(
         return Err(StartError::Rejected(error.to_string()));
     }
     drop((values, reader));
+    // Before its record, which the next attempt would not write again. It is copied with etcd's own files.
+    let snap_dir = settings.member_dir.join("snap");
+    let written = member.write_snap_file(&**disk, &snap_dir);
+    written.map_err(|error| failed(format!("write to {}: {error}", snap_dir.display())))?;
     drop(lock);
     let extended = member.extend_log(disk, &settings.wal_dir);
     extended.map_err(failed)?;
@@ -126,10 +137,7 @@ fn convert(
 /// Completes a migration.
 fn move_aside(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
     let kept = set_aside(disk, member_dir)?;
-    // Tools begin to read the log at such a file. A member does not, so a failure is no reason to stop.
-    if let Err(error) = snap_file::copy_membership(disk, &kept, &member_dir.join("snap")) {
-        tracing::warn!(path = %kept.display(), %error, "failed to copy the .snap files");
-    }
+    copy_snap_files(disk, &kept, member_dir);
     let data_dir = member_dir.parent().unwrap_or(member_dir).display();
     tracing::warn!(
         "former-files" = %kept.display(),
@@ -137,6 +145,13 @@ fn move_aside(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
         "migrated the data of upstream etcd; the original files are kept, remove them after verifying the migration"
     );
     Ok(())
+}
+
+/// Tools begin to read the log at such a file. A member does not, so a failure is no reason to stop.
+fn copy_snap_files(disk: &dyn Disk, kept: &Path, member_dir: &Path) {
+    if let Err(error) = snap_file::copy_membership(disk, kept, &member_dir.join("snap")) {
+        tracing::warn!(path = %kept.display(), %error, "failed to copy the .snap files");
+    }
 }
 
 /// Keeps etcd's files under a name that no etcd uses.

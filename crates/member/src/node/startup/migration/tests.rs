@@ -387,6 +387,9 @@ fn a_single_member_migrates_with_a_truncated_wal() {
             cut.resize(used + 4096, 0);
             fs::write(&last, cut).unwrap();
         }
+        if is_alone {
+            interruptions_leave_a_snap_file(&simulated(directory.path()));
+        }
         let started = start(&settings);
         if !is_alone {
             let error = started.err().unwrap().to_string();
@@ -399,6 +402,28 @@ fn a_single_member_migrates_with_a_truncated_wal() {
         };
         assert_eq!(hash(started.unwrap()), 344_836_743);
         assert_eq!(hash(start(&settings).unwrap()), 344_836_743);
+    }
+}
+
+fn interruptions_leave_a_snap_file(member: &SimulatedDisk) {
+    let settings = Settings {
+        bootstrap: None,
+        drops_v2_keys: true,
+        ..settings(Path::new("/data"))
+    };
+    let mut calls = 0;
+    loop {
+        let disk = member.fork();
+        disk.fail_after(calls, Fault::PowerCut);
+        drop(start_on(Arc::new(disk.clone()), &settings));
+        if disk.calls() <= calls {
+            break;
+        }
+        let killed = disk.fork();
+        drop(start_on(Arc::new(killed.clone()), &settings).unwrap());
+        let members = migration::snap_file::newest_members(&killed, Path::new("/data/member/snap"));
+        assert_eq!(members.len(), 1, "at call {calls}");
+        calls += 1;
     }
 }
 
