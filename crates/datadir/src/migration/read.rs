@@ -62,6 +62,8 @@ pub struct UpstreamMember {
     removed: BTreeSet<u64>,
     /// The first keys of the v2 API, if there are any.
     v2_keys: Option<String>,
+    /// Why the database, if it is a snapshot file, may not be a state that the log has led to.
+    doubt: Option<&'static str>,
     /// What the new data does not have, or has corrected, in sentences.
     pub notes: Vec<String>,
 }
@@ -166,15 +168,26 @@ fn member(
     let mut is_log_behind = applied > last_index
         && applied >= commit
         && database.conf_state.as_ref().is_some_and(is_alone);
+    let is_restored = log
+        .metadata
+        .restore_id
+        .is_some_and(RestoreId::is_of_snapshot);
+    let may_be_uncommitted = applied > commit.max(start.index)
+        && term_at(applied) == Some(database.term)
+        && !database.conf_state.as_ref().is_some_and(is_alone);
+    let doubt = if is_restored {
+        // Indexes and terms begin again with a restore.
+        Some("it may predate the restore of this cluster")
+    } else {
+        // `etcdutl snapshot save` applies the whole log.
+        may_be_uncommitted.then_some("it may include uncommitted writes")
+    };
+    let doubt = doubt.filter(|_| database.is_snapshot_file());
     if is_placed && !is_log_behind && database.term > 0 && term_at(applied) != Some(database.term) {
         if applied <= commit || term_at(commit.max(start.index)) > Some(database.term) {
             return Err(database.unrelated("it contradicts the log"));
         }
-        if log
-            .metadata
-            .restore_id
-            .is_some_and(RestoreId::is_of_snapshot)
-        {
+        if is_restored {
             return Err(database.unrelated("it may predate the restore of this cluster"));
         }
         // It counts as a snapshot from the leader.
@@ -288,6 +301,7 @@ fn member(
         members,
         removed,
         v2_keys,
+        doubt,
         notes,
     })
 }
@@ -339,6 +353,17 @@ impl UpstreamMember {
             self.conf_state.clone(),
             members,
         )
+    }
+
+    /// Rejects a snapshot file that may not belong with the log, unless the operator forces a new cluster.
+    pub fn check_snapshot(&self, is_forced: bool) -> Result<(), Rejection> {
+        match self.doubt {
+            Some(reason) if !is_forced => Err(Rejection::Unverified {
+                database: self.database.clone(),
+                reason,
+            }),
+            _ => Ok(()),
+        }
     }
 
     /// Rejects data with keys of the v2 API, unless they may be dropped.
@@ -516,6 +541,11 @@ impl Database {
             }
         }
         Ok(this)
+    }
+
+    /// Whether it is a snapshot file on which no etcd has run.
+    fn is_snapshot_file(&self) -> bool {
+        has_sha256(self.file.file_bytes()) && self.file.verify_sha256().is_ok()
     }
 
     fn unrelated(&self, reason: &'static str) -> Rejection {

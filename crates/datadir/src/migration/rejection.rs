@@ -66,6 +66,16 @@ pub enum Rejection {
         reason: &'static str,
     },
     #[error(
+        "the snapshot {} has replaced this member's database, but {reason}. If other members are running, remove it: the next \
+         start rebuilds the database. To take the whole cluster back to this file, use etcdutl snapshot restore. If this is the \
+         only member left, and the snapshot was saved after the cluster's last restore, start once with --force-new-cluster: \
+         that keeps the later writes in the log", .database.display()
+    )]
+    Unverified {
+        database: PathBuf,
+        reason: &'static str,
+    },
+    #[error(
         "cannot determine the cluster membership: {0}. Start the previous etcd again and stop it after a snapshot \
          (--snapshot-count=10, then a few writes), or {REBUILD}"
     )]

@@ -97,6 +97,7 @@ fn convert(
     member: &UpstreamMember,
     lock: Option<Box<dyn DiskFile>>,
 ) -> Result<(), StartError> {
+    member.check_snapshot(settings.force_new_cluster)?;
     member.check_v2_keys(settings.drops_v2_keys)?;
     member.check_space(&**disk, &settings.member_dir)?;
     store::remove_link(&**disk, &settings.member_dir).map_err(failed)?;

@@ -5,6 +5,7 @@
 
 mod downgrade;
 mod earlier_releases;
+mod placed_snapshot;
 mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
