@@ -31,6 +31,7 @@ pub(super) fn report(invocation: &Invocation) -> Result<(), Failure> {
         ),
         Found::Member(member) => {
             let may_drop = invocation.flags.bool("drop-v2-keys");
+            member.check_snapshot(false).map_err(Failure::error)?;
             member.check_v2_keys(may_drop).map_err(Failure::error)?;
             member
                 .check_space(&RealDisk, &member_dir)
