@@ -58,8 +58,12 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
             ..MemberReport::default()
         }
     }
-    /// Serves a repair request of a corrupt member.
-    fn serve_repair(&self, _: Request<Bytes>) -> impl Future<Output = HttpResponse> + Send {
+    /// Serves a repair request of a corrupt member. `can_repair`: whether it can expect its requests for data to be served.
+    fn serve_repair(
+        &self,
+        _: Request<Bytes>,
+        _can_repair: bool,
+    ) -> impl Future<Output = HttpResponse> + Send {
         async { not_found() }
     }
     /// Changes or tests the witness.
@@ -178,8 +182,8 @@ impl ServedMember for NodeHandle {
         }
     }
 
-    async fn serve_repair(&self, request: Request<Bytes>) -> HttpResponse {
-        NodeHandle::serve_repair(self, request).await
+    async fn serve_repair(&self, request: Request<Bytes>, can_repair: bool) -> HttpResponse {
+        NodeHandle::serve_repair(self, request, can_repair).await
     }
 
     async fn command_witness(&self, command: WitnessCommand) -> Result<String, BoxError> {

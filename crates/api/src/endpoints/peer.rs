@@ -27,7 +27,7 @@ use etcd_http::listener::Bound;
 use etcd_http::listener::{Audience, RemoteEnd, RouteTable, Serving, serve_http};
 use etcd_member::node::{
     APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, LIVE_LEASES_PATH, NodeError, PROOF_PATH,
-    ProofKey, REPORT_PATH, WITNESS_PATH,
+    ProofKey, REPORT_PATH, WITNESS_PATH, has_proof,
 };
 use etcd_peer::{Peers, RESTORE_ID};
 use etcd_platform::logging::RateLimit;
@@ -172,8 +172,12 @@ where
             let _ = tokio::time::timeout(EARLY_PROOF_TIMEOUT, confirming).await;
         }
     }
-    let response = respond(endpoints, route, request).await;
+    let response = respond(endpoints, remote, route, request).await;
     response.unwrap_or_else(|rejection| rejection)
+}
+
+fn clients_need_credentials<M: ServedMember>(endpoints: &PeerEndpoints<M>) -> bool {
+    endpoints.clients_need_certificates || endpoints.member.may_require_login()
 }
 
 async fn authorize<M: ServedMember>(
@@ -183,7 +187,7 @@ async fn authorize<M: ServedMember>(
 ) -> Result<(), String> {
     let member = &endpoints.member;
     match callers {
-        Callers::Members if endpoints.clients_need_certificates || member.may_require_login() => {
+        Callers::Members if clients_need_credentials(endpoints) => {
             Box::pin(member.verify_sender(headers)).await
         }
         Callers::MembersAndRoot if member.may_require_login() => {
@@ -228,6 +232,7 @@ fn forbidden(
 /// The error is the response that rejects the request.
 async fn respond<M, B>(
     endpoints: &PeerEndpoints<M>,
+    remote: &RemoteEnd,
     route: Route,
     request: Request<B>,
 ) -> Result<HttpResponse, HttpResponse>
@@ -251,9 +256,13 @@ where
         Route::HashKv => hash_kv(member, request).await?,
         Route::Drain => drain(member, &request).await?,
         Route::Repair => {
+            // The proof is not confirmed: `etcd cluster repair` asks in the name of a member, with a key of its own.
+            let can_repair = remote.common_name.is_some()
+                || has_proof(request.headers())
+                || !clients_need_credentials(endpoints);
             let (head, body) = request.into_parts();
             let body = read(Request::new(body)).await?;
-            Box::pin(member.serve_repair(Request::from_parts(head, body))).await
+            Box::pin(member.serve_repair(Request::from_parts(head, body), can_repair)).await
         }
         Route::Witness => {
             check_method(&request, "POST")?;

@@ -146,6 +146,10 @@ impl ServedMember for Fake {
         }
     }
 
+    async fn serve_repair(&self, _: Request<Bytes>, can_repair: bool) -> HttpResponse {
+        ok(JSON, can_repair.to_string())
+    }
+
     fn raft_status(&self) -> Value {
         json!({ "id": "1" })
     }
@@ -745,5 +749,29 @@ async fn client_certificates_alone_protect_the_data_but_not_promotions() {
     ] {
         let request = Request::post(path).body(Empty::<Bytes>::new()).unwrap();
         assert_eq!(ask_peer(&endpoints, request).await.status(), status);
+    }
+}
+
+/// An earlier release would stop for a rebuild, and then be refused the database.
+#[tokio::test]
+async fn no_repair_is_offered_to_a_caller_that_lacks_a_required_proof() {
+    for (clients_need_certificates, is_signed, expected) in [
+        (false, false, "true"),
+        (true, false, "false"),
+        (true, true, "true"),
+    ] {
+        let endpoints = PeerEndpoints {
+            clients_need_certificates,
+            ..peer_endpoints(Fake::default())
+        };
+        let request = Request::get("/members/repair/health");
+        let mut request = request.body(Empty::<Bytes>::new()).unwrap();
+        if is_signed {
+            let key = etcd_member::node::ProofKey::own();
+            key.sign(request.headers_mut(), MemberId(1), "http://a:1");
+        }
+        let response = ask_peer(&endpoints, request).await;
+        let body = response.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(body, expected);
     }
 }

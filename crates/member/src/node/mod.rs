@@ -63,7 +63,7 @@ pub use etcd_accounting::{
 };
 pub use handle::NodeHandle;
 pub use leases::LeaseLeft;
-pub use proof::{PROOF_PATH, ProofKey};
+pub use proof::{PROOF_PATH, ProofKey, has_proof};
 pub use reads::frozen_views::FrozenView;
 pub use reads::read_pool::LongRead;
 pub use repair::offline::{

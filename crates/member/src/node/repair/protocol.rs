@@ -43,7 +43,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct DiskHealth {
     pub(crate) is_full: bool,
     pub(crate) is_corrupt: bool,
-    /// False for members that know none of these requests.
+    /// False for members that know none of these requests, or need a proof that the sender lacks.
     pub(crate) can_repair: bool,
     pub(crate) is_leader: bool,
     pub(crate) has_witness: bool,
