@@ -43,10 +43,12 @@ pub(super) async fn run(host: &Host) -> Outcome {
         facts.tolerated_failures(),
         members.iter().filter(|it| !it.is_learner).count(),
     );
+    // Withheld reports do not show the witness.
+    let has_witness = facts.has_witness() || stored.membership.witness().is_some();
     host.report.field("tolerated_failures", tolerated);
     host.report.line(match tolerated {
         None => "\nThe cluster has no quorum.".to_owned(),
-        Some(0) if voters == 2 && !facts.has_witness() => "\nThe cluster tolerates no failure: two members need each other for a quorum. Add a third.".to_owned(),
+        Some(0) if voters == 2 && !has_witness => "\nThe cluster tolerates no failure: two members need each other for a quorum. Add a third.".to_owned(),
         Some(0) => "\nThe cluster tolerates no failure.".to_owned(),
         Some(count) => format!("\nThe cluster tolerates {}.", counted(count, "failure")),
     });
@@ -72,16 +74,23 @@ pub(super) async fn run(host: &Host) -> Outcome {
             "members that withhold their status are shown as upstream: {reason}"
         ));
     }
-    // No client port was contacted.
-    let is_relevant =
-        |it: &Finding| it.severity != Severity::Notice && it.code != "advertised-unreachable";
-    for finding in doctor::diagnose(&facts).into_iter().filter(is_relevant) {
+    for finding in problems(&facts, has_witness) {
         host.report.note(format!(
             "{}: {}; {}",
             finding.subject, finding.problem, finding.fix
         ));
     }
     Ok(())
+}
+
+fn problems(facts: &Facts, has_witness: bool) -> Vec<Finding> {
+    let mut findings = doctor::diagnose(facts);
+    // No client port was contacted.
+    findings.retain(|it| it.severity != Severity::Notice && it.code != "advertised-unreachable");
+    if has_witness && facts.tolerated_failures().is_some() {
+        findings.retain(|it| it.code != "quorum-lost");
+    }
+    findings
 }
 
 pub(super) async fn gather(peers: &PeerPorts, members: &[Member]) -> Facts {
@@ -204,4 +213,36 @@ fn backup(facts: &Facts, id: u64) -> Option<String> {
     } else {
         format!("FAILING, {age}")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_withholds_its_report_and_serves_with_the_witness_has_a_quorum() {
+        let members = [1, 2].map(|id| pb::Member {
+            id,
+            ..pb::Member::default()
+        });
+        let serving = EndpointFacts {
+            advertised_by: Some(2),
+            is_upstream: true,
+            read_seconds: Some(0.0),
+            ..EndpointFacts::default()
+        };
+        let mut facts = Facts {
+            endpoints: vec![serving],
+            members: members.into(),
+            ..Facts::default()
+        };
+        let is_lost = |facts: &Facts, has_witness| {
+            let findings = problems(facts, has_witness);
+            findings.iter().any(|it| it.code == "quorum-lost")
+        };
+        assert!(!is_lost(&facts, true) && is_lost(&facts, false));
+        facts.endpoints[0].is_upstream = false;
+        facts.endpoints[0].read_seconds = None;
+        assert!(is_lost(&facts, true));
+    }
 }
