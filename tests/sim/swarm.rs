@@ -61,6 +61,8 @@ pub(crate) enum Implementation {
 pub(crate) struct Swarm {
     pub(crate) voters: u64,
     pub(crate) has_witness: bool,
+    /// Only checkpoints lag, and members stop often after a snapshot, which then has overtaken one.
+    pub(crate) overtakes_checkpoints: bool,
     /// The implementation of the members whose bits are set in `others`.
     pub(crate) other: Implementation,
     pub(crate) others: u64,
@@ -107,6 +109,7 @@ impl Swarm {
         Self {
             voters: 3,
             has_witness: false,
+            overtakes_checkpoints: false,
             other: Implementation::Current,
             others: 0,
             bad_disks: 0,
@@ -244,6 +247,7 @@ impl Swarm {
         Self {
             voters,
             has_witness: false,
+            overtakes_checkpoints: false,
             other,
             others: random.number(),
             bad_disks: 0,

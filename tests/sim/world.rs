@@ -268,6 +268,10 @@ impl World {
             Some(Fault::IgnoreSyncMarker | Fault::KeepIdAfterLogCorruption) => {
                 swarm.add_corruption(&[CorruptLog; 5])
             }
+            Some(Fault::OutdatedCheckpointRecord) => {
+                swarm.stress_pipeline();
+                (swarm.faults, swarm.overtakes_checkpoints) = (vec![FaultKind::Lag], true);
+            }
             Some(Fault::StaleLeaseZones) => {
                 // The first entry after a snapshot must attach a key to a lease.
                 swarm.stress_pipeline();

@@ -74,11 +74,12 @@ impl World {
             FaultKind::StallDisk => self.stall(victim, &[Thread::Wal], 5 * SECOND),
             FaultKind::StallThread => self.stall(victim, &Thread::ALL, 8 * SECOND),
             FaultKind::Lag => {
-                self.stall(
-                    victim,
-                    &[Thread::Apply, Thread::Apply, Thread::Checkpoint],
-                    12 * SECOND,
-                );
+                let threads: &[_] = if self.swarm.overtakes_checkpoints {
+                    &[Thread::Checkpoint]
+                } else {
+                    &[Thread::Apply, Thread::Apply, Thread::Checkpoint]
+                };
+                self.stall(victim, threads, 12 * SECOND);
                 let time = self.random.between(SECOND, 4 * SECOND);
                 self.after(0, 3 * SECOND, Event::Isolate(victim, time));
             }
@@ -152,8 +153,14 @@ impl World {
 
     /// Random stops would rarely hit the moment after a snapshot or a membership change.
     pub(super) fn sometimes_stop(&mut self, id: u64) {
-        if !self.is_healed && self.swarm.faults.contains(&FaultKind::Stop) && self.random.one_in(10)
-        {
+        let odds = if self.swarm.overtakes_checkpoints {
+            2
+        } else {
+            10
+        };
+        let may_stop =
+            self.swarm.overtakes_checkpoints || self.swarm.faults.contains(&FaultKind::Stop);
+        if !self.is_healed && may_stop && self.random.one_in(odds) {
             self.notify(id, Notice::Stop);
         }
     }
