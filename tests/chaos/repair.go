@@ -111,8 +111,36 @@ func (s *step) awaitRepair(m *member, mayWait bool) {
 		if scrubs := m.logged(scrubLine); len(scrubs) < scrubsMin || scrubs[len(scrubs)-1].Unrepaired > 0 {
 			return errors.New("no scrub has found it intact")
 		}
+		if err := s.promoteIfTold(ctx, m); err != nil {
+			return err
+		}
 		return s.allVote(ctx)
 	})
+}
+
+// promoteIfTold acts as the operator of a replaced member. With authentication, an upstream leader promotes only for root.
+func (s *step) promoteIfTold(ctx context.Context, m *member) error {
+	isMixed := slices.ContainsFunc(s.members, func(m *member) bool { return m.isOther })
+	isTold := func(m *member) bool { return len(m.logged("the leader has not promoted the learner")) > 0 }
+	if !s.hasAuth || !isMixed || !slices.ContainsFunc(s.members, isTold) {
+		return nil
+	}
+	for _, voter := range s.members {
+		if voter == m {
+			continue
+		}
+		list, err := voter.cluster.MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+		if err != nil {
+			return err
+		}
+		for _, entry := range list.Members {
+			if entry.IsLearner && entry.Name == m.name {
+				s.note("promote %s, as the log advises", m.name)
+				return promotion.request(ctx, voter.cluster, entry.ID)
+			}
+		}
+	}
+	return nil
 }
 
 func (r *round) allVote(ctx context.Context) error {
