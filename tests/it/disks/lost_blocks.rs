@@ -140,6 +140,12 @@ fn an_unreadable_value_is_repaired_after_a_read_or_a_scrub() {
         destroy(&path, &blocks_with(&path, b"preciousprecious"), UNREADABLE);
         member.restart();
         ctl(member, command).unwrap_err();
+        if command == "scrub" {
+            // The error may be temporary, so the member serves until a later scrub or a request meets it.
+            assert!(member.log().contains("the database is damaged"));
+            ctl(member, "endpoint status").unwrap();
+            ctl(member, "get k").unwrap_err();
+        }
         member.wait();
         assert!(member.log().contains("cannot read this block"));
         member.restart();
