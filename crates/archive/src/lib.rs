@@ -18,6 +18,7 @@ mod agreement;
 mod archiver;
 mod catalog;
 mod clock;
+mod coverage;
 mod encryption;
 mod key_id;
 mod log_file;
@@ -41,6 +42,7 @@ pub use archiver::{
 };
 pub use catalog::Catalog;
 pub use clock::{TimeBounds, at_millisecond, local};
+pub use coverage::Coverage;
 pub use encryption::{
     DecryptionError, Encryption, IdentityFile, Keyring, PrivateKey, PublicKey, is_encrypted,
 };
@@ -56,7 +58,7 @@ pub use recovery::{Archive, Recovered, Replayed};
 pub use recovery_target::parse as parse_time;
 pub use replay::Replay;
 pub use retention::Retention;
-pub use selection::RecoveryOptions;
+pub use selection::{RecoveryError, RecoveryOptions};
 pub use snapshot::{index_and_revision, last_revision};
 pub use timeline::{KeyPeriod, RecoveryWindow, Target, Timeline};
 pub use verification::verify;

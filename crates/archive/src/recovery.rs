@@ -234,7 +234,7 @@ impl Archive {
     }
 }
 
-fn uncertain(time: Timestamp, from: Timestamp, to: Timestamp) -> String {
+pub(super) fn uncertain(time: Timestamp, from: Timestamp, to: Timestamp) -> String {
     let [time, from, to] = [time, from, to].map(local);
     format!(
         "cannot determine which changes were committed by {time}: from {from} to {to}, they went through an upstream etcd \

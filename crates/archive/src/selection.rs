@@ -103,12 +103,18 @@ impl Catalog {
     }
 
     fn require_one_cluster(&self, timelines: &[&Timeline]) -> Result<(), RecoveryError> {
+        // An archiver that was stopped before its first snapshot has left nothing to choose.
+        let mut timelines = timelines.to_vec();
+        timelines.retain(|timeline| timeline.begins().is_some());
         let Some(newest) = timelines.last() else {
             return Ok(());
         };
         let family = self.family(newest.id);
         let is_related = |it: &&Timeline| family.iter().any(|member| member.id == it.id);
-        if timelines.iter().all(is_related) {
+        if timelines
+            .iter()
+            .all(|timeline| is_related(timeline) || is_superseded(timeline, &timelines))
+        {
             return Ok(());
         }
         let mut clusters: Vec<String> = Vec::new();
@@ -124,6 +130,34 @@ impl Catalog {
             clusters.join(" or ")
         )))
     }
+}
+
+/// Whether a later cluster has taken a timeline's place although no link says so, as after the restore of a snapshot file.
+///
+/// That cluster began with a restore, at a higher revision, unless the timeline never had a key. Clusters that have written at the same
+/// time are different ones.
+fn is_superseded(old: &Timeline, timelines: &[&Timeline]) -> bool {
+    let others = timelines
+        .iter()
+        .filter(|other| other.id.cluster_id != old.id.cluster_id);
+    let overlaps = |other: &&Timeline| {
+        old.followed_until() > other.begins() && other.followed_until() > old.begins()
+    };
+    let is_first = |new: &Timeline| {
+        let mut own = timelines
+            .iter()
+            .filter(|other| other.id.cluster_id == new.id.cluster_id);
+        own.next().is_some_and(|first| first.id == new.id)
+    };
+    let succeeds = |new: &&Timeline| {
+        let first_revision = new.snapshots.first().map(|snapshot| snapshot.revision);
+        let is_raised =
+            new.id.restore_id.is_of_snapshot() && first_revision > Some(old.highest_revision());
+        new.id.generation > old.id.generation
+            && is_first(new)
+            && (is_raised || old.highest_revision() <= 1)
+    };
+    !others.clone().any(overlaps) && others.clone().any(succeeds)
 }
 
 /// The timelines whose history includes the target, whether or not their files do.
@@ -266,6 +300,32 @@ mod tests {
             "a-1 20 8-30",
         ]);
         assert_eq!(select(&downgraded, Target::Latest, None).await, "a-1");
+    }
+
+    #[tokio::test]
+    async fn only_a_restored_successor_needs_no_link() {
+        let old = ["a-0-t1.00000001 00 s5", "a-0-t1.00000001 10 6-50"];
+        for (later, is_one_cluster) in [
+            (&["b-7-t2.00000001 11 s70"][..], true),
+            (&["b-7-t2.00000001 11 8-9"], true),
+            (&["b-0-t2.00000001 11 s2", "c-7-t3.00000001 12 s70"], true),
+            // Not restored, not raised, concurrent, and followed by a stranger.
+            (&["b-0-t2.00000001 11 s70"], false),
+            (&["b-7-t2.00000001 11 s50"], false),
+            (
+                &["b-7-t2.00000001 09 s70", "b-7-t2.00000001 12 71-72"],
+                false,
+            ),
+            (&["b-7-t2.00000001 11 s70", "c-0-t3.00000001 12 s1"], false),
+        ] {
+            let catalog = catalog(&[&old[..], later].concat());
+            let selected = select(&catalog, Target::Time(at(5)), None).await;
+            assert_eq!(
+                selected == "a-0-t1.00000001",
+                is_one_cluster,
+                "{later:?}: {selected}"
+            );
+        }
     }
 
     #[tokio::test]

@@ -192,34 +192,6 @@ impl<'a> Resumption<'a> {
         };
         let mut collector = Collector::new(tip, position, barrier);
         let parent = self.parent(catalog, before, &barrier).await?;
-
-        // A file without entries announces it. If it cannot be written, maintenance may have to make room first.
-        let closed = collector.close();
-        let sealed = seal(closed.name, &closed.file, encryption);
-        let (name, content) = sealed.map_err(|error| error.to_string())?;
-        if context
-            .store
-            .put(&name.to_string(), content.clone())
-            .await
-            .is_ok()
-        {
-            tokio::time::sleep(SETTLE).await;
-            let catalog = context.outbox.list().await;
-            if context.outbox.is_location_mixed() {
-                // An archiver of the other mode has started at the same time, and this file would block it forever.
-                let _ = context.store.delete(&[name.to_string()]).await;
-            }
-            let catalog = catalog?;
-            let is_rival = |other: TimelineId| {
-                other.generation == id.generation && other < id || other.generation > id.generation
-            };
-            if let Ok(theirs) = self.stored(&catalog, is_rival).await? {
-                // If it stays, it is a harmless prefix of the other one.
-                let _ = context.store.delete(&[name.to_string()]).await;
-                return Ok(theirs);
-            }
-        }
-
         let why = match reason {
             Discontinuity::NoTimeline => "the archive has no timeline for this cluster to continue",
             Discontinuity::Diverged => "the cluster was restored, rolled back or replaced",
@@ -230,13 +202,50 @@ impl<'a> Resumption<'a> {
         let text = format!("timeline {id} starts after entry {}: {why}", barrier.index);
         let forks = parent.map(|(to, fork)| (to, Some(fork)));
         let replaced = before.filter(|id| parent.is_none_or(|(to, _)| to != *id));
-        for (to, fork) in forks.into_iter().chain(replaced.map(|to| (to, None))) {
-            let link = LinkName {
+        let links = forks.into_iter().chain(replaced.map(|to| (to, None)));
+        let time = second_after(barrier.observed.bounds.latest);
+        let links: Vec<_> = links
+            .map(|(to, fork)| LinkName {
                 timeline: id,
-                time: second_after(barrier.observed.bounds.latest),
+                time,
                 to,
                 fork,
+            })
+            .collect();
+
+        // A file without entries announces it. If it cannot be written, maintenance may have to make room first.
+        let closed = collector.close();
+        let sealed = seal(closed.name, &closed.file, encryption);
+        let (name, content) = sealed.map_err(|error| error.to_string())?;
+        let mut announced = vec![name.to_string()];
+        let announce = async {
+            // First, because another archiver may continue the timeline if this one is stopped.
+            for link in links.iter().filter(|link| link.fork.is_some()) {
+                let name = Name::Link(*link).to_string();
+                context.store.put(&name, format!("{text}\n").into()).await?;
+                announced.push(name);
+            }
+            context.store.put(&name.to_string(), content.clone()).await
+        };
+        if announce.await.is_ok() {
+            tokio::time::sleep(SETTLE).await;
+            let catalog = context.outbox.list().await;
+            if context.outbox.is_location_mixed() {
+                // An archiver of the other mode has started at the same time, and this file would block it forever.
+                let _ = context.store.delete(&announced).await;
+            }
+            let catalog = catalog?;
+            let is_rival = |other: TimelineId| {
+                other.generation == id.generation && other < id || other.generation > id.generation
             };
+            if let Ok(theirs) = self.stored(&catalog, is_rival).await? {
+                // If it stays, it is a harmless prefix of the other one.
+                let _ = context.store.delete(&announced).await;
+                return Ok(theirs);
+            }
+        }
+
+        for link in links {
             context
                 .outbox
                 .push(Name::Link(link), format!("{text}\n").into(), None);

@@ -19,6 +19,8 @@ use crate::{
 pub(super) struct Counts {
     pub(super) restored: u64,
     pub(super) rejected: u64,
+    /// Rejections that need no replay.
+    pub(super) foreseen: u64,
     pub(super) offered: u64,
     pub(super) pruned: u64,
     pub(super) healthy: u64,
@@ -32,6 +34,7 @@ impl Counts {
     pub(super) fn add(&mut self, other: &Self) {
         self.restored += other.restored;
         self.rejected += other.rejected;
+        self.foreseen += other.foreseen;
         self.offered += other.offered;
         self.pruned += other.pruned;
         self.healthy += other.healthy;

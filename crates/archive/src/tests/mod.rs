@@ -51,6 +51,10 @@ fn life_cycle(is_encrypted: bool) {
     let has_checked = totals.restored > 0 && totals.offered > 0 && totals.healthy > 0;
     let has_checked =
         has_checked && (totals.missing_keys > 0 && totals.rotations > 0) == is_encrypted;
+    assert!(
+        totals.foreseen * 10 >= totals.rejected * 9 || is_traced,
+        "{totals:?}"
+    );
     assert!(has_checked || is_traced, "{totals:?}");
 }
 

@@ -54,6 +54,18 @@ impl World {
                 Err(RecoveryError::Failed(cause)) => panic!("{wanted:?}: {cause}"),
                 Err(_) => self.counts.rejected += 1,
             }
+            match (&found, archive.coverage(&wanted).await) {
+                (Ok(found), Ok(coverage)) => {
+                    let is_inside = coverage.revisions.contains(&found.state.revision);
+                    assert!(
+                        is_inside || self.has_flipped_bit,
+                        "{wanted:?} is not in {:?}",
+                        coverage.revisions
+                    );
+                }
+                (Ok(_), Err(error)) => panic!("{wanted:?} can be restored, but: {error}"),
+                (Err(_), coverage) => self.counts.foreseen += u64::from(coverage.is_err()),
+            }
             let expected = found.ok().map(|found| found.state);
             let readable = (&files, archive.keyring.clone());
             invariants::check_store_errors(readable, &wanted, expected, &scratch).await;

@@ -1,0 +1,158 @@
+//! Tells without a replay whether an archive covers a recovery target, so that a restore can fail before it stops anything.
+//!
+//! It goes by file names, and reads only the log files at the end of a recovery window. It never rejects what a replay would restore,
+//! which the simulation checks. Corruption inside a file only shows in the replay.
+
+use std::ops::RangeInclusive;
+
+use jiff::Timestamp;
+
+use super::catalog::nearest;
+use super::clock::local;
+use super::key_id::KeySet;
+use super::log_file::{DecodedLog, FileError};
+use super::name::{LogName, SnapshotName};
+use super::recovery::{Archive, uncertain};
+use super::selection::{RecoveryError, RecoveryOptions};
+use super::timeline::{Target, Timeline};
+
+/// Where a replay is expected to find a target.
+pub struct Coverage<'a> {
+    pub timeline: &'a Timeline,
+    pub snapshot: SnapshotName,
+    /// Includes the revision of the target.
+    pub revisions: RangeInclusive<i64>,
+}
+
+impl Archive {
+    pub async fn coverage(&self, wanted: &RecoveryOptions) -> Result<Coverage<'_>, RecoveryError> {
+        let timelines = self.timelines_of(wanted).await?;
+        let mut rejection = None;
+        for timeline in &timelines {
+            let mut snapshots = timeline.snapshots.iter().copied();
+            let Some(snapshot) = snapshots.rfind(|name| wanted.target.is_after(name)) else {
+                continue;
+            };
+            let shortfall = self
+                .shortfall(timeline, &snapshot, wanted, timelines[0])
+                .await?;
+            if shortfall.is_none() || wanted.accepts_earlier {
+                let revisions = match wanted.target {
+                    Target::Revision(revision) if shortfall.is_none() => revision..=revision,
+                    _ => snapshot.revision..=timeline.highest_revision(),
+                };
+                return Ok(Coverage {
+                    timeline,
+                    snapshot,
+                    revisions,
+                });
+            }
+            rejection = rejection.or(shortfall);
+        }
+        let selected = self.catalog.selected(wanted.selector.as_deref())?;
+        Err(RecoveryError::NotCovered(format!(
+            "{}: add --accept-earlier to restore the nearest earlier recovery point. According to the archive's file names, {}",
+            rejection.unwrap_or_default(),
+            nearest(&selected, wanted.target)
+        )))
+    }
+
+    /// Why the log after a snapshot does not reach the target. `longest`: the timeline that has most of this history.
+    async fn shortfall(
+        &self,
+        timeline: &Timeline,
+        snapshot: &SnapshotName,
+        wanted: &RecoveryOptions,
+        longest: &Timeline,
+    ) -> Result<Option<String>, RecoveryError> {
+        self.require_key(snapshot.keys)?;
+        let (mut index, mut revision, mut last) = (snapshot.index, snapshot.revision, None);
+        for log in timeline.path_after(index) {
+            let is_needed = match wanted.target {
+                Target::Latest => true,
+                Target::Revision(target) => revision < target,
+                Target::Index(target) => index < target,
+                Target::Time(target) => log.time < target && snapshot.time < target,
+            };
+            if is_needed && !wanted.accepts_earlier {
+                self.require_key(log.keys)?;
+            }
+            // In format 1, each entry may have added a revision.
+            let bound = revision.saturating_add_unsigned(log.last_index - index);
+            revision = log.proof.map_or(bound, |proof| proof.revision);
+            (index, last) = (log.last_index, Some(log));
+        }
+        let gap = (index < longest.last_index())
+            .then(|| format!("the archive lacks entry {}", index + 1));
+        let missing = |what: String| {
+            let cause = gap.as_deref().unwrap_or("its timeline ends earlier");
+            format!("{what} is not in the archive: {cause}")
+        };
+        Ok(match wanted.target {
+            Target::Latest => {
+                let later = self
+                    .catalog
+                    .sign_of_later_state(longest, wanted.selector.as_deref());
+                gap.or(later)
+                    .map(|cause| format!("the latest state cannot be restored: {cause}"))
+            }
+            Target::Revision(target) => {
+                (revision < target).then(|| missing(format!("revision {target}")))
+            }
+            Target::Index(target) => (index < target).then(|| missing(format!("entry {target}"))),
+            Target::Time(target) if timeline.snapshots.iter().any(|name| name.time == target) => {
+                None
+            }
+            Target::Time(target) => match timeline.uncertainty_at(target) {
+                Some((from, to)) => Some(uncertain(target, from, to)),
+                None if self
+                    .reaches(timeline, (snapshot.index..=index, last), target)
+                    .await? =>
+                {
+                    None
+                }
+                None => Some(missing(local(target))),
+            },
+        })
+    }
+
+    /// Whether a range of entries, which ends with the file `last`, has every change up to a time.
+    async fn reaches(
+        &self,
+        timeline: &Timeline,
+        (entries, last): (RangeInclusive<u64>, Option<LogName>),
+        time: Timestamp,
+    ) -> Result<bool, RecoveryError> {
+        let logs = timeline.logs.iter().copied();
+        let logs = logs.filter(|log| entries.contains(&log.last_index));
+        if logs.clone().any(|log| log.time >= time) {
+            return Ok(true);
+        }
+        // Names have whole seconds, and a file may end with changes after its time.
+        let candidates = logs.filter(|log| log.time.as_second() == time.as_second());
+        for name in candidates.chain(last) {
+            let log = match DecodedLog::fetch(&*self.storage, name).await {
+                Err(FileError::Lost(_)) => continue,
+                log => log?,
+            };
+            let time = time.as_millisecond();
+            let mut changes = log.entries.iter().filter(|entry| entry.is_change());
+            if log.covered >= time || changes.any(|change| change.time.latest > time) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn require_key(&self, keys: Option<KeySet>) -> Result<(), RecoveryError> {
+        match keys {
+            Some(keys) if !self.keyring.can_read(Some(keys)) => {
+                Err(RecoveryError::Failed(format!(
+                    "the recovery target needs {}, which is missing: pass its file with --identity",
+                    keys.describe()
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+}
