@@ -69,7 +69,7 @@ ETCD_MANUAL ?=
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim x509 crash power-cuts bit-flips watch lock doctor load soak chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim operator x509 crash power-cuts bit-flips watch lock doctor load soak chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -124,6 +124,11 @@ workloads: deps
 ## archive-sim simulate the life cycles of $(SEEDS) archives
 archive-sim: deps
 	ARCHIVE_SEEDS=$(SEEDS) $(CARGO) test --quiet --package etcd-archive --lib life_cycle -- --nocapture
+
+## operator   run, repeat, mistype and interrupt etcd cluster commands; OPERATOR_SEEDS=first..end
+operator: export OPERATOR_SEEDS ?= 0..200
+operator: deps
+	$(CARGO) test --quiet --test it setup::operator -- --nocapture
 
 ## x509       compare the verdicts on $(CHAINS) generated certificate chains with Go's; SEED=number of the first
 CHAINS ?= 100000

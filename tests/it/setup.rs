@@ -3,6 +3,7 @@
 
 mod day_two;
 mod host;
+mod operator;
 
 use std::fs;
 use std::io::{BufRead, BufReader};

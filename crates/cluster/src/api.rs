@@ -74,6 +74,18 @@ pub(super) fn label(member: &ClusterMember) -> String {
     }
 }
 
+fn other_voters(id: u64, members: &[ClusterMember]) -> impl Iterator<Item = &ClusterMember> {
+    members
+        .iter()
+        .filter(move |member| member.id != id && !member.is_learner)
+}
+
+async fn unreachable(members: impl Iterator<Item = &ClusterMember>) -> Vec<String> {
+    let probes =
+        members.map(async |member| reach(&member.peer_urls).await.err().map(|_| label(member)));
+    join_all(probes).await.into_iter().flatten().collect()
+}
+
 /// Maps one expected error to `None`.
 pub(super) fn unless<T>(expected: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
@@ -165,6 +177,22 @@ impl<'a> Api<'a> {
             .await
     }
 
+    /// Waits until the members that remain after a removal would have a quorum.
+    pub(super) async fn require_removable(&self, id: u64, known: &[ClusterMember]) -> Outcome {
+        let remaining = other_voters(id, known).count();
+        self.call("for the cluster to allow the removal", async |_| {
+            let down = unreachable(other_voters(id, known)).await;
+            if down.is_empty() || remaining - down.len() > remaining / 2 {
+                return Ok(());
+            }
+            let down = down.join(", ");
+            Err(Error::Local(format!(
+                "it would lose the quorum; start or replace {down} first"
+            )))
+        })
+        .await
+    }
+
     /// A rejection names those of the `known` members that it waits for.
     pub(super) async fn remove_member(&self, id: u64, known: &[ClusterMember]) -> Outcome {
         let remove = async |client: &Client| {
@@ -179,9 +207,7 @@ impl<'a> Api<'a> {
             let Err(error) = remove(client).await else {
                 return Ok(());
             };
-            let others = known.iter().filter(|it| it.id != id && !it.is_learner);
-            let probes = others.map(async |it| reach(&it.peer_urls).await.err().map(|_| label(it)));
-            let down: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
+            let down = unreachable(other_voters(id, known)).await;
             if down.is_empty() {
                 return Err(error);
             }

@@ -1,17 +1,19 @@
 //! The settings and the units of the archiver.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::host::{Host, Outcome};
-use etcd_archive::{Catalog, storage};
-use etcd_base::secrets::without_secrets;
+use super::plan::Steps;
+use etcd_archive::Catalog;
+use etcd_archive::storage::{self, Storage, StorageError};
 use etcd_config as config;
 use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
-use etcd_pki::{files, names};
+use etcd_pki::{files, names, random_hex};
 
-const SETTINGS: &str = "/etc/etcd/backup.conf";
+pub(super) const SETTINGS: &str = "/etc/etcd/backup.conf";
 pub(super) const ARCHIVER: &str = "etcd-backup.service";
 pub(super) const TIMER: &str = "etcd-backup.timer";
 const LOCATION: &str = "ETCD_BACKUP_TO";
@@ -30,8 +32,8 @@ pub(super) const TEMPORARY: [&str; 7] = [
 ];
 /// `ReadWritePaths=` of the unit.
 const WRITABLE: [&str; 4] = ["/srv/", "/mnt/", "/media/", "/backup/"];
-/// Timeout for listing the archive. The archiver reports a location that stays unreachable.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for a listing that a command can do without.
+pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// This process's variables for a kind of object store. `None`: the location is not in one.
 pub(super) fn store_variables(location: &str) -> Option<Vec<(String, String)>> {
@@ -49,9 +51,62 @@ pub(super) fn store_variables(location: &str) -> Option<Vec<(String, String)>> {
 
 /// `None`: the location cannot be listed.
 pub(super) async fn list(location: &str, variables: &[(String, String)]) -> Option<Catalog> {
-    let storage = storage::open(location, variables, Arc::new(|_| {})).ok()?;
-    let files = tokio::time::timeout(LISTING_TIMEOUT, storage.list()).await;
-    Some(Catalog::new(files.ok()?.ok()?))
+    catalog(location, variables, LISTING_TIMEOUT).await.ok()
+}
+
+/// A directory that does not exist is empty, because the archiver creates it.
+pub(super) async fn catalog(
+    location: &str,
+    variables: &[(String, String)],
+    timeout: Duration,
+) -> Result<Catalog, String> {
+    let list = async |storage: &dyn Storage| match storage.list().await {
+        Err(StorageError::Missing(_)) if store_variables(location).is_none() => Ok(Vec::new()),
+        files => files,
+    };
+    request(location, variables, timeout, list)
+        .await
+        .map(Catalog::new)
+}
+
+/// Writes an object that readers ignore. Whether a directory is writable only shows in the archiver's sandbox.
+pub(super) async fn test_write(
+    location: &str,
+    variables: &[(String, String)],
+    timeout: Duration,
+) -> Result<(), String> {
+    if store_variables(location).is_none() {
+        return Ok(());
+    }
+    let name = format!("test/.{}", random_hex());
+    request(location, variables, timeout, async |storage| {
+        storage
+            .put(&name, "etcd cluster has tested this location.\n".into())
+            .await?;
+        // An archive may forbid deletions.
+        let _ = storage.delete(std::slice::from_ref(&name)).await;
+        Ok(())
+    })
+    .await
+}
+
+async fn request<T>(
+    location: &str,
+    variables: &[(String, String)],
+    timeout: Duration,
+    send: impl AsyncFnOnce(&dyn Storage) -> Result<T, StorageError>,
+) -> Result<T, String> {
+    let cause = Arc::new(OnceLock::new());
+    let retried = cause.clone();
+    let notice = Arc::new(move |cause: &str| drop(retried.set(cause.to_owned())));
+    let storage = storage::open(location, variables, notice)?;
+    match tokio::time::timeout(timeout, send(&*storage)).await {
+        Ok(result) => result.map_err(|error| error.to_string()),
+        Err(_) => Err(cause
+            .get()
+            .cloned()
+            .unwrap_or_else(|| format!("no response within {} s", timeout.as_secs()))),
+    }
 }
 
 impl Host {
@@ -87,13 +142,13 @@ impl Host {
         Ok(self.backup_setting(IDENTITY_VARIABLE)? == Some(self.cluster_key_path()))
     }
 
-    /// Fails unless an archiver could write to a location. `recovery_keys`: those on the command line.
-    pub(super) async fn check_backup(
+    /// Fails unless the archiver's keys suit a location. `recovery_keys`: those on the command line.
+    pub(super) fn check_encryption(
         &self,
         location: &str,
         recovery_keys: &BTreeSet<String>,
+        catalog: &Catalog,
     ) -> Outcome {
-        let variables = config::variables(&self.plan_backup(location)?)?;
         let registry = self.store.load()?.map(|it| it.registry).unwrap_or_default();
         let active = registry.active_archive_key();
         let identity = self.backup_setting(IDENTITY_VARIABLE)?;
@@ -127,16 +182,16 @@ impl Host {
         } else {
             true
         };
-        let catalog = list(location, &variables).await.unwrap_or_default();
         Ok(catalog.check_writer(is_encrypting)?)
     }
 
     /// The settings file for archiving to a location, with the store's credentials from this process's environment.
-    pub(super) fn plan_backup(&self, location: &str) -> Outcome<Vec<u8>> {
+    pub(super) fn backup_settings(&self, location: &str) -> Outcome<Vec<u8>> {
         let credentials = store_variables(location);
+        let path = Path::new(location);
         let is_writable = WRITABLE
             .iter()
-            .any(|it| format!("{location}/").starts_with(it));
+            .any(|parent| path.starts_with(parent) || path.starts_with(self.path(parent)));
         if credentials.is_none()
             && !is_writable
             && self.backup_location()?.as_deref() != Some(location)
@@ -159,52 +214,20 @@ impl Host {
         Ok(config::edit(&file, &changes)
             .map_err(|reason| format!("cannot edit {SETTINGS}: {reason}"))?)
     }
+}
 
+impl Steps<'_> {
     /// For a host that gives up its copy of the cluster's key.
-    pub(super) async fn forget_cluster_key(&self) -> Outcome {
-        if !self.uses_cluster_key()? {
-            return Ok(());
+    pub(super) fn forget_cluster_key(&mut self) -> Outcome {
+        let host = self.host;
+        if host.uses_cluster_key()? {
+            let file = files::read(&host.path(SETTINGS))?.unwrap_or_default();
+            let contents = config::edit(&file, &[(IDENTITY_VARIABLE, None)])?;
+            let what = format!("remove {IDENTITY_VARIABLE} from {SETTINGS}");
+            self.change(what, async move {
+                host.replace_file(SETTINGS, &contents, 0o600)
+            });
         }
-        self.step(
-            format!("remove {IDENTITY_VARIABLE} from {SETTINGS}"),
-            async {
-                let file = files::read(&self.path(SETTINGS))?.unwrap_or_default();
-                self.replace_file(
-                    SETTINGS,
-                    &config::edit(&file, &[(IDENTITY_VARIABLE, None)])?,
-                    0o600,
-                )
-            },
-        )
-        .await
-    }
-
-    /// Returns once the archive has a snapshot.
-    pub(super) async fn archive_to(&self, location: &str) -> Outcome {
-        let contents = self.plan_backup(location)?;
-        let variables = config::variables(&contents)?;
-        if let Some((name, _)) = variables
-            .iter()
-            .find(|(name, value)| TEMPORARY.contains(&&**name) && !value.is_empty())
-        {
-            self.report.note(format!(
-                "{name} is a temporary credential, and archiving stops when it expires: put permanent credentials into {SETTINGS}"
-            ));
-        }
-        if files::read(&self.path(SETTINGS))?.as_ref() != Some(&contents) {
-            self.stop(ARCHIVER).await?;
-            let what = format!(
-                "set the archive to {} in {SETTINGS}",
-                without_secrets(location)
-            );
-            self.step(what, async {
-                self.replace_file(SETTINGS, &contents, 0o600)
-            })
-            .await?;
-        }
-        self.set_enabled(TIMER, true).await?;
-        self.start(TIMER).await?;
-        self.start(ARCHIVER).await?;
-        self.wait_for(ARCHIVER).await
+        Ok(())
     }
 }

@@ -5,13 +5,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::host::{Host, Outcome};
+use super::host::Outcome;
+use super::plan::Steps;
 use super::service::{self, MEMBER};
 use etcd_base::disk::{REBUILD, RealDisk, parent_of};
 use etcd_config::Config;
 use etcd_datadir::migration::{StoredMember, summarize, summarize_database};
 use etcd_pki::files::{self, FileAccess};
 use etcd_storage::store::StoreError;
+use etcd_storage::wal;
 
 /// The member's identity according to its data; `None`: it has none.
 pub(super) fn stored(config: &Config) -> Outcome<Option<StoredMember>> {
@@ -25,6 +27,11 @@ pub(super) fn stored(config: &Config) -> Outcome<Option<StoredMember>> {
             member_dir.display()
         )
     })?)
+}
+
+/// `None`: the member has no readable WAL.
+pub(super) fn metadata(config: &Config) -> Option<wal::Metadata> {
+    wal::metadata(&RealDisk, &config.member.wal_dir()).ok()
 }
 
 /// Like [`stored`], also for a stopped member with a corrupt WAL.
@@ -81,11 +88,11 @@ fn contents(directory: &Path) -> Vec<OsString> {
         .collect()
 }
 
-fn has_files(directory: &Path) -> bool {
+pub(super) fn has_files(directory: &Path) -> bool {
     !contents(directory).is_empty()
 }
 
-fn is_mount_point(directory: &Path) -> bool {
+pub(super) fn is_mount_point(directory: &Path) -> bool {
     let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
     device(directory).is_some_and(|own| Some(own) != directory.parent().and_then(device))
 }
@@ -135,25 +142,42 @@ pub(super) fn check_movable(config: &Config) -> Outcome {
     Ok(())
 }
 
-impl Host {
+/// The directories to which a directory has been set aside.
+pub(super) fn earlier(directory: &Path) -> Vec<PathBuf> {
+    let prefix = beside(directory, ".before-");
+    let entries = parent_of(&prefix)
+        .read_dir()
+        .into_iter()
+        .flatten()
+        .flatten();
+    let bytes = prefix.as_os_str().as_encoded_bytes();
+    let paths = entries.map(|entry| entry.path());
+    paths
+        .filter(|path| path.as_os_str().as_encoded_bytes().starts_with(bytes))
+        .collect()
+}
+
+/// A free name for a directory that is set aside.
+pub(super) fn aside(directory: &Path, suffix: &str) -> PathBuf {
+    let numbered = (1..).map(|count| format!("{suffix}.{count}"));
+    let names = [suffix.to_owned()].into_iter().chain(numbered);
+    let mut paths = names.map(|name| beside(directory, &name));
+    paths.find(|path| !path.exists()).unwrap_or_default()
+}
+
+impl<'a> Steps<'a> {
     /// Renames the data of the stopped member.
-    pub(super) async fn set_aside(&self, config: &Config, operation: &str) -> Outcome {
-        let suffix = suffix(operation);
-        for directory in directories(config).into_iter().filter(|it| has_files(it)) {
-            let names = (0..).map(|count| {
-                if count == 0 {
-                    suffix.clone()
-                } else {
-                    format!("{suffix}.{count}")
+    pub(super) fn set_aside(&mut self, config: &'a Config, operation: &str) {
+        let (host, suffix) = (self.host, suffix(operation));
+        for directory in directories(config) {
+            let aside = aside(&directory, &suffix);
+            let what = format!("move {} to {}", directory.display(), aside.display());
+            // A starting member may create it until it is stopped.
+            self.expect(has_files(&directory).then(|| what.clone()), async move {
+                if !has_files(&directory) {
+                    return Ok(());
                 }
-            });
-            let aside = names
-                .map(|it| beside(&directory, &it))
-                .find(|it| !it.exists());
-            let aside = aside.unwrap_or_default();
-            self.step(
-                format!("move {} to {}", directory.display(), aside.display()),
-                async {
+                host.step(what, async {
                     let access = FileAccess::of(&directory)?;
                     move_data(&directory, &aside)?;
                     // The service may not be allowed to create a dedicated WAL directory.
@@ -161,23 +185,29 @@ impl Host {
                         files::create_directory(&directory, access)?;
                     }
                     Ok(())
-                },
-            )
-            .await?;
+                })
+                .await
+            });
         }
-        Ok(())
     }
 
     /// Stops the member and sets its data aside, provided that no client has written to it.
-    pub(super) async fn set_aside_unused(&self, config: &Config, operation: &str) -> Outcome {
-        let was_started = service::is_started(MEMBER).await?;
-        self.stop_member().await?;
-        if stored(config)?.is_some_and(|it| !it.is_unused) {
-            if was_started {
-                self.start_member(false).await?;
-            }
-            return Err("a client has just written to this host's member, so its data is kept: repeat this command".into());
-        }
-        self.set_aside(config, operation).await
+    pub(super) fn set_aside_unused(&mut self, config: &'a Config, operation: &str) {
+        let (host, mut stop) = (self.host, Self::new(self.host));
+        stop.stop_member();
+        self.guarded(stop, move |stop| {
+            Box::pin(async move {
+                let was_started = service::is_started(MEMBER).await?;
+                stop.await?;
+                if stored(config)?.is_none_or(|stored| stored.is_unused) {
+                    return Ok(());
+                }
+                if was_started {
+                    host.start_member().await?;
+                }
+                Err("a client has just written to this host's member, so its data is kept: repeat this command".into())
+            })
+        });
+        self.set_aside(config, operation);
     }
 }

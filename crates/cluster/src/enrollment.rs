@@ -9,6 +9,7 @@ use super::api::{Api, label};
 use super::arguments::{self, Authorities, Identity, TokenSource};
 use super::host::{Host, Outcome};
 use super::network::{authority, authority_of, is_loopback, reach};
+use super::plan::Steps;
 use etcd_config::Config;
 use etcd_pki::{
     Authority, Checked, ClusterMember, Error, HostDetails, HostIdentity, HostKey, PkiState, Token,
@@ -220,55 +221,57 @@ pub(super) async fn contact(token: &Token, key: &HostKey, own: &HostDetails) -> 
     .into())
 }
 
-impl Host {
-    pub(super) async fn create_pki(
-        &self,
-        details: &HostDetails,
-        supplied: Option<(Authority, Authority)>,
-    ) -> Outcome {
-        let verb = if supplied.is_some() {
-            "import"
-        } else {
-            "create"
-        };
-        self.step(
-            format!(
-                "{verb} the peer CA and the client CA in {}",
-                self.store.directory().display()
-            ),
-            async {
-                let authorities = supplied.map_or_else(generate_authorities, Ok)?;
-                HostIdentity::remove(&self.root)?;
-                Ok(self.store.create(details.clone(), &authorities, now())?)
-            },
-        )
-        .await
+/// What admits this host to a PKI.
+pub(super) struct Enrollment {
+    pub(super) inviter: Inviter,
+    pub(super) token: Token,
+    pub(super) key: HostKey,
+}
+
+impl<'a> Steps<'a> {
+    pub(super) fn create_pki(
+        &mut self,
+        details: &'a HostDetails,
+        supplied: Option<&'a (Authority, Authority)>,
+    ) {
+        let (host, verb) = (self.host, supplied.map_or("create", |_| "import"));
+        let directory = host.store.directory().display();
+        let what = format!("{verb} the peer CA and the client CA in {directory}");
+        self.change(what, async move {
+            let authorities = match supplied {
+                Some(supplied) => supplied,
+                None => &generate_authorities()?,
+            };
+            HostIdentity::remove(&host.root)?;
+            Ok(host.store.create(details.clone(), authorities, now())?)
+        });
     }
 
+    pub(super) fn enroll(&mut self, enrollment: &'a Enrollment, details: &'a HostDetails) {
+        let Enrollment {
+            inviter,
+            token,
+            key,
+        } = enrollment;
+        let (host, address) = (self.host, &inviter.address);
+        let what = format!("get the CAs from {address} and issue this host's certificates");
+        self.change(what, async move {
+            etcd_pki::enroll(address, token, (&host.store, key), details.clone()).await?;
+            Ok(HostIdentity::save(&host.root, &host.store.state()?)?)
+        });
+    }
+
+    pub(super) fn add_names(&mut self, names: &'a [String]) {
+        self.change_pki("add the names to this host's certificates", |state| {
+            state.describe(|details| details.names.extend(names.iter().cloned()))
+        });
+    }
+}
+
+impl Host {
     /// The key from an interrupted enrollment, or a new one that is not saved yet.
     pub(super) fn host_key(&self) -> Outcome<HostKey> {
         Ok(self.store.host_key()?.map_or_else(HostKey::generate, Ok)?)
-    }
-
-    pub(super) async fn enroll(
-        &self,
-        inviter: &Inviter,
-        token: &Token,
-        key: &HostKey,
-        details: &HostDetails,
-    ) -> Outcome {
-        self.step(
-            format!(
-                "get the CAs from {} and issue this host's certificates",
-                inviter.address
-            ),
-            async {
-                etcd_pki::enroll(&inviter.address, token, (&self.store, key), details.clone())
-                    .await?;
-                Ok(HostIdentity::save(&self.root, &self.store.state()?)?)
-            },
-        )
-        .await
     }
 
     /// Sends this host's PKI state to the hosts of the other members. Returns their IDs, or fails with those that lack it.
@@ -305,8 +308,8 @@ impl Host {
             .map_err(|error| format!("{error}\nStart or replace them, then repeat this command"))?)
     }
 
-    /// Prepares the creation of new keys, and returns the members.
-    pub(super) async fn trust_only_members(&self) -> Outcome<Vec<ClusterMember>> {
+    /// Fails unless all members could get a new key. Returns them.
+    pub(super) async fn require_all_members(&self) -> Outcome<Vec<ClusterMember>> {
         let state = self.enrolled()?;
         let members = Api::new(self, &state).members().await?;
         let own = &state.own()?.details.peer_address;
@@ -317,16 +320,26 @@ impl Host {
         {
             return Err("this host is not a member: rotate on one that is".into());
         }
-        if self.is_dry_run() {
-            for member in &members {
-                reach(&member.peer_urls)
-                    .await
-                    .map_err(|error| format!("{} is not reachable: {error}", member.name))?;
-            }
-        } else {
+        let is_own = |url: &String| authority_of(url) == own;
+        for member in members
+            .iter()
+            .filter(|member| !member.peer_urls.iter().any(is_own))
+        {
+            reach(&member.peer_urls).await.map_err(|error| {
+                let name = label(member);
+                format!("not all members are reachable:\n  {name}: {error}\nStart or replace them, then repeat this command")
+            })?;
+        }
+        Ok(members)
+    }
+
+    /// Prepares the creation of new keys, and returns the members.
+    pub(super) async fn trust_only_members(&self) -> Outcome<Vec<ClusterMember>> {
+        let members = self.require_all_members().await?;
+        if !self.is_dry_run() {
             // Only the hosts that belong to the members get the new keys, however the others have left.
             let mut hosts = self.replicate_or_advise(&members).await?;
-            hosts.push(state.host_key.id().to_owned());
+            hosts.push(self.store.state()?.host_key.id().to_owned());
             let prune = |state: &mut PkiState| {
                 state
                     .registry

@@ -1,6 +1,6 @@
 //! The host that a command runs on: its paths, the lock that serializes commands, and the journal of unfinished ones.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::OnceCell;
 use std::fs::{File, TryLockError};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,8 +26,6 @@ pub(super) struct Host {
     pub(super) report: Report,
     timeout: Option<Duration>,
     lock: OnceCell<File>,
-    /// Whether a dry run would have changed the settings, or stopped the member.
-    pub(super) would_restart: Cell<bool>,
 }
 
 impl Host {
@@ -39,7 +37,6 @@ impl Host {
             report,
             timeout,
             lock: OnceCell::new(),
-            would_restart: Cell::new(false),
         }
     }
 
@@ -124,12 +121,7 @@ impl Host {
         what: impl Into<String>,
         change: impl Fn(&mut PkiState),
     ) -> Outcome {
-        let Some(mut state) = self.store.load()? else {
-            // A dry run has not created it.
-            return self
-                .step(what, async { Ok(self.store.state().map(drop)?) })
-                .await;
-        };
+        let mut state = self.store.state()?;
         let before = state.registry.clone();
         change(&mut state);
         if state.registry == before {
@@ -162,26 +154,20 @@ impl Host {
     }
 
     pub(super) fn write_journal(&self, name: &str, entry: &impl Serialize) -> Outcome {
-        if !self.is_dry_run() {
-            let (directory, access) = (self.path(JOURNAL), FileAccess::of(&self.path("/var/lib"))?);
-            // systemd gives it the agent's group.
-            if !directory.exists() {
-                files::create_directory(&directory, access.with_mode(0o700))?;
-            }
-            files::write(
-                &directory.join(name),
-                serde_json::to_vec(entry)?,
-                access.with_mode(0o600),
-            )?;
+        debug_assert!(!self.is_dry_run(), "only steps write the journal");
+        let (directory, access) = (self.path(JOURNAL), FileAccess::of(&self.path("/var/lib"))?);
+        // systemd gives it the agent's group.
+        if !directory.exists() {
+            files::create_directory(&directory, access.with_mode(0o700))?;
         }
+        let entry = serde_json::to_vec(entry)?;
+        files::write(&directory.join(name), entry, access.with_mode(0o600))?;
         Ok(())
     }
 
     /// Removes an entry of the journal, or all of them if `name` is empty.
     pub(super) fn clear_journal(&self, name: &str) -> Outcome {
-        if !self.is_dry_run() {
-            files::remove(&self.path(JOURNAL).join(name))?;
-        }
-        Ok(())
+        debug_assert!(!self.is_dry_run(), "only steps write the journal");
+        Ok(files::remove(&self.path(JOURNAL).join(name))?)
     }
 }

@@ -1,12 +1,16 @@
 //! `etcd cluster init`.
 
+use std::collections::BTreeSet;
+use std::net::TcpListener;
 use std::time::Duration;
 
 use super::api::{Api, deadline};
+use super::archiving::{Archiving, ArchivingHost};
 use super::arguments::Init;
 use super::backup::ARCHIVER;
 use super::enrollment::are_active;
 use super::host::{Host, Outcome};
+use super::plan::{Plan, Steps};
 use super::service::{self, AGENT, MEMBER};
 use super::settings::{
     CLUSTER_STATE, Changes, METRICS, address_settings, initial_cluster, membership_settings,
@@ -17,13 +21,37 @@ use etcd_base::go::GoDuration;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_config::Config;
 use etcd_datadir::migration::StoredMember;
-use etcd_pki::{HostDetails, PkiState, random_hex};
+use etcd_pki::{Authority, ClusterMember, HostDetails, PkiState, random_hex};
 use etcd_platform::net::Url;
 
 /// The token is for a cluster of three.
 const TOKEN_USES: usize = 2;
+const ENABLE_AUTH: &str = "create the user root and enable authentication";
 
-pub(super) async fn run(host: &Host, options: Init) -> Outcome {
+pub(super) struct InitPlan {
+    config: Config,
+    details: HostDetails,
+    pki: Pki,
+    /// The package's member has the same cluster ID on every host, so it is replaced with one that has a random token.
+    replaces_member: bool,
+    is_serving: bool,
+    changes: Changes,
+    /// Unknown, and assumed, unless the member serves with TLS already.
+    lacks_auth: bool,
+    /// The recovery keys, if the cluster gets its first archive key.
+    new_archive_key: Option<BTreeSet<String>>,
+    archiving: Option<Archiving>,
+    has_archiver: bool,
+    token_uses: usize,
+}
+
+enum Pki {
+    /// With the operator's CAs, or generated ones.
+    Create(Option<Box<(Authority, Authority)>>),
+    AddNames(Vec<String>),
+}
+
+pub(super) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
     let recovery_keys = backup_key::recovery_keys(&options.backup_recipient)?;
     host.begin()?;
     service::require(&[MEMBER, AGENT]).await?;
@@ -56,81 +84,108 @@ pub(super) async fn run(host: &Host, options: Init) -> Outcome {
         host.report.note("the member's address is a loopback address, so other hosts can neither join nor connect");
     }
     let keeps_data = stored.as_ref().is_some_and(|it| !it.is_unused);
+    if let Some(url) = &options.metrics {
+        check_metrics_port(&config, &Url::parse(url)?)?;
+    }
     let mut changes = option_settings(options.metrics, options.history_retention);
     if !is_configured {
         changes.extend(first_settings(host, &config, &details, keeps_data)?);
     }
-    let plan = host.plan(&changes)?;
-    if let Some(location) = &options.backup_to {
-        host.check_backup(location, &recovery_keys).await?;
-    }
-    if !is_configured && keeps_data {
-        name_affected_clients(host, &config);
-    } else if !is_configured {
+    let replaces_member = !is_configured && !keeps_data;
+    if replaces_member {
         data::check_movable(&config)?;
+    } else if !is_configured {
+        name_affected_clients(host, &config);
     }
-
-    match state {
-        None => host.create_pki(&details, supplied).await?,
-        Some(_) => {
-            let add = |state: &mut PkiState| {
-                state.describe(|it| it.names.extend(options.identity.san.clone()))
-            };
-            host.change_pki("add the names to this host's certificates", add)
-                .await?;
+    let is_serving = !replaces_member && service::is_ready(MEMBER).await?;
+    let mut archiving = None;
+    if let Some(location) = options.backup_to {
+        let writer = ArchivingHost::Member(&config, &recovery_keys);
+        archiving = Some(Archiving::plan(host, location, writer).await?);
+    }
+    let needs_key = !recovery_keys.is_empty() && !host.has_archive_key()?;
+    let mut lacks_auth = true;
+    if let Some(state) = state.as_ref().filter(|_| is_configured && is_serving) {
+        let api = Api::new(host, state);
+        lacks_auth = !api.is_auth_enabled().await?;
+        if lacks_auth {
+            require_tls_only(&api.members().await?)?;
+        }
+        if needs_key && state.registry.current_hosts().count() > 1 {
+            host.require_all_members().await?;
         }
     }
-    host.run_agent().await?;
-    // The package's member has the same cluster ID on every host, so it is replaced with one that has a random token.
-    if !is_configured && !keeps_data {
-        host.set_aside_unused(&config, "init").await?;
-    }
-    let is_changed = host.configure(plan, true).await?;
-    host.start_member(is_changed).await?;
-    host.wait_for(MEMBER).await?;
-    let members = if host.is_dry_run() && !(is_configured && service::is_ready(MEMBER).await?) {
-        host.step("create the user root and enable authentication", async {
-            Ok(())
-        })
-        .await
-        .map(|()| 1)?
-    } else {
-        finish_cluster(host, &details).await?
-    };
-    host.configure(
-        host.plan(&vec![(CLUSTER_STATE, "existing".to_owned())])?,
-        false,
-    )
-    .await?;
-    match &options.backup_to {
-        Some(location) => {
-            if !recovery_keys.is_empty() && !host.has_archive_key()? {
-                host.introduce_archive_key(&recovery_keys).await?;
-            }
-            host.archive_to(location).await?;
-        }
-        // A running archiver has the plaintext URL.
-        None if is_changed && service::is_started(ARCHIVER).await? => {
-            host.stop(ARCHIVER).await?;
-            host.start(ARCHIVER).await?;
-        }
-        None => {}
-    }
-    host.describe_member(&details);
+    let is_alone = stored.is_none_or(|stored| stored.membership.members().count() <= 1);
     // A repetition must not replace a token that has expired or was revoked.
-    let has_invited = host
-        .store
-        .load()?
-        .is_some_and(|it| !it.registry.invitations.is_empty());
-    host.offer_token(
-        "join",
-        if members == 1 && !has_invited {
+    let has_invited = state
+        .as_ref()
+        .is_some_and(|state| !state.registry.invitations.is_empty());
+    Ok(InitPlan {
+        pki: match state {
+            None => Pki::Create(supplied.map(Box::new)),
+            Some(_) => Pki::AddNames(options.identity.san),
+        },
+        config,
+        details,
+        replaces_member,
+        is_serving,
+        changes,
+        lacks_auth,
+        new_archive_key: needs_key.then_some(recovery_keys),
+        archiving,
+        has_archiver: service::is_started(ARCHIVER).await?,
+        token_uses: if is_alone && !has_invited {
             TOKEN_USES
         } else {
             0
         },
-    )
-    .await
+    })
+}
+
+impl Plan for InitPlan {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        match &self.pki {
+            Pki::Create(supplied) => steps.create_pki(&self.details, supplied.as_deref()),
+            Pki::AddNames(names) => steps.add_names(names),
+        }
+        steps.run_agent();
+        if self.replaces_member {
+            steps.set_aside_unused(&self.config, "init");
+        }
+        let is_changed = steps.reconfigure(self.changes.clone(), self.is_serving)?;
+        let expected = self.lacks_auth.then(|| ENABLE_AUTH.to_owned());
+        steps.expect(expected, finish_cluster(host, &self.details));
+        steps.configure(vec![(CLUSTER_STATE, "existing".to_owned())], false)?;
+        // A running archiver has the plaintext URL.
+        if is_changed && self.has_archiver {
+            steps.stop(ARCHIVER);
+            steps.start(ARCHIVER);
+        }
+        if let Some(recovery_keys) = &self.new_archive_key {
+            steps.expect(
+                ["create an archive key, and give it to all members' hosts".to_owned()],
+                async { host.introduce_archive_key(recovery_keys).await.map(drop) },
+            );
+        }
+        if let Some(archiving) = &self.archiving {
+            archiving.list(host, steps)?;
+        }
+        steps.conclude(async { Ok(host.describe_member(&self.details)) });
+        steps.offer_token("join", self.token_uses)
+    }
+}
+
+fn check_metrics_port(config: &Config, url: &Url) -> Outcome {
+    let port = |url: &Url| url.host_port().map(|(_, port)| port.to_owned());
+    let mut current = config.listen.metrics_urls.iter();
+    if url.is_unix() || url.host().is_empty() || current.any(|own| port(own) == port(url)) {
+        return Ok(());
+    }
+    let address = url.authority();
+    TcpListener::bind(address).map_err(|error| {
+        format!("the member cannot listen on {address} ({error}): correct --metrics")
+    })?;
+    Ok(())
 }
 
 fn check_start_state(
@@ -208,8 +263,8 @@ fn name_affected_clients(host: &Host, config: &Config) {
     host.report.field("clients", clients);
 }
 
-/// Registers the peer URL and enables authentication. Returns the number of members.
-async fn finish_cluster(host: &Host, details: &HostDetails) -> Outcome<usize> {
+/// Registers the peer URL and enables authentication.
+async fn finish_cluster(host: &Host, details: &HostDetails) -> Outcome {
     let api = Api::new(host, &host.store.state()?);
     let (members, urls) = (api.members().await?, [peer_url(details)]);
     if let [only] = &members[..]
@@ -222,19 +277,10 @@ async fn finish_cluster(host: &Host, details: &HostDetails) -> Outcome<usize> {
         .await?;
     }
     if api.is_auth_enabled().await? {
-        return Ok(members.len());
+        return Ok(());
     }
-    if let Some(member) = members
-        .iter()
-        .find(|it| it.client_urls.iter().any(|url| url.starts_with("http://")))
-    {
-        let name = &member.name;
-        return Err(format!(
-            "{name} still serves plaintext clients: run etcd cluster secure --close-plaintext there"
-        )
-        .into());
-    }
-    host.step("create the user root and enable authentication", async {
+    require_tls_only(&members)?;
+    host.step(ENABLE_AUTH, async {
         api.add_user("root", None).await?;
         api.grant_role("root", "root").await?;
         api.call("for a quorum", async |client| {
@@ -245,6 +291,20 @@ async fn finish_cluster(host: &Host, details: &HostDetails) -> Outcome<usize> {
         })
         .await
     })
-    .await?;
-    Ok(members.len())
+    .await
+}
+
+/// Authentication would lock plaintext clients out.
+fn require_tls_only(members: &[ClusterMember]) -> Outcome {
+    if let Some(member) = members
+        .iter()
+        .find(|it| it.client_urls.iter().any(|url| url.starts_with("http://")))
+    {
+        let name = &member.name;
+        return Err(format!(
+            "{name} still serves plaintext clients: run etcd cluster secure --close-plaintext there"
+        )
+        .into());
+    }
+    Ok(())
 }

@@ -2,24 +2,43 @@
 
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
+
 use super::api::Api;
 use super::arguments::Invite;
 use super::host::{Host, Outcome};
 use super::network::authority_of;
+use super::plan::{Plan, Steps};
 use etcd_pki::{HostDetails, PkiState, Token, now, synchronize, time_text};
 
 /// The validity of the tokens that `init`, `recover`, `restore` and `secure` print.
 const VALIDITY: Duration = Duration::from_secs(24 * 3600);
+const CREATE: &str = "create a token";
 
-pub(super) async fn run(host: &Host, options: Invite) -> Outcome {
+pub(super) enum InvitePlan {
+    List,
+    /// `issuer`: the host that redeems the token, if that is another.
+    Revoke {
+        id: String,
+        issuer: Option<HostDetails>,
+    },
+    /// `verb`: the command that takes the token.
+    Create {
+        verb: &'static str,
+        uses: usize,
+        validity: Duration,
+    },
+}
+
+pub(super) async fn plan(host: &Host, options: Invite) -> Outcome<InvitePlan> {
     host.begin()?;
     let state = host.enrolled()?;
     if options.list {
         host.announce().await?;
-        return list(host, &host.store.state()?);
+        return Ok(InvitePlan::List);
     }
     if let Some(which) = &options.revoke {
-        return revoke(host, which).await;
+        return plan_revocation(host, which).await;
     }
     // Only this member redeems the token, so it has to work.
     let members = Api::new(host, &state).members().await?;
@@ -31,17 +50,50 @@ pub(super) async fn run(host: &Host, options: Invite) -> Outcome {
     {
         return Err("this host is not a member: create the token on one that is".into());
     }
-    host.run_agent().await?;
     let is_plaintext = members
         .iter()
         .flat_map(|it| &it.peer_urls)
         .any(|url| url.starts_with("http://"));
-    host.invite(
-        if is_plaintext { "secure" } else { "join" },
-        options.uses.into(),
-        options.valid_for,
-    )
-    .await
+    Ok(InvitePlan::Create {
+        verb: if is_plaintext { "secure" } else { "join" },
+        uses: options.uses.into(),
+        validity: options.valid_for,
+    })
+}
+
+impl Plan for InvitePlan {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        match self {
+            Self::List => list(host, &host.store.state()?)?,
+            Self::Create {
+                verb,
+                uses,
+                validity,
+            } => {
+                steps.run_agent();
+                steps.change(CREATE, async move {
+                    host.print_token(verb, &host.create_token(*uses, *validity).await?)
+                });
+            }
+            Self::Revoke { id, issuer } => {
+                steps.change_pki(format!("revoke the token {id}"), move |state| {
+                    if let Some(invitation) = state.registry.invitations.get_mut(id) {
+                        invitation.revoked = true;
+                    }
+                });
+                steps.announce();
+                if let Some(issuer) = issuer {
+                    steps.then(async move {
+                        Box::pin(synchronize(&host.store, &issuer.peer_address)).await.map_err(|error| {
+                            format!("{}, which redeems the token, accepts it until the revocation gets there: {error}", issuer.name)
+                        })?;
+                        Ok(())
+                    });
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 fn list(host: &Host, state: &PkiState) -> Outcome {
@@ -70,54 +122,55 @@ fn list(host: &Host, state: &PkiState) -> Outcome {
     Ok(())
 }
 
-async fn revoke(host: &Host, which: &str) -> Outcome {
+async fn plan_revocation(host: &Host, which: &str) -> Outcome<InvitePlan> {
     host.announce().await?;
     let id = Token::parse(which).map_or_else(|_| which.to_owned(), |token| token.id().to_owned());
     let state = host.store.state()?;
     let invitation = state.registry.invitations.get(&id);
     let invitation = invitation.ok_or("there is no such token: see etcd cluster invite --list")?;
-    let revoke = |state: &mut PkiState| {
-        state
-            .registry
-            .invitations
-            .get_mut(&id)
-            .into_iter()
-            .for_each(|it| it.revoked = true)
-    };
-    host.change_pki(format!("revoke the token {id}"), revoke)
-        .await?;
-    host.announce().await?;
-    let mut others = state
-        .registry
-        .current_hosts()
-        .filter(|(id, _)| *id != state.host_key.id());
-    if let Some((_, issuer)) = others
-        .find(|(id, _)| **id == invitation.issuer)
-        .filter(|_| !host.is_dry_run())
-    {
-        Box::pin(synchronize(&host.store, &issuer.peer_address)).await.map_err(|error| {
-            format!("{}, which redeems the token, accepts it until the revocation gets there: {error}", issuer.name)
-        })?;
+    let mut hosts = state.registry.current_hosts();
+    let issuer = hosts.find(|(id, _)| **id == invitation.issuer && *id != state.host_key.id());
+    let issuer = issuer.map(|(_, details)| details.clone());
+    Ok(InvitePlan::Revoke { id, issuer })
+}
+
+impl Steps<'_> {
+    /// Prints this host's open token, so that a repeated command prints the same. Without one, creates one unless `uses` is 0.
+    pub(super) fn offer_token(&mut self, verb: &'static str, uses: usize) -> Outcome {
+        let host = self.host;
+        // An earlier step may revoke it.
+        let is_needed = move || Outcome::Ok(uses > 0 && host.open_token()?.is_none());
+        self.expect(is_needed()?.then(|| CREATE.to_owned()), async move {
+            if is_needed()? {
+                host.step(CREATE, host.create_token(uses, VALIDITY).map_ok(drop))
+                    .await?;
+            }
+            Ok(())
+        });
+        self.conclude(async move {
+            match host.open_token()? {
+                Some(id) => host.print_token(verb, &id),
+                None if uses > 0 => Ok(()),
+                None => Ok(host.report.line("To add a host, run: etcd cluster invite")),
+            }
+        });
+        Ok(())
     }
-    Ok(())
 }
 
 impl Host {
-    async fn invite(&self, verb: &str, uses: usize, validity: Duration) -> Outcome {
+    /// Returns its ID.
+    async fn create_token(&self, uses: usize, validity: Duration) -> Outcome<String> {
         let expires = now().saturating_add_unsigned(validity.as_secs());
-        self.step("create a token", async {
-            let id = self
-                .store
-                .update(now(), |state| Ok(state.invite(uses, expires)))?;
-            self.announce().await?;
-            self.print_token(verb, &id)
-        })
-        .await
+        let id = self
+            .store
+            .update(now(), |state| Ok(state.invite(uses, expires)))?;
+        self.announce().await?;
+        Ok(id)
     }
 
-    /// Prints this host's open token, so that a repeated command prints the same. Without one, creates one unless `uses` is 0.
-    pub(super) async fn offer_token(&self, verb: &str, uses: usize) -> Outcome {
-        let open = self.store.load()?.and_then(|state| {
+    fn open_token(&self) -> Outcome<Option<String>> {
+        Ok(self.store.load()?.and_then(|state| {
             let own = state
                 .registry
                 .invitations
@@ -127,12 +180,7 @@ impl Host {
                 .filter(|(_, it)| it.is_open(now()))
                 .max_by_key(|(_, it)| it.expires);
             open.map(|(id, _)| id.clone())
-        });
-        match open {
-            Some(id) => self.print_token(verb, &id),
-            None if uses > 0 => self.invite(verb, uses, VALIDITY).await,
-            None => Ok(self.report.line("To add a host, run: etcd cluster invite")),
-        }
+        }))
     }
 
     fn print_token(&self, verb: &str, id: &str) -> Outcome {

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use super::api::{self, Api, deadline, label};
+use super::archiving::{Archiving, ArchivingHost};
 use super::arguments::Join;
 use super::data;
-use super::enrollment::{Inviter, contact, judge};
+use super::enrollment::{Enrollment, Inviter, contact, judge};
 use super::host::{Host, Outcome};
 use super::network::{authority_of, listen, reach, source_address};
+use super::plan::{Plan, Steps};
 use super::service::{self, AGENT, MEMBER};
 use super::settings::{
     Changes, INHERITED, METRICS, address_settings, initial_cluster, membership_settings, peer_url,
@@ -17,12 +19,34 @@ use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::Client;
 use etcd_config::{Config, ServiceConfig};
 use etcd_datadir::migration::StoredMember;
-use etcd_pki::{ClusterMember, Error, HostDetails, HostKey, PkiState, Token};
+use etcd_pki::{ClusterMember, Error, HostDetails, HostKey, Token};
 
 /// The journal entry with the inherited settings.
 const JOURNAL: &str = "join";
 
-pub(super) async fn run(host: &Host, options: Join) -> Outcome {
+pub(super) struct JoinPlan {
+    config: Config,
+    details: HostDetails,
+    /// `None`: the host is enrolled, and only gets `names`.
+    enrollment: Option<Enrollment>,
+    names: Vec<String>,
+    inherited: Vec<(String, String)>,
+    members: Vec<ClusterMember>,
+    role: Role,
+    archiving: Option<Archiving>,
+}
+
+/// What this host's member is before the command.
+enum Role {
+    Outsider {
+        replaced: Option<ClusterMember>,
+        has_unused_data: bool,
+    },
+    Learner,
+    Voter,
+}
+
+pub(super) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
     let token = options
         .token
         .read()?
@@ -31,39 +55,38 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
     service::require(&[MEMBER, AGENT]).await?;
     let service = host.service_config()?;
     let stored = data::stored(&service.config)?;
-    if let Some(location) = &options.backup_to {
-        host.plan_backup(location)?;
-    }
+    let journaled = host.read_journal::<Vec<(String, String)>>(JOURNAL)?;
+    // A cluster of two has no quorum without the member that an interrupted join has left stopped.
+    let is_unfinished = journaled.is_some()
+        && host.is_configured(&service.config)
+        && !service::is_ready(MEMBER).await?;
+    let resumed = stored
+        .as_ref()
+        .filter(|stored| is_unfinished && !stored.is_unused);
+    let (mut inherited, mut enrollment) = (journaled.unwrap_or_default(), None);
     let replace = options.replace.as_deref();
     let (details, members) = match host.store.load()? {
         Some(state) if token.belongs_to(&state.registry) => {
             let state = host.enrolled()?;
             let details = state.own()?.details.clone();
             options.identity.check_unchanged(&details)?;
-            let add = |state: &mut PkiState| {
-                state.describe(|it| it.names.extend(options.identity.san.clone()))
-            };
-            host.change_pki("add the names to this host's certificates", add)
-                .await?;
             // After a recovery or a replacement, only the others know that this host is out.
-            if let (Some(address), false) = (token.addresses.first(), host.is_dry_run())
+            if let Some(address) = token.addresses.first()
                 && let Err(Error::Removed) =
                     Box::pin(etcd_pki::synchronize(&host.store, address)).await
             {
                 return Err(Error::Removed.into());
             }
-            // A cluster of two has no quorum without the member that an interrupted join has left stopped.
-            let is_unfinished = host
-                .read_journal::<Vec<(String, String)>>(JOURNAL)?
-                .is_some();
-            if is_unfinished
-                && stored.as_ref().is_some_and(|it| !it.is_unused)
-                && host.is_configured(&service.config)
-            {
-                host.run_agent().await?;
-                host.start_member(false).await?;
-            }
-            (details, Api::new(host, &state).members().await?)
+            let members = match resumed {
+                Some(stored) => {
+                    let members = stored.membership.members();
+                    members
+                        .map(|member| api::member(member.to_wire()))
+                        .collect()
+                }
+                None => Api::new(host, &state).members().await?,
+            };
+            (details, members)
         }
         Some(_) => {
             return Err(
@@ -81,20 +104,16 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
             let details = options.identity.details(&service.config, detect)?;
             let key = host.host_key()?;
             let inviter = preflight(host, &token, &key, &details, replace).await?;
-            let inherited = inherit(&service, &inviter, &details);
-            host.plan(&settings(
-                host,
-                &service.config,
-                &details,
-                &inviter.members,
-                &inherited,
-            )?)?;
-            host.write_journal(JOURNAL, &inherited)?;
-            host.enroll(&inviter, &token, &key, &details).await?;
-            (details, inviter.members)
+            inherited = inherit(&service, &inviter, &details);
+            let members = inviter.members.clone();
+            enrollment = Some(Enrollment {
+                inviter,
+                token,
+                key,
+            });
+            (details, members)
         }
     };
-    host.run_agent().await?;
 
     // After the member list, because an interrupted join may have left the member starting.
     let stored = data::stored(&service.config)?;
@@ -104,42 +123,144 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
     let has_joined = own
         .zip(stored.as_ref())
         .is_some_and(|(own, it)| own.id == it.member_id.0 && !it.is_unused);
-    if !has_joined {
+    let role = if has_joined && own.is_some_and(|own| !own.is_learner) {
+        Role::Voter
+    } else if has_joined || resumed.is_some() {
+        Role::Learner
+    } else {
         require_unused(&service.config, stored.as_ref())?;
-        become_learner(host, &service.config, &details, &members, replace).await?;
-    }
-    // Its settings may have been overwritten since.
-    let mut is_changed = false;
-    if has_joined && !host.is_configured(&service.config) {
-        let plan = host.plan(&settings(host, &service.config, &details, &members, &[])?)?;
-        is_changed = host.configure(plan, true).await?;
-    }
-    host.start_member(is_changed).await?;
-    if !has_joined || own.is_some_and(|it| it.is_learner) {
-        host.step(
-            "catch up and become a voting member",
-            catch_up(host, &service.config, &details),
-        )
-        .await?;
-    }
-    host.wait_for(MEMBER).await?;
-    host.announce().await?;
-    host.clear_journal(JOURNAL)?;
-    if let Some(location) = &options.backup_to {
-        // Only an enrolled host knows whether the cluster has an archive key.
-        if !host.is_dry_run() || host.store.load()?.is_some() {
-            host.check_backup(location, &BTreeSet::new()).await?;
+        let replaced = find_replaced(&members, &details, replace)?.cloned();
+        if let Some(dead) = &replaced {
+            require_dead(dead, &details).await?;
         }
-        host.archive_to(location).await?;
-    }
-    host.describe_member(&details);
-    if !host.is_dry_run() {
-        let members = Api::new(host, &host.store.state()?).members().await?;
-        let has_witness = data::stored(&host.service_config()?.config)?
-            .is_some_and(|it| it.membership.witness().is_some());
-        if members.iter().filter(|it| !it.is_learner).count() == 2 && !has_witness {
-            host.report.note("two members tolerate no failure: if either is down, so is the cluster. Add a third, or a witness");
+        let has_unused_data = stored.is_some() || !host.is_configured(&service.config);
+        Role::Outsider {
+            replaced,
+            has_unused_data,
         }
+    };
+    let mut archiving = None;
+    if let Some(location) = options.backup_to {
+        let writer = match role {
+            Role::Outsider { .. } => ArchivingHost::Joining,
+            Role::Learner | Role::Voter => ArchivingHost::Member(&service.config, &BTreeSet::new()),
+        };
+        archiving = Some(Archiving::plan(host, location, writer).await?);
+    }
+    Ok(JoinPlan {
+        config: service.config,
+        details,
+        enrollment,
+        names: options.identity.san,
+        inherited,
+        members,
+        role,
+        archiving,
+    })
+}
+
+impl Plan for JoinPlan {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        let Self {
+            config, details, ..
+        } = self;
+        match &self.enrollment {
+            Some(enrollment) => {
+                steps.then(async { host.write_journal(JOURNAL, &self.inherited) });
+                steps.enroll(enrollment, details);
+            }
+            None => steps.add_names(&self.names),
+        }
+        steps.run_agent();
+        if let Role::Outsider {
+            replaced,
+            has_unused_data,
+        } = &self.role
+        {
+            if let Some(dead) = replaced {
+                self.remove(dead, steps);
+            }
+            if *has_unused_data {
+                steps.set_aside_unused(config, "join");
+            }
+            self.become_learner(steps)?;
+        } else if !host.is_configured(config) {
+            // Its settings have been overwritten.
+            steps.configure(settings(host, config, details, &self.members, &[])?, true)?;
+        }
+        steps.start_member();
+        if !matches!(self.role, Role::Voter) {
+            steps.change(
+                "catch up and become a voting member",
+                catch_up(host, config, details),
+            );
+        }
+        steps.wait_for(MEMBER);
+        steps.announce();
+        steps.then(async { host.clear_journal(JOURNAL) });
+        if let Some(archiving) = &self.archiving {
+            archiving.list(host, steps)?;
+        }
+        steps.conclude(async { Ok(host.describe_member(details)) });
+        steps.then(warn_of_two_voters(host, config));
+        Ok(())
+    }
+}
+
+impl JoinPlan {
+    fn remove<'a>(&'a self, dead: &'a ClusterMember, steps: &mut Steps<'a>) {
+        let (host, name) = (steps.host, label(dead));
+        // First, because a repeated command no longer finds the member.
+        steps.change_pki(format!("stop trusting the host of {name}"), |state| {
+            let key = state.host_key.id().to_owned();
+            let is_dead = |it: &HostDetails| {
+                dead.peer_urls
+                    .iter()
+                    .any(|url| authority_of(url) == it.peer_address)
+            };
+            state
+                .registry
+                .remove_hosts(|id, it| id != key && is_dead(it));
+        });
+        steps.change(format!("remove member {name}"), async {
+            others(host)?.remove_member(dead.id, &self.members).await
+        });
+        steps.note("the replaced host had the CA keys. If others can get at its disk, run etcd cert rotate-ca");
+    }
+
+    fn become_learner<'a>(&'a self, steps: &mut Steps<'a>) -> Outcome {
+        let (host, urls) = (steps.host, [peer_url(&self.details)]);
+        let is_added = |member: &ClusterMember| member.peer_urls == urls && member.name.is_empty();
+        if !self.members.iter().any(is_added) {
+            steps.change(format!("add {} as a learner", urls[0]), async move {
+                let add = async |client: &Client| add_learner(client, &urls).await;
+                others(host)?
+                    .call("for the cluster to accept a learner", add)
+                    .await
+            });
+        }
+        let changes = |members: &[ClusterMember]| {
+            settings(host, &self.config, &self.details, members, &self.inherited)
+        };
+        let expected = host.edit_settings(&changes(&self.members)?)?.summary();
+        steps.expect(expected, async move {
+            // Another host may have joined in the meantime.
+            let members = others(host)?.members().await?;
+            host.configure(&changes(&members)?, true).await.map(drop)
+        });
+        Ok(())
+    }
+}
+
+fn others(host: &Host) -> Outcome<Api<'_>> {
+    Ok(Api::of_others(host, &host.store.state()?).with_long_timeout())
+}
+
+async fn warn_of_two_voters(host: &Host, config: &Config) -> Outcome {
+    let members = Api::new(host, &host.store.state()?).members().await?;
+    let has_witness = data::stored(config)?.is_some_and(|it| it.membership.witness().is_some());
+    if members.iter().filter(|it| !it.is_learner).count() == 2 && !has_witness {
+        host.report.note("two members tolerate no failure: if either is down, so is the cluster. Add a third, or a witness");
     }
     Ok(())
 }
@@ -338,75 +459,6 @@ pub(super) fn settings(
     Ok(changes)
 }
 
-async fn become_learner(
-    host: &Host,
-    config: &Config,
-    own: &HostDetails,
-    members: &[ClusterMember],
-    replace: Option<&str>,
-) -> Outcome {
-    let api = host
-        .store
-        .load()?
-        .map(|state| Api::of_others(host, &state).with_long_timeout());
-    // Only steps use it, and a dry run takes none.
-    let api = || api.as_ref().ok_or("this host is not enrolled");
-    let urls = [peer_url(own)];
-    if let Some(dead) = find_replaced(members, own, replace)? {
-        require_dead(dead, own).await?;
-        // First, because a repeated command no longer finds the member.
-        host.change_pki(
-            format!("stop trusting the host of {}", label(dead)),
-            |state| {
-                let key = state.host_key.id().to_owned();
-                let is_dead = |it: &HostDetails| {
-                    dead.peer_urls
-                        .iter()
-                        .any(|url| authority_of(url) == it.peer_address)
-                };
-                state
-                    .registry
-                    .remove_hosts(|id, it| id != key && is_dead(it));
-            },
-        )
-        .await?;
-        host.step(format!("remove member {}", label(dead)), async {
-            api()?.remove_member(dead.id, members).await
-        })
-        .await?;
-        host.report.note("the replaced host had the CA keys. If others can get at its disk, run etcd cert rotate-ca");
-    }
-    if !host.is_configured(config) || data::stored(config)?.is_some_and(|it| it.is_unused) {
-        host.set_aside_unused(config, "join").await?;
-    }
-    if !members
-        .iter()
-        .any(|it| it.peer_urls == urls && it.name.is_empty())
-    {
-        let add = async {
-            api()?
-                .call("for the cluster to accept a learner", async |client| {
-                    add_learner(client, &urls).await
-                })
-                .await
-        };
-        host.step(format!("add {} as a learner", urls[0]), add)
-            .await?;
-    }
-    let current = if host.is_dry_run() {
-        members.to_vec()
-    } else {
-        api()?.members().await?
-    };
-    let inherited: Vec<_> = host.read_journal(JOURNAL)?.unwrap_or_default();
-    host.configure(
-        host.plan(&settings(host, config, own, &current, &inherited)?)?,
-        true,
-    )
-    .await?;
-    Ok(())
-}
-
 async fn add_learner(client: &Client, urls: &[String]) -> Result<(), etcd_client::Error> {
     let members = client
         .member_list(pb::MemberListRequest { linearizable: true }, deadline())
@@ -449,9 +501,9 @@ async fn catch_up(host: &Host, config: &Config, own: &HostDetails) -> Outcome {
         }
         // With several learners allowed, another host may have been added since the settings were written.
         if member.name.is_empty() && data::stored(config)?.is_none() {
-            let plan = host.plan(&settings(host, config, own, &members, &[])?)?;
-            if host.configure(plan, true).await? {
-                host.start_member(true).await?;
+            let changes = settings(host, config, own, &members, &[])?;
+            if host.configure(&changes, true).await? {
+                host.start_member().await?;
             }
         }
         host.check_start(MEMBER, began, &mut shown).await?;

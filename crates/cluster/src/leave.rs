@@ -5,21 +5,42 @@ use super::backup::{ARCHIVER, TIMER};
 use super::data;
 use super::host::{Host, Outcome};
 use super::network::authority_of;
+use super::plan::{Plan, Steps};
 use super::service::{self, AGENT, MEMBER};
 use super::settings::{Changes, METRICS, membership_settings, unset};
 use etcd_config::Config;
-use etcd_pki::{Error, PkiState, files, synchronize};
+use etcd_pki::{ClusterMember, Error, PkiState, files, synchronize};
 use etcd_platform::net::Url;
 
-pub(super) async fn run(host: &Host, force: bool) -> Outcome {
+const RESULT: &str = "This host is not a member of a cluster.";
+
+pub(super) struct LeavePlan {
+    config: Config,
+    changes: Changes,
+    departure: Departure,
+}
+
+enum Departure {
+    /// There is no cluster to leave.
+    None,
+    /// An enrollment was interrupted, so there are only files.
+    Unenrolled,
+    Forced,
+    Agreed(Box<Removal>),
+}
+
+struct Removal {
+    state: PkiState,
+    members: Vec<ClusterMember>,
+    /// `None`: it has been removed already.
+    member: Option<ClusterMember>,
+}
+
+pub(super) async fn plan(host: &Host, force: bool) -> Outcome<LeavePlan> {
     host.begin()?;
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
     data::check_movable(&config)?;
-    let (pki, discarded) = (
-        host.store.directory(),
-        files::with_suffix(host.store.directory(), ".discarded"),
-    );
     let mut changes = if host.is_configured(&config) {
         standalone_settings(host, &config)
     } else {
@@ -33,61 +54,71 @@ pub(super) async fn run(host: &Host, force: bool) -> Outcome {
     if original.is_some() {
         changes.extend(unset(&["ETCD_NAME"]));
     }
-    let plan = host.plan(&changes)?;
-    if force {
+    let departure = if force {
         host.report.note(match original {
             Some(address) => format!("the cluster was not contacted, and the member at {address} is not affected"),
             None => "the cluster was not contacted. If it still lists this member, use etcd cluster join TOKEN --replace NAME, or etcdctl member remove there".to_owned(),
         });
+        Departure::Forced
     } else if let Some(state) = host.store.load()? {
-        remove_member_and_host(host, &state).await?;
+        Departure::Agreed(Box::new(plan_removal(host, &config, state).await?))
     } else if data::stored(&config)?.is_some_and(|it| !it.is_unused) {
         return Err("this member was not set up with etcd cluster: run etcdctl member remove, then etcd cluster leave --force".into());
-    } else if !pki.exists() {
-        if discarded.exists() {
-            host.step("delete this host's copy of the CA keys", async {
-                Ok(files::remove(&discarded)?)
-            })
-            .await?;
-        }
-        host.report.line("This host is not a member of a cluster.");
-        return Ok(());
-    }
+    } else if host.store.directory().exists() {
+        Departure::Unenrolled
+    } else {
+        Departure::None
+    };
+    Ok(LeavePlan {
+        config,
+        changes,
+        departure,
+    })
+}
 
-    for unit in [TIMER, MEMBER, AGENT] {
-        host.set_enabled(unit, false).await?;
-    }
-    for unit in [TIMER, ARCHIVER, AGENT] {
-        host.stop(unit).await?;
-    }
-    host.stop_member().await?;
-    host.set_aside(&config, "leave").await?;
-    host.configure(plan, false).await?;
-    host.clear_journal("")?;
-    host.forget_cluster_key().await?;
-    if pki.exists() && force {
-        // These may be the only copies of the CA keys.
-        let aside = files::with_suffix(pki, &data::suffix("leave"));
-        host.step(
-            format!("move {} to {}", pki.display(), aside.display()),
-            async { Ok(files::rename(pki, &aside)?) },
-        )
-        .await?;
-    } else if pki.exists() {
-        host.step(
-            "delete this host's certificates and its copy of the CA keys",
-            async {
+impl Plan for LeavePlan {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        let pki = host.store.directory();
+        let discarded = files::with_suffix(pki, ".discarded");
+        match &self.departure {
+            Departure::None => {
+                if discarded.exists() {
+                    steps.change("delete this host's copy of the CA keys", async move {
+                        Ok(files::remove(&discarded)?)
+                    });
+                }
+                return Ok(host.report.line(RESULT));
+            }
+            Departure::Agreed(removal) => removal.list(host, steps)?,
+            Departure::Unenrolled | Departure::Forced => {}
+        }
+        for unit in [TIMER, MEMBER, AGENT] {
+            steps.set_enabled(unit, false);
+        }
+        for unit in [TIMER, ARCHIVER, AGENT] {
+            steps.stop(unit);
+        }
+        steps.stop_member();
+        steps.set_aside(&self.config, "leave");
+        steps.configure(self.changes.clone(), false)?;
+        steps.then(async { host.clear_journal("") });
+        steps.forget_cluster_key()?;
+        if pki.exists() && matches!(self.departure, Departure::Forced) {
+            // These may be the only copies of the CA keys.
+            let aside = data::aside(pki, &data::suffix("leave"));
+            let what = format!("move {} to {}", pki.display(), aside.display());
+            steps.change(what, async move { Ok(files::rename(pki, &aside)?) });
+        } else if pki.exists() {
+            let what = "delete this host's certificates and its copy of the CA keys";
+            steps.change(what, async move {
                 files::remove(&discarded)?;
                 files::rename(pki, &discarded)?;
                 Ok(files::remove(&discarded)?)
-            },
-        )
-        .await?;
+            });
+        }
+        steps.confirm(RESULT);
+        Ok(())
     }
-    if !host.is_dry_run() {
-        host.report.line("This host is not a member of a cluster.");
-    }
-    Ok(())
 }
 
 /// Undoes what `init`, `join` and `secure` have set. Without certificates, a member may only listen on loopback.
@@ -119,44 +150,59 @@ fn standalone_settings(host: &Host, config: &Config) -> Changes {
     changes
 }
 
-/// Removes the member, and then the host.
-async fn remove_member_and_host(host: &Host, state: &PkiState) -> Outcome {
+async fn plan_removal(host: &Host, config: &Config, state: PkiState) -> Outcome<Removal> {
     let own = state.own()?;
-    let api = Api::of_others(host, state);
+    let api = Api::of_others(host, &state);
     if api.is_empty() {
         return Err("this is the only member, so leaving ends the cluster: pass --force to set its data aside".into());
     }
+    let (mut members, mut member) = (Vec::new(), None);
     if !own.removed {
-        let members = api
+        members = api
             .members()
             .await
             .map_err(|error| format!("{error}. If the cluster is gone, pass --force"))?;
         let is_own = |url: &String| authority_of(url) == own.details.peer_address;
         // Another host may have reused the address.
-        let id = data::stored(&host.service_config()?.config)
+        let id = data::stored(config)
             .ok()
             .flatten()
             .filter(|it| !it.is_unused)
             .map(|it| it.member_id.0);
-        if let Some(member) = members
+        member = members
             .iter()
             .find(|it| id.map_or(it.peer_urls.iter().any(is_own), |id| id == it.id))
-        {
-            host.step(
-                format!("remove member {} from the cluster", label(member)),
-                api.remove_member(member.id, &members),
-            )
-            .await?;
+            .cloned();
+    }
+    if let Some(voter) = member.as_ref().filter(|member| !member.is_learner) {
+        api.require_removable(voter.id, &members).await?;
+    }
+    Ok(Removal {
+        state,
+        members,
+        member,
+    })
+}
+
+impl Plan for Removal {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        if let Some(member) = &self.member {
+            let what = format!("remove member {} from the cluster", label(member));
+            let api = Api::of_others(host, &self.state);
+            steps.change(what, async move {
+                api.remove_member(member.id, &self.members).await
+            });
         }
-        let key = state.host_key.id();
-        host.change_pki("remove this host from the PKI", |state| {
+        let key = self.state.host_key.id();
+        steps.change_pki("remove this host from the PKI", move |state| {
             state.registry.remove_hosts(|id, _| id == key)
-        })
-        .await?;
+        });
+        steps.then(inform_others(host, &self.state));
+        Ok(())
     }
-    if host.is_dry_run() {
-        return Ok(());
-    }
+}
+
+async fn inform_others(host: &Host, state: &PkiState) -> Outcome {
     let mut errors = Vec::new();
     for (_, other) in state
         .registry

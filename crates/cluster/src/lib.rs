@@ -1,8 +1,7 @@
 //! `etcd cluster …` and `etcd cert …`: set up, change and recover a cluster from the hosts of its members (ADR 34).
 //!
-//! The commands write `ETCD_*` lines and PEM files, and call `systemctl`. Each one first checks everything that it can, then
-//! takes the steps that the host still lacks, so that repeating a command resumes it. Every change that an operator can see is a
-//! [`host::Host::step`], which makes `--dry-run` and the JSON output the same for all of them.
+//! The commands write `ETCD_*` lines and PEM files, and call `systemctl`. Each `etcd cluster` command builds a [`plan::Plan`]
+//! with the steps that the host still lacks, so that repeating a command resumes it.
 //!
 //! Exit status: 0 done, 1 failed, 2 invalid command line.
 
@@ -10,6 +9,7 @@
 
 mod agent;
 mod api;
+mod archiving;
 mod arguments;
 mod backup;
 mod backup_key;
@@ -25,11 +25,17 @@ mod join;
 mod leave;
 mod network;
 mod peers;
+mod plan;
 mod recover;
 mod repair;
 mod repair_host;
 mod report;
+mod restart;
 mod restore;
+mod restore_journal;
+mod restore_members;
+mod restore_source;
+mod revisions;
 mod rotate;
 mod secure;
 mod service;
@@ -46,6 +52,7 @@ use clap::{CommandFactory, Parser};
 
 use arguments::{CertCommand, ClusterCommand, Command, Common};
 use host::{Host, Outcome};
+use plan::execute;
 
 pub fn is_command(word: &str) -> bool {
     matches!(word, "cluster" | "cert")
@@ -89,20 +96,22 @@ pub fn main() -> ExitCode {
 fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + '_>> {
     match command {
         Command::Cluster { command, .. } => match command {
-            ClusterCommand::Init(options) => Box::pin(init::run(host, options)),
-            ClusterCommand::Join(options) => Box::pin(join::run(host, options)),
-            ClusterCommand::Invite(options) => Box::pin(invite::run(host, options)),
-            ClusterCommand::Leave { force } => Box::pin(leave::run(host, force)),
+            ClusterCommand::Init(options) => execute(host, init::plan(host, options)),
+            ClusterCommand::Join(options) => execute(host, join::plan(host, options)),
+            ClusterCommand::Invite(options) => execute(host, invite::plan(host, options)),
+            ClusterCommand::Leave { force } => execute(host, leave::plan(host, force)),
             ClusterCommand::Status => Box::pin(status::run(host)),
             ClusterCommand::OkToStop => Box::pin(stop_check::run(host)),
-            ClusterCommand::Recover { omit_damaged } => Box::pin(recover::run(host, omit_damaged)),
-            ClusterCommand::Repair(options) => Box::pin(repair::run(host, options)),
-            ClusterCommand::Restore(options) => Box::pin(restore::run(host, options)),
+            ClusterCommand::Recover { omit_damaged } => {
+                execute(host, recover::plan(host, omit_damaged))
+            }
+            ClusterCommand::Repair(options) => execute(host, repair::plan(host, options)),
+            ClusterCommand::Restore(options) => execute(host, restore::plan(host, options)),
             ClusterCommand::RotateBackupKey { backup_recipient } => {
                 Box::pin(backup_key::rotate(host, backup_recipient))
             }
-            ClusterCommand::Witness(action) => Box::pin(witness::run(host, action)),
-            ClusterCommand::Secure(options) => Box::pin(secure::run(host, options)),
+            ClusterCommand::Witness(action) => execute(host, witness::plan(host, action)),
+            ClusterCommand::Secure(options) => execute(host, secure::plan(host, options)),
         },
         Command::Cert { command, .. } => match command {
             CertCommand::Issue(options) => Box::pin(issue::run(host, options)),

@@ -6,21 +6,21 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::api::{self, label};
-use super::data;
 use super::host::{Host, Outcome};
 use super::network::reach;
 use super::peers::PeerPorts;
+use super::plan::{Plan, Steps};
 use super::service::{self, MEMBER};
-use super::settings::{initial_cluster, membership_settings};
-use super::staging::{clear, install, staging};
-use super::witness::fence_others;
+use super::settings::initial_cluster;
+use super::staging::{clear, discard, is_staged, staging};
+use super::witness::{Fence, plan_fence};
+use super::{data, restore_journal, revisions};
 use etcd_config::Config;
 use etcd_datadir::migration::StoredMember;
-use etcd_pki::files;
-use etcd_pki::{ClusterMember, PkiState};
+use etcd_pki::ClusterMember;
 use etcd_utl::Recovery;
 
-const JOURNAL: &str = "recover";
+pub(super) const JOURNAL: &str = "recover";
 /// How long the others must stay unreachable. Longer than systemd takes to restart a member.
 const OBSERVATION: Duration = Duration::from_secs(5);
 
@@ -34,7 +34,7 @@ enum Phase {
     Vacated,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Progress {
     /// The members that are being removed.
@@ -45,72 +45,138 @@ struct Progress {
     last_entry: (u64, u64),
 }
 
-pub(super) async fn run(host: &Host, omit_damaged: bool) -> Outcome {
+pub(super) struct RecoverPlan {
+    config: Config,
+    is_managed: bool,
+    /// `None`: there is nothing to recover from.
+    progress: Option<Progress>,
+    /// `None`: an interrupted run has created the new data.
+    copy: Option<DataCopy>,
+}
+
+struct DataCopy {
+    fence: Option<Fence>,
+    /// The names of what is removed.
+    without: Vec<String>,
+    /// The highest revision that clients are known to have seen.
+    seen: i64,
+    omit_damaged: bool,
+    was_started: bool,
+}
+
+pub(super) async fn plan(host: &Host, omit_damaged: bool) -> Outcome<RecoverPlan> {
     host.begin()?;
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
     let is_managed = host.store.load()?.is_some();
     let stored = data::salvaged(&config);
     let has_others = matches!(&stored, Ok(Some(stored)) if !others(stored).is_empty() || stored.membership.witness().is_some());
-    let earlier = host.read_journal::<Progress>(JOURNAL)?;
-    let is_staged = staging(&config).iter().any(|(_, data)| data.exists());
-    let mut progress = match earlier {
-        Some(progress) if progress.phase == Phase::Vacated && is_staged => {
-            host.stop_member().await?;
-            progress
-        }
+    let (is_staged, has_data) = (is_staged(&config), matches!(stored, Ok(Some(_))));
+    let is_resumable = |progress: &Progress| match progress.phase {
+        Phase::Begun => false,
         // While the old data is in place, its member may have run again.
-        Some(progress) if progress.phase != Phase::Begun && !has_others => progress,
+        Phase::Staged => is_staged && !has_data,
+        Phase::Vacated => is_staged || has_data && !has_others,
+    };
+    let (progress, copy) = match host.read_journal::<Progress>(JOURNAL)? {
+        Some(progress) if is_resumable(&progress) => (Some(progress), None),
         earlier => {
             let stored = stored?.ok_or("this host's member has no data: recover on another one, or run etcd cluster restore")?;
-            if !has_others {
-                host.report
-                    .line("This is the only member, so it needs no other for a quorum.");
-                return if is_managed {
-                    host.offer_token("join", 0).await
-                } else {
-                    Ok(())
-                };
+            if has_others {
+                let (progress, copy) =
+                    plan_copy(host, &config, &stored, earlier, omit_damaged).await?;
+                (Some(progress), copy)
+            } else {
+                (None, None)
             }
-            stage(host, &config, &stored, earlier, omit_damaged).await?
         }
     };
-    // First, so that a start without data fails instead of bootstrapping an empty cluster.
-    let cluster = initial_cluster([(&*config.member.name, &progress.peer_urls[..])]);
-    host.record_membership(&progress.peer_urls, cluster).await?;
-    if progress.phase == Phase::Staged {
-        host.stop_member().await?;
-        host.set_aside(&config, "recover").await?;
-        progress.phase = Phase::Vacated;
-        host.write_journal(JOURNAL, &progress)?;
-    }
-    install(host, &config).await?;
-    if is_managed {
-        host.continue_alone().await?;
-    }
-    host.start_member(false).await?;
-    host.wait_for(MEMBER).await?;
-    host.report.note(
-        "writes that had not reached this member are lost, so the revision is raised and watchers reload. The old members must never \
-         run with their data again, or they form a second cluster: run etcd cluster leave --force on any that returns",
-    );
-    if is_managed {
-        host.offer_token("join", progress.lost.len()).await?
-    } else {
-        host.report
-            .line("Add members with etcdctl member add --promote.")
-    }
-    host.clear_journal(JOURNAL)
+    Ok(RecoverPlan {
+        config,
+        is_managed,
+        progress,
+        copy,
+    })
 }
 
-/// Stops the member, and creates its new data unless an interrupted run has done so and the member has not run since.
-async fn stage(
+impl Plan for RecoverPlan {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        let config = &self.config;
+        let Some(progress) = &self.progress else {
+            host.report
+                .line("This is the only member, so it needs no other for a quorum.");
+            return if self.is_managed {
+                steps.offer_token("join", 0)
+            } else {
+                Ok(())
+            };
+        };
+        if let Some(copy) = &self.copy {
+            if let Some(fence) = &copy.fence {
+                fence.list(host, steps)?;
+            }
+            let (mut stage, mut rollback) = (Steps::new(host), Steps::new(host));
+            stage.then(async move {
+                // Both commands stage their data in the same place.
+                restore_journal::abandon(host)?;
+                host.write_journal(JOURNAL, progress)
+            });
+            stage.stop_member();
+            let what = format!(
+                "copy the data without {}, and raise the revision",
+                copy.without.join(", ")
+            );
+            stage.change(what, async { copy.create(host, config, progress) });
+            rollback.then(async { discard(config) });
+            if copy.was_started {
+                rollback.start_member();
+            }
+            steps.attempt(stage, rollback, "The data is unchanged");
+        } else if is_staged(config) {
+            steps.stop_member();
+        }
+        let cluster = initial_cluster([(&*config.member.name, &progress.peer_urls[..])]);
+        steps.record_membership(&progress.peer_urls, &cluster);
+        if progress.phase != Phase::Vacated {
+            steps.set_aside(config, "recover");
+            let vacated = Progress {
+                phase: Phase::Vacated,
+                ..progress.clone()
+            };
+            steps.then(async move { host.write_journal(JOURNAL, &vacated) });
+        }
+        steps.install(config, self.copy.is_some());
+        if self.is_managed {
+            steps.continue_alone();
+        }
+        steps.start_member();
+        steps.wait_for(MEMBER);
+        steps.note(
+            "writes that had not reached this member are lost, so the revision is raised and watchers reload. The old members must never \
+             run with their data again, or they form a second cluster: run etcd cluster leave --force on any that returns",
+        );
+        if self.is_managed {
+            steps.offer_token("join", progress.lost.len())?;
+        } else {
+            steps.conclude(async {
+                Ok(host
+                    .report
+                    .line("Add members with etcdctl member add --promote."))
+            });
+        }
+        steps.then(async { host.clear_journal(JOURNAL) });
+        Ok(())
+    }
+}
+
+/// No copy is needed if an interrupted run has made one, and the member has not run since.
+async fn plan_copy(
     host: &Host,
     config: &Config,
     stored: &StoredMember,
     earlier: Option<Progress>,
     omit_damaged: bool,
-) -> Outcome<Progress> {
+) -> Outcome<(Progress, Option<DataCopy>)> {
     let own = stored.membership.member(stored.member_id);
     let own = own
         .ok_or("this member has been removed, or never finished joining: recover on another one")?;
@@ -131,14 +197,9 @@ async fn stage(
         Box::pin(PeerPorts::new(host, config)?.require_membership(stored)).await?;
         return Err(error);
     }
+    let mut fence = None;
     if has_witness && earlier.is_none() {
-        Box::pin(fence_others(
-            host,
-            &PeerPorts::new(host, config)?,
-            stored,
-            own,
-        ))
-        .await?;
+        fence = Some(Box::pin(plan_fence(host, PeerPorts::new(host, config)?, stored, own)).await?);
     }
     let mut progress = Progress {
         lost: others.iter().map(|it| it.id).collect(),
@@ -147,21 +208,25 @@ async fn stage(
         last_entry: stored.last_entry,
     };
     if earlier.is_some_and(|it| it.phase == Phase::Staged && it.last_entry == stored.last_entry)
+        && is_staged(config)
         && service::is_down(MEMBER).await?
     {
-        return Ok(Progress {
-            phase: Phase::Staged,
-            ..progress
-        });
+        progress.phase = Phase::Staged;
+        return Ok((progress, None));
     }
-    host.write_journal(JOURNAL, &progress)?;
-    host.stop_member().await?;
-    let names: Vec<_> = others
-        .iter()
-        .map(label)
-        .chain(has_witness.then(|| "the witness".to_owned()))
-        .collect();
-    let create = async {
+    let witness = has_witness.then(|| "the witness".to_owned());
+    let copy = DataCopy {
+        fence,
+        without: others.iter().map(label).chain(witness).collect(),
+        seen: revisions::of_history(host, config).await?,
+        omit_damaged,
+        was_started: service::is_started(MEMBER).await?,
+    };
+    Ok((progress, Some(copy)))
+}
+
+impl DataCopy {
+    fn create(&self, host: &Host, config: &Config, progress: &Progress) -> Outcome {
         // Its log may have grown until it stopped.
         let stored = data::salvaged(config)?.ok_or("this host's member has no data")?;
         clear(config)?;
@@ -181,31 +246,18 @@ async fn stage(
             stored: &stored,
             source: (&config.member.member_dir(), &config.member.wal_dir()),
             target: (&member_dir, &wal_dir),
-            omit_damaged,
+            omit_damaged: self.omit_damaged,
         };
-        host.report.field("revision", recovery.run()?);
-        (progress.phase, progress.last_entry) = (Phase::Staged, stored.last_entry);
-        host.write_journal(JOURNAL, &progress)
-    };
-    if let Err(error) = host
-        .step(
-            format!(
-                "copy the data without {}, and raise the revision",
-                names.join(", ")
-            ),
-            create,
-        )
-        .await
-    {
-        staging(config)
-            .iter()
-            .try_for_each(|(directory, _)| files::remove(directory))?;
-        return Err(format!("{error}\nThe data is unchanged, and the member is stopped").into());
+        let revision = recovery.run_above(self.seen)?;
+        revisions::record(host, revision)?;
+        host.report.field("revision", revision);
+        let staged = Progress {
+            phase: Phase::Staged,
+            last_entry: stored.last_entry,
+            ..progress.clone()
+        };
+        host.write_journal(JOURNAL, &staged)
     }
-    Ok(Progress {
-        phase: Phase::Staged,
-        ..progress
-    })
 }
 
 pub(super) fn others(stored: &StoredMember) -> Vec<ClusterMember> {
@@ -265,34 +317,5 @@ async fn prove_loss(
             observation.as_secs()
         ));
         tokio::time::sleep(Duration::from_millis(500)).await;
-    }
-}
-
-impl Host {
-    /// Updates the bootstrap settings, so that they do not contradict the data. They have no other effect, so a member whose
-    /// settings are flags or YAML only gets a note.
-    pub(super) async fn record_membership(&self, own_urls: &[String], cluster: String) -> Outcome {
-        match self.plan(&membership_settings(own_urls, cluster.clone(), "existing")) {
-            Ok(plan) => self.configure(plan, false).await.map(drop),
-            Err(error) => Ok(self
-                .report
-                .note(format!("set --initial-cluster={cluster} yourself: {error}"))),
-        }
-    }
-
-    /// Removes the other hosts from the PKI.
-    pub(super) async fn continue_alone(&self) -> Outcome {
-        self.change_pki(
-            "stop trusting the other hosts, and revoke open tokens",
-            |state: &mut PkiState| {
-                let key = state.host_key.id().to_owned();
-                if state.registry.current_hosts().count() > 1 {
-                    state.registry.remove_hosts(|id, _| id != key);
-                    state.registry.revoke_invitations();
-                }
-            },
-        )
-        .await?;
-        self.run_agent().await
     }
 }

@@ -2,9 +2,14 @@
 //!
 //! The member does the latter with its own peer credentials, so it works on any cluster, with or without the PKI.
 
+use std::path::PathBuf;
+
 use super::arguments::Repair;
 use super::host::{Host, Outcome};
+use super::leave::LeavePlan;
 use super::peers::PeerPorts;
+use super::plan::{Plan, Steps};
+use super::repair_host::HostRepair;
 use super::service::{self, MEMBER};
 use super::{data, leave, repair_host};
 use etcd_base::disk::{RealDisk, create_dir_all};
@@ -14,20 +19,33 @@ use etcd_member::node::{RepairKind, RepairRequest, diagnose, others_can_repair};
 use etcd_platform::net::HttpClient;
 use etcd_storage::wal;
 
-pub(super) async fn run(host: &Host, options: Repair) -> Outcome {
+pub(super) enum RepairPlan {
+    Clone(Box<LeavePlan>),
+    Member(Option<Box<HostRepair>>, Option<DataRepair>),
+}
+
+pub(super) struct DataRepair {
+    member_dir: PathBuf,
+    /// Whether the member gets a new ID, instead of only a new database.
+    replace: bool,
+}
+
+pub(super) async fn plan(host: &Host, options: Repair) -> Outcome<RepairPlan> {
     if let Some(address) = host.original().await {
         host.report.field("repair", "clone");
         host.report.line(format_args!("This host is a clone of the member at {address}. To add it to the cluster, run etcd cluster join afterwards."));
-        return leave::run(host, true).await;
+        return Ok(RepairPlan::Clone(Box::new(
+            Box::pin(leave::plan(host, true)).await?,
+        )));
     }
     host.begin()?;
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
     let has_cluster = host.store.directory().exists() || config.settings.is_set("initial-cluster");
     if !has_cluster && !config.member.member_dir().exists() && !options.replace {
-        return Ok(host
-            .report
-            .line("This host has no data, and is not set up as a member of a cluster."));
+        host.report
+            .line("This host has no data, and is not set up as a member of a cluster.");
+        return Ok(RepairPlan::Member(None, None));
     }
     let is_replacing = matches!(
         RepairRequest::load(&RealDisk, &config.member.member_dir()),
@@ -52,13 +70,29 @@ pub(super) async fn run(host: &Host, options: Repair) -> Outcome {
                 .into());
         }
     }
-    let moved = Box::pin(repair_host::prepare(host, &options)).await?;
-    repair_data(host, options.replace).await?;
-    Box::pin(repair_host::finish(host, moved)).await
+    let of_host = Box::pin(repair_host::plan(host, &options)).await?;
+    let of_data = plan_data(host, &config, options.replace).await?;
+    Ok(RepairPlan::Member(of_host.map(Box::new), of_data))
 }
 
-async fn repair_data(host: &Host, replace: bool) -> Outcome {
-    let config = host.service_config()?.config;
+impl Plan for RepairPlan {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        let (of_host, of_data) = match self {
+            Self::Clone(leave) => return leave.list(host, steps),
+            Self::Member(of_host, of_data) => (of_host, of_data),
+        };
+        let mut data_steps = Steps::new(host);
+        if let Some(of_data) = of_data {
+            of_data.list(host, &mut data_steps)?;
+        }
+        match of_host {
+            Some(of_host) => of_host.list_around(data_steps, steps),
+            None => Ok(steps.append(data_steps)),
+        }
+    }
+}
+
+async fn plan_data(host: &Host, config: &Config, replace: bool) -> Outcome<Option<DataRepair>> {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     let request = RepairRequest::load(&RealDisk, &member_dir);
     let is_resumed = matches!(request, Ok(Some(RepairRequest::Replacement(_))));
@@ -78,44 +112,50 @@ async fn repair_data(host: &Host, replace: bool) -> Outcome {
         } else {
             "No disk damage was found."
         });
-        return Ok(());
+        return Ok(None);
     };
     host.report.field("reason", &*reason);
     host.report.line(format!("Needs repair: {reason}."));
     if !is_resumed && service::is_ready(MEMBER).await? {
-        require_repair_benefit(&config, kind == RepairKind::Member && !replace).await?;
+        require_repair_benefit(config, kind == RepairKind::Member && !replace).await?;
     }
-    host.stop_member().await?;
     let replace = kind == RepairKind::Member;
-    let step = if replace {
-        "have the next start set the data aside, and rejoin under a new ID"
-    } else {
-        "have the next start set the database aside, and rebuild it"
-    };
-    let request = async {
-        // The member may have begun one since the diagnosis.
-        if !matches!(
-            RepairRequest::load(&RealDisk, &member_dir),
-            Ok(Some(RepairRequest::Replacement(_)))
-        ) {
-            create_dir_all(&RealDisk, &member_dir)?;
-            RepairRequest::Manual { replace }.save(&RealDisk, &member_dir)?;
+    Ok(Some(DataRepair {
+        member_dir,
+        replace,
+    }))
+}
+
+impl Plan for DataRepair {
+    fn list<'a>(&'a self, _: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        let (member_dir, replace) = (&self.member_dir, self.replace);
+        steps.stop_member();
+        let step = if replace {
+            "have the next start set the data aside, and rejoin under a new ID"
+        } else {
+            "have the next start set the database aside, and rebuild it"
+        };
+        let request = async move {
+            // The member may have begun one since the diagnosis.
+            if !matches!(
+                RepairRequest::load(&RealDisk, member_dir),
+                Ok(Some(RepairRequest::Replacement(_)))
+            ) {
+                create_dir_all(&RealDisk, member_dir)?;
+                RepairRequest::Manual { replace }.save(&RealDisk, member_dir)?;
+            }
+            Ok(())
+        };
+        steps.change(step, request);
+        steps.start_member();
+        steps.wait_for(MEMBER);
+        steps.confirm("The member is repaired.");
+        if replace {
+            steps.note("a voter rejoins as a learner, and is promoted when it has caught up");
         }
+        steps.note("check the disk, then remove the files named *.damaged-*");
         Ok(())
-    };
-    host.step(step, request).await?;
-    host.start_member(false).await?;
-    host.wait_for(MEMBER).await?;
-    if !host.is_dry_run() {
-        host.report.line("The member is repaired.");
     }
-    if replace {
-        host.report
-            .note("a voter rejoins as a learner, and is promoted when it has caught up");
-    }
-    host.report
-        .note("check the disk, then remove the files named *.damaged-*");
-    Ok(())
 }
 
 /// Fails unless a member that serves clients gains from being stopped.

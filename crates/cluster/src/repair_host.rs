@@ -7,11 +7,12 @@ use std::net::IpAddr;
 use super::api::{self, Api};
 use super::arguments::Repair;
 use super::backup::ARCHIVER;
-use super::enrollment::{contact, known_names};
+use super::enrollment::{Enrollment, contact, known_names};
 use super::host::{Host, Outcome};
 use super::network::{self, authority, authority_of, is_local};
+use super::plan::Steps;
 use super::service::{self, AGENT, MEMBER};
-use super::settings::{METRICS, peer_url, url_list};
+use super::settings::{Changes, METRICS, peer_url, url_list};
 use super::{data, join};
 use etcd_config::Config;
 use etcd_pki::{
@@ -21,15 +22,26 @@ use etcd_platform::net::Url;
 
 const ADVERTISED: &str = "ETCD_ADVERTISE_CLIENT_URLS";
 
-/// What is left to do once the member's data is usable.
-pub(super) struct Pending {
+pub(super) struct HostRepair {
     member: ClusterMember,
     details: HostDetails,
-    is_changed: bool,
+    pki: PkiRepair,
+    /// `None`: the settings agree with the data.
+    changes: Option<Changes>,
+    has_archiver: bool,
+}
+
+enum PkiRepair {
+    None,
+    /// The others have changes that this host has missed.
+    Merge(PkiState),
+    /// The others reject the key in `/etc`, but accept the saved identity.
+    Adopt(PkiState),
+    Enroll(Enrollment),
 }
 
 /// `None`: the host is not enrolled, or its data does not name the members.
-pub(super) async fn prepare(host: &Host, options: &Repair) -> Outcome<Option<Pending>> {
+pub(super) async fn plan(host: &Host, options: &Repair) -> Outcome<Option<HostRepair>> {
     let config = host.service_config()?.config;
     let identity = HostIdentity::load(&host.root)?;
     let is_enrolled =
@@ -71,7 +83,7 @@ pub(super) async fn prepare(host: &Host, options: &Repair) -> Outcome<Option<Pen
     }
     let details = wanted_details(&config, own, known.as_ref(), options.address.as_deref())?;
     check_address(&config, &details, options.address.is_some()).await?;
-    let state = restore_pki(host, known, identity, options.token.as_deref(), &details).await?;
+    let (pki, state) = plan_pki(host, known, identity, options.token.as_deref(), &details).await?;
     let registered = state
         .as_ref()
         .map(|it| wanted_details(&config, own, Some(it), options.address.as_deref()));
@@ -80,10 +92,8 @@ pub(super) async fn prepare(host: &Host, options: &Repair) -> Outcome<Option<Pen
     let is_misconfigured = !host.is_configured(&config)
         || config.member.name != details.name
         || !advertises(&config, &details);
-    let mut is_changed = false;
+    let mut settings = None;
     if is_misconfigured {
-        // It would describe the host by the old settings, and its sandbox may have a directory that was replaced.
-        host.stop(AGENT).await?;
         if !host.is_configured(&config) {
             host.report.note("other settings that were overwritten, such as compaction, quota and metrics, are not restored: compare with another host");
         }
@@ -108,59 +118,90 @@ pub(super) async fn prepare(host: &Host, options: &Repair) -> Outcome<Option<Pen
                 url_list(moved.listen.metrics_urls.iter().map(Url::to_string)),
             ));
         }
-        is_changed = host.configure(host.plan(&changes)?, true).await?;
+        settings = Some(changes);
     }
-    let describe = |state: &mut PkiState| state.describe(|it| it.clone_from(&details));
-    host.change_pki(
-        format!(
-            "register this host as {} at {}",
-            details.name, details.peer_address
-        ),
-        describe,
-    )
-    .await?;
-    host.run_agent().await?;
-    Ok(Some(Pending {
+    Ok(Some(HostRepair {
         member: own.clone(),
         details,
-        is_changed,
+        pki,
+        changes: settings,
+        has_archiver: service::is_started(ARCHIVER).await?,
     }))
 }
 
-pub(super) async fn finish(host: &Host, pending: Option<Pending>) -> Outcome {
-    let Some(Pending {
-        member,
-        details,
-        is_changed,
-    }) = pending
-    else {
-        return Ok(());
-    };
-    let is_changed = is_changed || host.needs_restart()?;
-    host.start_member(is_changed).await?;
-    let urls = [peer_url(&details)];
-    if !member.peer_urls.contains(&urls[0]) {
-        // Raft works while only this member can open connections, so the others need no quorum of their own.
-        let update = async {
-            Api::new(host, &host.store.state()?)
-                .update_member(member.id, &urls)
-                .await
-        };
-        host.step(
-            format!("change the member's peer URL to {}", urls[0]),
-            update,
-        )
-        .await?;
-        host.report.note("applications that list the old address need the new one: repeat their etcd cert issue commands");
+impl HostRepair {
+    /// A repair of the `data` needs working settings, and the rest needs a running member.
+    pub(super) fn list_around<'a>(&'a self, data: Steps<'a>, steps: &mut Steps<'a>) -> Outcome {
+        let (host, details) = (steps.host, &self.details);
+        if self.changes.is_some() || !matches!(self.pki, PkiRepair::None) {
+            // It would describe the host by the old settings, and its sandbox may have a directory that was replaced.
+            steps.stop(AGENT);
+        }
+        self.list_pki(steps);
+        let mut is_changed = host.needs_restart()?;
+        if let Some(changes) = &self.changes {
+            is_changed |= steps.configure(changes.clone(), true)?;
+        }
+        let what = format!(
+            "register this host as {} at {}",
+            details.name, details.peer_address
+        );
+        steps.change_pki(what, |state| state.describe(|it| it.clone_from(details)));
+        steps.run_agent();
+        steps.append(data);
+        steps.start_member();
+        let urls = [peer_url(details)];
+        if !self.member.peer_urls.contains(&urls[0]) {
+            // Raft works while only this member can open connections, so the others need no quorum of their own.
+            steps.change(
+                format!("change the member's peer URL to {}", urls[0]),
+                async move {
+                    let api = Api::new(host, &host.store.state()?);
+                    api.update_member(self.member.id, &urls).await
+                },
+            );
+            steps.note("applications that list the old address need the new one: repeat their etcd cert issue commands");
+        }
+        steps.wait_for(MEMBER);
+        steps.announce();
+        if is_changed && self.has_archiver {
+            steps.stop(ARCHIVER);
+            steps.start(ARCHIVER);
+        }
+        steps.conclude(async { Ok(host.describe_member(details)) });
+        Ok(())
     }
-    host.wait_for(MEMBER).await?;
-    host.announce().await?;
-    if is_changed && service::is_started(ARCHIVER).await? {
-        host.stop(ARCHIVER).await?;
-        host.start(ARCHIVER).await?;
+
+    fn list_pki<'a>(&'a self, steps: &mut Steps<'a>) {
+        let (store, suffix) = (&steps.host.store, data::suffix("repair"));
+        match &self.pki {
+            PkiRepair::None => {}
+            PkiRepair::Merge(fetched) => {
+                steps.change("fetch the PKI changes that this host has missed", async {
+                    Ok(store.update(etcd_pki::now(), |state| state.merge_from(fetched))?)
+                });
+            }
+            PkiRepair::Adopt(fetched) => {
+                steps.change(
+                    "restore this host's current key, and fetch the CAs",
+                    async move {
+                        store.set_keys_aside(&suffix)?;
+                        Ok(store.adopt(fetched)?)
+                    },
+                );
+            }
+            PkiRepair::Enroll(enrollment) => {
+                steps.then(async move { Ok(store.set_keys_aside(&suffix)?) });
+                steps.enroll(enrollment, &self.details);
+                let (key, address) = (enrollment.key.id(), &self.details.peer_address);
+                steps.change_pki("stop trusting this host's former keys", move |state| {
+                    state
+                        .registry
+                        .remove_hosts(|id, it| id != key && it.peer_address == *address)
+                });
+            }
+        }
     }
-    host.describe_member(&details);
-    Ok(())
 }
 
 fn members_without(members: &[ClusterMember], own: &ClusterMember) -> Vec<ClusterMember> {
@@ -285,15 +326,14 @@ fn moved(config: &Config, details: &HostDetails) -> Outcome<Config> {
     Ok(moved)
 }
 
-/// Brings the PKI up to date, with the saved identity or a token if the others reject the one in `/etc`. Returns the state, unless
-/// a dry run has not installed it.
-async fn restore_pki(
+/// Also returns the state after the repair, unless that needs an enrollment.
+async fn plan_pki(
     host: &Host,
     known: Option<PkiState>,
     identity: Option<HostIdentity>,
     token: Option<&str>,
     details: &HostDetails,
-) -> Outcome<Option<PkiState>> {
+) -> Outcome<(PkiRepair, Option<PkiState>)> {
     let fetched = match &identity {
         Some(identity) => Box::pin(identity.fetch(known.as_ref().map(|it| &it.registry)))
             .await
@@ -309,16 +349,14 @@ async fn restore_pki(
         let mut is_rejected = false;
         if let Some(fetched) = &fetched {
             if !known.registry.includes(&fetched.registry) {
-                host.stop(AGENT).await?;
-                let merge = async {
-                    Ok(host
-                        .store
-                        .update(etcd_pki::now(), |state| state.merge_from(fetched))?)
-                };
-                host.step("fetch the PKI changes that this host has missed", merge)
-                    .await?;
+                let mut merged = known;
+                merged.merge_from(fetched)?;
+                if merged.own()?.removed {
+                    return Err(Error::Removed.into());
+                }
+                return Ok((PkiRepair::Merge(fetched.clone()), Some(merged)));
             }
-        } else if !host.is_dry_run() {
+        } else {
             for (_, other) in known
                 .registry
                 .current_hosts()
@@ -331,22 +369,11 @@ async fn restore_pki(
             }
         }
         if !is_rejected {
-            return host.enrolled().map(Some);
+            return Ok((PkiRepair::None, Some(host.enrolled()?)));
         }
     }
-    let suffix = data::suffix("repair");
     if let Some(fetched) = fetched {
-        host.stop(AGENT).await?;
-        let install = async {
-            host.store.set_keys_aside(&suffix)?;
-            Ok(host.store.adopt(&fetched)?)
-        };
-        host.step(
-            "restore this host's current key, and fetch the CAs",
-            install,
-        )
-        .await?;
-        return Ok(Some(fetched));
+        return Ok((PkiRepair::Adopt(fetched.clone()), Some(fetched)));
     }
     let token = Token::parse(token.ok_or(
         "the other hosts are unreachable, or accept no key of this one. If etcd cluster status there still lists this member, pass --token \
@@ -359,22 +386,12 @@ async fn restore_pki(
     if !inviter.members.iter().any(|it| Some(it.id) == id) {
         return Err("this member is not in the token's cluster: run etcd cluster leave --force, then etcd cluster join".into());
     }
-    host.stop(AGENT).await?;
-    if !host.is_dry_run() {
-        host.store.set_keys_aside(&suffix)?;
-    }
-    host.enroll(&inviter, &token, &key, details).await?;
-    let clear_journal = |state: &mut PkiState| {
-        state
-            .registry
-            .remove_hosts(|id, it| id != key.id() && it.peer_address == details.peer_address)
-    };
-    host.change_pki("stop trusting this host's former keys", clear_journal)
-        .await?;
-    Ok(host
-        .store
-        .load()
-        .ok()
-        .flatten()
-        .filter(|_| !host.is_dry_run()))
+    Ok((
+        PkiRepair::Enroll(Enrollment {
+            inviter,
+            token,
+            key,
+        }),
+        None,
+    ))
 }

@@ -4,108 +4,145 @@
 //! one switches its peer URL to https. A run takes this host as far as the others allow, and never waits for an operator.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
-
-use super::api::{self, Api, deadline, label};
+use super::api::{self, deadline, label};
 use super::arguments::Secure;
 use super::data;
-use super::enrollment::{Inviter, are_active, contact, known_names};
+use super::enrollment::{Enrollment, are_active, contact, known_names};
 use super::host::{Host, Outcome};
 use super::network::{authority_of, connected_clients};
-use super::recover::others;
+use super::plan::{Plan, Steps, execute};
+use super::restart::{Restart, is_plaintext, membership};
 use super::service::{self, AGENT, MEMBER};
 use super::settings::{Changes, initial_cluster, membership_settings, url_list, with_tls};
-use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::{ClientLoad, ClientsRequest};
-use etcd_client::Client;
 use etcd_config::Config;
-use etcd_datadir::migration::StoredMember;
-use etcd_pki::{Channel, ClusterMember, HostDetails, HostKey, PkiState, Token, names};
-use etcd_platform::net::{HttpClient, HttpOptions, Url};
-use etcd_platform::tls;
+use etcd_pki::{Authority, Channel, ClusterMember, HostDetails, HostKey, Token};
+use etcd_platform::net::Url;
 
-/// The lease that a host holds while it restarts its member. Granting an ID that exists fails, so it is a lock that needs no key.
-const RESTART_LEASE: i64 = 0x6574_6364_2d74_6c73;
-const RESTART_LEASE_SECONDS: i64 = 10;
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const CAS_WITH_TOKEN: &str =
     "pass CAs on the first member only: the others get them with the token";
 
-pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
+/// Whether the others are prepared is only known to an enrolled host, so the [`Switch`] is planned afterwards.
+pub(super) struct Preparation {
+    details: HostDetails,
+    pki: Pki,
+    /// `None`: the member is prepared.
+    restart: Option<Restart>,
+    close_plaintext: bool,
+}
+
+enum Pki {
+    Keep,
+    Create(Option<Box<(Authority, Authority)>>),
+    Enroll(Enrollment),
+    /// Replaces this host's CAs with those of a host that began at the same time. No member depends on either yet.
+    Adopt(Enrollment),
+}
+
+enum Switch {
+    /// `token_uses`: on the first host, for how many others it offers a token.
+    Postponed {
+        token_uses: Option<usize>,
+    },
+    Restart {
+        restart: Box<Restart>,
+        close: bool,
+    },
+}
+
+pub(super) async fn plan(host: &Host, options: Secure) -> Outcome<Preparation> {
     let token = options.token.read()?;
     host.begin()?;
     service::require(&[MEMBER, AGENT]).await?;
     let config = host.service_config()?.config;
     let (own, others) = membership(&config)?;
     let supplied = options.authorities.import(host)?;
-    let prepare = prepare_settings(host, &config);
-    let is_prepared = match host.store.load()? {
-        Some(state)
-            if token
-                .as_ref()
-                .is_some_and(|it| !it.belongs_to(&state.registry)) =>
-        {
+    let (details, pki) = match (host.store.load()?, token) {
+        (Some(state), Some(token)) if !token.belongs_to(&state.registry) => {
             if !others.iter().chain([&own]).all(is_plaintext) {
                 return Err("the token belongs to another cluster than this host's CAs".into());
             }
             if supplied.is_some() {
                 return Err(CAS_WITH_TOKEN.into());
             }
-            adopt(
-                host,
-                token.as_ref().ok_or("the token is missing")?,
-                &state,
-                &own,
-            )
-            .await?;
-            false
-        }
-        Some(state)
-            if supplied
-                .as_ref()
-                .map(|it| are_active(&state, it))
-                .transpose()?
-                == Some(false) =>
-        {
-            return Err("this cluster has other CAs: replace them with etcd cert rotate-ca".into());
-        }
-        Some(_) => host.enrolled()?.own()?.details.prepared,
-        None => {
-            let details = check_plaintext(host, &config, &own, &others, options.close_plaintext)?;
-            host.plan(&prepare)?;
-            let key = host.host_key()?;
-            if let Some(token) = &token {
-                if supplied.is_some() {
-                    return Err(CAS_WITH_TOKEN.into());
-                }
-                let inviter = contact(token, &key, &details).await?;
-                require_same_cluster(&inviter, &own)?;
-                host.enroll(&inviter, token, &key, &details).await?;
-            } else {
-                for other in &others {
-                    let address = other.peer_urls.first().map_or("", |url| authority_of(url));
-                    if Box::pin(Channel::connect(address, &key)).await.is_ok() {
-                        let name = label(other);
-                        return Err(format!("{name} has already created the CAs: pass its token, or one from etcd cluster invite there").into());
-                    }
-                }
-                host.create_pki(&details, supplied).await?;
+            let details = HostDetails {
+                prepared: false,
+                ..state.own()?.details.clone()
+            };
+            let enrollment = plan_enrollment(token, HostKey::generate()?, &details, &own).await?;
+            if !state.registry.certificates.is_empty() {
+                host.report.note("this host's CAs are replaced: issue the applications' credentials again, into new directories");
             }
-            false
+            (details, Pki::Adopt(enrollment))
+        }
+        (Some(state), _) => {
+            if let Some(supplied) = &supplied
+                && !are_active(&state, supplied)?
+            {
+                return Err(
+                    "this cluster has other CAs: replace them with etcd cert rotate-ca".into(),
+                );
+            }
+            (host.enrolled()?.own()?.details.clone(), Pki::Keep)
+        }
+        (None, token) => {
+            let details = check_plaintext(host, &config, &own, &others, options.close_plaintext)?;
+            let key = host.host_key()?;
+            let pki = match token {
+                Some(_) if supplied.is_some() => return Err(CAS_WITH_TOKEN.into()),
+                Some(token) => Pki::Enroll(plan_enrollment(token, key, &details, &own).await?),
+                None => {
+                    require_first(&others, &key).await?;
+                    Pki::Create(supplied.map(Box::new))
+                }
+            };
+            (details, pki)
         }
     };
-    host.run_agent().await?;
-    if !is_prepared {
-        restart_in_turn(host, &config, &prepare, None).await?;
-        host.change_pki("tell the other hosts that this one is prepared", |state| {
-            state.describe(|it| it.prepared = true)
-        })
-        .await?;
+    let mut restart = None;
+    if !details.prepared {
+        let changes = prepare_settings(host, &config);
+        restart = Some(Box::pin(Restart::plan(host, config, changes, None)).await?);
     }
-    host.announce().await?;
+    Ok(Preparation {
+        details,
+        pki,
+        restart,
+        close_plaintext: options.close_plaintext,
+    })
+}
 
+impl Plan for Preparation {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        match &self.pki {
+            Pki::Keep => {}
+            Pki::Create(supplied) => steps.create_pki(&self.details, supplied.as_deref()),
+            Pki::Enroll(enrollment) => steps.enroll(enrollment, &self.details),
+            Pki::Adopt(enrollment) => {
+                steps.stop(AGENT);
+                steps.change("set this host's own CAs aside", async {
+                    Ok(host.store.set_keys_aside(&data::suffix("secure"))?)
+                });
+                steps.enroll(enrollment, &self.details);
+            }
+        }
+        steps.run_agent();
+        if let Some(restart) = &self.restart {
+            restart.list(host, steps)?;
+            steps.change_pki("tell the other hosts that this one is prepared", |state| {
+                state.describe(|it| it.prepared = true)
+            });
+        }
+        steps.announce();
+        steps.conclude(execute(host, plan_switch(host, self)));
+        Ok(())
+    }
+}
+
+async fn plan_switch(host: &Host, preparation: &Preparation) -> Outcome<Switch> {
+    let (config, close) = (host.service_config()?.config, preparation.close_plaintext);
+    let (own, others) = membership(&config)?;
     let state = host.store.load()?;
     let is_ready = |member: &&ClusterMember| {
         let mut hosts = state.iter().flat_map(|it| it.registry.current_hosts());
@@ -125,19 +162,19 @@ pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
     host.report.field("unprepared", unprepared.clone());
     if !unprepared.is_empty() {
         let names = unprepared.join(", ");
-        if options.close_plaintext {
+        if close {
             return Err(format!("run etcd cluster secure TOKEN on {names} first").into());
         }
         host.report.line(format_args!("Next, run etcd cluster secure TOKEN on {names}. Then run etcd cluster secure here again."));
         host.report.line("If a member has created CAs too, use only one of the two tokens: it replaces the other CAs.");
         let is_first = state
             .as_ref()
-            .map_or(token.is_none(), |it| it.registry.hosts.len() == 1);
-        return if is_first {
-            host.offer_token("secure", unprepared.len()).await
-        } else {
-            Ok(())
-        };
+            .map_or(matches!(preparation.pki, Pki::Create(_)), |it| {
+                it.registry.hosts.len() == 1
+            });
+        return Ok(Switch::Postponed {
+            token_uses: is_first.then_some(unprepared.len()),
+        });
     }
     let listening = config
         .listen
@@ -145,62 +182,57 @@ pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
         .iter()
         .chain(&config.listen.client_http_urls);
     let open: Vec<_> = listening.filter(|url| !url.is_tls()).cloned().collect();
-    if options.close_plaintext && !open.is_empty() {
+    if close && !open.is_empty() {
         name_plaintext_clients(host, &open).await;
     }
-    switch(host, &config, &own, &others, options.close_plaintext).await?;
-    say_what_remains(host, options.close_plaintext)
+    let urls: Vec<_> = own.peer_urls.iter().map(with_tls).collect();
+    let changes = switch_settings(&config, &urls, &others, close);
+    let update = is_plaintext(&own).then_some((own.id, urls));
+    let restart = Box::new(Box::pin(Restart::plan(host, config, changes, update)).await?);
+    Ok(Switch::Restart { restart, close })
 }
 
-fn require_same_cluster(inviter: &Inviter, own: &ClusterMember) -> Outcome {
-    if inviter
-        .members
-        .iter()
-        .any(|it| it.id == own.id && it.peer_urls == own.peer_urls)
-    {
-        return Ok(());
+impl Plan for Switch {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        match self {
+            Self::Postponed { token_uses } => {
+                token_uses.map_or(Ok(()), |uses| steps.offer_token("secure", uses))
+            }
+            Self::Restart { restart, close } => {
+                restart.list(host, steps)?;
+                Ok(steps.conclude(async { say_what_remains(host, *close) }))
+            }
+        }
     }
-    Err("the token belongs to another cluster than this member".into())
 }
 
-/// Replaces this host's CAs with those of a host that began at the same time. No member depends on either yet.
-async fn adopt(host: &Host, token: &Token, state: &PkiState, own: &ClusterMember) -> Outcome {
-    let details = HostDetails {
-        prepared: false,
-        ..state.own()?.details.clone()
-    };
-    let key = HostKey::generate()?;
-    let inviter = contact(token, &key, &details).await?;
-    require_same_cluster(&inviter, own)?;
-    if !state.registry.certificates.is_empty() {
-        host.report.note("this host's CAs are replaced: issue the applications' credentials again, into new directories");
+async fn plan_enrollment(
+    token: Token,
+    key: HostKey,
+    details: &HostDetails,
+    own: &ClusterMember,
+) -> Outcome<Enrollment> {
+    let inviter = contact(&token, &key, details).await?;
+    let is_own = |member: &ClusterMember| member.id == own.id && member.peer_urls == own.peer_urls;
+    if !inviter.members.iter().any(is_own) {
+        return Err("the token belongs to another cluster than this member".into());
     }
-    host.stop(AGENT).await?;
-    let set_aside = async { Ok(host.store.set_keys_aside(&data::suffix("secure"))?) };
-    host.step("set this host's own CAs aside", set_aside)
-        .await?;
-    host.enroll(&inviter, token, &key, &details).await
+    Ok(Enrollment {
+        inviter,
+        token,
+        key,
+    })
 }
 
-fn stored(config: &Config) -> Outcome<StoredMember> {
-    Ok(data::stored(config)?
-        .ok_or("this host has no member with data: use etcd cluster init or join")?)
-}
-
-fn membership(config: &Config) -> Outcome<(ClusterMember, Vec<ClusterMember>)> {
-    let stored = stored(config)?;
-    let own = stored
-        .membership
-        .member(stored.member_id)
-        .ok_or("this member has been removed from its cluster")?;
-    Ok((api::member(own.to_wire()), others(&stored)))
-}
-
-fn is_plaintext(member: &ClusterMember) -> bool {
-    member
-        .peer_urls
-        .iter()
-        .any(|url| url.starts_with("http://"))
+async fn require_first(others: &[ClusterMember], key: &HostKey) -> Outcome {
+    for other in others {
+        let address = other.peer_urls.first().map_or("", |url| authority_of(url));
+        if Box::pin(Channel::connect(address, key)).await.is_ok() {
+            let name = label(other);
+            return Err(format!("{name} has already created the CAs: pass its token, or one from etcd cluster invite there").into());
+        }
+    }
+    Ok(())
 }
 
 /// Checks that there is something to secure, and returns this host's details.
@@ -267,15 +299,13 @@ fn prepare_settings(host: &Host, config: &Config) -> Changes {
     changes
 }
 
-async fn switch(
-    host: &Host,
+fn switch_settings(
     config: &Config,
-    own: &ClusterMember,
+    urls: &[String],
     others: &[ClusterMember],
     close: bool,
-) -> Outcome {
+) -> Changes {
     let secured = |urls: &[Url]| url_list(urls.iter().map(with_tls));
-    let urls: Vec<_> = own.peer_urls.iter().map(with_tls).collect();
     let mut changes = vec![("ETCD_LISTEN_PEER_URLS", secured(&config.listen.peer_urls))];
     if !config.listen.peer_urls.iter().all(Url::is_tls) {
         let others = others.iter().map(|it| {
@@ -285,10 +315,10 @@ async fn switch(
             )
         });
         let all: Vec<_> = others
-            .chain([(config.member.name.clone(), urls.clone())])
+            .chain([(config.member.name.clone(), urls.to_vec())])
             .collect();
         changes.extend(membership_settings(
-            &urls,
+            urls,
             initial_cluster(all.iter().map(|(name, urls)| (&**name, &urls[..]))),
             "existing",
         ));
@@ -307,183 +337,7 @@ async fn switch(
             secured(&config.cluster.advertise_client_urls),
         ));
     }
-    restart_in_turn(
-        host,
-        config,
-        &changes,
-        is_plaintext(own).then_some((own.id, &urls[..])),
-    )
-    .await
-}
-
-/// Applies settings and a new peer URL while all other members are healthy and no other host does the same.
-async fn restart_in_turn(
-    host: &Host,
-    config: &Config,
-    changes: &Changes,
-    update: Option<(u64, &[String])>,
-) -> Outcome {
-    let plan = host.plan(changes)?;
-    let restarts = !plan.is_empty() || update.is_some() || host.needs_restart()?;
-    let state = host.store.load()?;
-    let api = state.as_ref().map(|state| Api::new(host, state));
-    let is_running = service::is_ready(MEMBER).await?;
-    let restart = async {
-        if restarts && is_running && !host.is_dry_run() {
-            wait_for_others(host, config).await?;
-        }
-        if let Some((id, urls)) = update {
-            host.step(
-                format!("change the member's peer URL to {}", urls.join(",")),
-                async {
-                    // Others cannot open streams to this member until it has restarted, so it should not lead.
-                    if let (true, Some(state)) = (is_running, &state) {
-                        Box::pin(resign_leadership(host, state, config)).await?;
-                    }
-                    host.request_restart()?;
-                    api.as_ref()
-                        .ok_or("this host is not enrolled")?
-                        .update_member(id, urls)
-                        .await
-                },
-            )
-            .await?;
-        }
-        let is_changed = host.configure(plan, true).await?;
-        host.start_member(is_changed).await?;
-        host.wait_for(MEMBER).await
-    };
-    // A member that is down has to return first, and the first host has no competitor: no host has a token yet.
-    let lock = state
-        .as_ref()
-        .map(|state| Api::of_others(host, state).with_long_timeout());
-    let Some(lock) =
-        lock.filter(|it| restarts && is_running && !it.is_empty() && !host.is_dry_run())
-    else {
-        return Box::pin(restart).await;
-    };
-    let (own, others) = membership(config)?;
-    // A shorter TTL would be raised to the minimum, which depends on the election timeout.
-    let seconds =
-        RESTART_LEASE_SECONDS.max(2 * i64::try_from(config.raft.election_timeout.as_secs() + 1)?);
-    let ttl = seconds + i64::try_from(others.iter().filter(|it| it.id < own.id).count())?;
-    lock.call("for another host to finish its restart", async |client| {
-        acquire(client, ttl).await
-    })
-    .await?;
-    let keep_alive = async {
-        loop {
-            tokio::time::sleep(Duration::from_secs(2)).await;
-            let _ = lock
-                .call("for a quorum", async |client| {
-                    client.keep_alive_once(RESTART_LEASE, deadline()).await
-                })
-                .await;
-        }
-    };
-    let outcome = tokio::select! {
-        outcome = Box::pin(restart) => outcome,
-        never = Box::pin(keep_alive) => never,
-    };
-    // If this fails, the lease expires.
-    let revoke = async |client: &Client| {
-        client
-            .lease_revoke(pb::LeaseRevokeRequest { id: RESTART_LEASE }, deadline())
-            .await
-    };
-    let _ = tokio::time::timeout(PROBE_TIMEOUT, lock.call("for a quorum", revoke)).await;
-    outcome
-}
-
-/// Each host uses another TTL, by which it recognizes the lease of its own interrupted run.
-async fn acquire(client: &Client, ttl: i64) -> Result<(), etcd_client::Error> {
-    let id = RESTART_LEASE;
-    let Err(rejected) = client
-        .lease_grant(pb::LeaseGrantRequest { id, ttl }, deadline())
-        .await
-    else {
-        return Ok(());
-    };
-    let held = client
-        .lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: false }, deadline())
-        .await?;
-    match held.granted_ttl == ttl {
-        true => client.keep_alive_once(id, deadline()).await.map(drop),
-        false if held.granted_ttl > 0 => {
-            Err(etcd_client::Error::Local("it has the turn".to_owned()))
-        }
-        false => Err(rejected),
-    }
-}
-
-async fn resign_leadership(host: &Host, state: &PkiState, config: &Config) -> Outcome {
-    let (own, others) = membership(config)?;
-    let client = api::connect(&host.store, &state.own()?.details.client_url).await?;
-    let status = client.status(pb::StatusRequest {}, deadline()).await?;
-    // Preferably to a member that has switched, so that it does not move again.
-    let voters = others.iter().filter(|it| !it.is_learner);
-    if let Some(next) = voters
-        .min_by_key(|it| is_plaintext(it))
-        .filter(|_| status.leader == own.id)
-    {
-        client
-            .move_leader(pb::MoveLeaderRequest { target_id: next.id }, deadline())
-            .await?;
-    }
-    Ok(())
-}
-
-/// Waits until every other voter completes a linearizable read. The peer port offers one without authentication.
-async fn wait_for_others(host: &Host, config: &Config) -> Outcome {
-    let tls = tls::Client::load(tls::ClientOptions {
-        trusted_ca_file: Some(host.store.path(names::PEER_CA)),
-        certificate: Some((
-            host.store.path(names::PEER_CERT),
-            host.store.path(names::PEER_KEY),
-        )),
-        ..tls::ClientOptions::default()
-    })?;
-    let http = HttpClient::new(HttpOptions {
-        tls: Some(tls),
-        dial_timeout: PROBE_TIMEOUT,
-        pause_max: PROBE_TIMEOUT,
-        ..HttpOptions::default()
-    });
-    let probe = async |member: &ClusterMember| -> Outcome {
-        let url = Url::parse(member.peer_urls.first().ok_or("it has no peer URL")?)?;
-        let response = http.get(&url, "/downgrade/enabled", 4096).await?;
-        if response.status().is_success() {
-            Ok(())
-        } else {
-            Err(String::from_utf8_lossy(response.body()).trim().into())
-        }
-    };
-    let began = Instant::now();
-    loop {
-        // Read again, because the others' URLs change.
-        let (_, mut voters) = membership(config)?;
-        voters.retain(|it| !it.is_learner);
-        let problems = voters
-            .iter()
-            .map(async |it| Some(format!("{} ({})", label(it), probe(it).await.err()?)));
-        let problems: Vec<_> = join_all(problems).await.into_iter().flatten().collect();
-        if problems.is_empty() {
-            if voters.len() == 1 {
-                host.report
-                    .note("a cluster of two has no quorum while a member restarts");
-            }
-            return Ok(());
-        }
-        let problems = problems.join(", ");
-        if began.elapsed() >= host.timeout() {
-            return Err(format!(
-                "a restart could lose quorum, because not all members are healthy: {problems}"
-            )
-            .into());
-        }
-        host.report.waiting(format!("for {problems}"));
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+    changes
 }
 
 /// Both kinds of clients share the ports. Those with a certificate are known to the member by its name.

@@ -49,6 +49,14 @@ pub(super) async fn is_started(unit: &str) -> Outcome<bool> {
     Ok(matches!(&*state, "active" | "activating" | "reloading"))
 }
 
+pub(super) async fn started(units: &[&'static str]) -> Outcome<Vec<&'static str>> {
+    let mut started = Vec::new();
+    for unit in units {
+        started.extend(is_started(unit).await?.then_some(*unit));
+    }
+    Ok(started)
+}
+
 /// Whether a unit has no process.
 pub(super) async fn is_down(unit: &str) -> Outcome<bool> {
     Ok(matches!(
@@ -61,7 +69,7 @@ pub(super) async fn is_ready(unit: &str) -> Outcome<bool> {
     Ok(property(unit, "ActiveState").await? == "active")
 }
 
-async fn is_enabled(unit: &str) -> Outcome<bool> {
+pub(super) async fn is_enabled(unit: &str) -> Outcome<bool> {
     Ok(property(unit, "UnitFileState").await? == "enabled")
 }
 
@@ -93,8 +101,7 @@ impl Host {
 
     /// Starts a unit without waiting for it.
     pub(super) async fn start(&self, unit: &str) -> Outcome {
-        let is_stopped_in_dry_run = unit == MEMBER && self.would_restart.take();
-        if is_started(unit).await? && !is_stopped_in_dry_run {
+        if is_started(unit).await? {
             return Ok(());
         }
         self.step(format!("start {unit}"), async {
@@ -118,7 +125,7 @@ impl Host {
     /// Waits until a unit is ready, and shows its status line meanwhile.
     pub(super) async fn wait_for(&self, unit: &str) -> Outcome {
         let (began, mut shown) = (Instant::now(), Instant::now());
-        while !self.is_dry_run() && !is_ready(unit).await? {
+        while !is_ready(unit).await? {
             self.check_start(unit, began, &mut shown).await?;
         }
         Ok(())
@@ -149,12 +156,6 @@ impl Host {
         Ok(())
     }
 
-    pub(super) async fn run_agent(&self) -> Outcome {
-        self.set_enabled(AGENT, true).await?;
-        self.start(AGENT).await?;
-        self.wait_for(AGENT).await
-    }
-
     /// Recorded before the settings change, so that an interruption cannot lose the restart.
     pub(super) fn request_restart(&self) -> Outcome {
         self.write_journal(RESTART, &())
@@ -165,17 +166,14 @@ impl Host {
     }
 
     pub(super) async fn stop_member(&self) -> Outcome {
-        if !self.would_restart.get() {
-            self.stop(SOCKET).await?;
-            self.stop(MEMBER).await?;
-        }
-        self.would_restart.set(self.is_dry_run());
+        self.stop(SOCKET).await?;
+        self.stop(MEMBER).await?;
         self.clear_journal(RESTART)
     }
 
-    /// Starts the member, or restarts it if `settings_changed` or an interrupted command changed them.
-    pub(super) async fn start_member(&self, settings_changed: bool) -> Outcome {
-        if settings_changed || self.needs_restart()? {
+    /// Starts the member, or restarts it if its settings are outdated.
+    pub(super) async fn start_member(&self) -> Outcome {
+        if self.needs_restart()? {
             self.stop_member().await?;
         }
         self.set_enabled(MEMBER, true).await?;

@@ -30,15 +30,23 @@ pub(super) const METRICS: &str = "ETCD_LISTEN_METRICS_URLS";
 pub(super) const CLUSTER_STATE: &str = "ETCD_INITIAL_CLUSTER_STATE";
 
 /// A validated new version of the environment file.
-pub(super) struct Plan {
+pub(super) struct SettingsEdit {
     contents: Vec<u8>,
     /// The variables that change.
     changed: Vec<&'static str>,
 }
 
-impl Plan {
-    pub(super) fn is_empty(&self) -> bool {
-        self.changed.is_empty()
+impl SettingsEdit {
+    /// As a step; `None`: nothing changes.
+    pub(super) fn summary(&self) -> Option<String> {
+        match &self.changed[..] {
+            [] => None,
+            [name] => Some(format!("change {name} in {SETTINGS_FILE}")),
+            names => Some(format!(
+                "change {} settings in {SETTINGS_FILE}",
+                names.len()
+            )),
+        }
     }
 }
 
@@ -53,7 +61,7 @@ impl Host {
     }
 
     /// Fails unless the changes would take effect and give a valid configuration.
-    pub(super) fn plan(&self, changes: &Changes) -> Outcome<Plan> {
+    pub(super) fn edit_settings(&self, changes: &Changes) -> Outcome<SettingsEdit> {
         let current = self.service_config()?;
         let differs = |service: &ServiceConfig, (name, value): &(&str, String)| {
             service.variable(name).unwrap_or_default() != value
@@ -102,23 +110,20 @@ impl Host {
             return Err(text.into());
         }
         planned.config.auto_compaction?;
-        Ok(Plan { contents, changed })
+        Ok(SettingsEdit { contents, changed })
     }
 
     /// Writes the file, and returns whether it changed. `restart`: whether a running member needs the new settings.
-    pub(super) async fn configure(&self, plan: Plan, restart: bool) -> Outcome<bool> {
-        if plan.is_empty() {
+    pub(super) async fn configure(&self, changes: &Changes, restart: bool) -> Outcome<bool> {
+        let edit = self.edit_settings(changes)?;
+        let Some(what) = edit.summary() else {
             return Ok(false);
-        }
-        let what = match &plan.changed[..] {
-            [name] => format!("change {name} in {SETTINGS_FILE}"),
-            names => format!("change {} settings in {SETTINGS_FILE}", names.len()),
         };
         self.step(what, async {
             if restart {
                 self.request_restart()?;
             }
-            self.replace_file(SETTINGS_FILE, &plan.contents, 0o640)
+            self.replace_file(SETTINGS_FILE, &edit.contents, 0o640)
         })
         .await?;
         Ok(true)

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use super::data;
-use super::host::{Host, Outcome};
+use super::host::Outcome;
+use super::plan::Steps;
+use super::settings::membership_settings;
 use etcd_config::Config;
 use etcd_pki::files;
 
@@ -35,16 +37,53 @@ pub(super) fn clear(config: &Config) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn install(host: &Host, config: &Config) -> Outcome {
-    for ((directory, data), target) in staging(config).into_iter().zip(data::directories(config)) {
-        if data.exists() || host.is_dry_run() {
-            let what = format!("move the restored data to {}", target.display());
-            host.step(what, async { data::move_data(&data, &target) })
-                .await?;
+pub(super) fn is_staged(config: &Config) -> bool {
+    staging(config).iter().any(|(_, data)| data.exists())
+}
+
+pub(super) fn discard(config: &Config) -> Outcome {
+    let mut staged = staging(config).into_iter();
+    Ok(staged.try_for_each(|(directory, _)| files::remove(&directory))?)
+}
+
+impl<'a> Steps<'a> {
+    /// Moves the staged data into place. `is_pending`: whether an earlier step creates it.
+    pub(super) fn install(&mut self, config: &'a Config, is_pending: bool) {
+        for ((_, data), target) in staging(config).into_iter().zip(data::directories(config)) {
+            if is_pending || data.exists() {
+                let what = format!("move the restored data to {}", target.display());
+                self.change(what, async move {
+                    // A member that was started without data, as by a reboot, has left files.
+                    if data::has_files(&target) && !data::is_mount_point(&target) {
+                        files::rename(&target, &data::aside(&target, &data::suffix("restore")))?;
+                    }
+                    data::move_data(&data, &target)
+                });
+            }
         }
-        if !host.is_dry_run() {
-            files::remove(&directory)?;
+        self.then(async { discard(config) });
+    }
+
+    /// Updates the bootstrap settings, so that they agree with the new data, and a start without data fails instead of bootstrapping
+    /// an empty cluster. A member whose settings are flags or YAML only gets a note.
+    pub(super) fn record_membership(&mut self, own_urls: &[String], cluster: &str) {
+        let changes = membership_settings(own_urls, cluster.to_owned(), "existing");
+        if let Err(error) = self.configure(changes, false) {
+            let note = format!("set --initial-cluster={cluster} yourself: {error}");
+            self.host.report.note(note);
         }
     }
-    Ok(())
+
+    /// Removes the other hosts from the PKI.
+    pub(super) fn continue_alone(&mut self) {
+        let what = "stop trusting the other hosts, and revoke open tokens";
+        self.change_pki(what, |state| {
+            let key = state.host_key.id().to_owned();
+            if state.registry.current_hosts().count() > 1 {
+                state.registry.remove_hosts(|id, _| id != key);
+                state.registry.revoke_invitations();
+            }
+        });
+        self.run_agent();
+    }
 }

@@ -8,6 +8,7 @@ use super::backup::{TEMPORARY, store_variables};
 use super::data;
 use super::host::{Host, Outcome};
 use super::peers::PeerPorts;
+use super::plan::{Plan, Steps};
 use etcd_base::secrets::without_secrets;
 use etcd_config as config;
 use etcd_core::membership::Member;
@@ -20,7 +21,26 @@ use etcd_pki::now;
 const CLAIM_MARGIN: Duration = Duration::from_secs(15);
 const CLAIM_POLL: Duration = Duration::from_secs(3);
 
-pub(super) async fn run(host: &Host, action: WitnessAction) -> Outcome {
+pub(super) struct WitnessPlan {
+    peers: PeerPorts,
+    own: Member,
+    /// The credentials that the hosts share; empty if the operator provides the file on each.
+    earlier: String,
+    change: WitnessChange,
+}
+
+enum WitnessChange {
+    /// `credentials`: those that replace the earlier ones.
+    Add {
+        location: String,
+        credentials: Option<String>,
+    },
+    Remove {
+        has_witness: bool,
+    },
+}
+
+pub(super) async fn plan(host: &Host, action: WitnessAction) -> Outcome<WitnessPlan> {
     host.begin()?;
     let config = host.service_config()?.config;
     let stored = data::stored(&config)?
@@ -29,60 +49,98 @@ pub(super) async fn run(host: &Host, action: WitnessAction) -> Outcome {
     let own = own.ok_or("this host is no longer a member: run this command on a member")?;
     let mut peers = PeerPorts::new(host, &config)?;
     peers.timeout = host.timeout();
-    let change = async |command| peers.command_witness(own, &command).await.map(drop);
     // `None`: the operator provides the file on each host.
     let state = host
         .store
         .load()?
         .filter(|_| config.witness_credentials_file.is_none());
     let earlier = state.map(|it| it.witness_credentials().to_owned());
-    let WitnessAction::Add { location } = action else {
-        if stored.membership.witness().is_some() {
-            host.step("remove the witness", change(WitnessCommand::Remove))
-                .await?;
+    let change = match action {
+        WitnessAction::Remove => WitnessChange::Remove {
+            has_witness: stored.membership.witness().is_some(),
+        },
+        WitnessAction::Add { location } => {
+            let variables = store_variables(&location)
+                .ok_or("the location must be an s3://, gs:// or az:// URL")?;
+            let given = earlier
+                .as_ref()
+                .map(|earlier| credentials(host, &variables, earlier));
+            let credentials = given
+                .transpose()?
+                .filter(|given| Some(given) != earlier.as_ref());
+            if credentials.is_some() {
+                host.require_all_members().await?;
+            }
+            WitnessChange::Add {
+                location,
+                credentials,
+            }
         }
-        if earlier.is_some_and(|it| !it.is_empty()) {
-            host.step(
-                "delete its credentials on all members' hosts",
-                share(host, String::new()),
-            )
-            .await?;
-        }
-        if !host.is_dry_run() {
-            host.report.line("The cluster has no witness.");
-        }
-        return Ok(());
     };
-    let variables =
-        store_variables(&location).ok_or("the location must be an s3://, gs:// or az:// URL")?;
-    let given = earlier
-        .as_ref()
-        .map(|earlier| credentials(host, &variables, earlier))
-        .transpose()?;
-    let changed = given.filter(|it| Some(it) != earlier.as_ref());
-    if let Some(text) = &changed {
-        host.step(
-            "give the credentials to all members' hosts",
-            share(host, text.clone()),
-        )
-        .await?;
+    Ok(WitnessPlan {
+        peers,
+        own: own.clone(),
+        earlier: earlier.unwrap_or_default(),
+        change,
+    })
+}
+
+impl Plan for WitnessPlan {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        match &self.change {
+            WitnessChange::Remove { has_witness } => {
+                if *has_witness {
+                    steps.change("remove the witness", self.command(WitnessCommand::Remove));
+                }
+                if !self.earlier.is_empty() {
+                    steps.change(
+                        "delete its credentials on all members' hosts",
+                        share(host, String::new()),
+                    );
+                }
+                steps.confirm("The cluster has no witness.");
+            }
+            WitnessChange::Add {
+                location,
+                credentials,
+            } => {
+                if let Some(text) = credentials {
+                    steps.change(
+                        "give the credentials to all members' hosts",
+                        share(host, text.clone()),
+                    );
+                }
+                let (mut add, mut rollback) = (Steps::new(host), Steps::new(host));
+                let what = format!(
+                    "test the store from each member, and set up the witness at {}",
+                    without_secrets(location)
+                );
+                add.change(what, self.command(WitnessCommand::Add(location.clone())));
+                if credentials.is_some() && !self.earlier.is_empty() {
+                    rollback.change(
+                        "restore the earlier credentials",
+                        share(host, self.earlier.clone()),
+                    );
+                    steps.attempt(add, rollback, "The credentials are unchanged");
+                } else {
+                    steps.append(add);
+                }
+                steps.confirm(
+                    "The cluster has a witness: if either member fails, the other continues.",
+                );
+            }
+        }
+        Ok(())
     }
-    let what = format!(
-        "test the store from each member, and set up the witness at {}",
-        without_secrets(&location)
-    );
-    let added = host.step(what, change(WitnessCommand::Add(location))).await;
-    if let (Err(_), Some(_), Some(earlier)) = (&added, changed, earlier.filter(|it| !it.is_empty()))
-    {
-        host.step("restore the earlier credentials", share(host, earlier))
-            .await?;
+}
+
+impl WitnessPlan {
+    async fn command(&self, command: WitnessCommand) -> Outcome {
+        self.peers
+            .command_witness(&self.own, &command)
+            .await
+            .map(drop)
     }
-    added?;
-    if !host.is_dry_run() {
-        host.report
-            .line("The cluster has a witness: if either member fails, the other continues.");
-    }
-    Ok(())
 }
 
 /// Whether the other member can continue without this one.
@@ -114,12 +172,20 @@ pub(super) async fn judge_stop(peers: &PeerPorts, stored: &StoredMember) -> Stop
 }
 
 /// Before a recovery: with a witness, an unreachable member may be serving clients, or do so when it returns.
-pub(super) async fn fence_others(
+pub(super) struct Fence {
+    peers: PeerPorts,
+    own: Member,
+    /// With the name of each claim's member.
+    revocations: Vec<(String, WitnessCommand)>,
+}
+
+pub(super) async fn plan_fence(
     host: &Host,
-    peers: &PeerPorts,
+    peers: PeerPorts,
     stored: &StoredMember,
     own: &Member,
-) -> Outcome {
+) -> Outcome<Fence> {
+    let mut revocations = Vec::new();
     if peers.probe(own).await.is_ok() {
         return Err("quorum is not lost: this member runs with the witness. Replace a dead member with etcd cluster join TOKEN --replace NAME".into());
     }
@@ -148,13 +214,27 @@ pub(super) async fn fence_others(
                 return Err(format!("{name} is running, and uses the witness: repair the network between the hosts, or power it off first").into());
             }
         }
-        let revoke = WitnessCommand::RevokeClaim(other.id, token);
-        host.step(format!("keep {name} from using the witness"), async {
-            peers.command_witness(own, &revoke).await.map(drop)
-        })
-        .await?;
+        revocations.push((name.clone(), WitnessCommand::RevokeClaim(other.id, token)));
     }
-    Ok(())
+    Ok(Fence {
+        peers,
+        own: own.clone(),
+        revocations,
+    })
+}
+
+impl Plan for Fence {
+    fn list<'a>(&'a self, _: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        for (name, revoke) in &self.revocations {
+            steps.change(format!("keep {name} from using the witness"), async {
+                self.peers
+                    .command_witness(&self.own, revoke)
+                    .await
+                    .map(drop)
+            });
+        }
+        Ok(())
+    }
 }
 
 /// The environment file with these variables, or else the `earlier` one.

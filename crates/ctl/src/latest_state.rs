@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
+use jiff::Timestamp;
 use tokio::time::{Instant, timeout};
 
 use super::archive_keys::variable;
 use super::log::log;
+use super::recovery_flags::age;
 use etcd_archive::Catalog;
 use etcd_base::pb::etcdserverpb::StatusRequest;
 use etcd_base::secrets::without_secrets;
@@ -35,6 +37,25 @@ pub struct MemberRevision {
 }
 
 impl MemberRevision {
+    /// Whether a restore is of this member's history. The operator may have selected a timeline that has ended.
+    pub fn is_selected(&self, catalog: &Catalog, selector: Option<&str>) -> bool {
+        let mut timelines = catalog.timelines.iter();
+        let newest = timelines.rfind(|timeline| timeline.id.cluster_id == self.cluster_id);
+        selector
+            .is_none_or(|selector| newest.is_some_and(|newest| newest.id.is_selected_by(selector)))
+    }
+
+    /// Why the end of an archive is not the latest state.
+    pub fn shortfall(&self, revision: i64, time: Timestamp) -> String {
+        format!(
+            "the archive ends at revision {revision}, {} ago, but {} has revision {}: the archive is a partial copy, or its archiver \
+             has stopped",
+            age(time),
+            self.member,
+            self.revision
+        )
+    }
+
     /// Whether the archive has this member's cluster, but not its revision.
     pub fn is_ahead_of(&self, catalog: &Catalog) -> bool {
         let timelines = catalog.timelines.iter();

@@ -4,16 +4,18 @@
 use std::path::Path;
 
 use etcd_archive::{Catalog, TimelineId};
+use etcd_base::disk::RealDisk;
 use etcd_base::go::{parse_uint, quote};
 use etcd_base::types::{BoxError, RestoreId, Revision};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
 use etcd_ctl::log::log;
 use etcd_platform::logging::Line;
+use etcd_storage::store::{self, Store};
 
 /// `auto` goes to a multiple of this, at least this far past what is known: clients may have seen changes that were never archived.
 /// Members therefore get the same revision even if the archive grows between their restores.
-pub(super) const MARGIN: i64 = 1_000_000_000;
+pub const MARGIN: i64 = 1_000_000_000;
 
 pub(super) const FLAG: Flag = Flag::text(
     "bump-revision",
@@ -27,6 +29,8 @@ pub enum Bump {
     None,
     By(u64),
     Auto,
+    /// Like `Auto`, and also above a revision that the backups may not show.
+    Above(i64),
 }
 
 /// The revisions in the backups that a restore comes from.
@@ -142,6 +146,16 @@ impl Bump {
                 return Ok(BumpedRevision::default());
             }
             Self::By(amount) => amount,
+            Self::Above(seen) => {
+                let highest_of_any = known.highest_of_any.max(seen);
+                return Self::Auto.raise(
+                    latest,
+                    KnownRevisions {
+                        highest_of_any,
+                        ..known
+                    },
+                );
+            }
             Self::Auto => {
                 if known.highest_of_any == 0 {
                     log(Line::warn(
@@ -204,6 +218,12 @@ impl BumpedRevision {
         .with("highest-revision", *highest));
         Ok(())
     }
+}
+
+/// The revision in the database of a member's directory, if that is readable.
+pub fn database_revision(member_dir: &Path) -> Option<i64> {
+    let (_, loaded) = Store::open_copy(&RealDisk, &store::locate(&RealDisk, member_dir)).ok()?;
+    Some(loaded.current_revision())
 }
 
 fn warn_of_regression(revision: i64, highest: i64) {

@@ -44,7 +44,7 @@ mod verify;
 mod wal_reader;
 mod wal_version;
 
-pub use bump::Bump;
+pub use bump::{Bump, MARGIN as BUMP_MARGIN, database_revision};
 pub use recovery::Recovery;
 pub use status::check_snapshot;
 pub use stopped_member::applied_revision;

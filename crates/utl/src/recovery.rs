@@ -31,6 +31,11 @@ pub struct Recovery<'a> {
 impl Recovery<'_> {
     /// Returns the new revision.
     pub fn run(&self) -> Result<i64, BoxError> {
+        self.run_above(0)
+    }
+
+    /// Also exceeds a revision that the member's data may not show.
+    pub fn run_above(&self, seen: i64) -> Result<i64, BoxError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let ((old_dir, old_wal_dir), (member_dir, wal_dir)) = (self.source, self.target);
         let new_cluster = self.new_cluster()?;
@@ -49,7 +54,7 @@ impl Recovery<'_> {
         };
         // What is open stays until it has been read.
         disk.remove_dir_all(&scratch)?;
-        let bumped = Bump::Auto.raise(revision, KnownRevisions::up_to(revision))?;
+        let bumped = Bump::Above(seen).raise(revision, KnownRevisions::up_to(revision))?;
         let member = NewMember {
             new_cluster: &new_cluster,
             bumped: &bumped,

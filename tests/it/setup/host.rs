@@ -178,30 +178,41 @@ impl Host {
         );
         assert_eq!(self.state(), before, "etcd {arguments} --dry-run");
         for _ in 0..STEPS_MAX {
-            let mut command =
-                self.command(env!("CARGO_BIN_EXE_etcd"), &format!("{arguments} -w json"));
-            let mut child = command
-                .stdout(Stdio::piped())
-                .stderr(Stdio::piped())
-                .spawn()
-                .unwrap();
-            let mut lines = BufReader::new(child.stderr.take().unwrap())
-                .lines()
-                .map(Result::unwrap);
-            if lines.any(|line| line.starts_with("done:")) {
-                child.kill().unwrap();
-            }
-            let output = child.wait_with_output().unwrap();
-            if output.status.code().is_some() {
-                assert!(
-                    output.status.success(),
-                    "etcd {arguments}: {}",
-                    text(&output)
-                );
-                return serde_json::from_slice(&output.stdout).unwrap();
+            if let Some(result) = self.killed_after(arguments, |_| true) {
+                return result;
             }
         }
         panic!("etcd {arguments} makes no progress");
+    }
+
+    /// Kills a command after a step. Returns its output if it has ended before that.
+    pub fn killed_after(
+        &self,
+        arguments: &str,
+        mut is_last: impl FnMut(&str) -> bool,
+    ) -> Option<Value> {
+        let mut command = self.command(env!("CARGO_BIN_EXE_etcd"), &format!("{arguments} -w json"));
+        let mut child = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut lines = BufReader::new(child.stderr.take().unwrap())
+            .lines()
+            .map(Result::unwrap);
+        if lines.any(|line| line.strip_prefix("done:").is_some_and(&mut is_last)) {
+            child.kill().unwrap();
+        }
+        let output = child.wait_with_output().unwrap();
+        if output.status.code().is_some() {
+            assert!(
+                output.status.success(),
+                "etcd {arguments}: {}",
+                text(&output)
+            );
+            return Some(serde_json::from_slice(&output.stdout).unwrap());
+        }
+        None
     }
 
     /// Like [`Self::interrupted`], and checks that repeating the command changes nothing.
@@ -249,7 +260,7 @@ impl Host {
 
     /// Kills its services.
     pub fn power_off(&self) {
-        for unit in ["etcd", "etcd-pki"] {
+        for unit in ["etcd", "etcd-pki", "etcd-backup"] {
             let file = self.path(&format!("run/{unit}.service.pid"));
             let is_running = !self
                 .systemctl(&format!(

@@ -7,6 +7,7 @@
 //! as [`Unfinished`](etcd_storage::store::Unfinished). A failed or interrupted restore therefore never results in an
 //! empty cluster that looks healthy. Unlike etcd's restore, it can be repeated and leaves nothing else behind if it fails.
 
+mod check;
 mod command;
 mod create;
 mod options;
@@ -17,6 +18,7 @@ pub(crate) use command::COMMAND;
 pub use options::{DataFormat, RestoreOptions, RestorePoint, RestoreResult};
 pub(crate) use other_members::shell_word;
 
+pub use check::{cluster_id, snapshot_revision};
 pub use create::restore;
 pub(crate) use create::{NewMember, as_snapshot};
 #[cfg(test)]

@@ -62,16 +62,8 @@ impl RestoreSource {
             let opened =
                 recovery_flags::open_location(&location, &options.variables, &options.keys);
             let archive = opened.await?;
-            // The operator may have selected a timeline that has ended.
-            if let Some(selector) = &wanted.selector {
-                let timelines = &archive.catalog.timelines;
-                members.retain(|member| {
-                    let newest = timelines
-                        .iter()
-                        .rfind(|it| it.id.cluster_id == member.cluster_id);
-                    newest.is_some_and(|it| it.id.is_selected_by(selector))
-                });
-            }
+            members
+                .retain(|member| member.is_selected(&archive.catalog, wanted.selector.as_deref()));
             let is_behind = members.iter().any(|it| it.is_ahead_of(&archive.catalog));
             if !is_behind || wanted.accepts_earlier || Instant::now() >= deadline {
                 break archive;
@@ -111,12 +103,7 @@ impl RestoreSource {
             it.is_later_than(found.snapshot.timeline.cluster_id, revision, MARGIN)
         };
         if let Some(later) = members.iter().find(is_later) {
-            let (member, age) = (&later.member, recovery_flags::age(found.time));
-            let reason = format!(
-                "the archive ends at revision {revision}, {age} ago, but {member} has revision {}: the archive is a partial copy, \
-                 or its archiver has stopped",
-                later.revision
-            );
+            let reason = later.shortfall(revision, found.time);
             if !wanted.accepts_earlier {
                 return Err(Failure::error(format!(
                     "the latest state cannot be restored: {reason}. Add --accept-earlier to restore revision {revision}"

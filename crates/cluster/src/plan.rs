@@ -1,0 +1,289 @@
+//! Plan, then apply (ADR 51).
+//!
+//! A command first builds a [`Plan`]: it reads the host and the cluster, and makes every check that needs no change. The plan lists
+//! its [`Steps`], which are only values until all of them are listed. `--dry-run` prints that list; a real run applies it.
+
+use std::collections::HashMap;
+
+use futures_util::future::LocalBoxFuture;
+
+use super::host::{Host, Outcome};
+use super::service::{self, AGENT, MEMBER, SOCKET};
+use super::settings::Changes;
+use etcd_config::SETTINGS_FILE;
+use etcd_pki::{PkiState, files};
+
+/// The decisions of a command, after its checks have passed.
+pub(super) trait Plan {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome;
+}
+
+pub(super) fn execute<'a>(
+    host: &'a Host,
+    plan: impl Future<Output = Outcome<impl Plan>> + 'a,
+) -> Action<'a> {
+    let plan = Box::pin(plan);
+    Box::pin(async move {
+        let plan = plan.await?;
+        let mut steps = Steps::new(host);
+        plan.list(host, &mut steps)?;
+        if host.is_dry_run() {
+            steps.preview().await
+        } else {
+            steps.apply().await
+        }
+    })
+}
+
+pub(super) type Action<'a> = LocalBoxFuture<'a, Outcome>;
+
+/// Steps on units do nothing if the unit is in that state by then.
+enum Step<'a> {
+    Enable(&'static str, bool),
+    Start(&'static str),
+    Stop(&'static str),
+    StartMember,
+    StopMember,
+    /// An action, and the changes that it is expected to report.
+    Run(Vec<String>, Action<'a>),
+    /// From here on, a running member has outdated settings.
+    Outdated,
+    Conclude(Action<'a>),
+    Guarded(Steps<'a>, Box<dyn FnOnce(Action<'a>) -> Action<'a> + 'a>),
+}
+
+pub(super) struct Steps<'a> {
+    pub(super) host: &'a Host,
+    list: Vec<Step<'a>>,
+}
+
+impl<'a> Steps<'a> {
+    pub(super) fn new(host: &'a Host) -> Self {
+        let list = Vec::new();
+        Self { host, list }
+    }
+
+    /// `what` is in the imperative.
+    pub(super) fn change(
+        &mut self,
+        what: impl Into<String>,
+        action: impl Future<Output = Outcome> + 'a,
+    ) {
+        let what = what.into();
+        self.expect([what.clone()], self.host.step(what, Box::pin(action)));
+    }
+
+    /// An action that reports its changes itself, because they depend on what the steps before it have done.
+    pub(super) fn expect(
+        &mut self,
+        changes: impl IntoIterator<Item = String>,
+        action: impl Future<Output = Outcome> + 'a,
+    ) {
+        let changes = changes.into_iter().collect();
+        self.list.push(Step::Run(changes, Box::pin(action)));
+    }
+
+    /// A wait, an entry in the journal, or a result that only a real run has.
+    pub(super) fn then(&mut self, action: impl Future<Output = Outcome> + 'a) {
+        self.expect([], action);
+    }
+
+    /// Runs in a dry run too: reports the result, or executes a further plan.
+    pub(super) fn conclude(&mut self, action: impl Future<Output = Outcome> + 'a) {
+        self.list.push(Step::Conclude(Box::pin(action)));
+    }
+
+    /// A line of the result that only holds after a real run.
+    pub(super) fn confirm(&mut self, line: impl Into<String>) {
+        let (host, line) = (self.host, line.into());
+        self.then(async move { Ok(host.report.line(line)) });
+    }
+
+    /// A note that only holds if the steps before it succeed.
+    pub(super) fn note(&mut self, note: &'static str) {
+        let host = self.host;
+        self.conclude(async move { Ok(host.report.note(note)) });
+    }
+
+    /// Steps that are applied by `guard`, such as under a lock.
+    pub(super) fn guarded(
+        &mut self,
+        steps: Self,
+        guard: impl FnOnce(Action<'a>) -> Action<'a> + 'a,
+    ) {
+        self.list.push(Step::Guarded(steps, Box::new(guard)));
+    }
+
+    /// If one of the steps fails, applies `rollback` and adds `result` to the error.
+    pub(super) fn attempt(&mut self, steps: Self, rollback: Self, result: &'static str) {
+        self.guarded(steps, move |steps| {
+            Box::pin(async move {
+                let Err(error) = steps.await else {
+                    return Ok(());
+                };
+                Err(match rollback.apply().await {
+                    Ok(()) => format!("{error}\n{result}").into(),
+                    Err(cause) => format!("{error}\nThe rollback failed too: {cause}").into(),
+                })
+            })
+        });
+    }
+
+    pub(super) fn append(&mut self, mut steps: Self) {
+        self.list.append(&mut steps.list);
+    }
+
+    pub(super) fn set_enabled(&mut self, unit: &'static str, enabled: bool) {
+        self.list.push(Step::Enable(unit, enabled));
+    }
+
+    pub(super) fn start(&mut self, unit: &'static str) {
+        self.list.push(Step::Start(unit));
+    }
+
+    pub(super) fn stop(&mut self, unit: &'static str) {
+        self.list.push(Step::Stop(unit));
+    }
+
+    pub(super) fn wait_for(&mut self, unit: &'static str) {
+        self.then(self.host.wait_for(unit));
+    }
+
+    /// Restarts it if its settings are outdated.
+    pub(super) fn start_member(&mut self) {
+        self.list.push(Step::StartMember);
+    }
+
+    pub(super) fn stop_member(&mut self) {
+        self.list.push(Step::StopMember);
+    }
+
+    pub(super) fn run_agent(&mut self) {
+        self.set_enabled(AGENT, true);
+        self.start(AGENT);
+        self.wait_for(AGENT);
+    }
+
+    pub(super) fn announce(&mut self) {
+        self.then(self.host.announce());
+    }
+
+    pub(super) fn change_pki(
+        &mut self,
+        what: impl Into<String>,
+        change: impl Fn(&mut PkiState) + 'a,
+    ) {
+        // An earlier step may create or repair it.
+        let state = self.host.store.load().ok().flatten();
+        let has_effect = state.is_none_or(|mut state| {
+            let before = state.registry.clone();
+            change(&mut state);
+            state.registry != before
+        });
+        let what = what.into();
+        let expected = has_effect.then(|| what.clone());
+        self.expect(expected, self.host.change_pki(what, change));
+    }
+
+    /// Validates settings, and returns whether they differ. `restart`: whether a running member needs them.
+    pub(super) fn configure(&mut self, changes: Changes, restart: bool) -> Outcome<bool> {
+        let host = self.host;
+        let expected = host.edit_settings(&changes)?.summary();
+        let differs = expected.is_some();
+        self.expect(expected, async move {
+            host.configure(&changes, restart).await.map(drop)
+        });
+        self.list
+            .extend((differs && restart).then_some(Step::Outdated));
+        Ok(differs)
+    }
+
+    /// Runs the member with new settings, and returns whether they differ. If it `is_serving` and fails with them, it gets the
+    /// earlier ones back.
+    pub(super) fn reconfigure(&mut self, changes: Changes, is_serving: bool) -> Outcome<bool> {
+        let host = self.host;
+        let (mut steps, mut rollback) = (Self::new(host), Self::new(host));
+        let differs = steps.configure(changes, true)?;
+        steps.start_member();
+        steps.wait_for(MEMBER);
+        if !(differs && is_serving) {
+            self.append(steps);
+            return Ok(differs);
+        }
+        let earlier = files::read(&host.path(SETTINGS_FILE))?.unwrap_or_default();
+        rollback.change(format!("roll back {SETTINGS_FILE}"), async move {
+            host.request_restart()?;
+            host.replace_file(SETTINGS_FILE, &earlier, 0o640)
+        });
+        rollback.start_member();
+        rollback.wait_for(MEMBER);
+        self.attempt(steps, rollback, "The member runs with its earlier settings");
+        Ok(true)
+    }
+
+    fn apply(self) -> Action<'a> {
+        let Self { host, list } = self;
+        Box::pin(async move {
+            for step in list {
+                match step {
+                    Step::Enable(unit, enabled) => host.set_enabled(unit, enabled).await?,
+                    Step::Start(unit) => host.start(unit).await?,
+                    Step::Stop(unit) => host.stop(unit).await?,
+                    Step::StartMember => host.start_member().await?,
+                    Step::StopMember => host.stop_member().await?,
+                    Step::Run(_, action) | Step::Conclude(action) => action.await?,
+                    Step::Guarded(steps, guard) => guard(steps.apply()).await?,
+                    Step::Outdated => {}
+                }
+            }
+            Ok(())
+        })
+    }
+
+    async fn preview(self) -> Outcome {
+        let (report, mut is_outdated) = (&self.host.report, self.host.needs_restart()?);
+        let (mut started, mut enabled) = (HashMap::new(), HashMap::new());
+        let mut pending: Vec<_> = self.list.into_iter().rev().collect();
+        while let Some(step) = pending.pop() {
+            match step {
+                Step::Enable(unit, wanted) => {
+                    let actual = service::is_enabled(unit).await?;
+                    if enabled.insert(unit, wanted).unwrap_or(actual) != wanted {
+                        let verb = if wanted { "enable" } else { "disable" };
+                        report.step(format!("{verb} {unit}"));
+                    }
+                }
+                Step::Start(unit) | Step::Stop(unit) => {
+                    let wanted = matches!(step, Step::Start(_));
+                    let actual = service::is_started(unit).await?;
+                    if started.insert(unit, wanted).unwrap_or(actual) != wanted {
+                        let verb = if wanted { "start" } else { "stop" };
+                        report.step(format!("{verb} {unit}"));
+                    }
+                }
+                Step::StartMember if is_outdated => {
+                    pending.extend([Step::StartMember, Step::StopMember]);
+                }
+                Step::StartMember => {
+                    pending.push(Step::Start(MEMBER));
+                    let actual = service::is_started(MEMBER).await?;
+                    if !started.get(MEMBER).unwrap_or(&actual)
+                        && service::is_enabled(SOCKET).await?
+                    {
+                        pending.push(Step::Start(SOCKET));
+                    }
+                    pending.push(Step::Enable(MEMBER, true));
+                }
+                Step::StopMember => {
+                    is_outdated = false;
+                    pending.extend([Step::Stop(MEMBER), Step::Stop(SOCKET)]);
+                }
+                Step::Outdated => is_outdated = true,
+                Step::Run(changes, _) => changes.into_iter().for_each(|what| report.step(what)),
+                Step::Conclude(action) => action.await?,
+                Step::Guarded(steps, _) => pending.extend(steps.list.into_iter().rev()),
+            }
+        }
+        Ok(())
+    }
+}

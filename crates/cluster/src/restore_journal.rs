@@ -1,0 +1,115 @@
+//! The record of this host's latest restore, by which a repeated command resumes it, or does nothing.
+//!
+//! Earlier releases read and write the same entry, without [`Progress::details`] and [`Progress::previous`].
+
+use serde::{Deserialize, Serialize};
+
+use super::host::{Host, Outcome};
+
+const JOURNAL: &str = "restore";
+/// The journal entry with the tokens of all restores on this host.
+const TOKENS: &str = "restored";
+
+#[derive(Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub(super) enum Phase {
+    Begun,
+    /// The restored data is complete, next to the old.
+    Staged,
+    /// The old data has been set aside.
+    Vacated,
+    Done,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Progress {
+    /// The arguments as they were given.
+    pub(super) source: Vec<String>,
+    /// The SHA-256 of the snapshot file, if one is restored.
+    pub(super) sha256: Option<String>,
+    pub(super) alone: bool,
+    /// Unique to this restore. It determines the cluster ID, so members that missed the restore are rejected.
+    pub(super) token: String,
+    /// Whether the restore began on this member.
+    pub(super) is_first: bool,
+    /// `name=url,…` of the restored cluster.
+    pub(super) cluster: String,
+    /// The units to start again.
+    pub(super) units: Vec<String>,
+    pub(super) phase: Phase,
+    /// What the other members have to run.
+    pub(super) command: Option<String>,
+    pub(super) time: i64,
+    pub(super) details: Option<Details>,
+    /// The restore that the old data is from, until that is set aside.
+    pub(super) previous: Option<Box<Progress>>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Details {
+    pub(super) state: RestoredState,
+    pub(super) bump_revision: Option<u64>,
+    pub(super) again: bool,
+    /// Index and term of the old data's last entry when the restored data was staged.
+    pub(super) last_entry: Option<(u64, u64)>,
+}
+
+/// What is restored, however the arguments spell it.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) enum RestoredState {
+    File { sha256: String },
+    Archived { timeline: String, point: Point },
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) enum Point {
+    Millisecond(i64),
+    Revision(i64),
+    Index(u64),
+    /// The latest state, with the last entry that the timeline had.
+    End(u64),
+}
+
+impl Progress {
+    /// The last restore that has replaced the data: this one, or the one before it.
+    pub(super) fn completed(self) -> Option<Self> {
+        if self.phase >= Phase::Vacated {
+            Some(self)
+        } else {
+            self.previous.map(|previous| *previous)
+        }
+    }
+
+    pub(super) fn advance(&mut self, host: &Host, phase: Phase) -> Outcome {
+        self.phase = phase;
+        if phase >= Phase::Vacated {
+            self.previous = None;
+        }
+        host.write_journal(JOURNAL, self)?;
+        let mut tokens = tokens(host)?;
+        if phase >= Phase::Vacated && !tokens.contains(&self.token) {
+            tokens.push(self.token.clone());
+            host.write_journal(TOKENS, &tokens)?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn latest(host: &Host) -> Outcome<Option<Progress>> {
+    host.read_journal(JOURNAL)
+}
+
+pub(super) fn completed(host: &Host) -> Outcome<Option<Progress>> {
+    Ok(latest(host)?.and_then(Progress::completed))
+}
+
+pub(super) fn tokens(host: &Host) -> Outcome<Vec<String>> {
+    Ok(host.read_journal(TOKENS)?.unwrap_or_default())
+}
+
+/// Ends an unfinished restore, so that no later command resumes it. It is forgotten unless it has replaced the data.
+pub(super) fn abandon(host: &Host) -> Outcome {
+    match completed(host)? {
+        Some(mut completed) => completed.advance(host, Phase::Done),
+        None => host.clear_journal(JOURNAL),
+    }
+}

@@ -1,0 +1,337 @@
+//! What `etcd cluster restore` restores, and the checks of it that need no replay.
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use sha2::{Digest, Sha256};
+
+use super::arguments::Restore;
+use super::backup::ARCHIVER;
+use super::host::{Host, Outcome};
+use super::restore_journal::{Point, Progress, RestoredState};
+use super::service;
+use etcd_archive::{Archive, Coverage, RecoveryError, RecoveryOptions, Target, parse_time};
+use etcd_base::types::ClusterId;
+use etcd_cli::exit::Failure;
+use etcd_config::Config;
+use etcd_ctl::archive_keys::{ReaderKeys, identity_argument};
+use etcd_ctl::latest_state::{ARCHIVER_LAG_MAX, MemberRevision};
+use etcd_ctl::recovery_flags;
+use etcd_ctl::scratch::private_scratch;
+use etcd_utl::BUMP_MARGIN;
+use etcd_utl::restore::{RestorePoint, snapshot_revision};
+
+/// Interval between listings while an archiver may still be sending the target.
+const LISTING_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct RestoreSource {
+    pub(super) point: RestorePoint,
+    pub(super) keys: ReaderKeys,
+    /// As they were given; the first names the file or the location.
+    pub(super) arguments: Vec<String>,
+    pub(super) sha256: Option<String>,
+}
+
+pub(super) struct FoundState {
+    pub(super) state: RestoredState,
+    /// Includes the revision of that state.
+    pub(super) revisions: RangeInclusive<i64>,
+    /// The size of the snapshot, if it is known.
+    pub(super) bytes: Option<u64>,
+    /// The cluster in this host's own archive, if the latest state is restored from that.
+    predecessor: Option<ClusterId>,
+}
+
+impl FoundState {
+    /// A restored member continues its host's archive even if it was restored from elsewhere, so its writes are later ones.
+    pub(super) fn as_successor(&self, member: MemberRevision) -> MemberRevision {
+        let predecessor = self.predecessor.filter(|_| member.revision >= BUMP_MARGIN);
+        MemberRevision {
+            origin: predecessor.or(member.origin),
+            ..member
+        }
+    }
+}
+
+impl RestoreSource {
+    pub(super) fn new(host: &Host, options: &Restore) -> Outcome<Self> {
+        let variables = host.backup_variables()?;
+        Ok(Self {
+            arguments: arguments(host, options)?,
+            point: point(host, options)?,
+            sha256: checksum(options)?,
+            keys: ReaderKeys::new(&options.identity, options.allow_unencrypted, &variables)?,
+        })
+    }
+
+    pub(super) fn target(&self) -> Option<Target> {
+        match &self.point {
+            RestorePoint::File(_) => None,
+            RestorePoint::Archive { wanted, .. } => Some(wanted.target),
+        }
+    }
+
+    /// Whether the arguments are those of an earlier restore. A file is identified by its checksum.
+    pub(super) fn has_arguments_of(&self, earlier: &Progress) -> bool {
+        self.sha256 == earlier.sha256 && (self.sha256.is_some() || self.arguments == earlier.source)
+    }
+
+    /// For such arguments: the time that they named then, if that is another one now.
+    pub(super) fn former_time(&self, earlier: &Progress, options: &Restore) -> Option<Timestamp> {
+        let (Target::Time(time), at) = (self.target()?, options.at.as_ref()?) else {
+            return None;
+        };
+        let former = match earlier.details.as_ref().map(|details| &details.state) {
+            Some(RestoredState::Archived {
+                point: Point::Millisecond(former),
+                ..
+            }) => Timestamp::from_millisecond(*former).ok()?,
+            _ => {
+                let then = Timestamp::from_second(earlier.time.saturating_add(1)).ok()?;
+                parse_time(at, &then.to_zoned(TimeZone::system())).unwrap_or(then)
+            }
+        };
+        (former.as_millisecond() != time.as_millisecond()).then_some(former)
+    }
+
+    /// For `--prepare`, which has no recovery target.
+    pub(super) async fn check_readable(&self, host: &Host, config: &Config) -> Outcome {
+        let archive = match &self.point {
+            RestorePoint::File(path) => return self.find_file(host, config, path).map(drop),
+            RestorePoint::Archive { location, .. } => self.open(host, location).await?,
+        };
+        // The recovery target may need only an earlier key.
+        let snapshots = archive
+            .catalog
+            .timelines
+            .iter()
+            .flat_map(|it| &it.snapshots);
+        let keys: Vec<_> = snapshots.map(|it| it.keys).collect();
+        if let Some(Some(newest)) = keys.last()
+            && !archive.keyring.can_read(Some(*newest))
+        {
+            let missing = format!(
+                "its latest state needs {}, which is missing: pass its file with --identity",
+                newest.describe()
+            );
+            if !keys.iter().any(|keys| archive.keyring.can_read(*keys)) {
+                return Err(format!("this host cannot read the archive: {missing}").into());
+            }
+            host.report.note(format!(
+                "this host can only read a part of the archive: {missing}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Fails unless the source has the state. `member`: this host's, whose writes the latest state must include.
+    pub(super) async fn find(
+        &self,
+        host: &Host,
+        config: &Config,
+        member: Option<&MemberRevision>,
+    ) -> Outcome<FoundState> {
+        let (location, wanted) = match &self.point {
+            RestorePoint::File(path) => return self.find_file(host, config, path),
+            RestorePoint::Archive { location, wanted } => (location, wanted),
+        };
+        let is_own = host
+            .backup_location()?
+            .is_some_and(|own| Path::new(&own) == Path::new(location));
+        let has_archiver = is_own && service::is_started(ARCHIVER).await?;
+        let began = Instant::now();
+        loop {
+            let archive = self.open(host, location).await?;
+            let error = match find_archived(&archive, wanted, member, is_own).await {
+                Err(RecoveryError::NotCovered(error)) => error,
+                found => return Ok(found?),
+            };
+            if began.elapsed() >= ARCHIVER_LAG_MAX.min(host.timeout())
+                || !may_arrive(&archive, wanted.target, has_archiver)
+            {
+                return Err(error.into());
+            }
+            host.report
+                .waiting("for the archiver to send the latest changes".to_owned());
+            tokio::time::sleep(LISTING_INTERVAL).await;
+        }
+    }
+
+    async fn open(&self, host: &Host, location: &str) -> Outcome<Archive> {
+        let variables = host.backup_variables()?;
+        let archive = recovery_flags::open_location(location, &variables, &self.keys).await;
+        let archive = archive
+            .map_err(|error| format!("this host cannot read the archive: {}", message(error)))?;
+        if archive.catalog.timelines.is_empty() {
+            return Err("this host cannot read the archive: there is none at that location. Check the path, and that it is mounted".into());
+        }
+        Ok(archive)
+    }
+
+    fn find_file(&self, host: &Host, config: &Config, path: &Path) -> Outcome<FoundState> {
+        let member_dir = config.member.member_dir();
+        let directory = member_dir.ancestors().skip(1).find(|path| path.is_dir());
+        let scratch = self
+            .keys
+            .needs_decryption(path)?
+            .then(|| private_scratch(directory.unwrap_or(&host.root)));
+        let scratch = scratch.transpose().map_err(message)?;
+        let plaintext = scratch
+            .as_ref()
+            .map(|scratch| self.keys.plaintext(path, scratch.path()));
+        let revision = snapshot_revision(plaintext.transpose()?.as_deref().unwrap_or(path))?;
+        Ok(FoundState {
+            state: RestoredState::File {
+                sha256: self.sha256.clone().unwrap_or_default(),
+            },
+            revisions: revision..=revision,
+            // That of upstream etcd includes free pages.
+            bytes: None,
+            predecessor: None,
+        })
+    }
+}
+
+async fn find_archived(
+    archive: &Archive,
+    wanted: &RecoveryOptions,
+    member: Option<&MemberRevision>,
+    is_own: bool,
+) -> Result<FoundState, RecoveryError> {
+    let Coverage {
+        timeline,
+        snapshot,
+        revisions,
+    } = archive.coverage(wanted).await?;
+    let (cluster_id, highest) = (timeline.id.cluster_id, *revisions.end());
+    let point = match wanted.target {
+        Target::Latest => Point::End(timeline.last_index()),
+        Target::Revision(revision) => Point::Revision(revision),
+        Target::Time(time) => Point::Millisecond(time.as_millisecond()),
+        Target::Index(index) => Point::Index(index),
+    };
+    let found = FoundState {
+        state: RestoredState::Archived {
+            timeline: timeline.id.to_string(),
+            point,
+        },
+        revisions,
+        bytes: snapshot.proof.map(|(_, bytes)| bytes),
+        predecessor: is_own.then_some(cluster_id),
+    };
+    let selector = wanted.selector.as_deref();
+    let member = member.filter(|member| member.is_selected(&archive.catalog, selector));
+    if let (Some(member), Target::Latest, false) = (member, wanted.target, wanted.accepts_earlier)
+        && found
+            .as_successor(member.clone())
+            .is_later_than(cluster_id, highest, BUMP_MARGIN)
+    {
+        let reason = member.shortfall(highest, timeline.ends().unwrap_or_default());
+        return Err(RecoveryError::NotCovered(format!(
+            "the latest state cannot be restored: {reason}. Add --accept-earlier to restore revision {highest}"
+        )));
+    }
+    Ok(found)
+}
+
+/// Whether the target is after the end of an archive that is being written, here or on another host.
+fn may_arrive(archive: &Archive, target: Target, has_archiver: bool) -> bool {
+    let Some(newest) = archive.catalog.timelines.last() else {
+        return false;
+    };
+    let is_recent =
+        |time: Timestamp| Timestamp::now().duration_since(time).unsigned_abs() < ARCHIVER_LAG_MAX;
+    let is_after = match target {
+        Target::Latest => true,
+        Target::Revision(revision) => revision > newest.highest_revision(),
+        Target::Time(time) => newest
+            .ends()
+            .is_none_or(|ends| time.as_second() + 1 >= ends.as_second()),
+        Target::Index(index) => index > newest.last_index(),
+    };
+    (is_after || newest.snapshots.is_empty())
+        && (has_archiver || newest.ends().is_some_and(is_recent))
+}
+
+pub(super) fn key_arguments(options: &Restore) -> Vec<String> {
+    let identities = options.identity.iter().map(|it| identity_argument(it));
+    let flag = options
+        .allow_unencrypted
+        .then(|| "--allow-unencrypted".to_owned());
+    identities.chain(flag).collect()
+}
+
+pub(super) fn message(failure: Failure) -> String {
+    failure.message.unwrap_or_default()
+}
+
+/// The SHA-256 of the snapshot file, which must be that of the first member's.
+fn checksum(options: &Restore) -> Outcome<Option<String>> {
+    let Some(path) = &options.snapshot else {
+        return Ok(None);
+    };
+    let mut hasher = Sha256::new();
+    let hashed =
+        std::fs::File::open(path).and_then(|mut file| std::io::copy(&mut file, &mut hasher));
+    hashed.map_err(|error| format!("read {path}: {error}"))?;
+    let found = hex::encode(hasher.finalize());
+    match &options.sha256 {
+        Some(expected) if !expected.eq_ignore_ascii_case(&found) => {
+            Err(format!("{path} is not the snapshot that the first member has restored (its SHA-256 is {found}): copy it again").into())
+        }
+        _ => Ok(Some(found)),
+    }
+}
+
+fn snapshot_path(file: &str) -> Outcome<String> {
+    let path = std::fs::canonicalize(file).map_err(|error| format!("open {file}: {error}"))?;
+    Ok(path
+        .to_str()
+        .ok_or("the snapshot's path is not UTF-8")?
+        .to_owned())
+}
+
+fn location(host: &Host, options: &Restore) -> Outcome<String> {
+    let from = options.from.clone().or(host.backup_location()?);
+    Ok(from.ok_or(
+        "pass --from or a snapshot file: ETCD_BACKUP_TO is not set in /etc/etcd/backup.conf",
+    )?)
+}
+
+fn point(host: &Host, options: &Restore) -> Outcome<RestorePoint> {
+    if let Some(file) = &options.snapshot {
+        return Ok(RestorePoint::File(snapshot_path(file)?.into()));
+    }
+    let target = recovery_flags::target(options.at.as_deref(), options.revision, options.index);
+    let wanted = RecoveryOptions {
+        target: target.map_err(message)?,
+        selector: options.timeline.clone().filter(|it| !it.is_empty()),
+        accepts_earlier: options.accept_earlier,
+    };
+    Ok(RestorePoint::Archive {
+        location: location(host, options)?,
+        wanted,
+    })
+}
+
+fn arguments(host: &Host, options: &Restore) -> Outcome<Vec<String>> {
+    if let Some(file) = &options.snapshot {
+        return Ok(vec![snapshot_path(file)?]);
+    }
+    let from = location(host, options)?;
+    let number = |it: Option<u64>| it.map(|it| it.to_string());
+    let flags = [
+        ("from", Some(from)),
+        ("at", options.at.clone()),
+        ("revision", number(options.revision)),
+        ("index", number(options.index)),
+        ("chain", options.timeline.clone()),
+    ];
+    Ok(flags
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("--{name}={}", value?)))
+        .collect())
+}

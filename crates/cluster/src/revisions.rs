@@ -1,0 +1,67 @@
+//! The highest revision that clients may have seen, which `restore` and `recover` must exceed.
+
+use super::backup::{self, LISTING_TIMEOUT};
+use super::data;
+use super::host::{Host, Outcome};
+use super::service::{self, MEMBER};
+use etcd_archive::Timeline;
+use etcd_config::Config;
+use etcd_ctl::latest_state::{MemberRevision, reachable_members};
+use etcd_utl::{applied_revision, database_revision};
+
+/// The journal entry with the highest revision to which a command has raised this host's data. It outlasts that data.
+const JOURNAL: &str = "revision";
+
+/// `None`: this host's member neither responds nor has a readable database.
+pub(super) async fn of_member(host: &Host, config: &Config) -> Outcome<Option<MemberRevision>> {
+    if service::is_started(MEMBER).await? {
+        let cluster_id = data::metadata(config).map(|metadata| metadata.cluster_id);
+        let members = Box::pin(reachable_members(&host.backup_variables()?)).await;
+        let own = members
+            .into_iter()
+            .filter(|member| Some(member.cluster_id) == cluster_id);
+        if let Some(own) = own.max_by_key(|member| member.revision) {
+            return Ok(Some(own));
+        }
+    }
+    Ok(of_data(config))
+}
+
+pub(super) fn of_data(config: &Config) -> Option<MemberRevision> {
+    applied_revision(&config.member.member_dir(), &config.member.wal_dir())
+}
+
+/// According to this host's earlier data and its archive.
+pub(super) async fn of_history(host: &Host, config: &Config) -> Outcome<i64> {
+    let recorded = host.read_journal(JOURNAL)?;
+    // Earlier releases kept no record, and leaving a cluster removes it.
+    let local = recorded.or_else(|| {
+        let earlier = data::earlier(&config.member.member_dir());
+        earlier
+            .iter()
+            .filter_map(|path| database_revision(path))
+            .max()
+    });
+    let mut archived = None;
+    if let Some(location) = host.backup_location()? {
+        let timeout = LISTING_TIMEOUT.min(host.timeout());
+        match backup::catalog(&location, &host.backup_variables()?, timeout).await {
+            Ok(catalog) => {
+                archived = catalog
+                    .timelines
+                    .iter()
+                    .map(Timeline::highest_revision)
+                    .max()
+            }
+            Err(error) => host.report.note(format!(
+                "the new revision is not compared with those in this host's archive: {error}"
+            )),
+        }
+    }
+    Ok(local.max(archived).unwrap_or(0))
+}
+
+pub(super) fn record(host: &Host, revision: i64) -> Outcome {
+    let highest = host.read_journal(JOURNAL)?.unwrap_or(0).max(revision);
+    host.write_journal(JOURNAL, &highest)
+}

@@ -1,0 +1,603 @@
+//! A seeded operator on up to three hosts, who runs, repeats, mistypes and interrupts `etcd cluster` commands.
+//!
+//! After every event, the cluster must have exactly the keys that the model has, and the next write must get a revision that no client
+//! has seen. At the end, the manual's restore must work. `OPERATOR_SEEDS=0..200` selects seeds, of which `OPERATOR_RUNS` run at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{Rng, SeedableRng};
+use serde_json::Value;
+
+use super::host::{Host, text};
+use super::{INIT, token};
+use crate::failover::wait_for;
+
+type Event = (&'static str, fn(&mut Operator));
+/// Shuffled and dealt to three consecutive seeds, so that these have all events.
+const EVENTS: [Event; 12] = [
+    ("restore a time", Operator::restore_time),
+    ("restore a file", Operator::restore_file),
+    ("restore the latest state", Operator::restore_latest),
+    ("repeat", Operator::repeat),
+    ("mistype", Operator::mistype),
+    ("restore a corrupt archive", Operator::restore_corrupt),
+    ("abandon a restore", Operator::abandon),
+    ("recover", Operator::recover),
+    ("rebuild all hosts", Operator::rebuild),
+    ("move the archive", Operator::move_archive),
+    ("join", Operator::join),
+    ("leave", Operator::leave),
+];
+const ARCHIVER: &str = "etcd-backup.service";
+
+/// A state that is in an archive and in a snapshot file.
+#[derive(Clone)]
+struct Backup {
+    keys: BTreeSet<String>,
+    time: Timestamp,
+    revision: i64,
+    archive: PathBuf,
+    file: PathBuf,
+}
+
+/// The restore that the cluster's data comes from.
+#[derive(Clone)]
+struct Restore {
+    first: usize,
+    /// Arguments that name the same state.
+    spellings: Vec<String>,
+}
+
+struct Operator {
+    seed: u64,
+    random: StdRng,
+    /// The members. The first has an archiver.
+    hosts: Vec<Host>,
+    shared: tempfile::TempDir,
+    archive: String,
+    keys: BTreeSet<String>,
+    seen: i64,
+    backups: Vec<Backup>,
+    last: Option<Restore>,
+    /// The commands that restores have printed for the other members.
+    printed: Vec<String>,
+    /// Makes names unique.
+    serial: usize,
+    reached: Vec<&'static str>,
+}
+
+impl Operator {
+    fn live(seed: u64) -> Vec<&'static str> {
+        let mut operator = Self {
+            seed,
+            random: StdRng::seed_from_u64(seed),
+            hosts: Vec::new(),
+            shared: tempfile::tempdir().unwrap(),
+            archive: "archive".to_owned(),
+            keys: BTreeSet::new(),
+            seen: 0,
+            backups: Vec::new(),
+            last: None,
+            printed: Vec::new(),
+            serial: 0,
+            reached: Vec::new(),
+        };
+        operator.add_host();
+        operator.run(0, &operator.init());
+        operator.join();
+        operator.back_up();
+        [Self::restore_time, Self::restore_file][seed as usize % 2](&mut operator);
+        operator.check();
+        let mut events = EVENTS;
+        events.shuffle(&mut StdRng::seed_from_u64(seed / 3));
+        for (name, event) in events.chunks(4).nth(seed as usize % 3).unwrap() {
+            operator.reach(name);
+            event(&mut operator);
+            operator.check();
+        }
+        operator.restore_latest();
+        operator.check();
+        operator.reached
+    }
+
+    fn reach(&mut self, what: &'static str) {
+        println!("seed {}: {what}", self.seed);
+        self.reached.push(what);
+    }
+
+    fn name(&mut self, prefix: &str) -> String {
+        self.serial += 1;
+        format!("{prefix}{}", self.serial)
+    }
+
+    fn add_host(&mut self) -> usize {
+        let host = Host::new(&self.name("n"));
+        std::os::unix::fs::symlink(self.shared.path(), host.path("srv")).unwrap();
+        self.hosts.push(host);
+        self.hosts.len() - 1
+    }
+
+    fn backup_to(&self, host: usize) -> String {
+        format!(
+            "--backup-to {}",
+            self.hosts[host].path("srv").join(&self.archive).display()
+        )
+    }
+
+    fn init(&self) -> String {
+        format!("{INIT} {}", self.backup_to(0))
+    }
+
+    fn location(&self) -> PathBuf {
+        self.shared.path().join(&self.archive)
+    }
+
+    /// Runs a command to its end, perhaps after it has been killed once.
+    fn run(&mut self, host: usize, arguments: &str) -> Value {
+        println!("seed {}: host {host}: {arguments}", self.seed);
+        let (mut steps, is_interrupted) =
+            (self.random.random_range(1..8), self.random.random_bool(0.3));
+        let is_last = |_: &str| {
+            steps -= 1;
+            steps == 0
+        };
+        if is_interrupted {
+            match self.hosts[host].killed_after(arguments, is_last) {
+                Some(result) => return result,
+                None => self.reach("interruption"),
+            }
+        }
+        self.hosts[host].etcd(arguments)
+    }
+
+    fn client(&self, host: usize, arguments: &str) -> String {
+        wait_for("a quorum", || {
+            let output = self.hosts[host].etcdctl(arguments);
+            (!output.contains("Error") && !output.contains("\"level\"")).then_some(output)
+        })
+    }
+
+    /// The invariants. Also leaves a write that no later event may lose unasked.
+    fn check(&mut self) {
+        let (host, key) = (
+            self.random.random_range(0..self.hosts.len()),
+            self.name("k"),
+        );
+        let response: Value =
+            serde_json::from_str(&self.client(host, &format!("put {key} 1 -w json"))).unwrap();
+        let revision = response["header"]["revision"].as_i64().unwrap();
+        assert!(
+            revision > self.seen,
+            "revision {revision} repeats, after {}",
+            self.seen
+        );
+        self.seen = revision;
+        self.keys.insert(key);
+        let keys = self.client(0, "get k --prefix --keys-only");
+        let keys: BTreeSet<_> = keys.split_whitespace().map(str::to_owned).collect();
+        assert_eq!(
+            keys, self.keys,
+            "the cluster does not have the keys that the operator asked for"
+        );
+    }
+
+    /// Waits until the archive has every write.
+    fn flush(&mut self) {
+        self.hosts[0].etcd(&self.init());
+        self.hosts[0].systemctl(&format!("stop {ARCHIVER}"));
+        self.hosts[0].systemctl(&format!("start --no-block {ARCHIVER}"));
+        wait_for("the archiver", || {
+            let storage = etcd_archive::storage::open(
+                self.location().to_str().unwrap(),
+                &[],
+                std::sync::Arc::new(|_| {}),
+            )
+            .unwrap();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .build()
+                .unwrap();
+            let catalog = etcd_archive::Catalog::new(runtime.block_on(storage.list()).ok()?);
+            let newest = catalog.timelines.last()?;
+            (!newest.snapshots.is_empty() && newest.highest_revision() >= self.seen).then_some(())
+        });
+    }
+
+    fn back_up(&mut self) {
+        self.check();
+        let file = self.name("snapshot");
+        let file = self.shared.path().join(file);
+        self.hosts[0].etcdctl(&format!("snapshot save {}", file.display()));
+        // A whole second, after the time in the name of the archive's first snapshot.
+        let time = Timestamp::from_second(Timestamp::now().as_second() + 2).unwrap();
+        sleep(Timestamp::now().duration_until(time).unsigned_abs() + Duration::from_millis(100));
+        let (keys, revision, archive) = (self.keys.clone(), self.seen, self.location());
+        self.backups.push(Backup {
+            keys,
+            time,
+            revision,
+            archive,
+            file,
+        });
+        self.check();
+        self.flush();
+    }
+
+    fn backup(&mut self) -> Backup {
+        self.backups.choose(&mut self.random).unwrap().clone()
+    }
+
+    fn others(&self, first: usize) -> Vec<usize> {
+        (0..self.hosts.len())
+            .filter(|host| *host != first)
+            .collect()
+    }
+
+    fn prepare(&mut self, first: usize) {
+        for host in self.others(first) {
+            self.run(
+                host,
+                &format!(
+                    "cluster restore --prepare --from {}",
+                    self.location().display()
+                ),
+            );
+        }
+    }
+
+    fn follow(&mut self, first: usize, result: &Value) {
+        for host in self.others(first) {
+            let command = result["command"]
+                .as_str()
+                .unwrap()
+                .strip_prefix("etcd ")
+                .unwrap();
+            self.run(host, command);
+            self.printed.push(command.to_owned());
+        }
+    }
+
+    fn restart_all(&self) {
+        for host in &self.hosts {
+            host.systemctl("start --no-block etcd.service");
+        }
+        self.hosts[0].systemctl(&format!("start --no-block {ARCHIVER}"));
+    }
+
+    fn restore(&mut self, spellings: Vec<String>, keys: BTreeSet<String>) {
+        let first = self.random.random_range(0..self.hosts.len());
+        let again = if self.printed.is_empty() {
+            ""
+        } else {
+            "--again"
+        };
+        let source = spellings.choose(&mut self.random).unwrap();
+        self.prepare(first);
+        let result = self.run(first, &format!("cluster restore {source} {again}"));
+        self.follow(first, &result);
+        (self.keys, self.last) = (keys, Some(Restore { first, spellings }));
+    }
+
+    fn restore_time(&mut self) {
+        let Backup {
+            keys,
+            time,
+            revision,
+            archive,
+            ..
+        } = self.backup();
+        let targets = if self.random.random_bool(0.8) {
+            let date = time.strftime("%a %b %e %T UTC %Y");
+            vec![
+                format!("--at {time}"),
+                format!("--at @{}", time.as_second()),
+                format!("--at '{date}'"),
+            ]
+        } else {
+            vec![format!("--revision {revision}")]
+        };
+        let archive = archive.display();
+        let spellings = targets
+            .iter()
+            .flat_map(|target| ["", "/"].map(|end| format!("--from {archive}{end} {target}")));
+        self.restore(spellings.collect(), keys);
+    }
+
+    fn restore_file(&mut self) {
+        let Backup { keys, file, .. } = self.backup();
+        let copy = file.with_extension("copy");
+        fs::copy(&file, &copy).unwrap();
+        self.restore(
+            [file, copy].map(|path| path.display().to_string()).into(),
+            keys,
+        );
+    }
+
+    /// As in the manual. It may only fail if the archiver has not caught up, and never loses a write.
+    fn restore_latest(&mut self) {
+        let mut result = None;
+        if self.random.random_bool(0.3) {
+            self.prepare(0);
+            let output = self.hosts[0].run("cluster restore --dry-run --timeout 2s");
+            if output.status.success() {
+                result = Some(self.hosts[0].etcd("cluster restore"));
+            } else {
+                assert!(
+                    text(&output).contains("--accept-earlier"),
+                    "{}",
+                    text(&output)
+                );
+                self.reach("archive behind the member");
+                self.restart_all();
+            }
+        }
+        let result = result.unwrap_or_else(|| {
+            self.flush();
+            self.prepare(0);
+            self.run(0, "cluster restore")
+        });
+        self.follow(0, &result);
+        self.last = None;
+    }
+
+    /// The last restore with any spelling, while the others are stopped, and then a command that one has printed.
+    fn repeat(&mut self) {
+        if self.last.is_none() {
+            self.restore_time();
+            self.check();
+        }
+        let Restore { first, spellings } = self.last.clone().unwrap();
+        self.prepare(first);
+        let source = spellings.choose(&mut self.random).unwrap();
+        self.run(first, &format!("cluster restore {source}"));
+        self.restart_all();
+        let (host, command) = (
+            self.hosts.choose(&mut self.random).unwrap(),
+            self.printed.choose(&mut self.random).unwrap(),
+        );
+        let before = host.data_directories();
+        let output = host.run(command);
+        assert_eq!(
+            host.data_directories(),
+            before,
+            "{command}: {}",
+            text(&output)
+        );
+    }
+
+    fn mistype(&mut self) {
+        let Backup { file, time, .. } = self.backup();
+        let (cut, host) = (file.with_extension("cut"), &self.hosts[0]);
+        fs::write(&cut, &fs::read(&file).unwrap()[..8192]).unwrap();
+        let not_a_directory = host.path("srv").join(file.file_name().unwrap());
+        let typos = [
+            (
+                format!("{INIT} --backup-to {}", not_a_directory.display()),
+                "cannot archive to",
+            ),
+            (format!("{INIT} --backup-to s3:/bucket"), "must be an s3://"),
+            (
+                format!("{INIT} --metrics 127.0.0.1:{}", host.peer_port),
+                "correct --metrics",
+            ),
+            (
+                "cluster restore --at 2001-01-01T00:00:00Z".to_owned(),
+                "no snapshot before",
+            ),
+            (
+                format!("cluster restore --revision {}0 --timeout 1s", self.seen),
+                "is not in the archive",
+            ),
+            (
+                format!(
+                    "cluster restore --from {}x --at {time}",
+                    self.location().display()
+                ),
+                "cannot read the archive",
+            ),
+            (format!("cluster restore {}", cut.display()), "Error"),
+            (
+                format!(
+                    "cluster restore {} --again --bump-revision 1",
+                    file.display()
+                ),
+                "may have seen",
+            ),
+        ];
+        self.prepare(0);
+        for (command, reason) in typos {
+            let flag = *["", "--dry-run"].choose(&mut self.random).unwrap();
+            self.hosts[0].rejects(&format!("{command} {flag}"), reason);
+        }
+        self.restart_all();
+    }
+
+    /// Only the replay finds that, so the command rolls back. The restore before it must not be forgotten.
+    fn restore_corrupt(&mut self) {
+        let (
+            Backup {
+                archive, revision, ..
+            },
+            name,
+        ) = (self.backup(), self.name("corrupt"));
+        let copy = self.shared.path().join(name);
+        let entries = |path| {
+            fs::read_dir(path)
+                .unwrap()
+                .map(|entry| entry.unwrap().path())
+        };
+        for path in entries(archive.clone()).flat_map(entries) {
+            // Temporary files disappear.
+            let Ok(mut content) = fs::read(&path) else {
+                continue;
+            };
+            if path.extension().is_some_and(|extension| extension == "db") {
+                content.fill(0);
+            }
+            let path = copy.join(path.strip_prefix(&archive).unwrap());
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, content).unwrap();
+        }
+        let first = self.last.as_ref().map_or(0, |last| last.first);
+        self.prepare(first);
+        let output = self.hosts[first].run(&format!(
+            "cluster restore --again --from {} --revision {revision}",
+            copy.display()
+        ));
+        assert!(
+            !output.status.success() && text(&output).contains("The data is unchanged"),
+            "{}",
+            text(&output)
+        );
+        for host in self.others(first) {
+            self.hosts[host].systemctl("start --no-block etcd.service");
+        }
+        self.hosts[first].wait_ready();
+        self.repeat();
+    }
+
+    /// The cluster continues on its old data, so what was staged is outdated when the command is repeated.
+    fn abandon(&mut self) {
+        self.flush();
+        self.prepare(0);
+        let host = &self.hosts[0];
+        let (data, journal) = (
+            host.path("var/lib/etcd/member"),
+            host.path("var/lib/etcd-cluster/restore"),
+        );
+        let result = host.killed_after("cluster restore", |step| step.contains("restore the data"));
+        let progress: Value = serde_json::from_slice(&fs::read(journal).unwrap()).unwrap();
+        if progress["phase"] == "Staged" && data.exists() {
+            self.reach("outdated staged data");
+            self.restart_all();
+            self.check();
+            return self.restore_latest();
+        }
+        let result = result.unwrap_or_else(|| self.run(0, "cluster restore"));
+        self.follow(0, &result);
+        self.last = None;
+    }
+
+    fn keep_hosts(&mut self, count: usize) {
+        self.hosts.truncate(count);
+        self.last.take_if(|last| last.first >= count);
+    }
+
+    fn recover(&mut self) {
+        self.keep_hosts(1);
+        self.run(0, "cluster recover");
+        self.check();
+        assert_eq!(self.hosts[0].etcd("cluster recover")["changed"], false);
+    }
+
+    /// Provisioning repeats its command on a new host.
+    fn rebuild(&mut self) {
+        self.flush();
+        self.keep_hosts(0);
+        self.add_host();
+        self.hosts[0].rejects(&self.init(), "holds the archive of another cluster");
+        self.run(0, INIT);
+        let restore = format!("cluster restore --from {}", self.location().display());
+        self.run(0, &restore);
+        self.check();
+        self.run(0, &format!("{restore} --accept-earlier"));
+        self.run(0, &self.init());
+    }
+
+    fn move_archive(&mut self) {
+        let host = &self.hosts[0];
+        let settings = || fs::read(host.path("etc/etcd/backup.conf")).unwrap();
+        let before = settings();
+        let output = host.run(&format!(
+            "{INIT} --backup-to {}",
+            host.path("srv/unwritable").display()
+        ));
+        assert!(
+            !output.status.success() && settings() == before,
+            "{}",
+            text(&output)
+        );
+        assert_eq!(
+            host.systemctl(&format!("show --value --property ActiveState {ARCHIVER}")),
+            "active\n"
+        );
+        self.archive = self.name("archive");
+        self.run(0, &self.init());
+        self.back_up();
+    }
+
+    fn join(&mut self) {
+        let (invitation, host) = (self.hosts[0].etcd("cluster invite"), self.add_host());
+        let backup = self.random.random_bool(0.3).then(|| self.backup_to(host));
+        self.run(
+            host,
+            &format!(
+                "cluster join {} {}",
+                token(&invitation),
+                backup.unwrap_or_default()
+            ),
+        );
+    }
+
+    fn leave(&mut self) {
+        let last = self.hosts.len() - 1;
+        if last == 0 {
+            return self.hosts[0].rejects("cluster leave", "the only member");
+        }
+        self.run(last, "cluster leave");
+        self.keep_hosts(last);
+    }
+}
+
+#[test]
+fn an_operator_loses_no_write_and_repeats_no_revision() {
+    let variable = |name, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
+    let seeds = variable("OPERATOR_SEEDS", "0..3");
+    let (first, end) = seeds.split_once("..").unwrap();
+    let seeds = first.parse::<u64>().unwrap()..end.parse().unwrap();
+    let (pending, reached, failed) = (
+        Mutex::new(seeds.clone()),
+        Mutex::new(BTreeMap::new()),
+        Mutex::new(Vec::new()),
+    );
+    let next = || pending.lock().unwrap().next();
+    scope(|scope| {
+        for _ in 0..variable("OPERATOR_RUNS", "3").parse().unwrap() {
+            scope.spawn(|| {
+                while let Some(seed) = next() {
+                    let thread = std::thread::Builder::new().name(format!("seed {seed}"));
+                    let Ok(paths) = thread.spawn(move || Operator::live(seed)).unwrap().join()
+                    else {
+                        failed.lock().unwrap().push(seed);
+                        continue;
+                    };
+                    println!("seed {seed}: passed");
+                    for path in paths {
+                        *reached.lock().unwrap().entry(path).or_insert(0) += 1;
+                    }
+                }
+            });
+        }
+    });
+    let (reached, failed) = (reached.into_inner().unwrap(), failed.into_inner().unwrap());
+    println!("{reached:?}");
+    assert!(failed.is_empty(), "replay with OPERATOR_SEEDS: {failed:?}");
+    // These also depend on timing.
+    for (path, seeds_min) in [
+        ("interruption", 3),
+        ("outdated staged data", 60),
+        ("archive behind the member", 60),
+    ] {
+        assert!(
+            reached.contains_key(path) || seeds.end - seeds.start < seeds_min,
+            "no seed reaches: {path}"
+        );
+    }
+}
