@@ -28,6 +28,8 @@ pub(super) struct Lines<R = File> {
     pub(super) is_terminal: bool,
     /// Number of lines read.
     pub(super) count: usize,
+    /// Whether a read has met the end of input. If it returned a line, that was unterminated and may have been cut off.
+    pub(super) has_ended: bool,
 }
 
 impl Lines {
@@ -44,17 +46,20 @@ impl<R: Read> Lines<R> {
             input: BufReader::with_capacity(4096, input),
             is_terminal,
             count: 0,
+            has_ended: false,
         }
     }
 
     /// The next line without its line ending; `None` at the end of input.
     pub(super) fn next(&mut self) -> std::io::Result<Option<Vec<u8>>> {
         let mut line = Vec::new();
-        if self.input.read_until(b'\n', &mut line)? == 0 {
+        self.input.read_until(b'\n', &mut line)?;
+        let is_terminated = line.ends_with(b"\n");
+        self.has_ended |= !is_terminated;
+        if line.is_empty() {
             return Ok(None);
         }
         self.count += 1;
-        let is_terminated = line.ends_with(b"\n");
         if is_terminated {
             line.pop();
         }

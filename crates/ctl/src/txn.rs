@@ -1,5 +1,6 @@
 //! `txn`: reads three sections from standard input, each ended by an empty line: comparisons, requests to run if all of
 //! them hold, and requests to run otherwise. The end of a file also ends its last section, and those it lacks are empty.
+//! etcd rejects such input, which may have been cut off; earlier releases accepted it, so it gets a warning.
 
 use super::input::Lines;
 use super::print::eprint;
@@ -21,7 +22,8 @@ pub(super) static COMMAND: Command = Command {
     long: "Reads a transaction from standard input and executes it.
 
 It consists of three parts, each ended by an empty line: comparisons, requests to run if all of
-them hold, and requests to run otherwise. The end of a file ends its last part, too.
+them hold, and requests to run otherwise. Input that ends early gets a warning, and is rejected
+if its last line is a del without a newline.
 
 $ etcdctl txn -i
 compares:
@@ -59,6 +61,11 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     };
     let mut lines = Lines::open()?;
     let request = read(&mut lines, prompt)?;
+    if lines.has_ended {
+        eprint(
+            "Warning: standard input ends early and may have been cut off: end each of the three sections with an empty line",
+        );
+    }
     display.show(&client.txn(request, None).await?)
 }
 
@@ -67,11 +74,11 @@ fn read<R: Read>(
     prompt: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<pb::TxnRequest, Failure> {
     prompt("compares:")?;
-    let compare = section(lines, parse_compare)?;
+    let compare = section(lines, parse_compare, |_| false)?;
     prompt("success requests (get, put, del):")?;
-    let success = section(lines, parse_request)?;
+    let success = section(lines, parse_request, is_deletion)?;
     prompt("failure requests (get, put, del):")?;
-    let failure = section(lines, parse_request)?;
+    let failure = section(lines, parse_request, is_deletion)?;
     if lines.count == 0 {
         let text = "EOF: standard input is empty, `etcdctl txn --help` shows the expected format";
         return Err(Failure::new(code::INVALID_INPUT, text));
@@ -95,12 +102,20 @@ fn read<R: Read>(
 fn section<T, R: Read>(
     lines: &mut Lines<R>,
     parse: impl Fn(&[u8]) -> Result<T, Failure>,
+    needs_newline: fn(&T) -> bool,
 ) -> Result<Vec<T>, Failure> {
     let mut items = Vec::new();
     while let Some(line) = lines.next()? {
         match line.trim_ascii() {
             b"" => return Ok(items),
-            line => items.push(parse(line)?),
+            line => {
+                let item = parse(line)?;
+                if lines.has_ended && needs_newline(&item) {
+                    let what = "EOF: the last line may have been cut off; if it is complete, end it with a newline";
+                    return Err(invalid(what, line));
+                }
+                items.push(item);
+            }
         }
     }
     if lines.is_terminal {
@@ -108,6 +123,11 @@ fn section<T, R: Read>(
     } else {
         Ok(items)
     }
+}
+
+/// The start of a deletion is a valid deletion of other keys, and often of more.
+fn is_deletion(operation: &pb::RequestOp) -> bool {
+    matches!(operation.request, Some(Request::RequestDeleteRange(_)))
 }
 
 fn invalid(what: &str, line: &[u8]) -> Failure {
@@ -318,6 +338,30 @@ mod tests {
             Ok(())
         });
         assert_eq!(typed.unwrap_err().message.unwrap(), "EOF");
+    }
+
+    #[test]
+    fn input_that_is_cut_off_anywhere_is_noticed_and_deletes_no_other_keys() {
+        let whole = "mod(\"k\") > \"0\"\n\ndel --prefix /app/tmp/\nget k\n\n  de \"a b\"\r\n\n";
+        let deletions = |request: pb::TxnRequest| {
+            let all = request.success.into_iter().chain(request.failure);
+            all.filter(is_deletion).collect::<Vec<_>>()
+        };
+        let read = |text: &str| {
+            let mut lines = Lines::new(text.as_bytes(), false);
+            read(&mut lines, |_| Ok(())).map(|request| (deletions(request), lines.has_ended))
+        };
+        let (intended, has_ended) = read(whole).unwrap();
+        assert_eq!((intended.len(), has_ended), (2, false));
+        for text in (1..whole.len()).map(|length| &whole[..length]) {
+            match read(text) {
+                Ok((made, has_ended)) => {
+                    assert!(has_ended && intended.starts_with(&made), "{text:?}")
+                }
+                Err(_) => assert!(!text.ends_with('\n'), "{text:?}"),
+            }
+        }
+        assert_eq!(read("\ndel k").unwrap_err().code, code::INVALID_INPUT);
     }
 
     #[test]
