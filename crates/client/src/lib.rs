@@ -27,6 +27,7 @@ mod lease;
 mod locks;
 pub mod log;
 mod probe;
+pub mod read_ahead;
 mod request_body;
 mod session;
 mod tls;

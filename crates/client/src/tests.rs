@@ -521,6 +521,26 @@ async fn a_watch_resumes_behind_the_last_event() {
 }
 
 #[tokio::test]
+async fn a_watch_reads_ahead_of_its_consumer() {
+    let (script, client) = one().await;
+    let revisions: Vec<i64> = (2..1000).collect();
+    let mut responses = vec![created(1)];
+    responses.extend(revisions.iter().map(|revision| events(&[*revision], false)));
+    responses.push(Err(unavailable()));
+    script.streams.lock().push_back(responses);
+    let mut watcher = client.watch(Default::default()).await;
+    let resumed = async {
+        while script.start_revisions() != [0, 1000] {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), resumed)
+        .await
+        .unwrap();
+    assert_eq!(watched(&mut watcher, revisions.len()).await, revisions);
+}
+
+#[tokio::test]
 async fn a_watch_from_now_on_misses_nothing_before_its_first_event() {
     let (script, client) = one().await;
     script.streams.lock().extend([

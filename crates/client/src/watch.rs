@@ -4,24 +4,25 @@
 //! and a new stream registers the watcher from there, so events are neither lost nor repeated. Watchers are registered
 //! one at a time because the server's `created` responses do not identify the request.
 //!
-//! A watcher's channel is bounded. A consumer that falls behind stops the stream and, through HTTP/2 flow control, the
-//! server; nothing accumulates here.
+//! The task reads ahead of a slow consumer. Once a watcher's [`read_ahead`] channel is full, it stops the stream and, through
+//! HTTP/2 flow control, the server. A consumer that blocks its thread needs a runtime with a worker thread.
 
-use super::Client;
 use super::call::{Method, Repeat, is_final};
 use super::error::{Error, text};
-use etcd_base::pb::Event;
+use super::{Client, read_ahead};
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_base::pb::{Event, EventFields, KeyValueFields};
 use pb::WatchResponse;
 use pb::watch_request::RequestUnion;
+use prost::Message;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tonic::{Code, Status, Streaming};
 
-/// Responses buffered per consumer.
-const RESPONSES_MAX: usize = 128;
+/// The memory of an event besides its keys and values, at most.
+const DECODED_EVENT_BYTES: usize = size_of::<(Event, EventFields, [KeyValueFields; 2])>();
 
 /// Requests buffered for the stream.
 const REQUESTS_MAX: usize = 64;
@@ -60,13 +61,13 @@ pub struct WatchStream {
 
 /// The events of one watch. Dropping it ends the watch.
 pub struct Watcher {
-    responses: mpsc::Receiver<WatchResponse>,
+    responses: read_ahead::Receiver<WatchResponse>,
     /// Keeps the task alive.
     stream: WatchStream,
 }
 
 enum Command {
-    Watch(pb::WatchCreateRequest, mpsc::Sender<WatchResponse>),
+    Watch(pb::WatchCreateRequest, read_ahead::Sender<WatchResponse>),
     Progress,
 }
 
@@ -96,7 +97,7 @@ impl Client {
 impl WatchStream {
     /// Starts a watch. A start revision of 0 means from now on.
     pub async fn watch(&self, request: pb::WatchCreateRequest) -> Watcher {
-        let (sender, responses) = mpsc::channel(RESPONSES_MAX);
+        let (sender, responses) = read_ahead::channel();
         let watcher = Watcher {
             responses,
             stream: self.clone(),
@@ -132,7 +133,7 @@ struct Registration {
     request: pb::WatchCreateRequest,
     /// Its watch id on the current stream.
     id: Option<i64>,
-    responses: mpsc::Sender<WatchResponse>,
+    responses: read_ahead::Sender<WatchResponse>,
     /// The events of a response's first fragments.
     partial: Vec<Event>,
 }
@@ -331,8 +332,13 @@ impl Registration {
         if !response.canceled {
             self.request.start_revision = self.request.start_revision.max(seen + 1);
         }
+        self.send(response).await;
+    }
+
+    async fn send(&self, response: WatchResponse) {
+        let bytes = response.encoded_len() + response.events.capacity() * DECODED_EVENT_BYTES;
         // A dropped watcher is removed when the task is notified.
-        let _ = self.responses.send(response).await;
+        self.responses.send(response, bytes).await;
     }
 
     async fn end(self, error: Error) {
@@ -341,7 +347,7 @@ impl Registration {
             cancel_reason: error.to_string(),
             ..WatchResponse::default()
         };
-        let _ = self.responses.send(last).await;
+        self.send(last).await;
     }
 }
 

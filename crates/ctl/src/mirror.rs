@@ -7,8 +7,9 @@ use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::{EventFields, EventType, KeyValue, KeyValueFields};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
-use etcd_client::{Client, Error, TlsOptions};
+use etcd_client::{Client, Error, TlsOptions, Watcher, read_ahead};
 use pb::request_op::Request;
+use prost::Message;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -99,11 +100,16 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     };
     let work = async {
         let revision = if copies {
-            mirror.copy().await?
+            mirror.current_revision().await?
         } else {
             first_revision - 1
         };
-        mirror.follow(revision + 1).await.map_err(Failure::from)
+        // Before the copy, during which the source may be compacted.
+        let watcher = mirror.watch(revision + 1).await;
+        if copies {
+            mirror.copy(revision).await?;
+        }
+        mirror.follow(watcher).await.map_err(Failure::from)
     };
     tokio::select! {
         ended = report => ended,
@@ -141,8 +147,7 @@ impl Mirror {
         get::range(&self.prefix, None, true, false)
     }
 
-    /// Copies all current keys; returns the revision that was copied.
-    async fn copy(&self) -> Result<i64, Error> {
+    async fn current_revision(&self) -> Result<i64, Error> {
         // Any permitted read returns the revision.
         let probe = if self.prefix.is_empty() {
             b"foo".to_vec()
@@ -150,19 +155,14 @@ impl Mirror {
             self.prefix.clone()
         };
         let now = self.source.get(probe, None).await?.header;
-        let now = now.unwrap_or_default().revision;
-        let (mut key, range_end) = self.range();
-        loop {
-            let request = pb::RangeRequest {
-                key: key.into(),
-                range_end: range_end.clone().into(),
-                limit: BATCH_KEYS,
-                revision: now,
-                ..Default::default()
-            };
-            let batch = self.source.range(request, None).await?;
-            let mut last = Vec::new();
-            for pair in batch.kvs {
+        Ok(now.unwrap_or_default().revision)
+    }
+
+    /// Copies all keys of this revision. Reads ahead of the destination, since the revision may soon be compacted.
+    async fn copy(&self, revision: i64) -> Result<(), Error> {
+        let (sender, mut pairs) = read_ahead::channel::<KeyValue>();
+        let write = async {
+            while let Some(pair) = pairs.recv().await {
                 let KeyValueFields { key, value, .. } = pair.into_fields();
                 let put = pb::PutRequest {
                     key: self.rename(&key).into(),
@@ -171,18 +171,36 @@ impl Mirror {
                 };
                 self.destination.put(put, None).await?;
                 self.total.fetch_add(1, Ordering::Relaxed);
-                last = key.to_vec();
+            }
+            Ok(())
+        };
+        tokio::try_join!(self.read(revision, sender), write).map(drop)
+    }
+
+    async fn read(&self, revision: i64, pairs: read_ahead::Sender<KeyValue>) -> Result<(), Error> {
+        let (mut key, range_end) = self.range();
+        loop {
+            let request = pb::RangeRequest {
+                key: key.into(),
+                range_end: range_end.clone().into(),
+                limit: BATCH_KEYS,
+                revision,
+                ..Default::default()
+            };
+            let batch = self.source.range(request, None).await?;
+            let last = batch.kvs.last().map(|pair| pair.fields().key);
+            key = [&last.unwrap_or_default()[..], b"\0"].concat();
+            for pair in batch.kvs {
+                let bytes = pair.encoded_len() + size_of::<KeyValueFields>();
+                pairs.send(pair, bytes).await;
             }
             if !batch.more {
-                return Ok(now);
+                return Ok(());
             }
-            last.push(0);
-            key = last;
         }
     }
 
-    /// Replicates all changes from this revision on; returns only with an error.
-    async fn follow(&self, from: i64) -> Result<(), Error> {
+    async fn watch(&self, from: i64) -> Watcher {
         let (key, range_end) = self.range();
         let request = pb::WatchCreateRequest {
             key: key.into(),
@@ -191,7 +209,11 @@ impl Mirror {
             fragment: true,
             ..Default::default()
         };
-        let mut watcher = self.source.watch(request).await;
+        self.source.watch(request).await
+    }
+
+    /// Replicates all changes; returns only with an error.
+    async fn follow(&self, mut watcher: Watcher) -> Result<(), Error> {
         while let Some(response) = watcher.next().await {
             if let Some(error) = Error::of_watch(&response) {
                 return Err(error);

@@ -14,6 +14,7 @@ use etcd_cli::{Arg, Command, Flag, Flags, HELP, Invocation};
 use etcd_client::{Error, Watcher};
 use std::os::unix::ffi::OsStringExt;
 use tokio::sync::mpsc;
+use tokio::task::{LocalSet, spawn_local};
 
 pub(super) static COMMAND: Command = Command {
     name: "watch",
@@ -22,6 +23,7 @@ pub(super) static COMMAND: Command = Command {
     short: "Prints changes to keys as they happen",
     flags: &FLAGS,
     run: Some(|invocation| Box::pin(run(invocation))),
+    has_worker_thread: true,
     ..Command::NEW
 };
 
@@ -49,7 +51,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         )));
     }
     if invocation.flags.bool("interactive") {
-        return interactive(invocation, &environment).await;
+        // Printing can block, so it stays off the worker thread, which receives the events.
+        return LocalSet::new()
+            .run_until(interactive(invocation, &environment))
+            .await;
     }
     let parsed = args::from_command_line(&invocation.argv, &invocation.args, &environment);
     let args::Parsed { keys, command } = parsed.map_err(Failure::args)?;
@@ -169,7 +174,7 @@ async fn interactive(
                     Ok(request) => {
                         let watcher = stream.watch(request).await;
                         let failed = failed.clone();
-                        tokio::spawn(async move {
+                        spawn_local(async move {
                             if let Err(failure) = print_all(watcher, display, command).await {
                                 // Only the first failure counts.
                                 let _ = failed.try_send(failure);
@@ -190,7 +195,8 @@ fn read_lines() -> Result<mpsc::Receiver<Vec<u8>>, Failure> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
         while let Ok(Some(line)) = lines.next() {
-            if sender.blocking_send(line).is_err() {
+            // As in etcd, a line that may have been cut off is not run.
+            if lines.has_ended || sender.blocking_send(line).is_err() {
                 return;
             }
         }
