@@ -2,15 +2,21 @@
 //!
 //! A file is replaced atomically: it is written under a temporary name and renamed. A pipe or a device must be written in
 //! place: a rename would replace it with a regular file and leave its reader waiting forever.
+//!
+//! As in etcd, a symbolic link to a file is itself replaced: its target is usually an older backup.
 
-use etcd_base::disk::follow_links;
+use etcd_base::disk::{follow_links, parent_of};
 use etcd_base::go::os_error_text;
+use nix::sys::statfs::{PROC_SUPER_MAGIC, statfs};
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{ErrorKind, IsTerminal};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use tempfile::TempPath;
+
+/// As many symbolic links as the kernel follows.
+const LINK_CHAIN_MAX: usize = 40;
 
 pub(super) enum Destination {
     File {
@@ -26,9 +32,9 @@ pub(super) enum Destination {
 }
 
 impl Destination {
-    /// Opens what `text` names for writing.
-    pub(super) fn open(text: &str) -> Result<(Self, File), String> {
-        let path = Path::new(text);
+    /// Opens what `path` names for writing.
+    pub(super) fn open(path: &Path) -> Result<(Self, File), String> {
+        let text = &path.to_string_lossy();
         let Ok(found) = path.metadata() else {
             return Self::open_part(path);
         };
@@ -65,10 +71,13 @@ impl Destination {
     }
 
     fn open_part(path: &Path) -> Result<(Self, File), String> {
-        let path = follow_links(path);
+        let path = replaced_path(path);
         let mut part = path.clone().into_os_string();
         part.push(".part");
         let part = PathBuf::from(part);
+        if part.is_symlink() {
+            std::fs::remove_file(&part).map_err(|error| could_not_open(&part, &error))?;
+        }
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
         let file = options.open(&part);
@@ -106,6 +115,20 @@ impl Destination {
     }
 }
 
+/// The name that a new file gets: `path`, unless that stands for a file descriptor, as `/dev/stderr` and `/dev/fd/3` do.
+fn replaced_path(path: &Path) -> PathBuf {
+    let target = |link: &PathBuf| Some(parent_of(link).join(link.read_link().ok()?));
+    let is_descriptor = std::iter::successors(Some(path.to_owned()), target)
+        .take(LINK_CHAIN_MAX)
+        .filter_map(|link| statfs(parent_of(&link)).ok())
+        .any(|found| found.filesystem_type() == PROC_SUPER_MAGIC);
+    if is_descriptor {
+        follow_links(path)
+    } else {
+        path.to_owned()
+    }
+}
+
 fn is_same(open: &File, found: &Metadata) -> bool {
     open.metadata()
         .is_ok_and(|open| (open.dev(), open.ino()) == (found.dev(), found.ino()))
@@ -120,9 +143,11 @@ fn could_not_open(path: &Path, error: &std::io::Error) -> String {
 mod tests {
     use super::*;
     use std::io::{Read, Write};
+    use std::os::fd::AsRawFd;
+    use std::os::unix::fs::symlink;
 
-    fn save(text: &str) -> Result<(), String> {
-        let (destination, mut file) = Destination::open(text)?;
+    fn save(path: impl AsRef<Path>) -> Result<(), String> {
+        let (destination, mut file) = Destination::open(path.as_ref())?;
         file.write_all(b"snapshot").unwrap();
         destination.finish(&file)
     }
@@ -144,26 +169,40 @@ mod tests {
     }
 
     #[test]
-    fn a_link_stays_and_the_file_it_names_is_replaced() {
-        let directory = tempfile::tempdir().unwrap();
-        let (link, file) = (
-            directory.path().join("latest"),
-            directory.path().join("a.db"),
-        );
-        std::os::unix::fs::symlink("a.db", &link).unwrap();
-        for _ in 0..2 {
-            save(link.to_str().unwrap()).unwrap();
-            assert!(link.is_symlink());
-            assert_eq!(std::fs::read(&file).unwrap(), b"snapshot");
+    fn a_link_is_replaced_and_its_target_is_kept() {
+        for (link, target) in [
+            ("latest", "old"),
+            ("latest", "missing"),
+            ("latest", "latest"),
+            ("latest.part", "old"),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = |name| directory.path().join(name);
+            std::fs::write(path("old"), "older").unwrap();
+            symlink(target, path(link)).unwrap();
+            save(path("latest")).unwrap();
+            assert_eq!(std::fs::read(path("old")).unwrap(), b"older");
+            assert_eq!(std::fs::read(path("latest")).unwrap(), b"snapshot");
+            assert_eq!(directory.path().read_dir().unwrap().count(), 2);
         }
-        assert_eq!(directory.path().read_dir().unwrap().count(), 2);
+    }
+
+    #[test]
+    fn a_link_to_a_file_descriptor_is_followed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        let file = File::create(path("file")).unwrap();
+        symlink(format!("/dev/fd/{}", file.as_raw_fd()), path("link")).unwrap();
+        save(path("link")).unwrap();
+        assert!(path("link").is_symlink());
+        assert_eq!(std::fs::read(path("file")).unwrap(), b"snapshot");
     }
 
     #[test]
     fn a_directory_is_rejected_before_anything_is_fetched() {
         let directory = tempfile::tempdir().unwrap();
         let text = directory.path().to_str().unwrap();
-        let rejected = Destination::open(text).map(drop).unwrap_err();
+        let rejected = Destination::open(directory.path()).map(drop).unwrap_err();
         assert_eq!(
             rejected,
             format!("{text} is a directory: specify a file in it")

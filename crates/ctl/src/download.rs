@@ -12,6 +12,7 @@ use etcd_client::{Client, ClientConfig, Deadline, Error, within};
 use etcd_platform::logging::Line;
 use etcd_storage::bbolt::{SHA256_BYTES, has_sha256};
 use sha2::{Digest, Sha256};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tonic::{Code, Status, Streaming};
@@ -32,7 +33,7 @@ pub(super) struct Saved {
 pub(super) async fn download(
     config: ClientConfig,
     deadline: Deadline,
-    path: &str,
+    path: impl AsRef<Path>,
 ) -> Result<Saved, String> {
     let endpoint = config.endpoints.join(" ");
     if config.endpoints.len() != 1 {
@@ -42,7 +43,7 @@ pub(super) async fn download(
     }
     let client = Client::connect(config).await;
     let client = client.map_err(|error| error.to_string())?;
-    download_with(&client, deadline, path).await
+    receive(&client, deadline, path.as_ref()).await
 }
 
 /// Saves a snapshot through a client that has one endpoint.
@@ -51,11 +52,19 @@ pub(super) async fn download_with(
     deadline: Deadline,
     path: &str,
 ) -> Result<Saved, String> {
+    receive(client, deadline, Path::new(path)).await
+}
+
+async fn receive(client: &Client, deadline: Deadline, path: &Path) -> Result<Saved, String> {
     let endpoint = client.endpoints().join(" ");
     let (destination, file) = Destination::open(path)?;
     let log = Logger::plain();
     let is_stdout = match &destination {
-        Destination::File { part, .. } => {
+        Destination::File { path, part, .. } => {
+            if path.is_symlink() {
+                let line = Line::warn("replacing a symbolic link; its target is not changed");
+                log.log(line.display("path", path.display()));
+            }
             log.log(Line::info("created temporary db file").display("path", part.display()));
             false
         }
@@ -87,7 +96,7 @@ pub(super) async fn download_with(
         .display("took", GoDuration::from(start.elapsed()))
         .with("etcd-version", version.as_str());
     log.log(line);
-    log.log(Line::info("saved").with("path", path));
+    log.log(Line::info("saved").display("path", path.display()));
     Ok(Saved {
         is_stdout,
         version,

@@ -6,6 +6,9 @@ use crate::GlobalFlags;
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Command, Invocation};
 use etcd_client::log::Logger;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 const EXAMPLES: &str = "  # Save a snapshot of the local member
   etcdctl snapshot save /backup/etcd.db
@@ -49,8 +52,8 @@ async fn save(mut invocation: Invocation) -> Result<(), Failure> {
     let config = spec.config()?;
     let limited = invocation.flags.is_given("command-timeout");
     let deadline = if limited { invocation.deadline() } else { None };
-    let path = invocation.text(0);
-    let saved = download(config, deadline, &path).await;
+    let path = Path::new(OsStr::from_bytes(&invocation.args[0]));
+    let saved = download(config, deadline, path).await;
     let saved = saved.map_err(|message| Failure::new(code::INTERRUPTED, message))?;
     let say = |message: String| {
         if saved.is_stdout {
@@ -60,7 +63,7 @@ async fn save(mut invocation: Invocation) -> Result<(), Failure> {
             print::say(message)
         }
     };
-    say(format!("Snapshot saved at {path}"))?;
+    say(format!("Snapshot saved at {}", path.display()))?;
     match saved.version.as_str() {
         "" => Ok(()),
         version => say(format!("Server version {version}")),
