@@ -48,7 +48,7 @@ static ADD: Command = Command {
         .beyond(),
         Flag::bool(
             "force",
-            "add the member even if its peer URLs are unreachable and the cluster would lose quorum",
+            "do not check whether the peer URLs are reachable and free",
         )
         .beyond(),
     ],
@@ -132,7 +132,8 @@ async fn add(mut invocation: Invocation) -> Result<(), Failure> {
     print_start_variables(&display, &name, &given, &response)
 }
 
-/// Warns about wrong peer URLs, and fails if the mistake would lose quorum.
+/// Warns about suspicious peer URLs. Fails only if one is taken and that would lose quorum: scripts add a member before they
+/// create its host.
 async fn warn_of_wrong_urls(
     invocation: &Invocation,
     client: &Client,
@@ -147,15 +148,21 @@ async fn warn_of_wrong_urls(
     let members = client.member_list(request, invocation.deadline()).await?;
     let voters = members.members.iter().filter(|member| !member.is_learner);
     // Two members need both for a quorum.
-    if !is_learner && voters.count() == 1 {
+    let loses_quorum = !is_learner && voters.count() == 1;
+    if loses_quorum && let Some(taken) = problems.iter().find(|it| it.is_taken) {
         return Err(Failure::error(format!(
             "{}\nThe cluster would lose quorum until the second member is reachable. Correct --peer-urls, or add the \
-                 member with --learner",
-            problems.join("\n")
+             member with --learner or --force",
+            taken.text
         )));
     }
     for problem in problems {
-        eprint(format_args!("Warning: {problem}"));
+        eprint(format_args!("Warning: {}", problem.text));
+    }
+    if loses_quorum {
+        eprint(
+            "Warning: the cluster will have no quorum until the new member runs at this address",
+        );
     }
     Ok(())
 }

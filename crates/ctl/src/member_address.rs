@@ -13,21 +13,37 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
+pub(super) struct AddressProblem {
+    pub(super) text: String,
+    /// Another server has the address. Otherwise it is unreachable, perhaps because its host does not exist yet.
+    pub(super) is_taken: bool,
+}
+
+impl AddressProblem {
+    fn unreachable(text: String) -> Self {
+        Self {
+            text,
+            is_taken: false,
+        }
+    }
+}
+
 /// Describes what is wrong with the URLs. It is normal that nothing listens there yet.
-pub(super) async fn problems(urls: &[String]) -> Vec<String> {
+pub(super) async fn problems(urls: &[String]) -> Vec<AddressProblem> {
     let looked = urls.iter().map(|url| async move {
         let problem = problem(url).await?;
-        Some(format!("{url}: {problem}"))
+        let text = format!("{url}: {}", problem.text);
+        Some(AddressProblem { text, ..problem })
     });
     let looked = futures_util::future::join_all(looked).await;
     looked.into_iter().flatten().collect()
 }
 
-async fn problem(url: &str) -> Option<String> {
+async fn problem(url: &str) -> Option<AddressProblem> {
     let url = Url::parse(url).ok().filter(|url| !url.is_unix())?;
     let address = match url.address() {
         Ok(address) => address,
-        Err(error) => return Some(error),
+        Err(error) => return Some(AddressProblem::unreachable(error)),
     };
     // Closed at once, since the listener may serve one connection after the other.
     match dial(&address, None, STEP_TIMEOUT).await.map(drop) {
@@ -35,27 +51,34 @@ async fn problem(url: &str) -> Option<String> {
         Ok(()) => listener(&url).await,
         // The host is reachable.
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => None,
-        Err(error) => Some(error.to_string()),
+        Err(error) => Some(AddressProblem::unreachable(error.to_string())),
     }
 }
 
 /// Something listens there already. A new member that waits for its cluster does not respond yet.
-async fn listener(url: &Url) -> Option<String> {
+async fn listener(url: &Url) -> Option<AddressProblem> {
     let http = HttpClient::new(HttpOptions {
         dial_timeout: STEP_TIMEOUT,
         pause_max: STEP_TIMEOUT,
         ..HttpOptions::default()
     });
     let response = http.get(url, "/members", RESPONSE_BYTES_MAX).await.ok()?;
-    match response.headers().get("x-etcd-cluster-id") {
+    let text = match response.headers().get("x-etcd-cluster-id") {
         Some(id) => {
             let id = String::from_utf8_lossy(id.as_bytes());
-            Some(format!("the address is already in use by a member of cluster {id}"))
+            format!("the address is already in use by a member of cluster {id}")
         }
-        None => Some(
-            "the address is in use, but not as an etcd peer port; the default ports are 2379 for clients and 2380 for peers".to_owned(),
-        ),
-    }
+        // A load balancer or a service mesh responds for a host that it cannot reach.
+        None if response.status().is_server_error() => {
+            let text = format!("the address responds with {}", response.status());
+            return Some(AddressProblem::unreachable(text));
+        }
+        None => "the address is in use, but not as an etcd peer port; the default ports are 2379 for clients and 2380 for peers".to_owned(),
+    };
+    Some(AddressProblem {
+        text,
+        is_taken: true,
+    })
 }
 
 #[cfg(test)]
@@ -86,7 +109,7 @@ mod tests {
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", free.local_addr().unwrap());
         drop(free);
-        assert_eq!(problems(&[url, "unix://x:1".to_owned()]).await, [""; 0]);
+        assert!(problems(&[url, "unix://x:1".to_owned()]).await.is_empty());
     }
 
     #[tokio::test]
@@ -94,15 +117,18 @@ mod tests {
         let member = server("200 OK\r\nX-Etcd-Cluster-Id: cdf818194e3a8c32").await;
         let clients = server("404 Not Found").await;
         let unknown = "http://member.invalid:2380".to_owned();
-        let problems = problems(&[member, clients, unknown]).await;
+        let mesh = server("503 Service Unavailable").await;
+        let problems = problems(&[member, clients, unknown, mesh]).await;
         let texts = [
-            "cluster cdf818194e3a8c32",
-            "peer port",
-            "lookup member.invalid",
+            ("cluster cdf818194e3a8c32", true),
+            ("peer port", true),
+            ("lookup member.invalid", false),
+            ("with 503", false),
         ];
         assert_eq!(problems.len(), texts.len());
-        for (problem, text) in problems.iter().zip(texts) {
-            assert!(problem.contains(text), "{problem}");
+        for (problem, (text, is_taken)) in problems.iter().zip(texts) {
+            assert!(problem.text.contains(text), "{}", problem.text);
+            assert_eq!(problem.is_taken, is_taken, "{text}");
         }
     }
 }

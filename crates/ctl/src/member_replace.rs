@@ -91,6 +91,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     new_urls.retain(|url| !old.peer_ur_ls.contains(url));
     let problems = member_address::problems(&new_urls).await;
     if !problems.is_empty() && !invocation.flags.bool("force") {
+        let problems: Vec<_> = problems.into_iter().map(|it| it.text).collect();
         let problems = problems.join("\n");
         let message = format!(
             "{problems}\ncorrect --peer-urls; if they are correct, skip this check with --force"
