@@ -2,7 +2,7 @@
 //!
 //! It takes the steps of a start up to the first write, by the functions that a start calls, so both agree. Unlike a start
 //! it does not stop at the first error, and it leaves nothing behind. Ports and files of a member that is running with the
-//! same data are its own: it would be stopped before the next start.
+//! same data, or as the same unit, are its own: it would be stopped before the next start.
 
 use std::ffi::CString;
 use std::fs;
@@ -14,6 +14,7 @@ use std::process::Command;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Gid, Group, Uid, User, geteuid, initgroups, setgid, setuid};
+use procfs::process::{FDTarget, Process};
 
 use super::peer_check::{PeerCheck, peer_urls};
 use super::{Stop, bootstrap, listeners, memory, settings};
@@ -65,6 +66,8 @@ pub(super) fn open_log(
 
 fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
     let warnings = Warnings::collect();
+    // Before the user changes: only root can see the descriptors of a sandboxed process.
+    let unit_sockets = check.unit.as_ref().and_then(sockets_of).unwrap_or_default();
     if let Some(unit) = &check.unit {
         if let Err(problem) = become_user(unit) {
             return vec![problem];
@@ -81,7 +84,7 @@ fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
         .enable_all()
         .build();
     let (mut found, of_peers) = match runtime {
-        Ok(runtime) => runtime.block_on(startup_errors(check, config, peers)),
+        Ok(runtime) => runtime.block_on(startup_errors(check, config, peers, &unit_sockets)),
         Err(error) => (
             vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
             Vec::new(),
@@ -151,6 +154,7 @@ async fn startup_errors(
     check: &Check,
     mut config: Config,
     mut peers: Vec<Url>,
+    unit_sockets: &[u64],
 ) -> (Vec<Stop>, Vec<Problem>) {
     let trace = CreatedPaths::of(&config);
     let mut found = Vec::new();
@@ -202,7 +206,7 @@ async fn startup_errors(
     step(listeners::client_tls(&config).map(drop));
     config.member.data_dir = data_dir;
     let whole = config.clone();
-    leave_out_own(&mut config, check);
+    leave_out_own(&mut config, check, unit_sockets);
     listeners::try_all(&config).into_iter().for_each(&mut step);
 
     let is_new = matches!(has_begun, Ok(false));
@@ -359,7 +363,7 @@ fn is_made_by_systemd(directory: &Path, unit: &Unit) -> bool {
 }
 
 /// Removes the URLs of sockets that are free as soon as the running member has stopped, or that systemd listens on for it.
-fn leave_out_own(config: &mut Config, check: &Check) {
+fn leave_out_own(config: &mut Config, check: &Check, unit_sockets: &[u64]) {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     // Upstream etcd only locks its WAL.
     let runs = is_in_use(&member_dir)
@@ -385,8 +389,14 @@ fn leave_out_own(config: &mut Config, check: &Check) {
         let port = url
             .host_port()
             .and_then(|(_, port)| port.parse::<u16>().ok());
-        let mut holders = listening.iter().filter(|(held, _)| Some(*held) == port);
-        holders.any(|(_, user)| (runs && Some(*user) == own) || (*user == 0 && is_listening()))
+        let mut holders = listening
+            .iter()
+            .filter(|it| Some(it.local_address.port()) == port);
+        holders.any(|it| {
+            unit_sockets.contains(&it.inode)
+                || (runs && Some(it.uid) == own)
+                || (it.uid == 0 && is_listening())
+        })
     };
     let listen = &mut config.listen;
     for urls in [
@@ -408,14 +418,28 @@ fn is_in_use(directory: &Path) -> bool {
     })
 }
 
-/// The ports on which processes listen, with their users.
-fn listening() -> Vec<(u16, u32)> {
+fn listening() -> Vec<procfs::net::TcpNetEntry> {
     let tables = [procfs::net::tcp(), procfs::net::tcp6()];
     let sockets = tables.into_iter().flat_map(Result::unwrap_or_default);
     let listening = sockets.filter(|socket| socket.state == procfs::net::TcpState::Listen);
-    listening
-        .map(|socket| (socket.local_address.port(), socket.uid))
-        .collect()
+    listening.collect()
+}
+
+/// The inodes of the sockets of a unit's main process. The data directory does not reveal a member that is still looking for
+/// its cluster, or that was started with another directory.
+fn sockets_of(unit: &Unit) -> Option<Vec<u64>> {
+    let shown = Command::new("systemctl")
+        .args(["show", "--property=MainPID", "--value"])
+        .arg(format!("{}.service", unit.stem))
+        .output()
+        .ok()?;
+    let pid = String::from_utf8_lossy(&shown.stdout).trim().parse().ok()?;
+    let descriptors = Process::new(pid).ok()?.fd().ok()?;
+    let sockets = descriptors.flatten().filter_map(|it| match it.target {
+        FDTarget::Socket(inode) => Some(inode),
+        _ => None,
+    });
+    Some(sockets.collect())
 }
 
 fn is_active(unit: &str) -> bool {
