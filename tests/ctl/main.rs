@@ -8,6 +8,7 @@
 //! cargo test --test ctl -- guide                    the commands of docs/auth.md
 //! cargo test --test ctl -- progress                 progress bars on terminals and nowhere else
 //! cargo test --test ctl -- keyspace                 what shows prefixes, with servers that know them and with etcd
+//! cargo test --test ctl -- scripts                  what scripts for upstream's etcdctl rely on
 //! ```
 //!
 //! `--etcdctl PATH`, `--etcdutl PATH` and `--server PATH` select other binaries, such as release builds or etcd's.
@@ -22,6 +23,7 @@ mod lock;
 #[allow(dead_code)]
 mod member;
 mod progress;
+mod scripts;
 mod stub;
 mod watch;
 
@@ -53,13 +55,16 @@ pub struct Options {
 /// A test, which returns a summary or an error.
 type Check = fn(&Options) -> Result<String, String>;
 
-const CHECKS: [(&str, Check); 6] = [
+const CHECKS: [(&str, Check); 9] = [
     ("watch", watch::check),
     ("lock", lock::check),
     ("doctor", doctor::check),
     ("guide", guide::check),
     ("progress", progress::check),
     ("keyspace", keyspace::check),
+    ("scripts::statuses", scripts::statuses),
+    ("scripts::unread_watch", scripts::unread_watch),
+    ("scripts::compacted_mirror", scripts::compacted_mirror),
 ];
 
 fn main() -> ExitCode {

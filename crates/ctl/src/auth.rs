@@ -17,7 +17,7 @@ pub(super) static COMMAND: Command = Command {
     group: etcd_cli::groups::AUTHENTICATION,
     short: "Manages authentication. `etcdctl auth --help` lists the subcommands",
     long: "Manages authentication",
-    children: &[&ENABLE, &DISABLE, &STATUS, &EXPLAIN],
+    children: &[&ENABLE, &DISABLE, &STATUS, &EXPLAIN, &ENABLE_ABBREVIATED],
     ..Command::NEW
 };
 
@@ -26,6 +26,13 @@ static ENABLE: Command = Command {
     short: "Enables authentication",
     run: Some(|invocation| Box::pin(enable(invocation))),
     ..Command::NEW
+};
+
+/// Unambiguous in etcd, which has no `explain`.
+static ENABLE_ABBREVIATED: Command = Command {
+    name: "e",
+    hidden: true,
+    ..ENABLE
 };
 
 static DISABLE: Command = Command {

@@ -30,8 +30,9 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let physical = invocation.flags.bool("physical");
     let (spec, _) = invocation.spec().await?;
     let request = CompactionRequest { revision, physical };
+    let client = spec.connect().await?;
     let deadline = invocation.deadline();
-    spec.connect().await?.compact(request, deadline).await?;
+    client.compact(request, deadline).await?;
     if physical && spec.client.endpoints.len() > 1 {
         let waits = spec.client.endpoints.iter().map(async |endpoint| {
             if let Err(failure) = removed(&spec, endpoint, request, deadline).await {

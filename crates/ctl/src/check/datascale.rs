@@ -48,7 +48,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     ))?;
     let summary = write(&clients, pairs, &prefix).await;
     let after = memory_bytes(&server, &spec.tls, "after").await?;
-    let revision = delete_all(&clients[0], &prefix).await?;
+    let revision = delete_all(&clients[0], &prefix, None).await?;
     compact_and_defragment(&invocation, &clients[0], Some(revision)).await?;
     reported(!summary.report_errors()?)?;
     let used = (after - before) / (1024.0 * 1024.0);

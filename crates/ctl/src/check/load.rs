@@ -184,13 +184,17 @@ pub(super) fn clean_up_deadline() -> Deadline {
 }
 
 /// Deletes the written keys and returns the revision of the deletion.
-pub(super) async fn delete_all(client: &Client, prefix: &[u8]) -> Result<i64, Error> {
+pub(super) async fn delete_all(
+    client: &Client,
+    prefix: &[u8],
+    deadline: Deadline,
+) -> Result<i64, Error> {
     let request = pb::DeleteRangeRequest {
         key: prefix.to_vec().into(),
         range_end: prefix_end(prefix).into(),
         prev_kv: false,
     };
-    let deleted = client.delete_range(request, clean_up_deadline()).await?;
+    let deleted = client.delete_range(request, deadline).await?;
     Ok(deleted.header.unwrap_or_default().revision)
 }
 

@@ -1,8 +1,8 @@
 //! `check perf`: puts at a fixed rate for one minute.
 
 use super::load::{
-    AUTO_COMPACT, AUTO_DEFRAG, Summary, compact_and_defragment, delete_all, load, prepare, puts,
-    writers,
+    AUTO_COMPACT, AUTO_DEFRAG, Summary, clean_up_deadline, compact_and_defragment, delete_all,
+    load, prepare, puts, writers,
 };
 use crate::print::say;
 use crate::progress::Bar;
@@ -101,13 +101,13 @@ fn stop_on_interrupt(client: &Client, prefix: &[u8]) -> Result<CancellationToken
         interrupt.recv().await;
         stopped.cancel();
         // The regular clean-up reports errors; this one only leaves less to do.
-        let _ = delete_all(&client, &prefix).await;
+        let _ = delete_all(&client, &prefix, clean_up_deadline()).await;
     });
     Ok(stop)
 }
 
 async fn clean_up(client: &Client, prefix: &[u8]) -> Result<Option<i64>, Failure> {
-    match delete_all(client, prefix).await {
+    match delete_all(client, prefix, clean_up_deadline()).await {
         Ok(revision) => Ok(Some(revision)),
         Err(error) => {
             say(format_args!(
