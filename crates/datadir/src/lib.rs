@@ -3,4 +3,5 @@
 #![forbid(unsafe_code)]
 
 pub mod migration;
+pub mod pairing;
 pub mod state;

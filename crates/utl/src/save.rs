@@ -10,7 +10,7 @@ use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_ctl::print::say;
 use etcd_ctl::progress;
-use etcd_storage::bbolt::write_snapshot_beside;
+use etcd_storage::bbolt::write_offline_snapshot_beside;
 use etcd_storage::store::{self, Store};
 
 pub(super) static COMMAND: Command = Command {
@@ -79,6 +79,6 @@ pub(super) fn save(
         needs_log: true,
     };
     let state = source.read(parent_of(to))?;
-    write_snapshot_beside(&state.frozen, to)?.install()?;
+    write_offline_snapshot_beside(&state.frozen, to, state.kind())?.install()?;
     Ok(state.revision)
 }

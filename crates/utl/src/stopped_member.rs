@@ -11,15 +11,16 @@ use tempfile::TempDir;
 
 use etcd_archive::Replay;
 use etcd_base::disk::{RealDisk, ScratchDisk, follow_links};
-use etcd_base::pb::raftpb::{Entry, EntryType};
-use etcd_base::types::{BoxError, MemberId};
+use etcd_base::pb::raftpb::Entry;
+use etcd_base::types::BoxError;
 use etcd_cli::Flag;
 use etcd_core::machine::{ApplyError, Fatal, Request};
-use etcd_core::membership::ConfigurationChange;
 use etcd_core::mvcc::MvccError;
 use etcd_ctl::latest_state::MemberRevision;
 use etcd_ctl::log::log;
+use etcd_datadir::pairing::{self, Mismatch};
 use etcd_platform::logging::Line;
+use etcd_storage::bbolt::Offline;
 use etcd_storage::store::{
     self, Bucket, Frozen, Loaded, Remains, RevisionRow, Store, StoreError, shown_key,
 };
@@ -46,7 +47,17 @@ pub(super) struct ReplayedState {
     pub(super) frozen: Frozen,
     pub(super) revision: i64,
     /// Has the copy of a corrupt database.
-    _scratch: Option<TempDir>,
+    scratch: Option<TempDir>,
+}
+
+impl ReplayedState {
+    pub(super) fn kind(&self) -> Offline {
+        if self.scratch.is_some() {
+            Offline::Rescued
+        } else {
+            Offline::Replayed
+        }
+    }
 }
 
 struct OpenedDatabase {
@@ -117,18 +128,7 @@ impl Files {
         } = opened;
         let entries = match &self.wal_dir {
             _ if final_revision.is_some() => Vec::new(),
-            Some(wal_dir) => {
-                let entries = self.entries(wal_dir, &loaded)?;
-                let metadata = wal::metadata(&RealDisk, wal_dir);
-                if metadata.is_ok_and(|it| is_of_other_cluster(it.node_id, &entries, &loaded)) {
-                    return Err(format!(
-                        "the log in {} belongs to another cluster than the database: check --wal-dir",
-                        wal_dir.display()
-                    )
-                    .into());
-                }
-                entries
-            }
+            Some(wal_dir) => self.entries(wal_dir, &loaded)?,
             None => {
                 let line = Line::warn(
                     "restoring a database without its WAL: unless its member was stopped cleanly, the last seconds of changes are \
@@ -154,7 +154,7 @@ impl Files {
         Ok(ReplayedState {
             frozen: store.frozen()?.omitting(omitted),
             revision,
-            _scratch: scratch,
+            scratch,
         })
     }
 
@@ -202,7 +202,14 @@ impl Files {
         }
     }
 
-    fn rescue(&self, remains: Remains, scratch: &Path) -> Result<OpenedDatabase, BoxError> {
+    fn rescue(&self, mut remains: Remains, scratch: &Path) -> Result<OpenedDatabase, BoxError> {
+        // Otherwise it would count as a database from before the restore.
+        if let Some(wal_dir) = self.wal_dir.as_ref().filter(|_| remains.has_lost_ids()) {
+            let restore_id = wal::metadata(&RealDisk, wal_dir)
+                .ok()
+                .and_then(|it| it.restore_id);
+            remains.loaded.restore_id = restore_id.filter(|id| id.is_of_snapshot());
+        }
         let copy = |remains: &Remains| -> Result<_, BoxError> {
             let directory = tempfile::tempdir_in(scratch)?;
             let store = remains.copy_to(Arc::new(ScratchDisk), directory.path())?;
@@ -228,7 +235,8 @@ impl Files {
                 "the header of the database is damaged: using its newest complete checkpoint";
             log(Line::warn(text).with("revision", revision));
         }
-        if remains.lost_rows > 0
+        let is_partial = remains.lost_rows + remains.lost_changes > 0;
+        if is_partial
             && let Some(earlier) = remains.earlier()?
             && let Some(entries) = self.continuation(&earlier.loaded)
         {
@@ -251,8 +259,8 @@ impl Files {
                 return Ok(opened(earlier, (store, directory), Some(reached)));
             }
         }
-        let final_revision = (remains.lost_rows > 0).then_some(revision);
-        if final_revision.is_some() {
+        let final_revision = is_partial.then_some(revision);
+        if is_partial {
             report_lost_rows(&remains);
         }
         let copied = copy(&remains)?;
@@ -262,12 +270,15 @@ impl Files {
     /// The entries after a checkpoint, if the log is intact and has them all.
     fn continuation(&self, loaded: &Loaded) -> Option<Vec<Entry>> {
         let (wal_dir, applied) = (self.wal_dir.as_ref()?, loaded.applied_index);
-        let restore_id = wal::metadata(&RealDisk, wal_dir).ok()?.restore_id;
-        let entries = self
-            .read_log(wal_dir, (applied, loaded.applied_term))
+        if pairing::mismatch(&RealDisk, wal_dir, loaded)
             .ok()?
-            .ok();
-        entries.filter(|_| loaded.restore_id.is_none_or(|id| Some(id) == restore_id))
+            .is_some()
+        {
+            return None;
+        }
+        self.read_log(wal_dir, (applied, loaded.applied_term))
+            .ok()?
+            .ok()
     }
 
     /// The entries that the database has not applied.
@@ -280,11 +291,14 @@ impl Files {
                 wal_dir.display(),
             )
         };
-        let restore_id = wal::metadata(&RealDisk, wal_dir).map(|it| it.restore_id);
-        if loaded.restore_id.is_some() && restore_id.is_ok_and(|it| it != loaded.restore_id) {
+        if let Some(other) = pairing::mismatch(&RealDisk, wal_dir, loaded)? {
+            let other = match other {
+                Mismatch::Cluster => "cluster than the database",
+                Mismatch::Restore => "restore",
+            };
+            let wal_dir = wal_dir.display();
             return Err(format!(
-                "the log in {} belongs to another restore: check --wal-dir",
-                wal_dir.display()
+                "the log in {wal_dir} belongs to another {other}: check --wal-dir"
             )
             .into());
         }
@@ -342,6 +356,15 @@ impl Files {
             Err(error) => return Err(error),
         };
         let commit = recovered.hard_state.commit;
+        let found = recovered.entries.iter().find(|it| it.index == applied);
+        if recovered.is_superseded((applied, applied_term), found.map(|it| it.term)) {
+            if self.needs_log {
+                return Ok(Err(format!(
+                    "it is older, and its entries after {commit} are uncommitted"
+                )));
+            }
+            recovered.entries.clear();
+        }
         let required = if self.needs_log {
             applied.max(commit)
         } else {
@@ -368,23 +391,6 @@ impl Files {
         recovered.entries.retain(|entry| entry.index > applied);
         Ok(Ok(recovered.entries))
     }
-}
-
-/// Whether there are entries to replay from a member that neither the database knows, nor they add.
-fn is_of_other_cluster(writer: MemberId, entries: &[Entry], loaded: &Loaded) -> bool {
-    let adds_writer = |entry: &Entry| {
-        entry.entry_type() == EntryType::EntryConfChange
-            && matches!(
-                ConfigurationChange::decode(&entry.data),
-                Ok((_, ConfigurationChange::Add(member))) if member.id == writer.0
-            )
-    };
-    let conf_state = &loaded.conf_state;
-    let mut members = conf_state.voters.iter().chain(&conf_state.learners);
-    !entries.is_empty()
-        && loaded.owner.is_some_and(|owner| owner != writer)
-        && members.all(|id| *id != writer.0)
-        && !entries.iter().any(adds_writer)
 }
 
 /// Returns the database and its revision.
@@ -425,6 +431,13 @@ fn replay(store: Store, loaded: &Loaded, entries: &[Entry]) -> Result<(Store, i6
 }
 
 fn report_lost_rows(remains: &Remains) {
+    for (first, last) in remains.lost_revisions() {
+        let last = last.map_or("the last".to_owned(), |it| it.to_string());
+        log(Line::warn(
+            "omitted changes whose keys are unknown: those keys are missing, have an earlier value, or are no longer deleted. \
+             Prefer another member or a backup; otherwise restore with --bump-revision",
+        ).with("revisions", format!("among {first} to {last}")));
+    }
     for (bucket, keys) in &remains.lost_ranges {
         let effect = match bucket {
             Bucket::Auth => "authentication may be off after a restore: check etcdctl auth status",
@@ -448,7 +461,7 @@ fn report_lost_rows(remains: &Remains) {
         "omitted the WAL, which cannot be replayed without those rows: changes after this revision are lost. There are none if \
          the member was stopped cleanly",
     )
-    .with("omitted-rows", remains.lost_rows)
+    .with("omitted-rows", remains.lost_rows + remains.lost_changes)
     .with("revision", remains.loaded.current_revision()));
 }
 
@@ -477,18 +490,43 @@ fn name_keys(path: &Path, corrupt: &[RevisionRow]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use etcd_base::pb::raftpb::HardState;
+    use etcd_storage::wal::{Metadata, Options, Wal};
 
     #[test]
-    fn only_the_log_of_a_known_member_is_replayed() {
-        let mut loaded = Loaded {
-            owner: Some(MemberId(1)),
-            ..Loaded::default()
+    fn the_entries_of_a_deposed_leader_are_not_replayed_on_a_newer_database() {
+        let directory = tempfile::tempdir().unwrap();
+        let dir = directory.path();
+        let options = Options {
+            segment_bytes: 4096,
+            sync: true,
         };
-        loaded.conf_state.voters.push(2);
-        loaded.conf_state.learners.push(3);
-        let entries = [Entry::default()];
-        let rejected = [1, 2, 3, 4].map(|id| is_of_other_cluster(MemberId(id), &entries, &loaded));
-        assert_eq!(rejected, [false, false, false, true]);
-        assert!(!is_of_other_cluster(MemberId(4), &[], &loaded));
+        let mut wal = Wal::create(Arc::new(RealDisk), dir, Metadata::default(), options).unwrap();
+        let entries = [(1, 1), (2, 3), (3, 3)].map(|(index, term)| Entry {
+            index,
+            term,
+            ..Entry::default()
+        });
+        wal.append(
+            Some(&HardState {
+                term: 3,
+                vote: 0,
+                commit: 1,
+            }),
+            &entries,
+        )
+        .unwrap();
+        wal.sync().unwrap();
+        let files = Files {
+            database: PathBuf::new(),
+            wal_dir: None,
+            omit_damaged: false,
+            needs_log: true,
+        };
+        for (term, replayed) in [(2, 0), (3, 1), (4, 0)] {
+            let read = files.read_log(dir, (2, term)).unwrap().unwrap();
+            let salvaged = wal::salvage(&RealDisk, dir, (2, term)).unwrap().log.entries;
+            assert_eq!([read.len(), salvaged.len()], [replayed; 2], "term {term}");
+        }
     }
 }

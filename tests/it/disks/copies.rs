@@ -163,3 +163,62 @@ fn a_database_of_another_member_or_a_snapshot_keeps_the_id() {
         summarize(&RealDisk, &directory, &directory.join("wal"), 1).unwrap();
     }
 }
+
+#[test]
+fn a_copy_whose_gap_begins_at_a_sector_names_the_rescue() {
+    let mut member = Member::start(&[]);
+    fill(&member);
+    let (mut gap, mut overhead) = (records(&member).len(), 0);
+    wait_for("a log that ends at a sector", || {
+        let bytes = 1024 - (gap + overhead) % 512;
+        ctl(&member, &format!("put zz {}", "z".repeat(bytes))).unwrap();
+        let end = records(&member).len();
+        (gap, overhead) = (end, end - gap - bytes);
+        gap.is_multiple_of(512).then_some(())
+    });
+    for _ in 0..3 {
+        ctl(&member, &format!("put zz {}", "z".repeat(5_000))).unwrap();
+    }
+    member.kill();
+    let mut copy = records(&member);
+    copy[gap..][..4096].fill(0);
+    fs::write(segment(&member), copy).unwrap();
+    follow_advice(&mut member);
+}
+
+#[test]
+fn an_offline_snapshot_replaces_a_database_only_if_it_is_complete_and_committed() {
+    let mut members = filled_cluster(&["--snapshot-count=2"]);
+    members[0].terminate();
+    ctl(&members[1], "put zz 1").unwrap();
+    members[1].terminate();
+    let (source, target) = (members[1].data_dir(), database(&members[0]));
+    let save = |name: &str| {
+        let file = source.join(name);
+        let (to, from) = (file.display(), source.display());
+        utl(&format!(
+            "snapshot save {to} --data-dir={from} --omit-damaged"
+        ))
+        .unwrap();
+        file
+    };
+    let replayed = save("replayed");
+    corrupt_value(&database(&members[1]));
+    let member = &mut members[0];
+    for (file, reason) in [
+        (&replayed, "uncommitted writes"),
+        (&save("rescued"), "may lack data"),
+    ] {
+        fs::copy(file, &target).unwrap();
+        let (_, log) = fails_to_start(member);
+        assert!(log.contains(reason) && log.contains("remove it"), "{log}");
+    }
+    fs::remove_file(&target).unwrap();
+    member.restart();
+    // Its own log now shows that the snapshot's last entry is committed.
+    ctl(member, "put zz 2").unwrap();
+    member.terminate();
+    fs::copy(replayed, &target).unwrap();
+    member.restart();
+    assert_intact(member);
+}

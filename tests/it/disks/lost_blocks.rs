@@ -65,12 +65,13 @@ fn destroy(path: &Path, blocks: &[usize], start: &[u8]) {
 #[test]
 fn a_single_member_names_the_rescue_that_saves_its_keys() {
     let programs = Programs::new();
-    // The header, the checksums, the catalog of tables, and every copy of the other buckets.
-    let cases: [(fn(&Path) -> Vec<usize>, &[u8]); 5] = [
+    // The header, the checksums, the catalog of tables, the IDs, and every copy of the other buckets.
+    let cases: [(fn(&Path) -> Vec<usize>, &[u8]); 6] = [
         (|_| vec![0], b""),
         (|_| vec![0], UNREADABLE),
         (|_| vec![1], UNREADABLE),
         (|path| blocks_with(path, b"aboutbuckets"), b"garbage"),
+        (|path| blocks_with(path, b"content_bytes"), b"garbage"),
         (|path| blocks_with(path, b"consistent_index"), UNREADABLE),
     ];
     for (blocks, start) in cases {
@@ -152,4 +153,26 @@ fn an_unreadable_value_is_repaired_after_a_read_or_a_scrub() {
         assert!(member.log().contains("rebuilt the database"));
         assert_intact(member);
     }
+}
+
+#[test]
+fn a_member_restarts_for_a_block_that_a_second_scrub_cannot_read() {
+    let programs = Programs::new();
+    let etcd = programs.path("etcd");
+    let mut members = Member::start_cluster(&[&etcd, &etcd, &etcd], &["--snapshot-count=2"]);
+    members.sort_by_key(leads);
+    let member = &mut members[0];
+    fill(member);
+    member.terminate();
+    let path = database(member);
+    destroy(&path, &blocks_with(&path, b"preciousprecious"), UNREADABLE);
+    member.add_flag("--scrub-interval=1s");
+    member.start_again();
+    member.wait();
+    let log = member.log();
+    assert!(log.contains("restarting to rebuild the database"), "{log}");
+    assert!(log.contains("finished scrub"), "{log}");
+    member.restart();
+    assert!(member.log().contains("rebuilt the database"));
+    assert_intact(member);
 }

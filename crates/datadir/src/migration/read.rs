@@ -9,11 +9,12 @@ use super::Rejection;
 use super::members::{self, History, Lists};
 use super::snap_file;
 use super::v2_keys::V2Keys;
+use crate::pairing::requires_restore_id;
 use etcd_base::disk::{Access, Disk, DiskFile};
 use etcd_base::pb::raftpb::{ConfState, Entry};
 use etcd_base::types::RestoreId;
 use etcd_core::membership::{Member, Membership};
-use etcd_storage::bbolt::{BboltError, File, has_sha256};
+use etcd_storage::bbolt::{BboltError, File, Offline, has_sha256};
 use etcd_storage::store::{
     Bucket, Checkpoint, Edit, Imported, Importer, StoreError, applied_index, staged_path,
 };
@@ -172,17 +173,23 @@ fn member(
         .metadata
         .restore_id
         .is_some_and(RestoreId::is_of_snapshot);
+    let offline = Offline::of(&database.file).map_err(Rejection::Database)?;
+    // `etcdutl snapshot save` applies the whole log. In earlier releases, it leaves no marker.
     let may_be_uncommitted = applied > commit.max(start.index)
-        && term_at(applied) == Some(database.term)
-        && !database.conf_state.as_ref().is_some_and(is_alone);
+        && (offline.is_some() || term_at(applied) == Some(database.term));
     let doubt = if is_restored {
         // Indexes and terms begin again with a restore.
         Some("it may predate the restore of this cluster")
+    } else if database.conf_state.as_ref().is_some_and(is_alone) {
+        None
+    } else if offline == Some(Offline::Rescued) {
+        Some("it was rescued from a damaged database and may lack data")
     } else {
-        // `etcdutl snapshot save` applies the whole log.
         may_be_uncommitted.then_some("it may include uncommitted writes")
     };
-    let doubt = doubt.filter(|_| database.is_snapshot_file());
+    let doubt = doubt.filter(|_| {
+        is_restored && requires_restore_id(log.disk, log.wal_dir) || database.is_snapshot_file()
+    });
     if is_placed && !is_log_behind && database.term > 0 && term_at(applied) != Some(database.term) {
         if applied <= commit || term_at(commit.max(start.index)) > Some(database.term) {
             return Err(database.unrelated("it contradicts the log"));
@@ -319,7 +326,11 @@ impl UpstreamMember {
                 ..Checkpoint::default()
             }),
         };
-        importer.import(&self.file, &edit)
+        let imported = importer.import(&self.file, &edit)?;
+        if let Some(restore_id) = self.metadata.restore_id.filter(|id| id.is_of_snapshot()) {
+            imported.set_restore_id(restore_id)?;
+        }
+        Ok(imported)
     }
 
     /// Makes the log continue after the database, if it ends earlier. No other process may have the

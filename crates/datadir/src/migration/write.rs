@@ -14,6 +14,7 @@ use std::sync::Arc;
 use semver::Version;
 
 use super::snap_file;
+use crate::pairing;
 use etcd_base::disk::sync_parent;
 use etcd_base::disk::{Disk, RESERVE_FILE, RealDisk, create_dir_all};
 use etcd_base::pb::conf_state_eq;
@@ -104,16 +105,13 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     if index == 0 {
         return Err(ExportError::NothingApplied);
     }
+    if pairing::mismatch(&*disk, wal_dir, &loaded)?.is_some() {
+        return Err(ExportError::LogMissing);
+    }
     let at = wal::newest_snapshot(&*disk, wal_dir, index)?;
     let at = at.ok_or(ExportError::LogMissing)?;
     let (mut wal, log_tail) = Wal::open(disk.clone(), wal_dir, &at, wal::Options::default())?;
     let later = &log_tail.entries[log_tail.entries.partition_point(|it| it.index <= index)..];
-    if loaded
-        .restore_id
-        .is_some_and(|id| log_tail.metadata.restore_id != Some(id))
-    {
-        return Err(ExportError::LogMissing);
-    }
     // The commit index on disk lags, so any of these entries may have been applied.
     if log_tail.snapshots.iter().any(|mark| mark.index > index)
         || later.iter().any(|entry| is_newer(entry, target))

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
-use super::{Layout, RowSource, WriteError};
+use super::{Layout, Offline, RowSource, WriteError};
 use etcd_base::disk::{Access, StagedFile, follow_links, open_file};
 
 /// Size of the write buffer.
@@ -17,7 +17,7 @@ pub fn write_beside<S: RowSource>(
     source: &S,
     path: &Path,
 ) -> Result<StagedFile, WriteError<S::Error>> {
-    write(source, path, None)
+    write(source, path, None, None)
 }
 
 /// Writes a snapshot next to `path`: a bbolt file and its checksum.
@@ -25,16 +25,26 @@ pub fn write_snapshot_beside<S: RowSource>(
     source: &S,
     path: &Path,
 ) -> Result<StagedFile, WriteError<S::Error>> {
-    write(source, path, Some(Sha256::new()))
+    write(source, path, Some(Sha256::new()), None)
+}
+
+/// Like [`write_snapshot_beside`], with the marker of an offline snapshot.
+pub fn write_offline_snapshot_beside<S: RowSource>(
+    source: &S,
+    path: &Path,
+    offline: Offline,
+) -> Result<StagedFile, WriteError<S::Error>> {
+    write(source, path, Some(Sha256::new()), Some(offline))
 }
 
 fn write<S: RowSource>(
     source: &S,
     path: &Path,
     digest: Option<Sha256>,
+    offline: Option<Offline>,
 ) -> Result<StagedFile, WriteError<S::Error>> {
     let beside = StagedFile::new(&follow_links(path), ".tmp");
-    write_new(source, beside.temporary(), digest)?;
+    write_new(source, beside.temporary(), digest, offline)?;
     Ok(beside)
 }
 
@@ -62,6 +72,7 @@ fn write_new<S: RowSource>(
     source: &S,
     path: &Path,
     digest: Option<Sha256>,
+    offline: Option<Offline>,
 ) -> Result<(), WriteError<S::Error>> {
     let named = |error: io::Error| WriteError::File {
         path: path.to_owned(),
@@ -70,7 +81,7 @@ fn write_new<S: RowSource>(
     let layout = Layout::plan(source)?;
     let file = open_file(path, Access::Replace).map_err(named)?;
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, Hashed { file, digest });
-    match layout.write(source, &mut out) {
+    match layout.write_marked(source, offline, &mut out) {
         Err(WriteError::Write(error)) => return Err(named(error)),
         written => written?,
     }

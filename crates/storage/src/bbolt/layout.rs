@@ -8,6 +8,7 @@
 use std::io::{self, Write};
 
 use super::WriteError;
+use super::offline::{MARKER_AT, Offline};
 use super::page::{
     BRANCH, BUCKET_BYTES, BUCKET_ELEMENT, ELEMENT_BYTES, HEADER_BYTES, Header, KEY_BYTES_MAX, LEAF,
     Meta, PAGE_BYTES, VALUE_BYTES_MAX,
@@ -84,7 +85,19 @@ impl Layout {
         source: &S,
         out: &mut dyn Write,
     ) -> Result<(), WriteError<S::Error>> {
+        self.write_marked(source, None, out)
+    }
+
+    pub(super) fn write_marked<S: RowSource>(
+        &self,
+        source: &S,
+        offline: Option<Offline>,
+        out: &mut dyn Write,
+    ) -> Result<(), WriteError<S::Error>> {
         let mut file = Builder::write(self);
+        if let Some(marker) = offline.map(Offline::marker) {
+            file.written()[MARKER_AT..][..marker.len()].copy_from_slice(marker);
+        }
         for bucket in source.buckets() {
             let mut rejected = Ok(());
             let rows = source.rows(bucket, &mut |key, value| {

@@ -23,6 +23,7 @@ mod defragmented;
 mod error;
 mod file;
 mod layout;
+mod offline;
 mod page;
 mod read_ahead;
 mod rows;
@@ -30,12 +31,13 @@ mod sha256;
 #[cfg(test)]
 mod tests;
 
-pub use atomic_file::{write_beside, write_snapshot_beside};
+pub use atomic_file::{write_beside, write_offline_snapshot_beside, write_snapshot_beside};
 pub use buckets::Bucket;
 pub use defragmented::defragmented_bytes;
 pub use error::{BboltError, WriteError};
 pub use file::File;
 pub use layout::{Builder, Layout, RowSource, RowTooLarge, RowVisitor, SizeVisitor};
+pub use offline::Offline;
 pub use page::{KEY_BYTES_MAX, has_magic};
 pub use rows::Rows;
 pub use sha256::{SHA256_BYTES, Sha256Mismatch, has_sha256, verify_sha256};

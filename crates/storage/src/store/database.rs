@@ -11,14 +11,13 @@ use redb::{ReadTransaction, ReadableDatabase, WriteTransaction};
 use super::blocks::{BlockFile, Traffic};
 use super::paths::DatabasePaths;
 use super::schema::{
-    ABOUT, ABOUT_CONTENT_BYTES, ABOUT_FORMAT, ABOUT_OWNER, ABOUT_RESTORE, BUCKETS, FORMAT, RECORDS,
-    ROWS,
+    ABOUT, ABOUT_CONTENT_BYTES, ABOUT_FORMAT, ABOUT_RESTORE, BUCKETS, FORMAT, RECORDS, ROWS,
 };
 use super::stale::is_stale;
 use super::write_behind::WriteBehind;
 use super::{Corruption, DiskUse, StoreError};
 use etcd_base::disk::DiskFile;
-use etcd_base::types::{MemberId, RestoreId};
+use etcd_base::types::RestoreId;
 
 /// Size of the page cache for tools that open a database for a moment; up to half of it may be dirty pages.
 pub const PAGE_CACHE_BYTES: usize = 16 << 20;
@@ -99,11 +98,8 @@ impl Database {
             txn.open_table(BUCKETS)?;
             let mut about = txn.open_table(ABOUT)?;
             about.insert(ABOUT_FORMAT, FORMAT)?;
-            if let Some(restore_id) = paths.restore_id() {
-                about.insert(ABOUT_RESTORE, restore_id.0)?;
-            }
-            if let Some(owner) = paths.owner {
-                about.insert(ABOUT_OWNER, owner.0)?;
+            for (name, id) in &paths.ids {
+                about.insert(*name, *id)?;
             }
             Ok(())
         })?;
@@ -168,35 +164,24 @@ impl Database {
         }
     }
 
-    fn about(&self, name: &str) -> Result<Option<u64>, StoreError> {
+    pub(super) fn about(&self, name: &str) -> Result<Option<u64>, StoreError> {
         self.read(|txn| {
             let about = txn.open_table(ABOUT)?;
             Ok(about.get(name)?.map(|number| number.value()))
         })
     }
 
-    /// The restore that has created it, together with its log.
-    pub(super) fn restore_id(&self) -> Result<Option<RestoreId>, StoreError> {
-        Ok(self.about(ABOUT_RESTORE)?.map(RestoreId))
-    }
-
     pub(super) fn set_restore_id(&self, restore_id: RestoreId) -> Result<(), StoreError> {
-        self.set_about(ABOUT_RESTORE, restore_id.0)
+        self.set_about(&[(ABOUT_RESTORE, restore_id.0)])
     }
 
-    pub(super) fn owner(&self) -> Result<Option<MemberId>, StoreError> {
-        Ok(self.about(ABOUT_OWNER)?.map(MemberId))
-    }
-
-    pub(super) fn set_owner(&self, owner: MemberId) -> Result<(), StoreError> {
-        self.set_about(ABOUT_OWNER, owner.0)
-    }
-
-    fn set_about(&self, name: &str, number: u64) -> Result<(), StoreError> {
+    pub(super) fn set_about(&self, rows: &[(&str, u64)]) -> Result<(), StoreError> {
         let txn = self.begin_write()?;
         self.check(|| {
             let mut about = txn.open_table(ABOUT)?;
-            about.insert(name, number)?;
+            for (name, number) in rows {
+                about.insert(*name, *number)?;
+            }
             Ok(())
         })?;
         self.commit(txn)

@@ -7,12 +7,13 @@ use redb::{ReadOnlyTable, ReadableTable, TableDefinition};
 
 use super::database::Database;
 use super::schema::{
-    AUTH_ENABLED, BUCKETS, META_CONF_STATE, META_FINISHED_COMPACT, META_INDEX,
-    META_SCHEDULED_COMPACT, META_TERM, ROWS, StoredKey, revision_of, split_bucket_key,
+    ABOUT_CLUSTER, ABOUT_OWNER, ABOUT_RESTORE, AUTH_ENABLED, BUCKETS, META_CONF_STATE,
+    META_FINISHED_COMPACT, META_INDEX, META_SCHEDULED_COMPACT, META_TERM, ROWS, StoredKey,
+    revision_of, split_bucket_key,
 };
 use super::{Bucket, StoreError};
 use etcd_base::pb::raftpb::ConfState;
-use etcd_base::types::{MemberId, RestoreId, Revision};
+use etcd_base::types::{ClusterId, MemberId, RestoreId, Revision};
 
 /// The state as of the last checkpoint, except for the revisions.
 #[derive(Clone, Debug, Default)]
@@ -31,10 +32,12 @@ pub struct Loaded {
     pub finished_compact: Option<i64>,
     /// The highest stored revision.
     pub last_revision: Option<Revision>,
-    /// The restore that has created the database, together with its log.
+    /// The restore that its log continues, if known.
     pub restore_id: Option<RestoreId>,
     /// The member that last started with it, if known.
     pub owner: Option<MemberId>,
+    /// The cluster of that member, if known.
+    pub cluster_id: Option<ClusterId>,
 }
 
 impl Loaded {
@@ -44,6 +47,20 @@ impl Loaded {
         let compacted = self.finished_compact.max(self.scheduled_compact);
         last.max(compacted.unwrap_or(1)).max(1)
     }
+}
+
+/// The rows of the table `about` for those IDs that are known.
+pub(super) fn id_rows(
+    owner: Option<MemberId>,
+    cluster_id: Option<ClusterId>,
+    restore_id: Option<RestoreId>,
+) -> Vec<(&'static str, u64)> {
+    let rows = [
+        owner.map(|id| (ABOUT_OWNER, id.0)),
+        cluster_id.map(|id| (ABOUT_CLUSTER, id.0)),
+        restore_id.map(|id| (ABOUT_RESTORE, id.0)),
+    ];
+    rows.into_iter().flatten().collect()
 }
 
 /// A row of any bucket except `key`.
@@ -77,24 +94,25 @@ pub(super) fn load_by(
         let last = rows.last()?;
         Ok(last.map(|(key, _)| revision_of(key.value())))
     })?;
-    let (restore_id, buckets) = (database.restore_id()?, latest_bucket_rows(database)?);
-    Ok(Loaded {
-        owner: database.owner()?,
-        ..loaded_of(database.path(), buckets, last_revision, restore_id)?
+    let buckets = latest_bucket_rows(database)?;
+    loaded_of(database.path(), buckets, last_revision, |name| {
+        database.about(name)
     })
 }
 
-/// Decodes the rows of the bucket `meta`.
+/// Decodes the rows of the bucket `meta`, and those of the table `about`.
 pub(super) fn loaded_of(
     path: &Path,
     buckets: Vec<BucketRow>,
     last_revision: Option<Revision>,
-    restore_id: Option<RestoreId>,
+    about: impl Fn(&str) -> Result<Option<u64>, StoreError>,
 ) -> Result<Loaded, StoreError> {
     let mut loaded = Loaded {
         buckets,
         last_revision,
-        restore_id,
+        restore_id: about(ABOUT_RESTORE)?.map(RestoreId),
+        owner: about(ABOUT_OWNER)?.map(MemberId),
+        cluster_id: about(ABOUT_CLUSTER)?.map(ClusterId),
         ..Loaded::default()
     };
     let malformed = |key: &[u8]| {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use super::{Corruption, StoreError, location};
 use etcd_base::disk::{Access, Disk, DiskFile, Overlay, RealDisk, with_suffix};
-use etcd_base::types::{MemberId, RestoreId};
 
 /// Added to the name of a database being built to replace the current one.
 const NEW: &str = ".new";
@@ -30,10 +29,8 @@ pub(super) struct DatabasePaths {
     /// The successor, which takes its name.
     new_path: PathBuf,
     corruption: Arc<Corruption>,
-    /// The restore that has created the database. Its successors have the same.
-    restore_id: Option<RestoreId>,
-    /// The member that its successors belong to.
-    pub(super) owner: Option<MemberId>,
+    /// The IDs that tie the database to its log, as rows of the table `about`. Its successors have the same.
+    pub(super) ids: Vec<(&'static str, u64)>,
 }
 
 impl DatabasePaths {
@@ -45,8 +42,7 @@ impl DatabasePaths {
             new_path: with_suffix(&path, NEW),
             path,
             corruption: Arc::default(),
-            restore_id: None,
-            owner: None,
+            ids: Vec::new(),
         }
     }
 
@@ -58,8 +54,7 @@ impl DatabasePaths {
             new_path: with_suffix(path, NEW),
             path: path.to_owned(),
             corruption: Arc::default(),
-            restore_id: None,
-            owner: None,
+            ids: Vec::new(),
         }
     }
 
@@ -76,15 +71,6 @@ impl DatabasePaths {
     /// Space left on its file system; `None` if unknown.
     pub(super) fn free_bytes(&self) -> Option<u64> {
         self.disk.free_bytes(self.directory())
-    }
-
-    /// These paths, with databases that belong to a restore.
-    pub(super) fn of_restore(self, restore_id: Option<RestoreId>) -> Self {
-        Self { restore_id, ..self }
-    }
-
-    pub(super) fn restore_id(&self) -> Option<RestoreId> {
-        self.restore_id
     }
 
     /// These paths, with another file name for the successor: defragmentation may be building one

@@ -80,7 +80,11 @@ impl Rescue {
     fn remains(&self) -> Result<Remains, StoreError> {
         let file = self.disk.open(&self.path, Access::Read);
         let file = file.map_err(|error| StoreError::io(&self.path, error))?;
-        Remains::of(Pages::new(file.into(), &self.path)?)
+        let remains = Remains::of(Pages::new(file.into(), &self.path)?)?;
+        if remains.lost_changes > 0 {
+            return Err(remains.pages.corrupt("both a row and its record are lost"));
+        }
+        Ok(remains)
     }
 }
 
@@ -92,6 +96,8 @@ pub struct Remains {
     pub loaded: Loaded,
     /// The rows whose records are lost.
     pub corrupt: Vec<RevisionRow>,
+    /// The number of changes of which both row and record are lost, so that their keys are unknown.
+    pub lost_changes: u64,
     /// The number of lost rows of the other buckets.
     pub lost_rows: u64,
     /// The buckets that these may have been in, each with a description of their keys.
@@ -145,7 +151,7 @@ impl Remains {
 
     fn new(pages: Arc<Pages>, tables: Tables) -> Result<Self, StoreError> {
         let (mut corrupt, mut last) = (Vec::new(), None);
-        scan(&pages, &tables, |records| {
+        let lost_changes = scan(&pages, &tables, |records| {
             let lost = records.iter().filter(|(_, record)| record.is_none());
             corrupt.extend(lost.map(|(row, _)| row.clone()));
             last = records.last().map(|(row, _)| row.revision).or(last);
@@ -166,6 +172,7 @@ impl Remains {
         Ok(Self {
             loaded,
             corrupt,
+            lost_changes,
             lost_rows: buckets.length - buckets.found,
             lost_ranges: buckets.lost().flat_map(describe).collect(),
             is_searched: false,
@@ -173,6 +180,19 @@ impl Remains {
             pages,
             tables,
         })
+    }
+
+    /// Whether the IDs that tie the database to its log are lost.
+    pub fn has_lost_ids(&self) -> bool {
+        self.tables.all[0].found == 0
+    }
+
+    /// Ranges of main revisions that include all lost changes. The last one may have no known end.
+    pub fn lost_revisions(&self) -> Vec<(i64, Option<i64>)> {
+        let main = |key: &Option<Bytes>| Some(revision_of(key.as_ref()?.first_chunk()?).main);
+        let lost = self.tables.all[3].lost().filter(|_| self.lost_changes > 0);
+        lost.map(|(after, up_to)| (main(after).unwrap_or(1), main(up_to)))
+            .collect()
     }
 
     /// Copies it to a directory without a database. Corrupt records stay corrupt.
@@ -202,12 +222,12 @@ impl Remains {
     }
 }
 
-/// Passes all rows with their records to `take`, in batches.
+/// Passes all rows with their records to `take`, in batches. Returns the number of those that are missing.
 fn scan(
     pages: &Pages,
     tables: &Tables,
     mut take: impl FnMut(&Records) -> Result<(), StoreError>,
-) -> Result<(), StoreError> {
+) -> Result<u64, StoreError> {
     let [_, _, record_table, row_table] = &tables.all;
     let (mut rows, mut records) = (row_table.pairs(pages), record_table.pairs(pages));
     let (mut row, mut record) = (rows.next().transpose()?, records.next().transpose()?);
@@ -247,10 +267,11 @@ fn scan(
             bytes = 0;
         }
     }
-    if count != row_table.length {
-        return Err(pages.corrupt("both a row and its record are lost"));
+    if count == 0 && row_table.length > 0 {
+        return Err(pages.corrupt("all keys are lost"));
     }
-    take(&batch)
+    take(&batch)?;
+    row_table.length.checked_sub(count).ok_or_else(invalid)
 }
 
 fn row_of_record(key: &RevisionKey, record: &Bytes) -> Option<RevisionRow> {

@@ -28,11 +28,13 @@ pub(super) const ABOUT: TableDefinition<'static, &str, u64> = TableDefinition::n
 pub(super) const ABOUT_FORMAT: &str = "format";
 /// In [`ABOUT`]: total size of all keys and values in the other tables.
 pub(super) const ABOUT_CONTENT_BYTES: &str = "content_bytes";
-/// In [`ABOUT`]: the [`RestoreId`](etcd_base::types::RestoreId) of the log that goes with the database. Missing unless a restore
-/// has created both.
+/// In [`ABOUT`]: the [`RestoreId`](etcd_base::types::RestoreId) of the log that goes with the database. Missing unless the
+/// cluster was restored. Earlier releases also omit it on members that joined later or were migrated.
 pub(super) const ABOUT_RESTORE: &str = "restore";
 /// In [`ABOUT`]: the ID of the member that last started with the database. Missing in those of earlier releases.
 pub(super) const ABOUT_OWNER: &str = "owner";
+/// In [`ABOUT`]: the ID of that member's cluster. If it is present, so is [`ABOUT_RESTORE`] in a restored cluster.
+pub(super) const ABOUT_CLUSTER: &str = "cluster";
 
 /// Main and sub revision, both big-endian.
 pub(super) type RevisionKey = [u8; REVISION_KEY_BYTES];

@@ -12,12 +12,12 @@ use super::pages::{Node, Pages, catalog, parse};
 use super::schema::REVISION_KEY_BYTES;
 use etcd_base::disk::DiskFile;
 
-/// Whether the last commit shows that a salvaged leaf does not belong at `block`.
+/// True unless the last commit shows that a salvaged leaf may belong at `block`. Without the header, nothing does.
 pub(super) fn is_stale(file: Arc<dyn DiskFile>, block: u64, leaf: &[u8]) -> bool {
     let pages = Pages::new(file, Path::new(""));
-    matches!(
+    !matches!(
         pages.and_then(|pages| may_belong(&pages, block, leaf)),
-        Ok(false)
+        Ok(true)
     )
 }
 
@@ -27,7 +27,7 @@ fn may_belong(pages: &Pages, block: u64, leaf: &[u8]) -> Result<bool, StoreError
         (Some(REVISION_KEY_BYTES), None),
     );
     let (Some(commit), Some((Node::Leaf(pairs), _))) = (pages.last_commit()?, leaf) else {
-        return Ok(true);
+        return Ok(false);
     };
     let tables = pages.pairs(commit.data, &mut Vec::new())?.and_then(catalog);
     if let Some(records) = tables.and_then(|mut it| it.remove(&b"records"[..]))

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::checkpoint::Transaction;
 use super::database::{CurrentDatabase, Database, PAGE_CACHE_BYTES, Retained};
-use super::loaded::load;
+use super::loaded::{id_rows, load};
 use super::location;
 use super::paths::{DatabasePaths, open_read_only};
 use super::scrub::{BlockScrub, ScrubView};
@@ -17,7 +17,7 @@ use super::{
 };
 use etcd_base::disk::Disk;
 use etcd_base::failpoint;
-use etcd_base::types::{MemberId, RestoreId};
+use etcd_base::types::{ClusterId, MemberId, RestoreId};
 
 /// Statistics of writing a checkpoint.
 #[derive(Clone, Copy, Debug, Default)]
@@ -116,11 +116,11 @@ impl Store {
 
     fn loaded(
         database: Database,
-        paths: DatabasePaths,
+        mut paths: DatabasePaths,
         cache_bytes: usize,
     ) -> Result<(Self, Loaded), StoreError> {
         let loaded = load(&database)?;
-        let paths = paths.of_restore(loaded.restore_id);
+        paths.ids = id_rows(loaded.owner, loaded.cluster_id, loaded.restore_id);
         let content_bytes = database.content_bytes()?;
         let built = (Arc::new(database), content_bytes);
         Ok((
@@ -248,14 +248,21 @@ impl Store {
         })
     }
 
-    /// Records the member that uses the database, so that another one recognises a copy.
-    pub fn set_owner(&mut self, owner: MemberId) -> Result<(), StoreError> {
-        self.paths.owner = Some(owner);
+    /// Records the IDs of the log that the database is used with, so that a start with another log notices.
+    pub fn set_owner(
+        &mut self,
+        owner: MemberId,
+        cluster_id: ClusterId,
+        restore_id: Option<RestoreId>,
+    ) -> Result<(), StoreError> {
+        self.paths.ids = id_rows(Some(owner), Some(cluster_id), restore_id);
         let database = self.shared.current.load();
-        if database.owner()? == Some(owner) {
-            return Ok(());
+        for (name, id) in &self.paths.ids {
+            if database.about(name)? != Some(*id) {
+                return database.set_about(&self.paths.ids);
+            }
         }
-        database.set_owner(owner)
+        Ok(())
     }
 
     /// Assigns the database to a new cluster: the checkpoint is the first of its log, which belongs

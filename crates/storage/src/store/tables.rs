@@ -13,10 +13,10 @@ use super::pages::{
 };
 use super::salvage::intact_records;
 use super::schema::{
-    ABOUT_FORMAT, ABOUT_RESTORE, FORMAT, REVISION_KEY_BYTES, RevisionKey, decode_record,
-    decode_row, revision_of, split_bucket_key,
+    ABOUT_FORMAT, FORMAT, REVISION_KEY_BYTES, RevisionKey, decode_record, decode_row, revision_of,
+    split_bucket_key,
 };
-use etcd_base::types::{RestoreId, Revision};
+use etcd_base::types::Revision;
 
 /// The tables of `schema`, in the order of the arrays here.
 const NAMES: [&[u8]; 4] = [b"about", b"buckets", b"records", b"rows"];
@@ -331,6 +331,5 @@ pub(super) fn load(
     let rows = buckets.iter();
     let rows = rows.map(|(key, value)| bucket_row(&pages.path, key, value));
     let rows = rows.collect::<Result<_, _>>()?;
-    let restore_id = number(ABOUT_RESTORE).map(RestoreId);
-    loaded_of(&pages.path, rows, last_revision, restore_id)
+    loaded_of(&pages.path, rows, last_revision, |name| Ok(number(name)))
 }

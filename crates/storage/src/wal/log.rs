@@ -20,6 +20,7 @@ use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::{ConfState, Entry, HardState};
 
 /// Names of incomplete segments; etcd also uses the second.
+/// That is also the marker of a restored log (ADR 43), which relies on being deleted when the log is opened.
 const TEMPORARY: [&str; 2] = ["0.tmp", "1.tmp"];
 
 /// Distance between the last record and the end of the prepared space.

@@ -29,6 +29,16 @@ pub struct Recovered {
     pub repair: Option<Repair>,
 }
 
+impl Recovered {
+    /// Whether the log ends with a deposed leader's entries, which the last one of a newer database replaces. `found`: the term
+    /// that the log has in its place.
+    pub fn is_superseded(&self, (applied, term): (u64, u64), found: Option<u64>) -> bool {
+        let is_older = |entry: &Entry| entry.index > applied && entry.term < term;
+        applied > self.hard_state.commit
+            && (found.is_some_and(|found| found != term) || self.entries.iter().any(is_older))
+    }
+}
+
 /// The contents of a single segment; see [`decode_segment`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Decoded {
@@ -212,13 +222,13 @@ pub fn salvage(
                 loss = loss.or(Some(decoder.corrupt(at, what)));
                 // The rest is another member's.
                 if kind == RecordKind::Metadata {
-                    return Ok(replay.salvaged(loss));
+                    return Ok(replay.salvaged((applied, applied_term), loss));
                 }
             }
         }
         crc = Some(decoder.position().1);
     }
-    Ok(replay.salvaged(loss))
+    Ok(replay.salvaged((applied, applied_term), loss))
 }
 
 /// Decodes a segment as if it were the only one of a log. Never panics, whatever the bytes.
@@ -429,10 +439,16 @@ impl Replay {
         }
     }
 
-    fn salvaged(self, loss: Option<WalError>) -> Salvaged {
+    fn salvaged(self, applied: (u64, u64), loss: Option<WalError>) -> Salvaged {
+        let (mut last_index, found) = (self.last_index, self.start_term);
+        let mut log = self.recovered();
+        if log.is_superseded(applied, found) {
+            log.entries.clear();
+            last_index = log.hard_state.commit;
+        }
         Salvaged {
-            last_index: self.last_index,
-            log: self.recovered(),
+            log,
+            last_index,
             loss,
         }
     }

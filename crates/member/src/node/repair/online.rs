@@ -10,6 +10,7 @@ use crate::node::error::{Diagnosis, Failure, NodeError};
 use crate::node::handle::NodeHandle;
 use crate::node::repair::scrub;
 use crate::node::repair::state::{RepairKind, RepairState, Repairs, now, suffix};
+use crate::node::repair::unreadable::UnreadableBlocks;
 use crate::node::settings::AutoRepair;
 use crate::node::tasks::capabilities::{DiskState, MaintainStorage, Observe, Propose, QueryPeers};
 use etcd_base::pb::etcdserverpb::AlarmRequest;
@@ -39,10 +40,20 @@ pub(crate) async fn run(
 ) {
     let repairs = node.repairs();
     let (mut retry_at, mut pause) = (Instant::now(), RETRY_MIN);
+    let mut unreadable = UnreadableBlocks::None;
     loop {
-        let _ = timeout(pause, repairs.changed.notified()).await;
+        let _ = timeout(
+            unreadable.limit(pause, Instant::now()),
+            repairs.changed.notified(),
+        )
+        .await;
         if let Some(corruption) = fatal_corruption(node.reader(), repairs, None) {
             return drop(failures.send(Failure::new("database", corruption)));
+        }
+        let current = repairs.unreadable_blocks.lock().at(Instant::now());
+        // Neither the second scrub nor the restart after it is a retry.
+        if std::mem::replace(&mut unreadable, current) != current {
+            (retry_at, pause) = (Instant::now(), RETRY_MIN);
         }
         let is_due = Instant::now() >= retry_at;
         // Errors mean that the member is stopping or overloaded.
@@ -55,8 +66,7 @@ pub(crate) async fn run(
                 Err(_) => repairs.is_log_suspect.store(true, Ordering::Relaxed),
             }
         }
-        let unreadable = *repairs.unreadable_blocks.lock();
-        if is_due && unreadable.needs_scrub(Instant::now()) {
+        if is_due && unreadable == UnreadableBlocks::NeedsScrub {
             // It logs its failure. A task of its own, so that this one still notices fatal corruption.
             if repairs.scrubbing.try_lock().is_ok() {
                 let node = node.clone();
@@ -186,7 +196,7 @@ async fn repair_log(node: &(impl MaintainStorage + Propose)) -> Result<u64, BoxE
             // Also without repairs, so that archivers can read what follows.
             node.with_wal(Wal::rotate).await?;
         }
-        if !is_enabled(node) || !retire(node, Some(corrupt.clone())).await? {
+        if !is_enabled(node) || !retire(node, &corrupt).await? {
             return Ok(bytes);
         }
         repairs.repaired(
@@ -196,10 +206,10 @@ async fn repair_log(node: &(impl MaintainStorage + Propose)) -> Result<u64, BoxE
     }
 }
 
-/// Makes the segments before the current one unnecessary, and removes them as [`Wal::retire`] does. Needs a quorum.
-pub(crate) async fn retire(
+/// Makes the segments before the current one unnecessary, and retires them up to the corrupt one. Needs a quorum.
+async fn retire(
     node: &(impl MaintainStorage + Propose),
-    corrupt: Option<CorruptSegment>,
+    corrupt: &CorruptSegment,
 ) -> Result<bool, NodeError> {
     // Any entry will do: the snapshot record must be for one in the current segment.
     let entry = Command::Alarm(AlarmRequest::default());
@@ -213,7 +223,7 @@ pub(crate) async fn retire(
         let corrupt = corrupt.clone();
         let retired = node.with_wal(move |wal| {
             if wal.snapshot_index() >= index {
-                wal.retire(corrupt.as_ref().zip(Some(&*suffix()))).map(Some)
+                wal.retire(Some((&corrupt, &suffix()))).map(Some)
             } else {
                 Ok(None)
             }

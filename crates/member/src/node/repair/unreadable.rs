@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// How long blocks must stay unreadable before a member that can still serve restarts for them.
+/// How long blocks must stay unreadable before a member that can still serve restarts for them, unless the scrub interval is
+/// shorter.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(60);
 
 /// What consecutive scrubs have found.
@@ -10,26 +11,41 @@ const CONFIRMATION_DELAY: Duration = Duration::from_secs(60);
 pub(crate) enum UnreadableBlocks {
     #[default]
     None,
-    Since(Instant),
+    /// No scrub can confirm them before this time.
+    Until(Instant),
+    NeedsScrub,
     Confirmed,
 }
 
 impl UnreadableBlocks {
-    pub(crate) fn scrubbed(&mut self, has_any: bool, now: Instant) {
-        *self = match *self {
+    pub(crate) fn scrubbed(&mut self, has_any: bool, now: Instant, interval: Option<Duration>) {
+        *self = match self.at(now) {
             _ if !has_any => Self::None,
-            Self::None => Self::Since(now),
-            state if state.needs_scrub(now) => Self::Confirmed,
+            Self::None => {
+                Self::Until(now + CONFIRMATION_DELAY.min(interval.unwrap_or(Duration::MAX)))
+            }
+            Self::NeedsScrub => Self::Confirmed,
             state => state,
         };
     }
 
-    pub(crate) fn needs_scrub(self, now: Instant) -> bool {
-        matches!(self, Self::Since(since) if now >= since + CONFIRMATION_DELAY)
+    pub(crate) fn at(self, now: Instant) -> Self {
+        match self {
+            Self::Until(due) if now >= due => Self::NeedsScrub,
+            state => state,
+        }
+    }
+
+    /// Shortens a pause that would delay the second scrub.
+    pub(crate) fn limit(self, pause: Duration, now: Instant) -> Duration {
+        match self {
+            Self::Until(due) => pause.min(due.saturating_duration_since(now)),
+            _ => pause,
+        }
     }
 
     pub(crate) fn may_be_temporary(self) -> bool {
-        matches!(self, Self::Since(_))
+        matches!(self, Self::Until(_) | Self::NeedsScrub)
     }
 }
 
@@ -42,15 +58,21 @@ mod tests {
         let (mut blocks, start) = (UnreadableBlocks::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         for (seconds, has_any, expected) in [
-            (0, true, UnreadableBlocks::Since(at(0))),
+            (0, true, UnreadableBlocks::Until(at(60))),
             (60, false, UnreadableBlocks::None),
-            (70, true, UnreadableBlocks::Since(at(70))),
-            (129, true, UnreadableBlocks::Since(at(70))),
+            (70, true, UnreadableBlocks::Until(at(130))),
+            (129, true, UnreadableBlocks::Until(at(130))),
             (130, true, UnreadableBlocks::Confirmed),
             (131, true, UnreadableBlocks::Confirmed),
         ] {
-            blocks.scrubbed(has_any, at(seconds));
+            blocks.scrubbed(has_any, at(seconds), None);
             assert_eq!(blocks, expected, "after {seconds} s");
         }
+        let (blocks, pause) = (UnreadableBlocks::Until(at(60)), Duration::from_secs(32));
+        let woken = at(31) + blocks.limit(pause, at(31));
+        assert_eq!(
+            (woken, blocks.at(woken)),
+            (at(60), UnreadableBlocks::NeedsScrub)
+        );
     }
 }

@@ -12,9 +12,7 @@ use super::configuration;
 use crate::node::clock::Clock;
 use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::settings::{Identity, Settings};
-use crate::node::startup::bootstrap::{
-    BOOTSTRAP_TERM, force_new_cluster, initial_members, removed,
-};
+use crate::node::startup::bootstrap::{force_new_cluster, initial_members, removed};
 use crate::node::startup::foreign_data::reject_foreign_data;
 use crate::node::startup::lines;
 use crate::node::startup::log_end::{check_log, check_term, continue_after, may_lose_end};
@@ -22,10 +20,10 @@ use crate::node::startup::migration::{migrate, reject_without_log};
 use crate::node::startup::state::{finish_install, load_state};
 use crate::node::threads::defragmentation::Defragmentation;
 use etcd_base::disk::{Disk, REBUILD, create_dir_all};
-use etcd_base::types::RestoreId;
 use etcd_core::membership::Membership;
 use etcd_core::raft::Restored;
 use etcd_datadir::migration::has_every_entry;
+use etcd_datadir::pairing;
 use etcd_datadir::state::State;
 use etcd_platform::logging::HumanBytes;
 use etcd_storage::store::{Defragmented, Loaded, Store, StoreError, Values, database_path};
@@ -64,6 +62,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
         .map_err(|error| failed(format!("create {}: {error}", settings.member_dir.display())))?;
     let mut found = open_store(disk, settings)?;
     if let Some(found) = &mut found {
+        check_pairing(&**disk, settings, &found.1)?;
         finish_install(disk, settings, found)?;
         let (store, loaded) = found;
         move_into_place(store)?;
@@ -125,7 +124,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
     if !settings.force_new_cluster {
         configuration::check_voters(&state.machine, &loaded.conf_state)?;
     }
-    store.set_owner(metadata.node_id)?;
+    pair(&**disk, settings, &mut store, metadata)?;
     let is_corrected = loaded.applied_index > 0
         && configuration::reconcile(&mut state.machine, &loaded.conf_state);
     let published = state.machine.publish();
@@ -258,15 +257,39 @@ fn defragment(store: &mut Store, threshold_bytes: u64) -> Result<(), StoreError>
     Ok(())
 }
 
-/// The error for a database and a log that a restore has not created together: entries would be applied to data that they do not
-/// belong to.
-fn do_not_match(settings: &Settings) -> StartError {
-    StartError::Rejected(format!(
-        "{} and the log in {} do not belong together: etcdutl snapshot restore has created one of them, but not the other. \
-         Use the --data-dir and --wal-dir that were given to it (without --wal-dir, the log is in the data directory)",
+/// Fails if the entries of the log would be applied to data that they do not belong to.
+fn check_pairing(
+    disk: &dyn Disk,
+    settings: &Settings,
+    database: &Loaded,
+) -> Result<(), StartError> {
+    let Some(mismatch) = pairing::mismatch(disk, &settings.wal_dir, database)? else {
+        return Ok(());
+    };
+    Err(StartError::Rejected(format!(
+        "{} and the log in {} do not belong together: {mismatch}. Check --data-dir and --wal-dir (without --wal-dir, the log is in \
+         the data directory). If the database was replaced, put the original back, or move it away to rebuild it from another member",
         database_path(&settings.member_dir).display(),
         settings.wal_dir.display()
-    ))
+    )))
+}
+
+/// Records what [`check_pairing`] needs at later starts.
+fn pair(
+    disk: &dyn Disk,
+    settings: &Settings,
+    store: &mut Store,
+    log: Metadata,
+) -> Result<(), StartError> {
+    let restore_id = log.restore_id.filter(|id| id.is_of_snapshot());
+    store.set_owner(log.node_id, log.cluster_id, restore_id)?;
+    // A member must start on a full disk too.
+    if restore_id.is_some()
+        && let Err(error) = pairing::require_restore_id(disk, &settings.wal_dir)
+    {
+        tracing::warn!(path = %settings.wal_dir.display(), %error, "failed to mark the write-ahead log as restored");
+    }
+    Ok(())
 }
 
 /// Opens the log. Creates one if there is no database either.
@@ -299,13 +322,6 @@ fn open_log(
         };
         return Ok((wal, recovered, WalSnapshot::default()));
     }
-    let restore_id = database.and_then(|database| database.restore_id);
-    if restore_id.is_some() {
-        let log = wal::metadata(&**disk, dir)?;
-        if log.restore_id != restore_id {
-            return Err(do_not_match(settings));
-        }
-    }
     let applied_index = database.map_or(0, |database| database.applied_index);
     let newest = wal::newest_snapshot(&**disk, dir, applied_index)?;
     let at = newest.ok_or_else(|| {
@@ -329,16 +345,6 @@ fn open_log(
     };
     let options = settings.wal_options();
     let (mut wal, recovered) = Wal::open_copy(disk.clone(), dir, &at, options, may_truncate)?;
-    let is_of_restore = recovered
-        .metadata
-        .restore_id
-        .is_some_and(RestoreId::is_of_snapshot);
-    // Once the member has run, a release that knew no restore IDs may have replaced the database by the leader's. One that has
-    // joined and received no message yet has no term at all.
-    let is_unused = recovered.hard_state.term == BOOTSTRAP_TERM;
-    if database.is_some() && restore_id.is_none() && is_of_restore && is_unused {
-        return Err(do_not_match(settings));
-    }
     if let Some(repair) = &recovered.repair {
         tracing::warn!(
             repair = ?repair,
@@ -356,3 +362,6 @@ fn open_log(
     check_log(&recovered, &at, applied_index)?;
     Ok((wal, recovered, at))
 }
+
+#[cfg(test)]
+mod tests;

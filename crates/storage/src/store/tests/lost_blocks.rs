@@ -11,8 +11,9 @@ use super::sample::{Model, State, state};
 use crate::store::pages::parse;
 use crate::store::salvage::looks_intact;
 use crate::store::schema::{META_SCHEDULED_COMPACT, REVISION_KEY_BYTES, revision_key};
+use crate::store::stale::is_stale;
 use crate::store::*;
-use etcd_base::disk::{BLOCK_BYTES, SimulatedDisk, Unreadable};
+use etcd_base::disk::{Access, BLOCK_BYTES, Disk, DiskFile, SimulatedDisk, Unreadable};
 
 const FILE: &str = "/member/state.redb";
 
@@ -140,6 +141,19 @@ impl Sample {
         };
         copy.write(&checkpoint).unwrap();
         let mut found = state(&copy, &remains.loaded).unwrap();
+        let (ranges, changes) = (remains.lost_revisions(), expected.revisions.len());
+        expected.revisions.retain(|revision, _| {
+            let names = |it: &(i64, Option<i64>)| {
+                (it.0..=it.1.unwrap_or(i64::MAX)).contains(&revision.main)
+            };
+            found.revisions.contains_key(revision) || !ranges.iter().any(names)
+        });
+        assert_eq!(
+            (changes - expected.revisions.len()) as u64,
+            remains.lost_changes,
+            "{what}"
+        );
+        assert!(remains.lost_changes == 0 || blocks.len() > 1, "{what}");
         let is_lost = |bucket| remains.lost_ranges.iter().any(|it| it.0 == bucket);
         let scheduled = (Bucket::Meta, Bytes::from_static(META_SCHEDULED_COMPACT));
         let is_compacted = found.buckets.remove(&scheduled).is_some();
@@ -313,6 +327,38 @@ fn zeros_in_place_of_a_page_and_its_checksum_are_no_unused_space() {
         let remains = Remains::read(&disk, Path::new(FILE)).unwrap();
         assert!(!remains.is_searched, "block {block}");
     }
+}
+
+#[test]
+fn a_run_of_zeros_over_rows_and_their_records_spares_the_other_changes() {
+    let sample = sample(0, 6, 10);
+    let all = Vec::from_iter(0..sample.content.len() / BLOCK_BYTES);
+    let mut with_lost_changes = 0;
+    for run in all[2..].windows(16).step_by(4) {
+        let remains = Remains::read(&sample.without(run, Loss::Zeros), Path::new(FILE));
+        if let Some(remains) = remains.ok().filter(|it| it.lost_changes > 0) {
+            sample.check(&remains, &all, &format!("from block {}", run[0]));
+            with_lost_changes += 1;
+        }
+    }
+    assert!(with_lost_changes > 0);
+}
+
+#[test]
+fn no_leaf_is_salvaged_once_the_header_is_lost() {
+    let sample = sample(0, 3, 10);
+    let salvaged = |lost: &[usize]| {
+        let file = sample
+            .without(lost, Loss::Zeros)
+            .open(Path::new(FILE), Access::Read);
+        let file: Arc<dyn DiskFile> = file.unwrap().into();
+        let blocks = (0..).zip(sample.content.chunks(BLOCK_BYTES).skip(2));
+        blocks
+            .filter(|(block, leaf)| looks_intact(leaf) && !is_stale(file.clone(), *block, leaf))
+            .count()
+    };
+    assert!(salvaged(&[]) > 0);
+    assert_eq!(salvaged(&[0]), 0);
 }
 
 fn check_earlier(sample: &Sample, earlier: &Remains, what: &str) {
