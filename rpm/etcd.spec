@@ -85,6 +85,9 @@ SYSUSERS
 [ $1 -eq 1 ] || [ ! -d /run/systemd/system ] || touch /run/etcd.upgraded || :
 
 %preun
+# The next version may lack these units, and a timer fails if its unit vanishes. Otherwise its %%posttrans starts the timer again.
+[ ! -d /run/systemd/system ] || systemctl stop etcd-backup-verify.timer etcd-backup-verify.service || :
+[ ! -d /run/systemd/system ] || systemctl reset-failed etcd-backup-verify.service 2>/dev/null || :
 %systemd_preun etcd.service etcd.socket etcd-backup.timer etcd-backup-boot.service etcd-backup-now.service etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
 # If upstream etcd takes this one's place, it finds the data in its own format.
 case $1:$(%{_bindir}/etcd --version 2>/dev/null) in
@@ -105,6 +108,12 @@ esac
 
 %postun
 %systemd_postun_with_restart etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
+# The installed release does not know encryption, and neither does its member, which would serve its archiver.
+if [ $1 -ge 1 ] && grep -Eqs '^[[:blank:]]*ETCD_BACKUP_IDENTITY_FILE[[:blank:]]*=.*/' %{_sysconfdir}/etcd/backup.conf &&
+    %{_bindir}/etcdutl version >/dev/null 2>&1 && ! %{_bindir}/etcdutl backup verify --identity=none --help >/dev/null 2>&1; then
+    ! systemctl disable --now etcd-backup.timer etcd-backup.service ||
+        echo "etcd: this release cannot encrypt, so backups are disabled. After an upgrade, run: systemctl enable --now etcd-backup.timer" >&2
+fi
 if [ $1 -eq 0 ]; then
     for directory in %{_sysconfdir}/etcd/pki/cluster*; do
         [ ! -d "$directory" ] || echo "etcd: the cluster's CA keys in $directory were kept: delete them unless you need them"
@@ -120,7 +129,12 @@ pid=$(systemctl show --value --property MainPID etcd.service 2>/dev/null || :)
 # A first installation leaves an etcd that was installed by hand running, because a restart converts its data.
 if [ -e /run/etcd.upgraded ] && [ "${pid:-0}" -gt 0 ] && [ ! "/proc/$pid/exe" -ef %{_bindir}/etcd ]; then
     if ! %{_bindir}/etcd cluster ok-to-stop -w json | grep -q '"needed": true'; then
-        systemctl try-restart etcd.service || :
+        # A member that has not been serving may be waiting for hosts that are installed after this one.
+        if systemctl is-active --quiet etcd.service; then
+            systemctl try-restart etcd.service || :
+        else
+            systemctl try-restart --no-block etcd.service || :
+        fi
     else
         echo "etcd still runs the previous release. Later, run: etcd cluster ok-to-stop && systemctl restart etcd" >&2
     fi

@@ -199,3 +199,17 @@ tests:
           - {labels: '{alertname="EtcdBackupSnapshotStale", job="hourly"}', value: 1}
           - {labels: '{alertname="EtcdBackupFailing", job="failing"}', value: 1}
           - {labels: '{alertname="EtcdBackupMissing", job="restored"}', value: 1}
+
+  - name: verifications of the archive
+    interval: 1m
+    input_series:
+      - {series: 'etcd_backup_failed_verifications{job="healthy", instance="n1", kind="continuous"}', values: '0x10'}
+      - {series: 'etcd_backup_verification_age_seconds{job="healthy", instance="n1", kind="continuous"}', values: '90000+60x10'}
+      - {series: 'etcd_backup_failed_verifications{job="corrupt", instance="n1", kind="continuous"}', values: '1x10'}
+      - {series: 'etcd_backup_verification_age_seconds{job="stopped", instance="n1", kind="continuous"}', values: '259200+60x10'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="EtcdBackupVerificationFailed", job="corrupt"}', value: 1}
+          - {labels: '{alertname="EtcdBackupVerificationOverdue", job="stopped"}', value: 1}

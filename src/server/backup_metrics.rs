@@ -23,6 +23,21 @@ pub(super) fn gather(table: &BackupTable, metrics: &Metrics) {
         } else {
             metrics.backup_archivers.remove(&kind)
         }
+        let verified = active().filter_map(|it| it.verification_age_milliseconds());
+        if let Some(age) = verified.min() {
+            let failed = active().filter_map(|it| it.verification_error()).count();
+            metrics
+                .backup_verification_age
+                .with(&kind)
+                .set(age as f64 / 1000.0);
+            metrics
+                .backup_verification_failing
+                .with(&kind)
+                .set(failed as i64);
+        } else {
+            metrics.backup_verification_age.remove(&kind);
+            metrics.backup_verification_failing.remove(&kind);
+        }
         let Some(best) = table.best(is_snapshot_only) else {
             metrics.backup_failing.remove(&kind);
             metrics.backup_recovery_point_age.remove(&kind);

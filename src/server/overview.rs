@@ -201,6 +201,7 @@ fn best_backups(reports: &Reports) -> Vec<Backup> {
     let best = [table.best(false), table.best(true)].into_iter().flatten();
     best.map(|backup| Backup {
         error: String::new(),
+        details: None,
         ..backup.clone()
     })
     .collect()

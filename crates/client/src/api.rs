@@ -157,15 +157,14 @@ impl Client {
     /// `Archive/Follow`: streams committed entries. Upstream etcd lacks this RPC.
     pub async fn follow(
         &self,
-        first_index: u64,
+        request: FollowRequest,
         deadline: Deadline,
     ) -> Result<Streaming<FollowResponse>, Status> {
         let method = Method {
             path: "/archivepb.Archive/Follow",
             repeat: Repeat::Safe,
         };
-        self.server_stream(method, FollowRequest { first_index }, deadline)
-            .await
+        self.server_stream(method, request, deadline).await
     }
 
     /// `Maintenance/Snapshot`: streams the database of one member.

@@ -127,6 +127,9 @@ impl Host {
         } else {
             true
         };
+        if !is_encrypting {
+            self.check_unencrypted_allowed().await?;
+        }
         let catalog = list(location, &variables).await.unwrap_or_default();
         Ok(catalog.check_writer(is_encrypting)?)
     }

@@ -43,7 +43,7 @@ pub(super) async fn rotate(host: &Host, recipients: Vec<String>) -> Outcome {
             .await?;
     }
     host.report.line(format_args!(
-        "All archivers switch to the archive key {id} and save a snapshot. Older files keep their keys: see etcdutl backup list."
+        "All archivers that encrypt switch to the archive key {id} and save a snapshot. Older files keep their keys: see etcdutl backup list."
     ));
     if *recovery_keys != active.recovery_keys {
         host.report.note(

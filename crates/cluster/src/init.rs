@@ -108,6 +108,9 @@ pub(super) async fn run(host: &Host, options: Init) -> Outcome {
                 host.introduce_archive_key(&recovery_keys).await?;
             }
             host.archive_to(location).await?;
+            if !recovery_keys.is_empty() {
+                host.require_encryption().await?;
+            }
         }
         // A running archiver has the plaintext URL.
         None if is_changed && service::is_started(ARCHIVER).await? => {

@@ -13,6 +13,7 @@ mod api;
 mod arguments;
 mod backup;
 mod backup_key;
+mod backup_policy;
 mod certificates;
 mod clone;
 mod data;

@@ -1,13 +1,14 @@
 //! `etcd cluster status`: the facts of `etcdctl doctor` as a table, from the members' peer ports.
 
 use futures_util::future::join_all;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::data;
 use super::host::{Host, Outcome};
 use super::peers::PeerPorts;
 use etcd_base::go::{GoDuration, HumanBytes};
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_base::pb::inspectpb::Backup;
 use etcd_cli::counted;
 use etcd_core::membership::Member;
 use etcd_doctor::{self as doctor, EndpointFacts, Facts, Finding, Severity, member_label};
@@ -25,6 +26,14 @@ const COLUMNS: [&str; 10] = [
     "disk",
     "backup",
 ];
+const ARCHIVER_COLUMNS: [&str; 6] = [
+    "archiver",
+    "kind",
+    "location",
+    "encryption",
+    "recovery_point",
+    "verified",
+];
 
 pub(super) async fn run(host: &Host) -> Outcome {
     let config = host.service_config()?.config;
@@ -37,8 +46,20 @@ pub(super) async fn run(host: &Host) -> Outcome {
     let rows = facts
         .members
         .iter()
-        .map(|it| row(&facts, it).map(Value::from));
-    host.report.table("hosts", COLUMNS, rows.collect());
+        .map(|it| (row(&facts, it), numbers(&facts, it.id)));
+    table(host, "hosts", COLUMNS, rows.collect());
+    let mut backups: Vec<_> = backups(&facts)
+        .active()
+        .filter(|it| it.version > 0)
+        .map(archiver_row)
+        .collect();
+    backups.sort_by(|one, other| one.0.cmp(&other.0));
+    if backups.is_empty() {
+        host.report.field("archivers", json!([]));
+    } else {
+        host.report.line("");
+        table(host, "archivers", ARCHIVER_COLUMNS, backups);
+    }
     let (tolerated, voters) = (
         facts.tolerated_failures(),
         members.iter().filter(|it| !it.is_learner).count(),
@@ -81,6 +102,24 @@ pub(super) async fn run(host: &Host) -> Outcome {
         ));
     }
     Ok(())
+}
+
+/// Each row has its cells, and an object with further fields for JSON.
+fn table<const N: usize>(
+    host: &Host,
+    name: &str,
+    columns: [&str; N],
+    rows: Vec<([String; N], Value)>,
+) {
+    let cells = rows.iter().map(|(cells, _)| cells.clone().map(Value::from));
+    host.report.table(name, columns, cells.collect());
+    let objects = rows.into_iter().map(|(cells, mut object)| {
+        for (column, cell) in columns.into_iter().zip(cells) {
+            object[column] = cell.into();
+        }
+        object
+    });
+    host.report.field(name, objects.collect::<Vec<_>>());
 }
 
 fn problems(facts: &Facts, has_witness: bool) -> Vec<Finding> {
@@ -174,7 +213,7 @@ fn row(facts: &Facts, member: &pb::Member) -> [String; 10] {
         certificate.map(|it| format!("{}d", it.seconds_left.div_euclid(86_400))),
         facts.registry_lag(id).map(registry),
         disk(facts, id),
-        backup(facts, id),
+        backup(facts, id).as_ref().map(recovery_point),
     ];
     cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
 }
@@ -196,23 +235,91 @@ fn disk(facts: &Facts, id: u64) -> Option<String> {
     ))
 }
 
-/// The age of the best recovery point among the archivers that report to a member.
-fn backup(facts: &Facts, id: u64) -> Option<String> {
+/// The values behind the texts of a member's row.
+fn numbers(facts: &Facts, id: u64) -> Value {
+    let endpoint = facts
+        .endpoints
+        .iter()
+        .find(|it| it.advertised_by == Some(id));
+    let certificate = endpoint.and_then(|it| it.certificate.as_ref());
+    let free = facts
+        .metrics_of(id)
+        .and_then(|it| it.value("etcd_disk_free_bytes"));
+    let age = backup(facts, id).and_then(|it| it.recovery_point_age_milliseconds);
+    json!({
+        "clock_ahead_seconds": endpoint.and_then(|it| it.clock_ahead_seconds),
+        "certificate_seconds_left": certificate.map(|it| it.seconds_left),
+        "registry_lag": facts.registry_lag(id),
+        "disk_free_bytes": free.map(|it| it as u64),
+        "recovery_point_age_seconds": age.map(seconds),
+    })
+}
+
+fn backups(facts: &Facts) -> BackupTable {
     let mut table = BackupTable::default();
     table.merge(facts.endpoints.iter().flat_map(|it| it.backups.clone()));
+    table
+}
+
+/// The one with the best recovery point among those whose archivers report to a member.
+fn backup(facts: &Facts, id: u64) -> Option<Backup> {
+    let table = backups(facts);
     let own = table.active().filter(|it| it.member_id == id);
-    let best = own.min_by_key(|it| it.recovery_point_age_milliseconds.unwrap_or(u64::MAX))?;
-    let age = best
-        .recovery_point_age_milliseconds
-        .map(|it| std::time::Duration::from_secs(it / 1000));
-    let age = age.map_or("none".to_owned(), |age| {
-        format!("{} old", GoDuration::from(age))
-    });
-    Some(if best.error.is_empty() {
+    own.min_by_key(|it| it.recovery_point_age_milliseconds.unwrap_or(u64::MAX))
+        .cloned()
+}
+
+fn seconds(milliseconds: u64) -> u64 {
+    milliseconds / 1000
+}
+
+fn span(milliseconds: u64) -> GoDuration {
+    std::time::Duration::from_secs(seconds(milliseconds)).into()
+}
+
+fn recovery_point(backup: &Backup) -> String {
+    let age = backup.recovery_point_age_milliseconds;
+    let age = age.map_or("none".to_owned(), |age| format!("{} old", span(age)));
+    if backup.error.is_empty() {
         age
     } else {
         format!("FAILING, {age}")
-    })
+    }
+}
+
+fn archiver_row(backup: &Backup) -> ([String; 6], Value) {
+    let verification_age = backup.verification_age_milliseconds();
+    let verified = match (verification_age, backup.verification_error()) {
+        (Some(age), Some(_)) => format!("FAILED, {} ago", span(age)),
+        (Some(age), None) => format!("{} ago", span(age)),
+        (None, _) if backup.details.is_some() => "never".to_owned(),
+        (None, _) => "-".to_owned(),
+    };
+    let cells = [
+        backup.archiver.as_str(),
+        if backup.is_snapshot_only {
+            "snapshot"
+        } else {
+            "continuous"
+        },
+        backup.details.as_ref().map_or("-", |it| &it.location),
+        backup
+            .is_encrypted()
+            .map_or("-", |it| if it { "age" } else { "none" }),
+        &recovery_point(backup),
+        &verified,
+    ]
+    .map(|cell| cell.replace('\n', "\\n"));
+    let values = json!({
+        "encrypted": backup.is_encrypted(),
+        "error": Some(&backup.error).filter(|it| !it.is_empty()),
+        "report_age_seconds": seconds(backup.report_age_milliseconds),
+        "recovery_point_age_seconds": backup.recovery_point_age_milliseconds.map(seconds),
+        "snapshot_age_seconds": backup.snapshot_age_milliseconds.map(seconds),
+        "verification_age_seconds": verification_age.map(seconds),
+        "verification_error": backup.verification_error(),
+    });
+    (cells, values)
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use super::archive_keys::{
 use super::print::eprint;
 use super::signals;
 use crate::GlobalFlags;
+use crate::backup_details::ArchiveDescription;
 use etcd_archive::{Archiver, Retention, Spool, storage};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
@@ -124,6 +125,11 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     // What systemd gives a service to keep its files in.
     let state = std::env::var_os("STATE_DIRECTORY").map(PathBuf::from);
     let scratch = state.clone().unwrap_or_else(std::env::temp_dir);
+    let archive = ArchiveDescription {
+        location: invocation.text(0),
+        is_encrypted: encryption.is_some(),
+        state: state.clone(),
+    };
     let temporary;
     let spool = match state.filter(|_| !is_once) {
         Some(state) => spool(&state.join("queue"), true).await?,
@@ -134,7 +140,11 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             spool(temporary.path(), false).await?
         }
     };
-    let host = Rc::new(ArchiverHost::new(spec, is_once.then(|| stop.clone())));
+    let host = Rc::new(ArchiverHost::new(
+        spec,
+        archive,
+        is_once.then(|| stop.clone()),
+    ));
     let archiver = Archiver {
         environment: host.clone(),
         store,

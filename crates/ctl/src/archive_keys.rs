@@ -92,9 +92,17 @@ impl Default for ReaderKeys {
 
 impl ReaderKeys {
     pub fn of(invocation: &Invocation) -> Result<Self, Failure> {
+        Self::with_defaults(invocation, &[])
+    }
+
+    /// `variables` apply unless the process has its own.
+    pub fn with_defaults(
+        invocation: &Invocation,
+        variables: &[(String, String)],
+    ) -> Result<Self, Failure> {
         let identities = given_list(invocation, IDENTITY.name)?;
         let allows_unencrypted = invocation.flags.bool(ALLOW_UNENCRYPTED.name);
-        Self::new(&identities, allows_unencrypted, &[]).map_err(Failure::error)
+        Self::new(&identities, allows_unencrypted, variables).map_err(Failure::error)
     }
 
     /// Explicit files replace the default, so that a verification proves something about them.
@@ -131,8 +139,8 @@ impl ReaderKeys {
     }
 
     /// This host's default keys, if they can be read. With them, a listing also compares the files of several archivers.
-    pub fn for_listing() -> Self {
-        let keys = Self::new(&[], true, &[]).ok();
+    pub fn for_listing(variables: &[(String, String)]) -> Self {
+        let keys = Self::new(&[], true, variables).ok();
         keys.filter(|it| it.keyring.is_ok()).unwrap_or_default()
     }
 

@@ -2,9 +2,10 @@
 
 use tonic::Code;
 
+use super::backup_details::public_location;
 use super::print;
 use crate::GlobalFlags;
-use etcd_base::pb::archivepb::ReportRequest;
+use etcd_base::pb::archivepb::{BackupDetails, ReportRequest};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_client::Error;
@@ -40,6 +41,8 @@ registered again by its next report. Requires the root role.",
             "the snapshot is encrypted, and no recovery key has been verified: etcdctl doctor warns",
         )
         .excluding(&["forget"]),
+Flag::text("location", "where the snapshot is stored, for etcd cluster status").excluding(&["forget"]),
+Flag::bool("encrypted", "the snapshot at --location is encrypted").needing(&["location"]),
     ],
     beyond: true,
     run: Some(|invocation| Box::pin(run(invocation))),
@@ -68,10 +71,17 @@ fn request(invocation: &Invocation) -> Result<ReportRequest, Failure> {
         })?;
         archiver = name.to_string_lossy().into_owned();
     }
+    let age = (!forget).then(|| flags.duration("snapshot-age").as_millis() as u64);
     Ok(ReportRequest {
         archiver,
-        snapshot_age_milliseconds: (!forget)
-            .then(|| flags.duration("snapshot-age").as_millis() as u64),
+        snapshot_age_milliseconds: age,
+        details: flags.is_given("location").then(|| BackupDetails {
+            location: public_location(&flags.text("location")),
+            is_encrypted: flags.bool("encrypted") || flags.bool("recovery-key-unverified"),
+            // Only verified snapshots are reported.
+            verification_age_milliseconds: age,
+            verification_error: String::new(),
+        }),
         is_snapshot_only: !forget,
         forget,
         is_recovery_key_unverified: flags.bool("recovery-key-unverified"),

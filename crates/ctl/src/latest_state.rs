@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout};
 use super::archive_keys::variable;
 use super::log::log;
 use etcd_archive::Catalog;
+use etcd_base::pb::archivepb::FollowRequest;
 use etcd_base::pb::etcdserverpb::StatusRequest;
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::{BoxError, ClusterId};
@@ -110,8 +111,21 @@ async fn query(endpoint: &str, variables: &[(String, String)]) -> Result<MemberR
     let (client, deadline) = (client.await?, Some(Instant::now() + MEMBER_TIMEOUT));
     let header = client.status(StatusRequest {}, deadline).await?.header;
     let header = header.ok_or("the response has no header")?;
+    // No entry is stored.
+    let request = FollowRequest {
+        first_index: 0,
+        is_encrypted: true,
+    };
     // Upstream etcd and users without the root role do not tell.
-    let first = async { client.follow(0, deadline).await.ok()?.next().await?.ok() };
+    let first = async {
+        client
+            .follow(request, deadline)
+            .await
+            .ok()?
+            .next()
+            .await?
+            .ok()
+    };
     let origin = first.await.and_then(|response| response.origin);
     Ok(MemberRevision {
         origin: origin.map(|origin| ClusterId(origin.cluster_id)),

@@ -10,6 +10,7 @@ mod alarm;
 mod archive;
 pub mod archive_keys;
 mod auth;
+pub mod backup_details;
 mod backup_report;
 mod check;
 mod child;

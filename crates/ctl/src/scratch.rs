@@ -11,7 +11,7 @@ use etcd_archive::storage::scratch_in;
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
 
-/// All directories created so far; `None`: signals are not handled yet.
+/// All files and directories created so far; `None`: signals are not handled yet.
 static CREATED: Mutex<Option<Vec<PathBuf>>> = Mutex::new(None);
 /// The command may still be creating files.
 const REMOVAL_ATTEMPTS: usize = 3;
@@ -29,6 +29,16 @@ pub fn private_scratch(parent: &Path) -> Result<TempDir, Failure> {
         .get_or_insert_default()
         .push(directory.path().to_owned());
     Ok(directory)
+}
+
+/// Has files removed if one of those signals ends the process.
+pub fn remove_on_signal(files: &[PathBuf]) -> io::Result<()> {
+    let mut created = CREATED.lock();
+    if created.is_none() {
+        handle_signals()?;
+    }
+    created.get_or_insert_default().extend_from_slice(files);
+    Ok(())
 }
 
 /// On a thread of its own, because a restore blocks the command's.
@@ -59,6 +69,7 @@ fn handle_signals() -> io::Result<()> {
         };
         let created = CREATED.lock();
         for path in created.iter().flatten() {
+            let _ = std::fs::remove_file(path);
             let _ = (0..REMOVAL_ATTEMPTS).any(|_| std::fs::remove_dir_all(path).is_ok());
         }
         std::process::exit(128 + kind.as_raw_value());

@@ -6,11 +6,13 @@ use super::facts::Facts;
 use super::finding::{Finding, Severity};
 use etcd_base::go::GoDuration;
 use etcd_base::pb::inspectpb::Backup;
-use etcd_member::node::BackupTable;
+use etcd_member::node::{BackupTable, ENCRYPTION_ROLE};
 
 /// Limits for the age of a recovery point, as in `packaging/monitoring/etcd.rules.yml`.
 const CONTINUOUS_MILLISECONDS_MAX: u64 = 2 * 60 * 1000;
 const SNAPSHOT_MILLISECONDS_MAX: u64 = 2 * 3600 * 1000;
+/// The timer verifies daily.
+const VERIFICATION_MILLISECONDS_MAX: u64 = 3 * 24 * 3600 * 1000;
 /// A continuous archiver reports every 5 s.
 const SILENCE_MILLISECONDS_MAX: u64 = 30 * 1000;
 
@@ -19,24 +21,83 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     table.merge(facts.endpoints.iter().flat_map(|it| it.backups.clone()));
     let mut findings: Vec<_> = table.active().filter_map(|it| judge(it, &table)).collect();
     findings.extend(table.active().filter_map(unverified));
+    findings.extend(table.active().filter_map(|it| unencrypted(it, &table)));
+    findings.extend(table.active().filter_map(verification));
     findings.sort_by(|one, other| one.subject.cmp(&other.subject));
     findings
 }
 
-fn unverified(backup: &Backup) -> Option<Finding> {
-    let (kind, source, delay) = if backup.is_snapshot_only {
-        (
-            "snapshot",
-            "/var/lib/etcd-backup/FILE",
-            "with the next snapshot",
-        )
+fn subject(backup: &Backup) -> String {
+    let kind = if backup.is_snapshot_only {
+        "snapshot"
     } else {
-        ("continuous", "LOCATION", "within 5 minutes")
+        "continuous"
+    };
+    format!("{kind} backup on {}", escaped(&backup.archiver))
+}
+
+fn is_running(backup: &Backup) -> bool {
+    let silence_max = if backup.is_snapshot_only {
+        SNAPSHOT_MILLISECONDS_MAX
+    } else {
+        SILENCE_MILLISECONDS_MAX
+    };
+    backup.version > 0 && backup.report_age_milliseconds <= silence_max
+}
+
+fn unencrypted(backup: &Backup, table: &BackupTable) -> Option<Finding> {
+    let encrypted = table.active().find(|it| it.is_encrypted() == Some(true))?;
+    let (severity, state) = match backup.is_encrypted() {
+        Some(true) => return None,
+        Some(false) => (Severity::Warning, "it is not encrypted"),
+        None => (
+            Severity::Notice,
+            "its reports do not say whether it is encrypted",
+        ),
+    };
+    is_running(backup).then(|| Finding {
+        severity,
+        code: "backup-unencrypted",
+        subject: subject(backup),
+        problem: format!("{state}, although the {} is", subject(encrypted)),
+        fix: format!(
+            "upgrade that host if necessary, and there run `etcd cluster init --backup-to ENCRYPTED-LOCATION` or set the keys in \
+             backup.conf; members refuse unencrypted archivers while the role {ENCRYPTION_ROLE} exists"
+        ),
+    })
+}
+
+fn verification(backup: &Backup) -> Option<Finding> {
+    let age = backup.verification_age_milliseconds()?;
+    if let Some(error) = backup.verification_error() {
+        return Some(Finding {
+            severity: Severity::Critical,
+            code: "backup-verification-failed",
+            subject: subject(backup),
+            problem: format!("its verification failed {} ago: {}", span(age), escaped(error)),
+            fix: "on that host, see `journalctl -u etcd-backup-verify`, remove the cause, and run `systemctl start etcd-backup-verify`".to_owned(),
+        });
+    }
+    (age > VERIFICATION_MILLISECONDS_MAX && is_running(backup)).then(|| Finding {
+        severity: Severity::Warning,
+        code: "backup-verification-overdue",
+        subject: subject(backup),
+        problem: format!("it was last verified {} ago", span(age)),
+        fix: "on that host, see `systemctl status etcd-backup-verify.timer etcd-backup-verify`"
+            .to_owned(),
+    })
+}
+
+fn unverified(backup: &Backup) -> Option<Finding> {
+    let (source, delay) = if backup.is_snapshot_only {
+        ("/var/lib/etcd-backup/FILE", "with the next snapshot")
+    } else {
+        ("LOCATION", "within 5 minutes")
     };
     backup.is_recovery_key_unverified.then(|| Finding {
         severity: Severity::Warning,
         code: "backup-key-unverified",
-        subject: format!("{kind} backup on {}", escaped(&backup.archiver)),
+        subject: subject(backup),
         problem: "it is encrypted, and has never been verified with one of its recovery keys; if they are lost together with the \
                   hosts, so is the backup"
             .to_owned(),
@@ -47,10 +108,10 @@ fn unverified(backup: &Backup) -> Option<Finding> {
 }
 
 fn judge(backup: &Backup, table: &BackupTable) -> Option<Finding> {
-    let (kind, age_max) = if backup.is_snapshot_only {
-        ("snapshot", SNAPSHOT_MILLISECONDS_MAX)
+    let age_max = if backup.is_snapshot_only {
+        SNAPSHOT_MILLISECONDS_MAX
     } else {
-        ("continuous", CONTINUOUS_MILLISECONDS_MAX)
+        CONTINUOUS_MILLISECONDS_MAX
     };
     let is_current = |it: &Backup| {
         it.recovery_point_age_milliseconds
@@ -87,7 +148,7 @@ fn judge(backup: &Backup, table: &BackupTable) -> Option<Finding> {
             "start the archiver",
         ),
         _ => (
-            format!("{kind} backup on {}", escaped(&backup.archiver)),
+            subject(backup),
             problem(backup, code == "archiver-stale"),
             "on that host, see `systemctl status etcd-backup` and `journalctl -u etcd-backup`",
         ),
@@ -139,6 +200,7 @@ fn escaped(text: &str) -> String {
 mod tests {
     use super::super::facts::EndpointFacts;
     use super::*;
+    use etcd_base::pb::archivepb::BackupDetails;
 
     fn continuous(archiver: &str, seconds: u64) -> Backup {
         Backup {
@@ -189,7 +251,33 @@ mod tests {
             is_recovery_key_unverified: true,
             ..continuous("b", 5)
         };
+        let detailed = |archiver, is_encrypted, hours: u64, error: &str| Backup {
+            details: Some(BackupDetails {
+                is_encrypted,
+                verification_age_milliseconds: Some(hours * 3_600_000),
+                verification_error: error.to_owned(),
+                ..BackupDetails::default()
+            }),
+            ..continuous(archiver, 5)
+        };
         for (backups, expected) in [
+            (vec![detailed("a", false, 72, "")], ""),
+            (
+                vec![detailed("a", true, 73, "")],
+                "Warning backup-verification-overdue continuous backup on a",
+            ),
+            (
+                vec![detailed("a", true, 0, "gap")],
+                "Critical backup-verification-failed continuous backup on a",
+            ),
+            (
+                vec![detailed("a", true, 0, ""), detailed("b", false, 0, "")],
+                "Warning backup-unencrypted continuous backup on b",
+            ),
+            (
+                vec![detailed("a", true, 0, ""), continuous("b", 5)],
+                "Notice backup-unencrypted continuous backup on b",
+            ),
             (
                 vec![unverified],
                 "Warning backup-key-unverified continuous backup on b",

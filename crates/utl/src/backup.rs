@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::backup_location::{BackupLocation, FROM};
 use etcd_archive::{Catalog, KeyId, KeyPeriod, RecoveryWindow, Timeline, local};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
@@ -10,7 +11,6 @@ use etcd_ctl::archive_keys::ReaderKeys;
 use etcd_ctl::log::log;
 use etcd_ctl::print::json::push_value;
 use etcd_ctl::print::{Printable, Printed};
-use etcd_ctl::recovery_flags;
 use etcd_platform::logging::Line;
 
 pub(super) static COMMAND: Command = Command {
@@ -19,6 +19,7 @@ pub(super) static COMMAND: Command = Command {
     children: &[
         &LIST,
         &crate::verify::COMMAND,
+        &crate::backup_service::COMMAND,
         &crate::prune::COMMAND,
         &crate::encrypt::COMMAND,
     ],
@@ -29,15 +30,16 @@ pub(super) static COMMAND: Command = Command {
 static LIST: Command = Command {
     name: "list",
     short: "Prints the timelines of an archive and their recovery points",
-    flags: &[recovery_flags::FROM],
+    flags: &[FROM],
     run: Some(|invocation| Box::pin(list(invocation))),
     ..Command::NEW
 };
 
 async fn list(invocation: Invocation) -> Result<(), Failure> {
     let display = invocation.display(false)?;
-    let keys = ReaderKeys::for_listing();
-    let catalog = recovery_flags::open(&invocation, &keys).await?.catalog;
+    let from = BackupLocation::of(&invocation)?;
+    let keys = ReaderKeys::for_listing(&from.variables);
+    let catalog = from.open(&keys).await?.catalog;
     if catalog.timelines.is_empty() {
         log(Line::warn(
             "no archive at this location: specify the directory that contains the timelines",

@@ -1,4 +1,5 @@
-//! `backup encrypt`: encrypts a snapshot of `packaging/etcd-backup`, its only caller, and prints the keys for its name.
+//! `backup encrypt`: encrypts a snapshot and prints the keys for its name. The backup script of earlier releases calls it, and may
+//! be running during an upgrade.
 
 use std::path::Path;
 

@@ -15,6 +15,8 @@
 #![forbid(unsafe_code)]
 
 mod backup;
+mod backup_location;
+mod backup_service;
 mod bootstrap;
 mod bump;
 mod database;

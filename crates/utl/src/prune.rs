@@ -1,4 +1,4 @@
-//! `backup prune`: applies the retention policy to the snapshot files of `packaging/etcd-backup`, its only caller.
+//! Retention in the snapshots-only mode. The backup script of earlier releases calls it as `backup prune`.
 
 use std::path::Path;
 
@@ -36,7 +36,12 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
         days: count("keep-daily"),
         weeks: count("keep-weekly"),
     };
-    let latest = std::path::absolute(invocation.text(0))?;
+    say(prune(invocation.text(0).as_ref(), retention)?)
+}
+
+/// Deletes the expired snapshots beside the latest one. Returns a summary.
+pub(super) fn prune(latest: &Path, retention: Retention) -> Result<String, Failure> {
+    let latest = std::path::absolute(latest)?;
     let directory = latest.parent().unwrap_or(&latest);
     let (times, names): (Vec<_>, Vec<_>) = snapshots(directory)?.into_iter().unzip();
     let (retained, mut removed) = (retention.retained(&times), 0);
@@ -49,7 +54,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
             removed += 1;
         }
     }
-    say(format_args!(
+    Ok(format!(
         "{} snapshots kept, {removed} removed",
         names.len() - removed
     ))

@@ -92,7 +92,7 @@ pub fn check_snapshot(path: &Path) -> Result<(), Failure> {
     verified_status(path).map(drop)
 }
 
-fn verified_status(path: &Path) -> Result<SnapshotStatus, Failure> {
+pub(super) fn verified_status(path: &Path) -> Result<SnapshotStatus, Failure> {
     diagnosis::check(path, false)
         .map_err(|wrong| Failure::error(format!("invalid database: {wrong}")))?;
     status_of_path(path).map_err(|error| Failure::error(error_text(&error)))

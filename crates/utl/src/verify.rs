@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
+use super::backup_location::{BackupLocation, FROM};
 use super::status::check_snapshot;
 use etcd_archive::storage::{self, Storage};
 use etcd_archive::{self as archive, TimelineId, local};
@@ -23,7 +24,7 @@ pub(super) static COMMAND: Command = Command {
     name: "verify",
     short: "Restores the latest state to a temporary directory and compares it with the cluster's hashes",
     flags: &[
-        recovery_flags::FROM,
+        FROM,
         recovery_flags::TIMELINE,
         IDENTITY,
         ALLOW_UNENCRYPTED,
@@ -46,22 +47,22 @@ const MAX_AGE: Flag = Flag::duration(
 async fn verify(invocation: Invocation) -> Result<(), Failure> {
     // Before the restore, which may take longer than the limit.
     let now = Timestamp::now();
-    let (flags, keys) = (&invocation.flags, ReaderKeys::of(&invocation)?);
-    invocation.require_flags(&["from"])?;
+    let (flags, from) = (&invocation.flags, BackupLocation::of(&invocation)?);
+    let keys = ReaderKeys::with_defaults(&invocation, &from.variables)?;
     let scratch = match flags.text("scratch-dir").as_str() {
         "" => private_scratch(&std::env::temp_dir()),
         directory => private_scratch(directory.as_ref()),
     }?;
-    let from = flags.text("from");
-    if Path::new(&from).is_file() {
+    let path = Path::new(&from.location);
+    if path.is_file() {
         if flags.is_given("max-age") || flags.is_given("timeline") {
             return Err(Failure::args(
                 "--max-age and --timeline require an archive, not a file",
             ));
         }
-        return verify_file(Path::new(&from), &keys, scratch.path()).await;
+        return verify_file(path, &keys, scratch.path()).await;
     }
-    let archive = recovery_flags::open(&invocation, &keys).await?;
+    let archive = from.open(&keys).await?;
     let shown = progress::spinner("restoring");
     let verified = archive::verify(
         &archive,

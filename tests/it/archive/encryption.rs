@@ -103,11 +103,15 @@ impl Fixture {
     }
 
     fn doctor_warns(&self) -> bool {
+        self.doctor_finds("backup-key-unverified")
+    }
+
+    fn doctor_finds(&self, code: &str) -> bool {
         let mut doctor = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
         let output = doctor
             .args(["--endpoints", &self.member.endpoint, "doctor", "-w", "json"])
             .output();
-        String::from_utf8_lossy(&output.unwrap().stdout).contains("backup-key-unverified")
+        String::from_utf8_lossy(&output.unwrap().stdout).contains(code)
     }
 
     /// Also searches the queue and the archiver's log.
@@ -353,4 +357,52 @@ fn a_partial_copy_is_not_restored_as_the_latest_state() {
     }
     assert_fails(it.restore(&member, &[]), "has revision 3");
     assert_eq!(it.restore(&member, &["--accept-earlier"]).unwrap(), "a");
+}
+
+#[test]
+fn a_configured_host_verifies_its_archive_and_doctor_shows_a_failure() {
+    if !has_age() {
+        return;
+    }
+    let it = Fixture::new();
+    let (identity, recipient) = (it.path("archive.key"), it.add_key("recovery.key"));
+    let (archive, state) = (it.path("archive"), it.path("state"));
+    it.add_key("archive.key");
+    let settings = [
+        ("ETCD_BACKUP_TO", &*archive),
+        ("ETCD_BACKUP_IDENTITY_FILE", &identity),
+        ("ETCD_BACKUP_RECIPIENTS", &recipient),
+        ("STATE_DIRECTORY", &state),
+    ];
+    it.etcdctl(&[], &["role", "add", "etcd-backup:require-encryption"])
+        .unwrap();
+    assert_fails(
+        it.etcdctl(&[], &["snapshot", "archive", &archive, "--once"]),
+        "requires encrypted backups",
+    );
+    it.etcdctl(&[], &["snapshot", "save", &it.path("plain.db")])
+        .unwrap();
+    let scheduled = || etcdutl(&settings, &["backup", "run", "--verify"]);
+    assert_fails(scheduled(), "the verification failed");
+    let archiver = it.start_archiver(&settings);
+    until("the failure in doctor", || {
+        it.doctor_finds("backup-verification-failed")
+    });
+    stop(archiver);
+    scheduled().unwrap();
+
+    let root = it.path("");
+    let host = [("ETCDROOT", &*root)];
+    assert_fails(etcdutl(&host, &["backup", "list"]), "has no ETCD_BACKUP_TO");
+    fs::create_dir_all(it.path("etc/etcd")).unwrap();
+    let lines = settings.map(|(name, value)| format!("{name}={value}\n"));
+    fs::write(it.path("etc/etcd/backup.conf"), lines.concat()).unwrap();
+    etcdutl(&host, &["backup", "verify"]).unwrap();
+    etcdutl(&host, &["backup", "verify", "--from", &archive]).unwrap();
+    // The settings are not those of another location.
+    fs::rename(&archive, it.path("other")).unwrap();
+    assert_fails(
+        etcdutl(&host, &["backup", "verify", "--from", &it.path("other")]),
+        "which is missing",
+    );
 }

@@ -14,7 +14,7 @@ assert_new_archiver() {
 assert_no_archiver() {
     ! run m1 pgrep -x etcdctl || fail "an archiver runs after $1"
     local unit
-    for unit in etcd-backup.timer etcd-backup; do
+    for unit in etcd-backup.timer etcd-backup-verify.timer etcd-backup; do
         [[ $(property ActiveState $unit) == @(inactive|failed) ]] || fail "$unit is $(property ActiveState $unit) after $1"
     done
 }
@@ -84,6 +84,51 @@ scenario_archive_upgrade() {
     run m1 systemctl stop etcd-backup.timer etcd-backup
     install_packages
     assert_no_archiver "an upgrade while it was stopped"
+}
+
+# assert_status PATTERN: the JSON of etcd cluster status comes to match.
+assert_status() {
+    until_in m1 "etcd cluster status -w json | grep -q '$1'" 60 || fail "no $1 in: $(run m1 etcd cluster status -w json)"
+}
+
+# assert_metric LINE
+assert_metric() {
+    until_in m1 "(exec 3<>/dev/tcp/127.0.0.1/2379; printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3; grep -qx '$1' <&3)" 60 || fail "no metric $1"
+}
+
+scenario_archive_verification() {
+    install_and_start
+    quietly m1 'systemctl start etcd-backup-verify'
+    encrypt_backups
+    start_archive
+    assert_archives a
+    assert_eq "$(property ActiveState etcd-backup-verify.timer)" active "the timer"
+    assert_status '"verified": "never"'
+    assert_prints m1 'm1 *continuous *s3://bucket/etcd *age ' etcd cluster status
+    assert_prints m1 'all equal' etcdutl backup verify
+    sh_in m1 'cd /etc/systemd/system; mkdir etcd-backup-verify.timer.d
+        printf "[Timer]\nOnActiveSec=1\nRandomizedDelaySec=0\nAccuracySec=1\n" >etcd-backup-verify.timer.d/soon.conf
+        systemctl daemon-reload; systemctl restart etcd-backup.timer'
+    assert_status '"verification_age_seconds": [0-9]'
+    assert_metric 'etcd_backup_failed_verifications{kind="continuous"} 0'
+
+    # A directory, whose files can be corrupted.
+    sh_in m1 'echo ETCD_BACKUP_TO=/srv/backup >>/etc/etcd/backup.conf; systemctl restart etcd-backup'
+    assert_status '"verified": "never"'
+    assert_archives b
+    sh_in m1 'set -- /srv/backup/*/*.db.age; cp "$1" /tmp/intact; printf corrupt | dd of="$1" bs=1 seek=2000 conv=notrunc status=none'
+    ! run m1 systemctl start etcd-backup-verify 2>/dev/null || fail "a corrupt snapshot passes"
+    assert_metric 'etcd_backup_failed_verifications{kind="continuous"} 1'
+    assert_prints m1 'its verification failed.*db.age' etcdctl doctor -w json
+    run m1 etcd cluster status 2>&1 | indent
+    quietly m1 'cp /tmp/intact /srv/backup/*/*.db.age; systemctl start etcd-backup-verify'
+    assert_metric 'etcd_backup_failed_verifications{kind="continuous"} 0'
+
+    sh_in m1 'cd /etc/systemd/system; mkdir etcd-backup.service.d
+        printf "[Service]\nExecStart=\nExecStart=/bin/true\n" >etcd-backup.service.d/own.conf; systemctl daemon-reload'
+    ! run m1 systemctl start etcd-backup-verify 2>/dev/null || fail "the archiver's command ran as the verification"
+    run m1 systemctl stop etcd-backup.timer etcd-backup
+    assert_no_archiver "stopping the timer"
 }
 
 scenario_archive_remove() {

@@ -10,6 +10,14 @@ recovery_key() {
     age-keygen -y "$work/$1"
 }
 
+# The keys of a manual host, on m1.
+encrypt_backups() {
+    local recipient
+    recipient=$(recovery_key recovery.key)
+    age-keygen 2>/dev/null | sh_in m1 'umask 077; cat >/etc/etcd/archive.key'
+    guide "encryption settings" | sed "s/age1.../$recipient/" | sh_in m1 'cat >>/etc/etcd/backup.conf'
+}
+
 copy_key() { sh_in "$1" 'cat >/root/recovery.key' <"$work/$2"; }
 
 has_key_warning() { [[ $(run m1 etcdctl doctor -w json || :) == *backup-key-unverified* ]]; }
@@ -84,6 +92,8 @@ scenario_encrypted_archive() {
     assert_value before $marker
     assert_value queued $marker
     assert_value last 1
+    assert_prints m1 'requires encrypted backups' etcdctl snapshot archive /srv/plain --once
+    assert_prints m1 'pass --backup-recipient' etcd cluster init --backup-to /srv/plain
     follow m1 "encrypted init" "1i $store"$'\n'"s/age1.../$new/"
 
     # A change that the archive lacks.
@@ -100,10 +110,7 @@ scenario_encrypted_archive() {
 # The snapshots-only mode on a manual host.
 scenario_encrypted_snapshots() {
     install_and_start
-    local recipient
-    recipient=$(recovery_key recovery.key)
-    age-keygen 2>/dev/null | sh_in m1 'umask 077; cat >/etc/etcd/archive.key'
-    guide "encryption settings" | sed "s/age1.../$recipient/" | sh_in m1 'cat >>/etc/etcd/backup.conf'
+    encrypt_backups
     put a $marker
     quietly m1 'systemctl start etcd-backup-now'
     sh_in m1 'cat /var/lib/etcd-backup/*-kept-k*.db.age' | age -d -i "$work/recovery.key" >"$work/snapshot.db"

@@ -94,3 +94,70 @@ scenario_rolling_upgrade() {
     client_settings='export ETCDCTL_ENDPOINTS=127.0.0.1:12379' assert_nothing_lost
     note "from $before; restored revision $revision and the latest"
 }
+
+# upgrade_and_downgrade COMMAND FILES: with an encrypted archive. The two releases may have the same version number.
+upgrade_and_downgrade() {
+    local first directory pid is_required=''
+    first=$(first_packages)
+    quietly m1 "$1 $first/$2; systemctl start etcd; cp /usr/bin/etcdctl /tmp/etcdctl"
+    encrypt_backups
+    start_archive
+    assert_archives first
+    for directory in /packages "$first" /packages; do
+        pid=$(property MainPID etcd-backup)
+        at_once "$1 $directory/$2" 1
+        assert_runs_installed 1
+        assert_new_archiver "$pid" "installing $directory"
+        assert_archives "after-$pid"
+        assert_value first 1
+        quietly m1 "$with_settings; etcdutl backup verify --from=\$ETCD_BACKUP_TO"
+        assert_eq "$(run m1 systemctl list-units --failed --no-legend 'etcd*')" "" "failed units after installing $directory"
+        [[ $directory == /packages ]] || continue
+        assert_eq "$(property ActiveState etcd-backup-verify.timer)" active "the timer after an upgrade"
+        quietly m1 'systemctl start etcd-backup-verify'
+        # Only once: the requirement survives the downgrade.
+        [[ -n $is_required ]] || follow m1 "require encryption"
+        is_required=yes
+        assert_prints m1 'requires encrypted backups' /tmp/etcdctl snapshot archive /srv/plain --once
+        assert_eq "$(run m1 find /srv -type f)" "" "files of the earlier archiver"
+    done
+}
+
+scenario_downgrade() {
+    upgrade_and_downgrade 'dpkg -i' '*.deb'
+    # What dpkg runs once it has unpacked a release whose etcdutl knows no keys.
+    quietly m1 'printf "#!/bin/sh\n[ \$1 = version ]\n" >/usr/bin/etcdutl
+        DPKG_MAINTSCRIPT_NAME=postrm DPKG_MAINTSCRIPT_PACKAGE=etcd-server /var/lib/dpkg/info/etcd-server.postrm upgrade 3.7.1+rs0'
+    assert_no_archiver "a downgrade to a release without encryption"
+    assert_eq "$(property UnitFileState etcd-backup.timer)" disabled "the timer"
+}
+
+scenario_downgrade_rpm() { upgrade_and_downgrade 'rpm -U --nodeps --force' '*.rpm'; }
+
+# install_configured_cluster COMMAND: one host after the other, with the settings already in place.
+install_configured_cluster() {
+    boot m2 2
+    local number
+    for number in 1 2; do
+        printf '%s\n' "ETCD_NAME=m$number" ETCD_{LISTEN,INITIAL_ADVERTISE}_PEER_URLS="http://$network.1$number:2380" \
+            "ETCD_INITIAL_CLUSTER=m1=http://$network.11:2380,m2=http://$network.12:2380" |
+            sh_in m$number 'cat >/etc/default/etcd'
+    done
+    # The second time is an upgrade of the waiting member. Waiting for a quorum would take ten minutes.
+    for number in 1 2; do
+        quietly m1 "$1" 120
+        until_in m1 'systemctl show -P StatusText etcd | grep -q "waiting for a leader"' 60 || fail "the member was not started"
+    done
+    quietly m2 "$1" 120
+    wait_active 60
+    put a 1
+    # A member that was serving is ready again when its upgrade returns.
+    at_once "$1" 1
+    assert_eq "$(property ActiveState)" active "the member after an upgrade"
+}
+
+scenario_first_member() { install_configured_cluster "$dpkg_install"; }
+
+scenario_first_member_rpm() {
+    install_configured_cluster 'rpm -U --nodeps --force /packages/etcd-*.rpm; systemctl enable --now --no-block etcd'
+}

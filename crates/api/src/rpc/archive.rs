@@ -23,7 +23,7 @@ use etcd_base::pb::etcdserverpb::ResponseHeader;
 use etcd_core::auth::{Auth, AuthError, Caller, Right};
 use etcd_core::machine::redact;
 use etcd_http::grpc::Context;
-use etcd_member::node::{LongRead, NodeHandle};
+use etcd_member::node::{ENCRYPTION_ROLE, LongRead, NodeHandle};
 use etcd_storage::wal::LogTailer;
 
 /// Size of the entries in one response, apart from the last.
@@ -42,6 +42,8 @@ impl Server {
         self.check_stream(context, true)?;
         let caller = self.caller(context).await?;
         let login = Login::new(caller, context, &self.node.view().auth);
+        // Before the first response, after which an archiver may download a snapshot.
+        check_encryption(request.is_encrypted, &self.node.view().auth)?;
         let read = self.node.begin_streamed_read(&context.meter).await?;
         let first_index = match request.first_index {
             0 => self.node.view().applied_index + 1,
@@ -65,6 +67,7 @@ impl Server {
         let following = Following {
             node: self.node.clone(),
             login,
+            is_encrypted: request.is_encrypted,
             read,
             log: self.node.follow_log(first_index),
             is_behind: true,
@@ -147,6 +150,7 @@ impl Login {
 struct Following {
     node: NodeHandle,
     login: Login,
+    is_encrypted: bool,
     read: LongRead,
     log: LogTailer,
     /// Whether there was more than one response can have.
@@ -165,6 +169,7 @@ impl Following {
                 // The view that bounds the read decides, so no entry is sent that follows the loss of the permission.
                 let view = self.node.view();
                 self.login.check(&view.auth).map_err(status::of)?;
+                check_encryption(self.is_encrypted, &view.auth)?;
                 (
                     (view.applied_index, view.applied_term),
                     view.mvcc.revision(),
@@ -216,6 +221,18 @@ impl Following {
             return Ok((response, self));
         }
     }
+}
+
+/// The text has the remedy, because archivers of all releases log it and report it to `etcdctl doctor`.
+fn check_encryption(is_encrypted: bool, auth: &Auth) -> Result<(), Status> {
+    if is_encrypted || auth.role(ENCRYPTION_ROLE).is_err() {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "etcdserver: this cluster requires encrypted backups, and the archiver does not encrypt or is too old to say so: \
+         upgrade it, and on its host run `etcd cluster init --backup-to ENCRYPTED-LOCATION` or set the keys in backup.conf. \
+         To allow unencrypted archives, run `etcdctl role delete {ENCRYPTION_ROLE}`"
+    )))
 }
 
 fn not_in_log(index: u64) -> Status {

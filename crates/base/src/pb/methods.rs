@@ -30,10 +30,31 @@ impl Usage {
 }
 
 impl Backup {
-    /// For users who may not read all keys: an error may name the location where all of them are stored.
+    /// For users who may not read all keys: hides the location where all of them are stored, and errors, which may name it.
     pub fn conceal_error(&mut self) {
-        if !self.error.is_empty() {
-            self.error = "(the error is only shown to users who may read all keys)".to_owned();
+        let verification_error = self.details.as_mut().map(|details| {
+            details.location.clear();
+            &mut details.verification_error
+        });
+        for error in verification_error.into_iter().chain([&mut self.error]) {
+            if !error.is_empty() {
+                *error = "(the error is only shown to users who may read all keys)".to_owned();
+            }
         }
+    }
+
+    /// `None`: unknown.
+    pub fn is_encrypted(&self) -> Option<bool> {
+        let stated = self.details.as_ref().map(|it| it.is_encrypted);
+        stated.or(self.is_recovery_key_unverified.then_some(true))
+    }
+
+    pub fn verification_age_milliseconds(&self) -> Option<u64> {
+        self.details.as_ref()?.verification_age_milliseconds
+    }
+
+    /// Why the last verification failed, if it did.
+    pub fn verification_error(&self) -> Option<&str> {
+        Some(&*self.details.as_ref()?.verification_error).filter(|it| !it.is_empty())
     }
 }

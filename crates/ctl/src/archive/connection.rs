@@ -8,10 +8,13 @@ use futures_util::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
+use crate::backup_details::ArchiveDescription;
 use crate::download::download_with;
 use crate::global::Spec;
 use etcd_archive::{Downloaded, Entries, FollowError, Source, index_and_revision};
-use etcd_base::pb::archivepb::{BarrierRequest, BarrierResponse, KnownHash, ReportRequest};
+use etcd_base::pb::archivepb::{
+    BarrierRequest, BarrierResponse, FollowRequest, KnownHash, ReportRequest,
+};
 use etcd_base::pb::etcdserverpb::{HashKvRequest, RangeRequest, StatusRequest};
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Deadline, Error};
@@ -24,6 +27,7 @@ pub(super) struct MemberConnection {
     client: Client,
     /// The name under which it reports; `None`: it does not.
     archiver: Option<String>,
+    archive: ArchiveDescription,
 }
 
 impl MemberConnection {
@@ -32,6 +36,7 @@ impl MemberConnection {
         spec: &Spec,
         endpoint: &str,
         archiver: Option<String>,
+        archive: ArchiveDescription,
     ) -> Result<Self, String> {
         let config = spec.at(endpoint).config();
         let config = ClientConfig {
@@ -47,6 +52,7 @@ impl MemberConnection {
             client: client.map_err(|error| format!("{endpoint}: {error}"))?,
             endpoint: endpoint.to_owned(),
             archiver,
+            archive,
         })
     }
 
@@ -106,8 +112,12 @@ impl Source for MemberConnection {
     }
 
     async fn follow(&self, first_index: u64) -> Result<Entries, FollowError> {
+        let request = FollowRequest {
+            first_index,
+            is_encrypted: self.archive.is_encrypted,
+        };
         // A deadline would apply to the whole stream.
-        let opened = timeout(2 * CALL_MAX, self.client.follow(first_index, None)).await;
+        let opened = timeout(2 * CALL_MAX, self.client.follow(request, None)).await;
         let opened = opened.map_err(|_| self.failed("request timed out"))?;
         let endpoint = self.endpoint.clone();
         let stream = opened.map_err(|status| follow_error(&endpoint, &status))?;
@@ -142,7 +152,11 @@ impl Source for MemberConnection {
 
     async fn report(&self, report: ReportRequest) {
         if let Some(archiver) = self.archiver.clone() {
-            let report = ReportRequest { archiver, ..report };
+            let report = ReportRequest {
+                archiver,
+                details: Some(self.archive.details()),
+                ..report
+            };
             let _ = self.client.report_backup(report, soon()).await;
         }
     }

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::connection::MemberConnection;
+use crate::backup_details::ArchiveDescription;
 use crate::global::Spec;
 use crate::print::eprint;
 use etcd_archive::{ArchiverEvent, Environment, Source, local};
@@ -16,6 +17,7 @@ use etcd_platform::systemd::Notifier;
 
 pub(super) struct ArchiverHost {
     spec: Spec,
+    archive: ArchiveDescription,
     notifier: Notifier,
     /// Stops an archiver that saves a single snapshot.
     once: Option<CancellationToken>,
@@ -24,9 +26,14 @@ pub(super) struct ArchiverHost {
 }
 
 impl ArchiverHost {
-    pub(super) fn new(spec: Spec, once: Option<CancellationToken>) -> Self {
+    pub(super) fn new(
+        spec: Spec,
+        archive: ArchiveDescription,
+        once: Option<CancellationToken>,
+    ) -> Self {
         Self {
             spec,
+            archive,
             notifier: Notifier::default(),
             once,
             outcome: RefCell::default(),
@@ -63,7 +70,7 @@ impl Environment for ArchiverHost {
             .is_none()
             .then(|| name.to_string_lossy().into_owned());
         Ok(Rc::new(
-            MemberConnection::open(&self.spec, endpoint, name).await?,
+            MemberConnection::open(&self.spec, endpoint, name, self.archive.clone()).await?,
         ))
     }
 

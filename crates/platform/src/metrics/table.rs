@@ -187,6 +187,8 @@ families! {
     backup_failing: Labelled<Gauge> = Labelled::new(&["kind"], Gauge::new), "etcd_backup_failing_archivers", "Number of archivers whose last report has an error; etcdctl doctor shows it.";
     backup_recovery_point_age: Labelled<FloatGauge> = Labelled::new(&["kind"], FloatGauge::new), "etcd_backup_recovery_point_age_seconds", "Age of the latest recovery point in a backup; +Inf if there is none.";
     backup_snapshot_age: Labelled<FloatGauge> = Labelled::new(&["kind"], FloatGauge::new), "etcd_backup_snapshot_age_seconds", "Age of the newest snapshot in a backup; +Inf if there is none.";
+    backup_verification_age: Labelled<FloatGauge> = Labelled::new(&["kind"], FloatGauge::new), "etcd_backup_verification_age_seconds", "Age of the newest verification of a backup, whatever its result; absent if there was none.";
+    backup_verification_failing: Labelled<Gauge> = Labelled::new(&["kind"], Gauge::new), "etcd_backup_failed_verifications", "Number of archivers whose last verification failed; etcdctl doctor shows why.";
     build_info: Labelled<Gauge> = Labelled::new(&["release"], Gauge::new), "etcd_server_build_info", "1 for this implementation's release, which is in the label.";
     db_physical_size: Gauge = Gauge::new(), "etcd_disk_db_physical_size_bytes", "Size of the database file.";
     contradicted_settings: Labelled<Gauge> = Labelled::new(&["option"], Gauge::new), "etcd_server_contradicted_settings", "1 if the setting conflicts with the member's stored data; see the log for the fix.";

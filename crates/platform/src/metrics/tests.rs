@@ -76,9 +76,11 @@ const OURS: [&str; 34] = [
     "etcd_server_audit_records_dropped_total",
     "etcd_server_auto_compaction_enabled",
     "etcd_backup_archivers",
+    "etcd_backup_failed_verifications",
     "etcd_backup_failing_archivers",
     "etcd_backup_recovery_point_age_seconds",
     "etcd_backup_snapshot_age_seconds",
+    "etcd_backup_verification_age_seconds",
     "etcd_disk_damaged_files",
     "etcd_disk_damaged_values",
     "etcd_disk_db_physical_size_bytes",
@@ -147,6 +149,11 @@ fn use_all(metrics: &Metrics) {
         .with(&["snapshot"])
         .set(0.5);
     metrics.backup_snapshot_age.with(&["snapshot"]).set(0.5);
+    metrics.backup_verification_age.with(&["snapshot"]).set(0.5);
+    metrics
+        .backup_verification_failing
+        .with(&["snapshot"])
+        .set(0);
     metrics.build_info.set_only(&["0.1.0"]);
     metrics.contradicted_settings.with(&["name"]).set(1);
     metrics.certificate_expiry.with(&["f", "s", "u"]).set(1);

@@ -17,7 +17,7 @@ etcdctl quota set: bytes history-bytes keys
 etcdctl restore: prefix exact-key at revision from timeline accept-earlier identity allow-unencrypted snapshot delete-newer \
     expired-leases dry-run yes
 etcdctl snapshot archive: keep-hourly keep-daily keep-weekly once identity recipients identity-source
-etcdctl snapshot report: snapshot-age forget archiver recovery-key-unverified
+etcdctl snapshot report: snapshot-age forget archiver recovery-key-unverified location encrypted
 etcdctl snapshot restore: data-dir wal-dir initial-cluster initial-cluster-token initial-advertise-peer-urls name skip-hash-check \
     initial-memory-map-size bump-revision mark-compacted
 etcdctl top: interval clients prefixes
@@ -25,6 +25,7 @@ etcdctl usage: depth sort limit idle-since
 etcdctl version: release
 etcdutl backup list: from
 etcdutl backup prune: keep-hourly keep-daily keep-weekly
+etcdutl backup run: now verify
 etcdutl backup verify: from timeline identity allow-unencrypted scratch-dir max-age
 etcdutl log: from timeline identity allow-unencrypted data-dir wal-dir key prefix
 etcdutl migrate: dry-run drop-v2-keys to wal-dir

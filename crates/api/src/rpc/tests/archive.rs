@@ -8,11 +8,18 @@ use etcd_base::pb::archivepb::{BarrierRequest, BarrierResponse, FollowRequest, F
 use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::{Command, Request};
+use etcd_member::node::ENCRYPTION_ROLE;
 
 const PATH: &str = "/archivepb.Archive/Follow";
 
 async fn follow(world: &TestMember, first_index: u64) -> Stream {
-    let request = asked(PATH, &FollowRequest { first_index });
+    let request = asked(
+        PATH,
+        &FollowRequest {
+            first_index,
+            is_encrypted: false,
+        },
+    );
     Stream::of(world.send(request).await)
 }
 
@@ -84,7 +91,7 @@ fn a_barrier_has_the_index_and_revision_of_the_last_write() {
 
 /// Follows the log from now on.
 async fn follow_as(world: &TestMember, user: &User) -> Stream {
-    let mut request = asked(PATH, &FollowRequest { first_index: 0 });
+    let mut request = asked(PATH, &FollowRequest::default());
     for (name, value) in user.headers() {
         request.headers_mut().insert(name, value.parse().unwrap());
     }
@@ -173,5 +180,43 @@ fn no_token_is_streamed() {
         let response: FollowResponse = stream.next().await;
         assert!(!format!("{response:?}").contains(secret), "{response:?}");
         assert_eq!(response.redactions.len(), 1);
+    });
+}
+
+#[test]
+fn only_archivers_that_encrypt_are_served_while_the_cluster_requires_it() {
+    run(async |world| {
+        let running = follow_as(world, &User::anonymous()).await;
+        let name = ENCRYPTION_ROLE.to_owned();
+        let _: AuthRoleAddResponse = world
+            .call("/etcdserverpb.Auth/RoleAdd", &AuthRoleAddRequest { name })
+            .await;
+        world.put("secret", "1").await;
+        assert!(
+            error_of(running)
+                .await
+                .contains("requires encrypted backups")
+        );
+        let refused = world.send(asked(PATH, &FollowRequest::default())).await;
+        assert_eq!(refused.headers()["grpc-status"], "9");
+
+        let assert_served = async |is_encrypted| {
+            let request = FollowRequest {
+                first_index: 1,
+                is_encrypted,
+            };
+            let mut stream = Stream::of(world.send(asked(PATH, &request)).await);
+            stream.next::<FollowResponse>().await;
+            assert_eq!(puts(&stream.next().await), [("secret".to_owned(), true)]);
+        };
+        assert_served(true).await;
+        let role = ENCRYPTION_ROLE.to_owned();
+        let _: AuthRoleDeleteResponse = world
+            .call(
+                "/etcdserverpb.Auth/RoleDelete",
+                &AuthRoleDeleteRequest { role },
+            )
+            .await;
+        assert_served(false).await;
     });
 }

@@ -151,6 +151,11 @@ fn backup_errors_require_read_permission_for_all_keys() {
         let report = etcd_base::pb::archivepb::ReportRequest {
             archiver: "host".to_owned(),
             error: "s3://bucket is full".to_owned(),
+            details: Some(etcd_base::pb::archivepb::BackupDetails {
+                location: "s3://bucket".to_owned(),
+                verification_error: "s3://bucket is empty".to_owned(),
+                ..Default::default()
+            }),
             ..Default::default()
         };
         let (code, text) = User::anonymous()
@@ -162,6 +167,10 @@ fn backup_errors_require_read_permission_for_all_keys() {
             let known: BackupsResponse = ask(world, user, "Backups", &BackupsRequest {})
                 .await
                 .unwrap();
+            assert_eq!(
+                format!("{known:?}").matches("s3://").count(),
+                if sees { 3 } else { 0 }
+            );
             let error = &known.backups[0].error;
             assert!(
                 !error.is_empty() && (*error == report.error) == sees,

@@ -5,7 +5,7 @@
 
 use std::cmp::{Ordering, Reverse};
 
-use etcd_base::pb::archivepb::ReportRequest;
+use etcd_base::pb::archivepb::{BackupDetails, ReportRequest};
 use etcd_base::pb::inspectpb::Backup;
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::MemberId;
@@ -13,7 +13,7 @@ use etcd_base::types::MemberId;
 /// Entries kept, including tombstones. Those with the oldest reports are dropped.
 pub(super) const ENTRIES_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 255;
-/// Longer error texts are truncated.
+/// Longer errors and locations are truncated.
 pub(super) const ERROR_BYTES_MAX: usize = 1024;
 /// Ages that differ by less are taken to be the same: they have been in transit.
 pub(super) const TOLERANCE_MILLISECONDS: u64 = 5_000;
@@ -49,6 +49,24 @@ fn is_valid_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)
 }
 
+fn truncate(text: &mut String) {
+    let end = (0..=ERROR_BYTES_MAX.min(text.len())).rfind(|end| text.is_char_boundary(*end));
+    *text = text[..end.unwrap_or(0)].to_owned();
+}
+
+/// Members of earlier releases pass a report on without its details. Takes them from another copy of the same report.
+fn complete(backup: &mut Backup, copy: &Backup) {
+    if backup.details.is_none() {
+        backup.details = copy.details.clone().map(|details| BackupDetails {
+            verification_age_milliseconds: details.verification_age_milliseconds.map(|age| {
+                age.saturating_sub(copy.report_age_milliseconds)
+                    .saturating_add(backup.report_age_milliseconds)
+            }),
+            ..details
+        });
+    }
+}
+
 impl BackupTable {
     /// All entries, including tombstones, latest first.
     pub fn all(&self) -> &[Backup] {
@@ -71,10 +89,11 @@ impl BackupTable {
     /// Adds the entries of another copy.
     pub fn merge(&mut self, backups: impl IntoIterator<Item = Backup>) {
         for mut backup in backups.into_iter().filter(|it| is_valid_name(&it.archiver)) {
-            let error = &backup.error;
-            let end =
-                (0..=ERROR_BYTES_MAX.min(error.len())).rfind(|end| error.is_char_boundary(*end));
-            backup.error = error[..end.unwrap_or(0)].to_owned();
+            truncate(&mut backup.error);
+            if let Some(details) = &mut backup.details {
+                truncate(&mut details.location);
+                truncate(&mut details.verification_error);
+            }
             let Some(known) = self.0.iter_mut().find(|known| key(known) == key(&backup)) else {
                 self.0.push(backup);
                 self.trim();
@@ -83,6 +102,8 @@ impl BackupTable {
             let replaces = match version(&backup).cmp(&version(known)) {
                 // The same report. A clock that stood still or went back must not make it look recent.
                 Ordering::Equal => {
+                    complete(known, &backup);
+                    complete(&mut backup, known);
                     let age = backup.report_age_milliseconds;
                     age.saturating_sub(known.report_age_milliseconds) > TOLERANCE_MILLISECONDS
                 }
@@ -114,6 +135,10 @@ impl BackupTable {
                 Some(&mut backup.report_age_milliseconds),
                 backup.recovery_point_age_milliseconds.as_mut(),
                 backup.snapshot_age_milliseconds.as_mut(),
+                backup
+                    .details
+                    .as_mut()
+                    .and_then(|it| it.verification_age_milliseconds.as_mut()),
             ];
             for age in ages.into_iter().flatten() {
                 *age = age.saturating_add(milliseconds);
@@ -155,6 +180,11 @@ impl BackupTable {
             snapshot_age_milliseconds: report.snapshot_age_milliseconds,
             error: without_secrets(&report.error).into_owned(),
             is_recovery_key_unverified: report.is_recovery_key_unverified,
+            details: report.details.as_ref().map(|details| BackupDetails {
+                location: without_secrets(&details.location).into_owned(),
+                verification_error: without_secrets(&details.verification_error).into_owned(),
+                ..*details
+            }),
             ..Backup::default()
         }]);
         Ok(())
@@ -212,6 +242,8 @@ impl BackupTable {
                     || !now.is_snapshot_only
                         && now.is_forgotten == before.is_forgotten
                         && now.is_recovery_key_unverified == before.is_recovery_key_unverified
+                        && now.is_encrypted() == before.is_encrypted()
+                        && now.verification_error() == before.verification_error()
                         && is_progress(
                             now.recovery_point_age_milliseconds,
                             before.recovery_point_age_milliseconds,

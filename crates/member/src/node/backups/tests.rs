@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 use super::table::{ENTRIES_MAX, ERROR_BYTES_MAX, TOLERANCE_MILLISECONDS};
 use super::{BackupTable, RejectedReport, file};
 use etcd_base::disk::RealDisk;
-use etcd_base::pb::archivepb::ReportRequest;
+use etcd_base::pb::archivepb::{BackupDetails, ReportRequest};
 use etcd_base::types::MemberId;
 
 const HOUR: u64 = 3_600_000;
@@ -20,6 +20,10 @@ fn report(archiver: &str, age: Option<u64>) -> ReportRequest {
         archiver: archiver.to_owned(),
         recovery_point_age_milliseconds: age,
         snapshot_age_milliseconds: age,
+        details: Some(BackupDetails {
+            verification_age_milliseconds: age,
+            ..BackupDetails::default()
+        }),
         ..ReportRequest::default()
     }
 }
@@ -42,9 +46,11 @@ fn names(table: &BackupTable) -> Vec<&str> {
 }
 
 /// Members with skewed clocks take reports, lose their copies, fall back to old ones, and restart with a clock that has gone
-/// back. Once they have polled each other, each has the last report of every archiver, with its true age.
+/// back. Once they have polled each other, each has the last report of every archiver, with its true age. Copies that have
+/// passed through a member of an earlier release lack the details.
 #[test]
 fn members_converge_on_the_last_reports() {
+    let mut completed = 0;
     for seed in 0..50 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut members = vec![BackupTable::default(); 4];
@@ -91,17 +97,32 @@ fn members_converge_on_the_last_reports() {
             while !polls.is_empty() {
                 let (to, from) = polls.swap_remove(random.random_range(0..polls.len()));
                 let sent = members[from].all().to_vec();
+                let mut relayed = sent.clone();
+                relayed.iter_mut().for_each(|it| it.details = None);
+                if random.random_bool(0.5) {
+                    members[to].merge(relayed);
+                    completed += members[to]
+                        .active()
+                        .filter(|it| it.details.is_none())
+                        .count();
+                }
                 members[to].merge(sent);
             }
             for table in &members {
                 let known = table.active().map(|it| {
                     let key = (it.archiver.clone(), it.is_snapshot_only);
+                    assert_eq!(
+                        it.verification_age_milliseconds(),
+                        it.recovery_point_age_milliseconds,
+                        "seed {seed}"
+                    );
                     (key, it.recovery_point_age_milliseconds)
                 });
                 assert_eq!(known.collect::<BTreeMap<_, _>>(), model, "seed {seed}");
             }
         }
     }
+    assert!(completed > 100, "{completed}");
 }
 
 #[test]
@@ -146,6 +167,12 @@ fn reports_are_limited_and_a_full_table_fits_into_the_file() {
     for number in 0..100 {
         let report = ReportRequest {
             error: "€".repeat(2_000),
+            details: Some(BackupDetails {
+                location: "l".repeat(5_000),
+                is_encrypted: true,
+                verification_age_milliseconds: Some(u64::MAX),
+                verification_error: "e".repeat(5_000),
+            }),
             ..report(&format!("{number:0255}"), Some(u64::MAX))
         };
         table = after(&table, &report);

@@ -1,0 +1,61 @@
+//! Whether the cluster requires encrypted archives (ADR 52).
+
+use super::api::{Api, deadline};
+use super::host::{Host, Outcome};
+use super::service::{self, MEMBER};
+use etcd_base::pb::etcdserverpb::{AuthRoleAddRequest, AuthRoleListRequest};
+use etcd_client::{Client, Error};
+use etcd_member::node::ENCRYPTION_ROLE;
+
+async fn has_role(client: &Client) -> Result<bool, Error> {
+    let listed = client.role_list(AuthRoleListRequest {}, deadline()).await?;
+    Ok(listed.roles.iter().any(|it| it == ENCRYPTION_ROLE))
+}
+
+impl Host {
+    /// `false` also if this host has no running member of the cluster yet.
+    async fn is_encryption_required(&self) -> Outcome<bool> {
+        let Some(state) = self.store.load()? else {
+            return Ok(false);
+        };
+        if !self.is_configured(&self.service_config()?.config) || !service::is_ready(MEMBER).await?
+        {
+            return Ok(false);
+        }
+        Api::new(self, &state).call("for a quorum", has_role).await
+    }
+
+    /// Fails if the members would refuse an archiver that does not encrypt, as after the restore of an encrypted archive.
+    pub(super) async fn check_unencrypted_allowed(&self) -> Outcome {
+        if self.is_encryption_required().await? {
+            return Err(format!("this cluster requires encrypted backups: pass --backup-recipient to etcd cluster init, or run etcdctl role delete {ENCRYPTION_ROLE}").into());
+        }
+        Ok(())
+    }
+
+    /// Makes the members refuse archivers that do not encrypt. The encrypted archive must have a snapshot by now, or the cluster
+    /// could be left without any backup.
+    pub(super) async fn require_encryption(&self) -> Outcome {
+        if self.is_encryption_required().await? {
+            return Ok(());
+        }
+        let add = async |client: &Client| {
+            if !has_role(client).await? {
+                let name = ENCRYPTION_ROLE.to_owned();
+                client
+                    .role_add(AuthRoleAddRequest { name }, deadline())
+                    .await?;
+            }
+            Ok(())
+        };
+        self.step("make the members refuse archivers that do not encrypt", async {
+            let state = self.store.state()?;
+            Api::new(self, &state).call("for a quorum", add).await?;
+            if state.registry.current_hosts().count() > 1 {
+                self.report.note("on every other host that archives, run etcd cluster init --backup-to with this location; etcd cluster status lists them");
+            }
+            Ok(())
+        })
+        .await
+    }
+}

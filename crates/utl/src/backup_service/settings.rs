@@ -1,0 +1,122 @@
+//! The settings of the backup units: their environment, and what `etcd-backup-setup prepare` has handed over.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use etcd_archive::Retention;
+use etcd_base::go::path_error;
+use etcd_cli::exit::Failure;
+use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, variable};
+
+/// Variables that name a file with credentials; `packaging/etcd-backup-setup` has the same list.
+const KEY_VARIABLES: [&str; 4] = [
+    "GOOGLE_SERVICE_ACCOUNT",
+    "GOOGLE_SERVICE_ACCOUNT_PATH",
+    "GOOGLE_APPLICATION_CREDENTIALS",
+    IDENTITY_VARIABLE,
+];
+
+pub(super) struct BackupSettings {
+    pub(super) directory: PathBuf,
+    /// No directory was named, as a cron job would.
+    pub(super) is_service: bool,
+    pub(super) retention: Retention,
+    pub(super) etcdctl: PathBuf,
+    /// Replace variables of the environment.
+    overrides: BTreeMap<String, String>,
+}
+
+impl BackupSettings {
+    pub(super) fn read(directory: Option<Vec<u8>>) -> Result<Self, Failure> {
+        let (is_service, state) = (directory.is_none(), variable("STATE_DIRECTORY", &[]));
+        let directory = directory
+            .filter(|it| !it.is_empty())
+            .map(OsString::from_vec);
+        let directory = PathBuf::from(
+            directory
+                .or(state.clone().map(OsString::from))
+                .unwrap_or_default(),
+        );
+        if !directory.is_dir() {
+            return Err(Failure::error(format!(
+                "no directory '{}': specify one, or run systemctl start etcd-backup",
+                directory.display()
+            )));
+        }
+        let private = variable("RUNTIME_DIRECTORY", &[]).or(state);
+        let overrides = match private.as_ref().and_then(|it| it.split(':').next()) {
+            Some(private) if is_service => handed_over(private.as_ref())?,
+            _ => BTreeMap::new(),
+        };
+        Ok(Self {
+            directory,
+            is_service,
+            retention: retention()?,
+            etcdctl: variable("ETCDCTL_COMMAND", &[])
+                .as_deref()
+                .unwrap_or("etcdctl")
+                .into(),
+            overrides,
+        })
+    }
+
+    pub(super) fn variable(&self, name: &str) -> Option<String> {
+        self.overrides
+            .get(name)
+            .cloned()
+            .or_else(|| variable(name, &[]))
+    }
+
+    pub(super) fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        // etcdctl warns about variables with its prefix that it does not know.
+        command.envs(&self.overrides).env_remove("ETCDCTL_COMMAND");
+        command
+    }
+
+    pub(super) fn cannot_run_etcdctl(&self, error: &io::Error) -> Failure {
+        let error = path_error("exec", &self.etcdctl, error);
+        Failure::error(format!("{error}: install etcdctl, or set ETCDCTL_COMMAND"))
+    }
+}
+
+/// Copies of keys that only root can read, and the connection to this machine's member.
+fn handed_over(private: &Path) -> Result<BTreeMap<String, String>, Failure> {
+    let copied = KEY_VARIABLES
+        .into_iter()
+        .filter(|name| private.join(name).is_file());
+    let copies = copied.map(|name| (name.to_owned(), private.join(name).display().to_string()));
+    let path = private.join("connection");
+    let connection = match std::fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        read => read.map_err(|error| Failure::error(path_error("read", &path, &error)))?,
+    };
+    let connection = connection.lines().filter_map(|line| line.split_once('='));
+    Ok(copies
+        .chain(connection.map(|(name, value)| (name.to_owned(), value.to_owned())))
+        .collect())
+}
+
+fn retention() -> Result<Retention, Failure> {
+    let count = |name, default| {
+        variable(name, &[]).map_or(Ok(default), |text| {
+            text.parse()
+                .map_err(|_| Failure::error(format!("{name} must be a whole number, not '{text}'")))
+        })
+    };
+    let retention = Retention {
+        hours: count("ETCD_BACKUP_KEEP_HOURLY", 24)?,
+        days: count("ETCD_BACKUP_KEEP_DAILY", 7)?,
+        weeks: count("ETCD_BACKUP_KEEP_WEEKLY", 5)?,
+    };
+    if [retention.hours, retention.days, retention.weeks] == [0; 3] {
+        return Err(Failure::error(
+            "ETCD_BACKUP_KEEP_*: all are 0, nothing would be kept",
+        ));
+    }
+    Ok(retention)
+}

@@ -1,0 +1,305 @@
+//! The snapshots-only mode: saves a snapshot, verifies it, and then deletes expired ones.
+//!
+//! Nothing is deleted if the new snapshot has a lower revision than the previous one: data has been lost or this is the wrong
+//! cluster, and the older snapshots may be all that is left. A manual run deletes nothing either, and its snapshot is kept: people
+//! start one before and after a mistake, and must not lose the snapshot of that hour.
+
+use std::fs::{self, File};
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use jiff::{Timestamp, Zoned};
+
+use super::settings::BackupSettings;
+use crate::prune::prune;
+use crate::status::verified_status;
+use etcd_archive::{Encryption, KeySet};
+use etcd_base::go::path_error;
+use etcd_cli::exit::Failure;
+use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
+use etcd_ctl::print::{eprint, say};
+use etcd_ctl::scratch::remove_on_signal;
+use etcd_platform::systemd::Notifier;
+
+/// The exit status if the snapshot is saved, but has a lower revision than the previous one.
+const REVISION_DECREASED: u8 = 3;
+/// systemd touches it whenever the timer elapses. `TRIGGER_UNIT` needs systemd 252, and is documented as unreliable.
+const TIMER_STAMP: &str = "/var/lib/systemd/timers/stamp-etcd-backup.timer";
+const PLAIN: &str = ".db";
+const ENCRYPTED: &str = ".db.age";
+
+pub(super) fn run(settings: &BackupSettings, is_once: bool) -> Result<(), Failure> {
+    let directory = &settings.directory;
+    // The timer's run and etcd-backup-now.service take turns.
+    let lock = || File::open(directory).and_then(|file| file.lock().map(|()| file));
+    let _lock = settings
+        .is_service
+        .then(lock)
+        .transpose()
+        .map_err(failed("lock", directory))?;
+    let follows_timer = settings.is_service && !is_once;
+    let is_manual =
+        is_once || io::stdin().is_terminal() || follows_timer && !take_timer_event(settings)?;
+    let (path, revision) = save(settings, is_manual).map_err(|failure| {
+        let message = failure.message.unwrap_or_default();
+        Failure::new(
+            failure.code,
+            format!("{message}; no older snapshot was removed"),
+        )
+    })?;
+    let summary = if is_manual {
+        // The timer may have elapsed meanwhile, and systemd then started nothing.
+        if follows_timer {
+            take_timer_event(settings)?;
+        }
+        "started manually, so it is kept until you remove it".to_owned()
+    } else {
+        prune(&path, settings.retention)?
+    };
+    say(format_args!(
+        "saved {}: revision {revision}; {summary}",
+        path.display()
+    ))?;
+    Notifier::default().ready();
+    Ok(())
+}
+
+fn failed(operation: &'static str, path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::error(path_error(operation, path, &error))
+}
+
+/// Whether the timer has elapsed since the last call. The first call cannot tell, and says no.
+fn take_timer_event(settings: &BackupSettings) -> Result<bool, Failure> {
+    let stamp = settings.variable("ETCD_BACKUP_TIMER_STAMP");
+    let modified =
+        fs::metadata(stamp.as_deref().unwrap_or(TIMER_STAMP)).and_then(|it| it.modified());
+    let modified = modified.ok().and_then(|it| Zoned::try_from(it).ok());
+    // As `stat -c %y` prints it, with which earlier releases compare the file.
+    let now = modified
+        .map(|it| it.strftime("%F %T%.9f %z").to_string())
+        .unwrap_or_default();
+    let seen = settings.directory.join(".timer");
+    let before = fs::read_to_string(&seen).unwrap_or_default();
+    fs::write(&seen, format!("{now}\n")).map_err(failed("write", &seen))?;
+    Ok(!before.trim().is_empty() && !now.is_empty() && before.trim() != now)
+}
+
+/// Returns the new file and its revision.
+fn save(settings: &BackupSettings, is_kept: bool) -> Result<(PathBuf, i64), Failure> {
+    let directory = &settings.directory;
+    let [identity, recipients] =
+        [IDENTITY_VARIABLE, RECIPIENTS_VARIABLE].map(|it| settings.variable(it));
+    let encryption = encryption(identity, recipients).map_err(Failure::error)?;
+    let keys = encryption.as_ref().map(Encryption::keys);
+    let previous = previous(directory, keys.is_some())?;
+
+    let files = UnverifiedFiles::new(directory)?;
+    let [plain, _, encrypted] = &files.0;
+    download(settings, plain)?;
+    let status = verified_status(plain).map_err(|it| {
+        Failure::error(format!(
+            "the new snapshot is damaged: {}",
+            it.message.unwrap_or_default()
+        ))
+    });
+    let revision = status?.revision;
+    let (finished, ending) = match &encryption {
+        Some(encryption) => {
+            encryption
+                .encrypt_file(plain, encrypted)
+                .map_err(Failure::error)?;
+            (encrypted, format!("-{}{ENCRYPTED}", encryption.keys()))
+        }
+        None => (plain, PLAIN.to_owned()),
+    };
+    File::open(finished)
+        .and_then(|it| it.sync_all())
+        .map_err(failed("fsync", finished))?;
+    let kept = if is_kept { "-kept" } else { "" };
+    let name = format!(
+        "{}-rev{revision}{kept}{ending}",
+        name_prefix(previous.as_deref())
+    );
+    let path = directory.join(&name);
+    rename_durably(finished, &path, directory)?;
+    drop(files);
+
+    // A single snapshot is no periodic backup, whose absence would be an alarm two hours later.
+    if !is_kept {
+        report(settings, keys);
+    }
+    if let Some(previous) = previous
+        && let Some(higher) = kept_name_if_higher(&previous, revision)
+    {
+        rename_durably(
+            &directory.join(previous),
+            &directory.join(&higher),
+            directory,
+        )?;
+        return Err(Failure::new(
+            REVISION_DECREASED,
+            format!(
+                "saved {name}, but {higher} has a higher revision: data may have been lost, or the endpoint is wrong. This is \
+                 expected after a restore, and rotation resumes at the next run. {higher} is kept until you remove it"
+            ),
+        ));
+    }
+    Ok((path, revision))
+}
+
+/// The name of the latest snapshot. Fails if there are both kinds: a script that restores the latest `*.db` would take an
+/// outdated one.
+fn previous(directory: &Path, is_encrypting: bool) -> Result<Option<String>, Failure> {
+    let (own, other, remedy) = if is_encrypting {
+        (
+            ENCRYPTED,
+            PLAIN,
+            "encryption is enabled: move the unencrypted snapshots away",
+        )
+    } else {
+        (
+            PLAIN,
+            ENCRYPTED,
+            "no key is configured: set ETCD_BACKUP_IDENTITY_FILE, or move the encrypted snapshots away",
+        )
+    };
+    let (unreadable, mut names) = (failed("open", directory), Vec::new());
+    for entry in directory.read_dir().map_err(&unreadable)? {
+        let entry = entry.map_err(&unreadable)?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.starts_with("etcd-")
+            && name.contains("Z-rev")
+            && entry.file_type().map_err(&unreadable)?.is_file()
+        {
+            names.push(name);
+        }
+    }
+    let latest = |ending: &str| {
+        names
+            .iter()
+            .filter(|it| it.ends_with(ending))
+            .max()
+            .cloned()
+    };
+    match latest(other) {
+        Some(name) => Err(Failure::error(format!(
+            "{} has {name}, but {remedy}",
+            directory.display()
+        ))),
+        None => Ok(latest(own)),
+    }
+}
+
+/// Names have whole seconds, so this waits for one that the previous snapshot does not have.
+fn name_prefix(previous: Option<&str>) -> String {
+    loop {
+        let prefix = Timestamp::now().strftime("etcd-%Y%m%dT%H%M%SZ").to_string();
+        if previous.is_none_or(|it| !it.starts_with(&prefix)) {
+            return prefix;
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+fn kept_name_if_higher(name: &str, revision: i64) -> Option<String> {
+    let (prefix, rest) = name.split_once("Z-rev")?;
+    let (number, ending) = rest.split_at(rest.find(['.', '-'])?);
+    let ending = ending.strip_prefix("-kept").unwrap_or(ending);
+    (number.parse::<i64>().ok()? > revision).then(|| format!("{prefix}Z-rev{number}-kept{ending}"))
+}
+
+fn rename_durably(from: &Path, to: &Path, directory: &Path) -> Result<(), Failure> {
+    fs::rename(from, to).map_err(failed("rename", from))?;
+    File::open(directory)
+        .and_then(|it| it.sync_all())
+        .map_err(failed("fsync", directory))
+}
+
+/// The downloaded, the partial and the encrypted file. Their names are fixed, so that killed runs cannot fill the disk.
+struct UnverifiedFiles([PathBuf; 3]);
+
+impl UnverifiedFiles {
+    fn new(directory: &Path) -> io::Result<Self> {
+        let files =
+            Self(["", ".part", ".age"].map(|it| directory.join(format!(".unverified.db{it}"))));
+        files.remove();
+        remove_on_signal(&files.0)?;
+        Ok(files)
+    }
+
+    fn remove(&self) {
+        for path in &self.0 {
+            let _ = fs::remove_file(path);
+        }
+    }
+}
+
+impl Drop for UnverifiedFiles {
+    fn drop(&mut self) {
+        self.remove();
+    }
+}
+
+fn etcdctl_snapshot(settings: &BackupSettings, subcommand: &str) -> Command {
+    let mut command = settings.command(&settings.etcdctl);
+    // A proxy in the settings is for the object store.
+    command.env_remove("HTTPS_PROXY").env_remove("https_proxy");
+    command.args(["snapshot", subcommand]).stdout(Stdio::null());
+    command
+}
+
+/// From the first endpoint that delivers a snapshot.
+fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
+    const ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
+    let list = settings.variable(ENDPOINTS);
+    let endpoints = match &list {
+        // An empty item would mean the default endpoint, which may be another cluster.
+        Some(list) => list
+            .split(',')
+            .filter(|it| !it.is_empty())
+            .map(Some)
+            .collect(),
+        None => vec![None],
+    };
+    for endpoint in endpoints {
+        let status = etcdctl_snapshot(settings, "save")
+            .arg(to)
+            .envs(endpoint.map(|it| (ENDPOINTS, it)))
+            .status();
+        if status
+            .map_err(|error| settings.cannot_run_etcdctl(&error))?
+            .success()
+        {
+            return Ok(());
+        }
+    }
+    Err(Failure::error(
+        "etcdctl snapshot save failed (see its message above; endpoints and certificates are set in /etc/etcd/backup.conf)",
+    ))
+}
+
+fn report(settings: &BackupSettings, keys: Option<KeySet>) {
+    let directory = &settings.directory;
+    let mut command = etcdctl_snapshot(settings, "report");
+    command
+        .args(["--snapshot-age=0s", "--location"])
+        .arg(directory);
+    if let Some(keys) = keys {
+        command.arg("--encrypted");
+        let mut records = keys
+            .recovery_keys()
+            .iter()
+            .map(|it| it.verification_record());
+        if !records.any(|name| directory.join(name).exists()) {
+            command.arg("--recovery-key-unverified");
+        }
+    }
+    if !command.status().is_ok_and(|it| it.success()) {
+        eprint(
+            "etcd-backup: note: the snapshot is saved, but its age was not reported to the members (upstream etcd and earlier \
+             releases do not export it)",
+        );
+    }
+}
