@@ -4,6 +4,7 @@
 mod day_two;
 mod host;
 mod operator;
+mod restores;
 
 use std::fs;
 use std::io::{BufRead, BufReader};

@@ -3,38 +3,57 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 
+use super::api::{Api, deadline};
 use super::backup::{self, ARCHIVER, SETTINGS, TEMPORARY, TIMER};
 use super::host::{Host, Outcome};
 use super::plan::{Plan, Steps};
 use super::{data, restore_journal, revisions, service};
 use etcd_archive::{Catalog, Timeline, local};
+use etcd_base::pb::etcdserverpb::StatusRequest;
 use etcd_base::secrets::without_secrets;
-use etcd_base::types::RestoreId;
+use etcd_base::types::{ClusterId, RestoreId};
+use etcd_client::Client;
 use etcd_config::{self as config, Config};
 use etcd_ctl::latest_state::ARCHIVER_LAG_MAX;
 use etcd_pki::files;
+use etcd_utl::BUMP_MARGIN;
 
+/// The journal entry with the [`EarlierBackups`], until the new settings have been proved.
+const JOURNAL: &str = "archive";
+/// Has the name of the last log file that this host's archiver has uploaded.
+const LAST_SENT: &str = "/var/lib/etcd-backup/queue/last-sent";
 const LISTING_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) enum ArchivingHost<'a> {
-    /// With the recovery keys on the command line.
-    Member(&'a Config, &'a BTreeSet<String>),
-    /// The cluster's ID and archive key are only known after the join.
+    Member {
+        config: &'a Config,
+        /// Those on the command line.
+        recovery_keys: &'a BTreeSet<String>,
+        /// Whether the command replaces it with the member of a new cluster.
+        is_replaced: bool,
+    },
+    /// The cluster's ID and archive key are only known after the enrollment.
     Joining,
 }
 
 pub(super) struct Archiving {
     location: String,
     catalog: Catalog,
-    is_checked: bool,
-    /// The settings file, if it changes.
-    replaced: Option<Vec<u8>>,
-    is_moved: bool,
-    /// What a rollback starts and enables again.
-    started: Vec<&'static str>,
-    was_enabled: bool,
+    /// Whether the settings change.
+    differs: bool,
+    creates_key: bool,
+    /// `None`: none were running, so an archiver that is only slow may as well continue.
+    earlier: Option<EarlierBackups>,
+}
+
+/// What a rollback restores.
+#[derive(Serialize, Deserialize)]
+struct EarlierBackups {
+    settings: Vec<u8>,
+    started: Vec<String>,
+    is_enabled: bool,
 }
 
 impl Archiving {
@@ -47,7 +66,7 @@ impl Archiving {
         let contents = host.backup_settings(&location)?;
         let variables = config::variables(&contents)?;
         let current = files::read(&host.path(SETTINGS))?.unwrap_or_default();
-        let (mut differs, shown) = (current != contents, without_secrets(&location));
+        let (mut creates_key, shown) = (false, without_secrets(&location));
         let unusable = |error| {
             format!(
                 "cannot archive to {shown}: {error}. Check the location, and the credentials in the environment"
@@ -55,11 +74,19 @@ impl Archiving {
         };
         let catalog = backup::catalog(&location, &variables, host.timeout()).await;
         let catalog = catalog.map_err(unusable)?;
-        if let ArchivingHost::Member(config, recovery_keys) = writer {
-            host.check_encryption(&location, recovery_keys, &catalog)?;
-            check_owner(host, config, &location, &catalog).await?;
-            differs |= !recovery_keys.is_empty() && !host.has_archive_key()?;
+        if let ArchivingHost::Member {
+            config,
+            recovery_keys,
+            is_replaced,
+        } = writer
+        {
+            host.check_encryption(&location, recovery_keys, &catalog)
+                .await?;
+            check_owner(host, (config, is_replaced), &location, &catalog).await?;
+            creates_key = !recovery_keys.is_empty() && !host.has_archive_key()?;
         }
+        let differs =
+            current != contents || creates_key || matches!(writer, ArchivingHost::Joining);
         if differs {
             let written = backup::test_write(&location, &variables, host.timeout());
             written.await.map_err(unusable)?;
@@ -71,18 +98,45 @@ impl Archiving {
                 "{name} is a temporary credential, and archiving stops when it expires: put permanent credentials into {SETTINGS}"
             ));
         }
-        let is_checked = matches!(writer, ArchivingHost::Member(..));
+        let started = service::started(&[TIMER, ARCHIVER]).await?;
+        let running = (differs && !started.is_empty()).then_some(EarlierBackups {
+            settings: current,
+            started: started.into_iter().map(str::to_owned).collect(),
+            is_enabled: service::is_enabled(TIMER).await?,
+        });
+        let earlier = host.read_journal(JOURNAL)?.or(running);
         Ok(Self {
-            is_moved: host
-                .backup_location()?
-                .is_some_and(|current| current != location),
             location,
             catalog,
-            is_checked,
-            replaced: (differs || !is_checked).then_some(current),
-            started: service::started(&[TIMER, ARCHIVER]).await?,
-            was_enabled: service::is_enabled(TIMER).await?,
+            differs,
+            creates_key,
+            earlier,
         })
+    }
+
+    /// The checks that [`ArchivingHost::Joining`] has postponed.
+    pub(super) async fn check_enrolled(&self, host: &Host) -> Outcome {
+        let Self {
+            location, catalog, ..
+        } = self;
+        host.check_encryption(location, &BTreeSet::new(), catalog)
+            .await?;
+        let api = Api::of_others(host, &host.store.state()?);
+        let status = async |client: &Client| client.status(StatusRequest {}, deadline()).await;
+        let own = api
+            .call("for a quorum", status)
+            .await?
+            .header
+            .unwrap_or_default();
+        match foreign(catalog, Some(ClusterId(own.cluster_id))) {
+            Some(other) if own.revision < BUMP_MARGIN.max(other.highest_revision() + 1) => Err(format!(
+                "{} holds the archive of another cluster, {}: repeat this command with another location",
+                without_secrets(location),
+                other.id.cluster_id
+            )
+            .into()),
+            _ => Ok(()),
+        }
     }
 
     /// An archiver that resumes from its queue is ready without having reached the store.
@@ -91,18 +145,28 @@ impl Archiving {
         let cluster_id = metadata
             .ok_or("this host's member has no readable WAL")?
             .cluster_id;
-        let end = |catalog: &Catalog| -> Option<Timestamp> {
-            let mut timelines = catalog.timelines.iter();
-            let own = timelines.rfind(|timeline| timeline.id.cluster_id == cluster_id)?;
-            own.ends().filter(|_| !own.snapshots.is_empty())
+        let has_snapshot = |catalog: &Catalog| {
+            let own = catalog
+                .timelines
+                .iter()
+                .rfind(|timeline| timeline.id.cluster_id == cluster_id);
+            own.is_some_and(|own| !own.snapshots.is_empty())
         };
-        // Files from an earlier use of the location prove nothing.
-        let before = end(&self.catalog).filter(|_| self.is_moved);
-        let (variables, began, mut shown) =
-            (host.backup_variables()?, Instant::now(), Instant::now());
-        while end(&backup::catalog(&self.location, &variables, host.timeout()).await?) <= before {
+        let last_sent = || files::read(&host.path(LAST_SENT));
+        // Those of another host, or from an earlier use of the location, do not prove that this archiver can write.
+        let needs_upload = self.earlier.is_some()
+            && has_snapshot(&self.catalog)
+            && host
+                .path(LAST_SENT)
+                .parent()
+                .is_some_and(|queue| queue.exists());
+        let (variables, before) = (host.backup_variables()?, last_sent()?);
+        let (began, mut shown) = (Instant::now(), Instant::now());
+        while needs_upload && last_sent()? == before
+            || !has_snapshot(&backup::catalog(&self.location, &variables, host.timeout()).await?)
+        {
             let checked = host.check_start(ARCHIVER, began, &mut shown).await;
-            checked.map_err(|error| format!("the archive has no current snapshot: {error}"))?;
+            checked.map_err(|error| format!("nothing has been archived there: {error}"))?;
             tokio::time::sleep(LISTING_INTERVAL.max(began.elapsed() / 10)).await;
         }
         Ok(())
@@ -111,25 +175,16 @@ impl Archiving {
 
 impl Plan for Archiving {
     fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
-        let Self {
-            location, catalog, ..
-        } = self;
-        if !self.is_checked {
-            steps.then(async {
-                host.check_encryption(location, &BTreeSet::new(), catalog)?;
-                check_owner(host, &host.service_config()?.config, location, catalog).await
-            });
-        }
         let (mut switch, mut rollback) = (Steps::new(host), Steps::new(host));
-        if self.replaced.is_some() {
+        if self.differs {
             switch.stop(ARCHIVER);
             let what = format!(
                 "set the archive to {} in {SETTINGS}",
-                without_secrets(location)
+                without_secrets(&self.location)
             );
             // An earlier step may have created the archive key.
             switch.change(what, async {
-                host.replace_file(SETTINGS, &host.backup_settings(location)?, 0o600)
+                host.replace_file(SETTINGS, &host.backup_settings(&self.location)?, 0o600)
             });
         }
         switch.set_enabled(TIMER, true);
@@ -137,39 +192,56 @@ impl Plan for Archiving {
         switch.start(ARCHIVER);
         switch.wait_for(ARCHIVER);
         switch.then(self.await_snapshot(host));
-        // Without earlier backups, an archiver that is only slow may as well continue.
-        let Some(earlier) = self.replaced.as_ref().filter(|_| !self.started.is_empty()) else {
+        let Some(earlier) = &self.earlier else {
             return Ok(steps.append(switch));
         };
         rollback.stop(TIMER);
         rollback.stop(ARCHIVER);
         rollback.change(format!("roll back {SETTINGS}"), async {
-            host.replace_file(SETTINGS, earlier, 0o600)
+            host.replace_file(SETTINGS, &earlier.settings, 0o600)
         });
-        rollback.set_enabled(TIMER, self.was_enabled);
-        self.started.iter().for_each(|unit| rollback.start(unit));
-        steps.attempt(
-            switch,
-            rollback,
-            "The backups have their earlier settings: check them with etcd cluster status",
-        );
+        rollback.set_enabled(TIMER, earlier.is_enabled);
+        rollback.resume(&earlier.started);
+        for steps in [&mut switch, &mut rollback] {
+            steps.then(async { host.clear_journal(JOURNAL) });
+        }
+        let result = if self.creates_key {
+            "The backups have their earlier settings, and are not encrypted. The next --backup-to uses the new archive key"
+        } else {
+            "The backups have their earlier settings: check them with etcd cluster status"
+        };
+        steps.then(async move { host.write_journal(JOURNAL, earlier) });
+        steps.attempt(switch, rollback, result);
         Ok(())
     }
 }
 
-/// Fails if the location belongs to another cluster, whose restores would then be ambiguous.
-async fn check_owner(host: &Host, config: &Config, location: &str, catalog: &Catalog) -> Outcome {
-    let own = data::metadata(config).unwrap_or_default();
+/// The newest timeline of a location that this cluster has never written to.
+fn foreign(catalog: &Catalog, own: Option<ClusterId>) -> Option<&Timeline> {
     let mut timelines = catalog.timelines.iter();
-    let Some(newest) = timelines
+    let is_own = timelines
         .clone()
-        .rfind(|timeline| !timeline.snapshots.is_empty())
-    else {
+        .any(|timeline| Some(timeline.id.cluster_id) == own);
+    timelines.rfind(|timeline| !is_own && !timeline.snapshots.is_empty())
+}
+
+/// Fails if the location belongs to another cluster, whose restores would then be ambiguous.
+async fn check_owner(
+    host: &Host,
+    (config, is_replaced): (&Config, bool),
+    location: &str,
+    catalog: &Catalog,
+) -> Outcome {
+    // The package's member has the same ID on every host, so only an archive without keys can be that of an unused one.
+    let has_keys = catalog
+        .timelines
+        .iter()
+        .any(|timeline| timeline.highest_revision() > 1);
+    let own = data::metadata(config).filter(|_| !(is_replaced && has_keys));
+    let Some(newest) = foreign(catalog, own.map(|own| own.cluster_id)) else {
         return Ok(());
     };
-    if timelines.any(|timeline| timeline.id.cluster_id == own.cluster_id) {
-        return Ok(());
-    }
+    let own = own.unwrap_or_default();
     let (family, ends) = (catalog.family(newest.id), newest.ends().unwrap_or_default());
     let restored =
         restore_journal::completed(host)?.map_or_else(etcd_pki::now, |restore| restore.time);

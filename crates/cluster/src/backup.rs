@@ -5,8 +5,11 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use nix::sys::statvfs::{FsFlags, statvfs};
+
 use super::host::{Host, Outcome};
 use super::plan::Steps;
+use super::service::MEMBER;
 use etcd_archive::Catalog;
 use etcd_archive::storage::{self, Storage, StorageError};
 use etcd_config as config;
@@ -69,13 +72,18 @@ pub(super) async fn catalog(
         .map(Catalog::new)
 }
 
-/// Writes an object that readers ignore. Whether a directory is writable only shows in the archiver's sandbox.
+/// Writes an object that readers ignore. A directory must not be read-only; the rest only shows in the archiver's sandbox.
 pub(super) async fn test_write(
     location: &str,
     variables: &[(String, String)],
     timeout: Duration,
 ) -> Result<(), String> {
     if store_variables(location).is_none() {
+        let existing = Path::new(location).ancestors().find(|path| path.exists());
+        let disk = existing.and_then(|path| statvfs(path).ok());
+        if disk.is_some_and(|disk| disk.flags().contains(FsFlags::ST_RDONLY)) {
+            return Err("its file system is read-only".to_owned());
+        }
         return Ok(());
     }
     let name = format!("test/.{}", random_hex());
@@ -143,7 +151,7 @@ impl Host {
     }
 
     /// Fails unless the archiver's keys suit a location. `recovery_keys`: those on the command line.
-    pub(super) fn check_encryption(
+    pub(super) async fn check_encryption(
         &self,
         location: &str,
         recovery_keys: &BTreeSet<String>,
@@ -182,6 +190,9 @@ impl Host {
         } else {
             true
         };
+        if !is_encrypting {
+            self.check_unencrypted_allowed().await?;
+        }
         Ok(catalog.check_writer(is_encrypting)?)
     }
 
@@ -217,6 +228,18 @@ impl Host {
 }
 
 impl Steps<'_> {
+    /// Starts the units that a journal entry lists as stopped.
+    pub(super) fn resume(&mut self, units: &[String]) {
+        let is_listed = |unit: &&str| units.iter().any(|name| name == unit);
+        if is_listed(&MEMBER) {
+            self.resume_member();
+        }
+        [TIMER, ARCHIVER]
+            .into_iter()
+            .filter(is_listed)
+            .for_each(|unit| self.start(unit));
+    }
+
     /// For a host that gives up its copy of the cluster's key.
     pub(super) fn forget_cluster_key(&mut self) -> Outcome {
         let host = self.host;

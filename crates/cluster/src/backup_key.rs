@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::backup::ARCHIVER;
 use super::host::{Host, Outcome};
+use super::plan::{Plan, Steps};
 use super::service;
 use etcd_archive::{Encryption, PrivateKey, PublicKey};
 use etcd_pki::{ArchiveKey, now, share_archive_keys};
@@ -20,7 +21,13 @@ pub(super) fn recovery_keys(values: &[String]) -> Outcome<BTreeSet<String>> {
     Ok(keys.iter().map(PublicKey::to_string).collect())
 }
 
-pub(super) async fn rotate(host: &Host, recipients: Vec<String>) -> Outcome {
+pub(super) struct Rotation {
+    recovery_keys: BTreeSet<String>,
+    replaces_recovery_keys: bool,
+    has_archiver: bool,
+}
+
+pub(super) async fn plan(host: &Host, recipients: Vec<String>) -> Outcome<Rotation> {
     let given = recovery_keys(&recipients)?;
     host.begin()?;
     let registry = host.enrolled()?.registry;
@@ -33,24 +40,48 @@ pub(super) async fn rotate(host: &Host, recipients: Vec<String>) -> Outcome {
     } else {
         &given
     };
-    let id = host.introduce_archive_key(recovery_keys).await?;
-    if host.is_dry_run() {
-        return Ok(());
+    host.require_all_members().await?;
+    Ok(Rotation {
+        replaces_recovery_keys: *recovery_keys != active.recovery_keys,
+        recovery_keys: recovery_keys.clone(),
+        has_archiver: host.uses_cluster_key()? && service::is_started(ARCHIVER).await?,
+    })
+}
+
+impl Plan for Rotation {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        steps.introduce_archive_key(&self.recovery_keys);
+        steps.then(async {
+            Ok(host
+                .report
+                .field("archive_key", active_key(host, &self.recovery_keys)?))
+        });
+        if self.has_archiver {
+            steps.change("save a snapshot with the new key", await_snapshot(host));
+        }
+        steps.then(async {
+            let id = active_key(host, &self.recovery_keys)?;
+            Ok(host.report.line(format_args!(
+                "All archivers that encrypt switch to the archive key {id} and save a snapshot. Older files keep their keys: see etcdutl backup list."
+            )))
+        });
+        if self.replaces_recovery_keys {
+            steps.note(
+                "keep the earlier recovery keys for as long as files need them, and test the new ones with etcdutl backup verify --identity",
+            );
+        }
+        Ok(())
     }
-    host.report.field("archive_key", &*id);
-    if host.uses_cluster_key()? && service::is_started(ARCHIVER).await? {
-        host.step("save a snapshot with the new key", await_snapshot(host))
-            .await?;
+}
+
+/// Its ID. Another host may have rotated at the same time.
+fn active_key(host: &Host, recovery_keys: &BTreeSet<String>) -> Outcome<String> {
+    match host.store.state()?.registry.active_archive_key() {
+        Some((_, key)) if key.recovery_keys == *recovery_keys => Ok(key.id.clone()),
+        _ => Err(
+            "another host has set other recovery keys at the same time: repeat this command".into(),
+        ),
     }
-    host.report.line(format_args!(
-        "All archivers switch to the archive key {id} and save a snapshot. Older files keep their keys: see etcdutl backup list."
-    ));
-    if *recovery_keys != active.recovery_keys {
-        host.report.note(
-            "keep the earlier recovery keys for as long as files need them, and test the new ones with etcdutl backup verify --identity",
-        );
-    }
-    Ok(())
 }
 
 async fn await_snapshot(host: &Host) -> Outcome {
@@ -80,58 +111,48 @@ async fn await_snapshot(host: &Host) -> Outcome {
     Err("the key is active, but the archiver has saved no snapshot with it: see journalctl -u etcd-backup".into())
 }
 
+impl<'a> Steps<'a> {
+    pub(super) fn introduce_archive_key(&mut self, recovery_keys: &'a BTreeSet<String>) {
+        let what = "create an archive key, and give it to all members' hosts";
+        self.change(what, self.host.introduce_archive_key(recovery_keys));
+    }
+}
+
 impl Host {
-    /// Gives all hosts a new key, and then activates it. Returns its ID. The key of an unfinished rotation is never used, because a
+    /// Gives all hosts a new key, and then activates it. The key of an unfinished rotation is never used, because a
     /// host that has been removed since may have it.
-    pub(super) async fn introduce_archive_key(
-        &self,
-        recovery_keys: &BTreeSet<String>,
-    ) -> Outcome<String> {
+    async fn introduce_archive_key(&self, recovery_keys: &BTreeSet<String>) -> Outcome {
         let private = PrivateKey::generate(&PublicKey::parse_list(
             &Vec::from_iter(recovery_keys.iter().cloned()).join(","),
         )?);
         let id = private.id().to_string();
-        let what = "create an archive key, and give it to all members' hosts";
-        self.step(what, async {
-            self.trust_only_members().await?;
-            let key = ArchiveKey {
-                id: id.clone(),
-                recovery_keys: recovery_keys.clone(),
-                is_active: false,
+        self.trust_only_members().await?;
+        let key = ArchiveKey {
+            id: id.clone(),
+            recovery_keys: recovery_keys.clone(),
+            is_active: false,
+        };
+        self.store.update(now(), |state| {
+            Ok(state.add_archive_key(key, private.expose()))
+        })?;
+        // Each exchange may tell of a host that has just joined.
+        let mut informed = BTreeSet::from([self.store.state()?.host_key.id().to_owned()]);
+        loop {
+            let registry = self.store.state()?.registry;
+            let Some((host, details)) =
+                registry.current_hosts().find(|it| !informed.contains(it.0))
+            else {
+                break;
             };
-            self.store.update(now(), |state| {
-                Ok(state.add_archive_key(key, private.expose()))
-            })?;
-            // Each exchange may tell of a host that has just joined.
-            let mut informed = BTreeSet::from([self.store.state()?.host_key.id().to_owned()]);
-            loop {
-                let registry = self.store.state()?.registry;
-                let Some((host, details)) =
-                    registry.current_hosts().find(|it| !informed.contains(it.0))
-                else {
-                    break;
-                };
-                let shared = Box::pin(share_archive_keys(&self.store, &details.peer_address)).await;
-                shared.map_err(|error| {
-                    format!("{}: {error}\nThen repeat this command", details.name)
-                })?;
-                informed.insert(host.clone());
-            }
-            self.store
-                .update(now(), |state| Ok(state.activate_archive_key(&id)))?;
-            // Hosts that miss this have the key, and learn from their agents that it is active.
-            self.announce().await
-        })
-        .await?;
-        // Another host may have rotated at the same time.
-        let registry = self.store.load()?.map(|it| it.registry).unwrap_or_default();
-        match registry.active_archive_key() {
-            Some((_, it)) if it.recovery_keys == *recovery_keys => Ok(it.id.clone()),
-            _ if self.is_dry_run() => Ok(id),
-            _ => Err(
-                "another host has set other recovery keys at the same time: repeat this command"
-                    .into(),
-            ),
+            let shared = Box::pin(share_archive_keys(&self.store, &details.peer_address)).await;
+            shared
+                .map_err(|error| format!("{}: {error}\nThen repeat this command", details.name))?;
+            informed.insert(host.clone());
         }
+        self.store
+            .update(now(), |state| Ok(state.activate_archive_key(&id)))?;
+        // Hosts that miss this have the key, and learn from their agents that it is active.
+        self.announce().await?;
+        active_key(self, recovery_keys).map(drop)
     }
 }

@@ -34,6 +34,10 @@ pub(super) fn metadata(config: &Config) -> Option<wal::Metadata> {
     wal::metadata(&RealDisk, &config.member.wal_dir()).ok()
 }
 
+pub(super) fn last_entry(config: &Config) -> Option<(u64, u64)> {
+    Some(stored(config).ok()??.last_entry)
+}
+
 /// Like [`stored`], also for a stopped member with a corrupt WAL.
 pub(super) fn salvaged(config: &Config) -> Outcome<Option<StoredMember>> {
     let error = match stored(config) {

@@ -1,7 +1,6 @@
 //! `etcd cluster init`.
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
 use std::time::Duration;
 
 use super::api::{Api, deadline};
@@ -41,6 +40,8 @@ pub(super) struct InitPlan {
     /// The recovery keys, if the cluster gets its first archive key.
     new_archive_key: Option<BTreeSet<String>>,
     archiving: Option<Archiving>,
+    /// Whether the members are yet to refuse archivers that do not encrypt.
+    requires_encryption: bool,
     has_archiver: bool,
     token_uses: usize,
 }
@@ -85,7 +86,7 @@ pub(super) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
     }
     let keeps_data = stored.as_ref().is_some_and(|it| !it.is_unused);
     if let Some(url) = &options.metrics {
-        check_metrics_port(&config, &Url::parse(url)?)?;
+        check_metrics_port(&config, &Url::parse(url)?).await?;
     }
     let mut changes = option_settings(options.metrics, options.history_retention);
     if !is_configured {
@@ -97,10 +98,16 @@ pub(super) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
     } else if !is_configured {
         name_affected_clients(host, &config);
     }
-    let is_serving = !replaces_member && service::is_ready(MEMBER).await?;
+    // After an interruption, it may still run with other settings than the file's.
+    let is_serving =
+        !replaces_member && !host.needs_restart()? && service::is_ready(MEMBER).await?;
     let mut archiving = None;
     if let Some(location) = options.backup_to {
-        let writer = ArchivingHost::Member(&config, &recovery_keys);
+        let writer = ArchivingHost::Member {
+            config: &config,
+            recovery_keys: &recovery_keys,
+            is_replaced: replaces_member,
+        };
         archiving = Some(Archiving::plan(host, location, writer).await?);
     }
     let needs_key = !recovery_keys.is_empty() && !host.has_archive_key()?;
@@ -131,6 +138,7 @@ pub(super) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
         is_serving,
         changes,
         lacks_auth,
+        requires_encryption: !recovery_keys.is_empty() && !host.is_encryption_required().await?,
         new_archive_key: needs_key.then_some(recovery_keys),
         archiving,
         has_archiver: service::is_started(ARCHIVER).await?,
@@ -162,27 +170,27 @@ impl Plan for InitPlan {
             steps.start(ARCHIVER);
         }
         if let Some(recovery_keys) = &self.new_archive_key {
-            steps.expect(
-                ["create an archive key, and give it to all members' hosts".to_owned()],
-                async { host.introduce_archive_key(recovery_keys).await.map(drop) },
-            );
+            steps.introduce_archive_key(recovery_keys);
         }
         if let Some(archiving) = &self.archiving {
             archiving.list(host, steps)?;
+        }
+        if self.requires_encryption {
+            steps.require_encryption();
         }
         steps.conclude(async { Ok(host.describe_member(&self.details)) });
         steps.offer_token("join", self.token_uses)
     }
 }
 
-fn check_metrics_port(config: &Config, url: &Url) -> Outcome {
+async fn check_metrics_port(config: &Config, url: &Url) -> Outcome {
     let port = |url: &Url| url.host_port().map(|(_, port)| port.to_owned());
     let mut current = config.listen.metrics_urls.iter();
     if url.is_unix() || url.host().is_empty() || current.any(|own| port(own) == port(url)) {
         return Ok(());
     }
     let address = url.authority();
-    TcpListener::bind(address).map_err(|error| {
+    network::require_free(address).await.map_err(|error| {
         format!("the member cannot listen on {address} ({error}): correct --metrics")
     })?;
     Ok(())

@@ -143,7 +143,11 @@ pub(super) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
     if let Some(location) = options.backup_to {
         let writer = match role {
             Role::Outsider { .. } => ArchivingHost::Joining,
-            Role::Learner | Role::Voter => ArchivingHost::Member(&service.config, &BTreeSet::new()),
+            Role::Learner | Role::Voter => ArchivingHost::Member {
+                config: &service.config,
+                recovery_keys: &BTreeSet::new(),
+                is_replaced: false,
+            },
         };
         archiving = Some(Archiving::plan(host, location, writer).await?);
     }
@@ -177,6 +181,9 @@ impl Plan for JoinPlan {
             has_unused_data,
         } = &self.role
         {
+            if let Some(archiving) = &self.archiving {
+                steps.then(archiving.check_enrolled(host));
+            }
             if let Some(dead) = replaced {
                 self.remove(dead, steps);
             }

@@ -13,6 +13,7 @@ mod archiving;
 mod arguments;
 mod backup;
 mod backup_key;
+mod backup_policy;
 mod certificates;
 mod clone;
 mod data;
@@ -35,6 +36,7 @@ mod restore;
 mod restore_journal;
 mod restore_members;
 mod restore_source;
+mod restore_staging;
 mod revisions;
 mod rotate;
 mod secure;
@@ -108,7 +110,7 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
             ClusterCommand::Repair(options) => execute(host, repair::plan(host, options)),
             ClusterCommand::Restore(options) => execute(host, restore::plan(host, options)),
             ClusterCommand::RotateBackupKey { backup_recipient } => {
-                Box::pin(backup_key::rotate(host, backup_recipient))
+                execute(host, backup_key::plan(host, backup_recipient))
             }
             ClusterCommand::Witness(action) => execute(host, witness::plan(host, action)),
             ClusterCommand::Secure(options) => execute(host, secure::plan(host, options)),

@@ -131,6 +131,14 @@ pub(super) async fn listen(address: &str, remotes: &[String]) -> Option<TcpListe
     listener.set_nonblocking(true).ok().map(|()| listener)
 }
 
+/// Fails unless a member could listen on `host:port`.
+pub(super) async fn require_free(address: &str) -> Result<(), String> {
+    let resolved = places(address).await.map_err(|error| error.to_string())?;
+    TcpListener::bind(&resolved[..])
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
 /// Fails unless `host:port` leads to this host.
 pub(super) async fn require_own(address: &str) -> Result<(), String> {
     let reject = |reason: &dyn std::fmt::Display| {

@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 pub(super) struct PeerPorts {
-    http: HttpClient,
+    pub(super) http: HttpClient,
     /// Stands in for a peer certificate while this host's member runs.
     proof: Option<(ProofKey, MemberId)>,
     metadata: Option<wal::Metadata>,

@@ -44,6 +44,7 @@ enum Step<'a> {
     Stop(&'static str),
     StartMember,
     StopMember,
+    ResumeMember,
     /// An action, and the changes that it is expected to report.
     Run(Vec<String>, Action<'a>),
     /// From here on, a running member has outdated settings.
@@ -158,6 +159,11 @@ impl<'a> Steps<'a> {
         self.list.push(Step::StopMember);
     }
 
+    /// Starts it as it was, without enabling it.
+    pub(super) fn resume_member(&mut self) {
+        self.list.push(Step::ResumeMember);
+    }
+
     pub(super) fn run_agent(&mut self) {
         self.set_enabled(AGENT, true);
         self.start(AGENT);
@@ -230,6 +236,7 @@ impl<'a> Steps<'a> {
                     Step::Start(unit) => host.start(unit).await?,
                     Step::Stop(unit) => host.stop(unit).await?,
                     Step::StartMember => host.start_member().await?,
+                    Step::ResumeMember => host.resume_member().await?,
                     Step::StopMember => host.stop_member().await?,
                     Step::Run(_, action) | Step::Conclude(action) => action.await?,
                     Step::Guarded(steps, guard) => guard(steps.apply()).await?,
@@ -265,6 +272,9 @@ impl<'a> Steps<'a> {
                     pending.extend([Step::StartMember, Step::StopMember]);
                 }
                 Step::StartMember => {
+                    pending.extend([Step::ResumeMember, Step::Enable(MEMBER, true)])
+                }
+                Step::ResumeMember => {
                     pending.push(Step::Start(MEMBER));
                     let actual = service::is_started(MEMBER).await?;
                     if !started.get(MEMBER).unwrap_or(&actual)
@@ -272,7 +282,6 @@ impl<'a> Steps<'a> {
                     {
                         pending.push(Step::Start(SOCKET));
                     }
-                    pending.push(Step::Enable(MEMBER, true));
                 }
                 Step::StopMember => {
                     is_outdated = false;

@@ -129,7 +129,7 @@ impl Plan for RecoverPlan {
             stage.change(what, async { copy.create(host, config, progress) });
             rollback.then(async { discard(config) });
             if copy.was_started {
-                rollback.start_member();
+                rollback.resume_member();
             }
             steps.attempt(stage, rollback, "The data is unchanged");
         } else if is_staged(config) {
@@ -151,6 +151,7 @@ impl Plan for RecoverPlan {
         }
         steps.start_member();
         steps.wait_for(MEMBER);
+        steps.resume(&restore_journal::stopped_units(host)?);
         steps.note(
             "writes that had not reached this member are lost, so the revision is raised and watchers reload. The old members must never \
              run with their data again, or they form a second cluster: run etcd cluster leave --force on any that returns",
@@ -181,8 +182,13 @@ async fn plan_copy(
     let own = own
         .ok_or("this member has been removed, or never finished joining: recover on another one")?;
     let others = others(stored);
-    // An entry from a recovery that was abandoned says nothing about today's members.
-    let earlier = earlier.filter(|it| others.iter().all(|other| it.lost.contains(&other.id)));
+    // The checks of an abandoned recovery only hold while the member has not run since.
+    let is_down = service::is_down(MEMBER).await?;
+    let earlier = earlier.filter(|it| {
+        is_down
+            && it.last_entry == stored.last_entry
+            && others.iter().all(|other| it.lost.contains(&other.id))
+    });
     let observation = if earlier.is_some() {
         Duration::ZERO
     } else {
@@ -207,10 +213,7 @@ async fn plan_copy(
         phase: Phase::Begun,
         last_entry: stored.last_entry,
     };
-    if earlier.is_some_and(|it| it.phase == Phase::Staged && it.last_entry == stored.last_entry)
-        && is_staged(config)
-        && service::is_down(MEMBER).await?
-    {
+    if earlier.is_some_and(|it| it.phase == Phase::Staged) && is_staged(config) {
         progress.phase = Phase::Staged;
         return Ok((progress, None));
     }

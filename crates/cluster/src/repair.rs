@@ -8,20 +8,23 @@ use super::arguments::Repair;
 use super::host::{Host, Outcome};
 use super::leave::LeavePlan;
 use super::peers::PeerPorts;
-use super::plan::{Plan, Steps};
+use super::plan::{Plan, Steps, execute};
 use super::repair_host::HostRepair;
 use super::service::{self, MEMBER};
 use super::{data, leave, repair_host};
 use etcd_base::disk::{RealDisk, create_dir_all};
 use etcd_config::Config;
-use etcd_config::peer_http_options;
 use etcd_member::node::{RepairKind, RepairRequest, diagnose, others_can_repair};
-use etcd_platform::net::HttpClient;
 use etcd_storage::wal;
 
 pub(super) enum RepairPlan {
     Clone(Box<LeavePlan>),
     Member(Option<Box<HostRepair>>, Option<DataRepair>),
+    /// Without a working PKI, the others cannot be asked whether they can repair the data, so that is planned afterwards.
+    PkiFirst {
+        of_host: Box<HostRepair>,
+        replace: bool,
+    },
 }
 
 pub(super) struct DataRepair {
@@ -70,15 +73,34 @@ pub(super) async fn plan(host: &Host, options: Repair) -> Outcome<RepairPlan> {
                 .into());
         }
     }
-    let of_host = Box::pin(repair_host::plan(host, &options)).await?;
+    let mut of_host = Box::pin(repair_host::plan(host, &options))
+        .await?
+        .map(Box::new);
+    if let Some(of_host) = of_host.take_if(|of_host| of_host.repairs_pki()) {
+        return Ok(RepairPlan::PkiFirst {
+            of_host,
+            replace: options.replace,
+        });
+    }
     let of_data = plan_data(host, &config, options.replace).await?;
-    Ok(RepairPlan::Member(of_host.map(Box::new), of_data))
+    Ok(RepairPlan::Member(of_host, of_data))
 }
 
 impl Plan for RepairPlan {
     fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
         let (of_host, of_data) = match self {
             Self::Clone(leave) => return leave.list(host, steps),
+            Self::PkiFirst { of_host, replace } => {
+                let mut data_steps = Steps::new(host);
+                data_steps.conclude(execute(host, async {
+                    let config = host.service_config()?.config;
+                    Ok(Self::Member(
+                        None,
+                        plan_data(host, &config, *replace).await?,
+                    ))
+                }));
+                return of_host.list_around(data_steps, steps);
+            }
             Self::Member(of_host, of_data) => (of_host, of_data),
         };
         let mut data_steps = Steps::new(host);
@@ -117,7 +139,7 @@ async fn plan_data(host: &Host, config: &Config, replace: bool) -> Outcome<Optio
     host.report.field("reason", &*reason);
     host.report.line(format!("Needs repair: {reason}."));
     if !is_resumed && service::is_ready(MEMBER).await? {
-        require_repair_benefit(config, kind == RepairKind::Member && !replace).await?;
+        require_repair_benefit(host, config, kind == RepairKind::Member && !replace).await?;
     }
     let replace = kind == RepairKind::Member;
     Ok(Some(DataRepair {
@@ -159,7 +181,7 @@ impl Plan for DataRepair {
 }
 
 /// Fails unless a member that serves clients gains from being stopped.
-async fn require_repair_benefit(config: &Config, is_log_corrupt: bool) -> Outcome {
+async fn require_repair_benefit(host: &Host, config: &Config, is_log_corrupt: bool) -> Outcome {
     if is_log_corrupt {
         let text = "a running member repairs its WAL without a restart, unless ETCD_AUTO_REPAIR is off: run etcdctl scrub, or pass --replace";
         return Err(text.into());
@@ -169,12 +191,8 @@ async fn require_repair_benefit(config: &Config, is_log_corrupt: bool) -> Outcom
     let Ok(Some(stored)) = data::stored(config) else {
         return Ok(());
     };
-    let problem = match others_can_repair(
-        HttpClient::new(peer_http_options(config)?),
-        &stored,
-        metadata,
-    )
-    .await
+    let problem = match others_can_repair(PeerPorts::new(host, config)?.http, &stored, metadata)
+        .await
     {
         (true, true) => return Ok(()),
         (false, true) => {

@@ -130,10 +130,14 @@ pub(super) async fn plan(host: &Host, options: &Repair) -> Outcome<Option<HostRe
 }
 
 impl HostRepair {
+    pub(super) fn repairs_pki(&self) -> bool {
+        !matches!(self.pki, PkiRepair::None)
+    }
+
     /// A repair of the `data` needs working settings, and the rest needs a running member.
     pub(super) fn list_around<'a>(&'a self, data: Steps<'a>, steps: &mut Steps<'a>) -> Outcome {
         let (host, details) = (steps.host, &self.details);
-        if self.changes.is_some() || !matches!(self.pki, PkiRepair::None) {
+        if self.changes.is_some() || self.repairs_pki() {
             // It would describe the host by the old settings, and its sandbox may have a directory that was replaced.
             steps.stop(AGENT);
         }

@@ -21,7 +21,7 @@ use etcd_pki::{ClusterMember, PkiState};
 /// The lease that a host holds while it restarts its member. Granting an ID that exists fails, so it is a lock that needs no key.
 const RESTART_LEASE: i64 = 0x6574_6364_2d74_6c73;
 const RESTART_LEASE_SECONDS: i64 = 10;
-const REVOKE_TIMEOUT: Duration = Duration::from_secs(5);
+const LEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Restart {
     config: Config,
@@ -43,7 +43,12 @@ impl Restart {
         let restarts = differs || update.is_some() || host.needs_restart()?;
         let interrupts = restarts && service::is_ready(MEMBER).await?;
         if interrupts {
-            wait_for_others(host, &config).await?;
+            let began = Instant::now();
+            while let Err(error) = wait_for_others(host, &config).await {
+                if began.elapsed() >= host.long_timeout() || !is_turn_taken(host).await {
+                    return Err(error);
+                }
+            }
             if stored(&config)?.membership.voters().count() == 2 {
                 host.report
                     .note("a cluster of two has no quorum while a member restarts");
@@ -144,8 +149,23 @@ async fn in_turn(host: &Host, config: &Config, restart: Action<'_>) -> Outcome {
             .lease_revoke(pb::LeaseRevokeRequest { id: RESTART_LEASE }, deadline())
             .await
     };
-    let _ = tokio::time::timeout(REVOKE_TIMEOUT, lock.call("for a quorum", revoke)).await;
+    let _ = tokio::time::timeout(LEASE_TIMEOUT, lock.call("for a quorum", revoke)).await;
     outcome
+}
+
+/// Whether another host is known to be restarting its member.
+async fn is_turn_taken(host: &Host) -> bool {
+    let Ok(state) = host.store.state() else {
+        return false;
+    };
+    let request = pb::LeaseTimeToLiveRequest {
+        id: RESTART_LEASE,
+        keys: false,
+    };
+    let lease = async |client: &Client| client.lease_time_to_live(request, deadline()).await;
+    let api = Api::new(host, &state);
+    let held = tokio::time::timeout(LEASE_TIMEOUT, api.call("for a quorum", lease)).await;
+    matches!(held, Ok(Ok(lease)) if lease.granted_ttl > 0)
 }
 
 /// Each host uses another TTL, by which it recognizes the lease of its own interrupted run.

@@ -6,8 +6,6 @@
 use std::cell::RefCell;
 use std::time::Instant;
 
-use nix::sys::statvfs::statvfs;
-
 use super::api::{Api, label};
 use super::arguments::Restore;
 use super::backup::{ARCHIVER, TIMER};
@@ -16,21 +14,18 @@ use super::network::reach;
 use super::plan::{Plan, Steps};
 use super::recover::{self, running};
 use super::restore_journal::{self as journal, Details, Phase, Progress};
-use super::restore_members::{current_members, members_of};
-use super::restore_source::{FoundState, RestoreSource, key_arguments, message};
+use super::restore_members::{current_members, members_of, own_member};
+use super::restore_source::{RestoreSource, key_arguments};
+use super::restore_staging::Staging;
 use super::service::{self, MEMBER};
 use super::settings::initial_cluster;
-use super::staging::{clear, discard, is_staged, staging};
+use super::staging::{discard, is_staged};
 use super::{data, revisions};
 use etcd_archive::{Target, local};
-use etcd_base::go::HumanBytes;
 use etcd_base::types::ClusterId;
 use etcd_config::Config;
-use etcd_ctl::latest_state::MemberRevision;
-use etcd_ctl::recovery_flags;
 use etcd_pki::{ClusterMember, now, random_hex, time_text};
-use etcd_utl::restore::{DataFormat, RestoreOptions, RestorePoint, cluster_id, restore};
-use etcd_utl::{BUMP_MARGIN, Bump};
+use etcd_utl::restore::{RestorePoint, cluster_id};
 
 const UNITS: [&str; 3] = [MEMBER, TIMER, ARCHIVER];
 /// For this long after a restore, the same relative time is taken for a repetition of that command.
@@ -54,17 +49,8 @@ enum Work {
     /// The member runs on that restore. `units`: those that an abandoned one has stopped.
     Repetition {
         units: Vec<String>,
+        has_token: bool,
     },
-}
-
-struct Staging {
-    options: Restore,
-    source: RestoreSource,
-    found: FoundState,
-    /// The highest revision that clients are known to have seen.
-    seen: i64,
-    member: Option<MemberRevision>,
-    is_running: bool,
 }
 
 pub(super) async fn plan(host: &Host, options: Restore) -> Outcome<RestorePlan> {
@@ -132,24 +118,38 @@ async fn decide(
         }
     }
 
-    let mut units = unfinished
-        .as_ref()
-        .map(|earlier| earlier.units.clone())
-        .unwrap_or_default();
-    let repeated = completed
-        .as_ref()
-        .filter(|earlier| !options.again && has_options_of(&options, earlier));
-    let repetition = |earlier: &Progress, units| Ok((earlier.clone(), Work::Repetition { units }));
+    let mut units = journal::stopped_units(host)?;
+    let repeated = completed.as_ref().filter(|earlier| {
+        let sheds_others = options.alone && !earlier.alone && !others(config).is_empty();
+        !options.again && !sheds_others && has_options_of(&options, earlier)
+    });
+    let repetition = async |earlier: &Progress, units| {
+        let (others, has_token) = (others(config), options.initial_cluster_token.is_some());
+        // Without a command for them, they would stay stopped.
+        if !has_token
+            && earlier.command.is_none()
+            && !others.is_empty()
+            && running(&others).await.is_empty()
+        {
+            return Outcome::Err(format!(
+                "this was restored at {}. To discard the writes since then, pass --again; otherwise start the other members",
+                time_text(earlier.time)
+            ).into());
+        }
+        Ok((earlier.clone(), Work::Repetition { units, has_token }))
+    };
     // The command that this member has printed names the state in its own way.
     if let Some(earlier) =
         repeated.filter(|earlier| earlier.is_first && options.initial_cluster_token.is_some())
     {
-        return repetition(earlier, units);
+        return repetition(earlier, units).await;
     }
     // This needs no archive, whose retention may have removed the target since.
     if let Some(earlier) = repeated.filter(|earlier| source.has_arguments_of(earlier)) {
         match source.former_time(earlier, &options) {
-            None if source.target() != Some(Target::Latest) => return repetition(earlier, units),
+            None if source.target() != Some(Target::Latest) => {
+                return repetition(earlier, units).await;
+            }
             Some(former) if is_recent(earlier) => {
                 return Err(format!(
                     "this command has already restored {}, and names another time now. To discard the writes since then, pass --again",
@@ -163,13 +163,15 @@ async fn decide(
     let member = revisions::of_member(host, config).await?;
     let found = source.find(host, config, member.as_ref()).await?;
     let has_state = |earlier: &&Progress| {
-        earlier
-            .details
-            .as_ref()
-            .is_some_and(|details| details.state == found.state)
+        earlier.details.as_ref().is_some_and(|details| {
+            details.state == found.state
+                && details
+                    .shortfall
+                    .is_none_or(|end| end == *found.revisions.end())
+        })
     };
     if let Some(earlier) = repeated.filter(has_state) {
-        return repetition(earlier, units);
+        return repetition(earlier, units).await;
     }
 
     // An abandoned restore may have set the data aside.
@@ -207,6 +209,7 @@ async fn decide(
             state: found.state.clone(),
             bump_revision: options.bump_revision,
             again: options.again,
+            shortfall: None,
             last_entry: None,
         }),
         previous: completed.map(|earlier| {
@@ -223,37 +226,16 @@ async fn decide(
                     cluster join TOKEN --replace NAME, or begin a new restore"
             .into());
     }
-    check_space(config, &found)?;
-    let mut seen = member.as_ref().map_or(0, |member| member.revision);
-    check_bump(&options, &found, seen)?;
-    if options.bump_revision.is_none() {
-        seen = seen.max(revisions::of_history(host, config).await?);
-    }
-    if options.bump_revision == Some(0) && seen > *found.revisions.end() {
-        host.report.note(format!(
-            "the revision goes back from {seen}: restart all clients that watch or cache keys"
-        ));
-    } else if options.bump_revision.is_none()
-        && options.snapshot.is_some()
-        && seen < *found.revisions.end()
-    {
-        host.report.note(
-            "this host knows no revision after the snapshot's. If the cluster was restored or recovered after it was taken, restart \
-             all clients that watch or cache keys",
-        );
-    }
-    let is_running = started.contains(&MEMBER);
-    Ok((
-        progress,
-        Work::New(Box::new(Staging {
-            options,
-            source,
-            found,
-            seen,
-            member,
-            is_running,
-        })),
-    ))
+    let staging = Staging::plan(
+        host,
+        config,
+        options,
+        (source, found),
+        member,
+        unfinished.is_some(),
+    )
+    .await?;
+    Ok((progress, Work::New(Box::new(staging))))
 }
 
 /// Whether the options other than the source ask for nothing that an earlier restore has not done.
@@ -271,11 +253,16 @@ fn has_options_of(options: &Restore, earlier: &Progress) -> bool {
         .details
         .as_ref()
         .and_then(|details| details.bump_revision);
-    token.is_none_or(|token| *token == earlier.token)
-        && options
-            .initial_cluster
-            .as_ref()
-            .is_none_or(|cluster| members(cluster) == restored)
+    let is_exact = earlier
+        .details
+        .as_ref()
+        .is_none_or(|details| details.shortfall.is_none());
+    token.map_or(is_exact || options.accept_earlier, |token| {
+        *token == earlier.token
+    }) && options
+        .initial_cluster
+        .as_ref()
+        .is_none_or(|cluster| members(cluster) == restored)
         && (!options.alone || restored.len() == 1)
         && (token.is_none() || bump.is_none() || bump == options.bump_revision)
 }
@@ -292,26 +279,17 @@ async fn is_resumable(config: &Config, earlier: &Progress, is_installed: bool) -
         Phase::Staged => {
             is_staged(config)
                 && service::is_down(MEMBER).await?
-                && last_entry(config).is_none_or(|last| Some(last) == staged_after)
+                && data::last_entry(config).is_none_or(|last| Some(last) == staged_after)
         }
         Phase::Vacated => is_installed || is_staged(config),
     })
 }
 
-fn has_others(config: &Config) -> bool {
-    matches!(data::stored(config), Ok(Some(stored)) if stored.membership.members().count() > 1)
-}
-
-fn last_entry(config: &Config) -> Option<(u64, u64)> {
-    Some(data::stored(config).ok()??.last_entry)
-}
-
-fn own_member(config: &Config, progress: &Progress) -> Outcome<ClusterMember> {
-    let (name, cluster) = (&config.member.name, &progress.cluster);
-    let own = members_of(cluster)?
-        .into_iter()
-        .find(|member| member.name == *name);
-    Ok(own.ok_or_else(|| format!("this member, {name}, is not in {cluster}"))?)
+fn others(config: &Config) -> Vec<ClusterMember> {
+    let stored = data::stored(config).ok().flatten();
+    stored
+        .map(|stored| recover::others(&stored))
+        .unwrap_or_default()
 }
 
 /// The ID of the cluster that a restore creates.
@@ -356,52 +334,6 @@ async fn require_stopped(
     .into())
 }
 
-/// Only rejects what certainly does not fit.
-fn check_space(config: &Config, found: &FoundState) -> Outcome {
-    let member_dir = config.member.member_dir();
-    let disk = member_dir.ancestors().find_map(|path| statvfs(path).ok());
-    let free = disk.map(|disk| disk.blocks_free().saturating_mul(disk.fragment_size()));
-    match free.zip(found.bytes) {
-        Some((free, needed)) if free < needed && !is_staged(config) => Err(format!(
-            "the restored data needs at least {} next to {}, but {} are free: make room, such as by deleting data that was set aside",
-            HumanBytes(needed),
-            member_dir.display(),
-            HumanBytes(free)
-        )
-        .into()),
-        _ => Ok(()),
-    }
-}
-
-/// Fails if `--bump-revision` leads to revisions that this host's member has served.
-fn check_bump(options: &Restore, found: &FoundState, seen: i64) -> Outcome {
-    let Some(amount) = options.bump_revision.filter(|amount| *amount > 0) else {
-        return Ok(());
-    };
-    let highest = found.revisions.end().checked_add_unsigned(amount);
-    let highest = highest.ok_or("--bump-revision is too large")?;
-    if options.initial_cluster_token.is_none() {
-        if highest > seen {
-            return Ok(());
-        }
-        return Err(format!(
-            "--bump-revision={amount} leads to revision {highest} at most, but clients may have seen revision {seen}: leave that flag out"
-        )
-        .into());
-    }
-    // The first member chooses a multiple. A member that has begun the same restore by mistake has it too, without any write.
-    let chosen = highest - highest % BUMP_MARGIN;
-    let is_automatic = chosen >= found.revisions.start().saturating_add_unsigned(amount);
-    if is_automatic && seen > chosen {
-        return Err(format!(
-            "that restore starts at revision {chosen}, but this member has served revision {seen}: the command is outdated, or the first \
-             member had missed an earlier restore. To roll back, begin a new restore on this host"
-        )
-        .into());
-    }
-    Ok(())
-}
-
 impl Plan for RestorePlan {
     fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
         match self {
@@ -424,24 +356,22 @@ impl Plan for Restoration {
             steps.stop(ARCHIVER);
         };
         match &self.work {
-            Work::Repetition { units } => {
-                let (time, how) = (
-                    time_text(planned.time),
-                    if planned.is_first {
-                        "pass --again"
-                    } else {
-                        "begin a new restore"
-                    },
-                );
+            Work::Repetition { units, has_token } => {
+                let time = time_text(planned.time);
+                let how = if *has_token {
+                    "begin a new restore"
+                } else {
+                    "pass --again"
+                };
                 host.report.line(format_args!(
                     "Nothing was changed: this was restored at {time}. To roll back once more, {how}."
                 ));
                 // A repeated --prepare has stopped it.
-                steps.start(MEMBER);
-                if !has_others(config) {
+                steps.resume_member();
+                if others(config).is_empty() {
                     steps.wait_for(MEMBER);
                 }
-                start(steps, units);
+                steps.resume(units);
                 steps.then(async { journal::abandon(host) });
                 return self.conclude(steps, 0);
             }
@@ -464,7 +394,7 @@ impl Plan for Restoration {
                 );
                 rollback.then(async { discard(config) });
                 if data::metadata(config).is_some() {
-                    start(&mut rollback, &planned.units);
+                    rollback.resume(&planned.units);
                     rollback.then(async { journal::abandon(host) });
                 }
                 steps.attempt(stage, rollback, "The data is unchanged");
@@ -479,13 +409,13 @@ impl Plan for Restoration {
         steps.then(async move { advance(Phase::Vacated).await });
         steps.install(config, planned.phase == Phase::Begun);
         // Hosts may have joined a member whose restore was interrupted after its start.
-        let has_grown = planned.phase == Phase::Vacated && has_others(config);
+        let has_grown = planned.phase == Phase::Vacated && !others(config).is_empty();
         if !has_grown && members_of(&planned.cluster)?.len() == 1 && host.store.load()?.is_some() {
             steps.continue_alone();
         }
         steps.start_member();
         steps.then(await_member(host, config, planned.clone()));
-        start(steps, &planned.units);
+        steps.resume(&planned.units);
         steps.then(async move { advance(Phase::Done).await });
         if !planned.is_first || members_of(&planned.cluster)?.len() == 1 {
             steps.confirm(format!(
@@ -524,15 +454,6 @@ impl Restoration {
     }
 }
 
-fn start(steps: &mut Steps<'_>, units: &[String]) {
-    for unit in UNITS
-        .into_iter()
-        .filter(|unit| units.iter().any(|name| name == unit))
-    {
-        steps.start(unit);
-    }
-}
-
 /// A larger cluster is only ready once a quorum has been restored.
 async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outcome {
     let (members, own) = (
@@ -561,88 +482,4 @@ async fn warn_if_open(host: &Host, config: &Config) -> Outcome {
         host.report.note("the restored data has authentication disabled, so every certificate has full access: enable it with etcd cluster init");
     }
     Ok(())
-}
-
-impl Staging {
-    /// Creates the data next to that of the stopped member.
-    async fn run(&self, host: &Host, config: &Config, mut progress: Progress) -> Outcome<Progress> {
-        let (options, own) = (&self.options, own_member(config, &progress)?);
-        clear(config)?;
-        let (mut data_dir, mut wal_dir) = (String::new(), String::new());
-        for (directory, data) in staging(config) {
-            let option = if directory == data {
-                &mut wal_dir
-            } else {
-                &mut data_dir
-            };
-            *option = directory.display().to_string();
-        }
-        // For the new revision, the margin covers the writes since the plan.
-        let is_stale = self.is_running
-            && (self.member.is_none() || self.source.target() == Some(Target::Latest));
-        let member = is_stale
-            .then(|| revisions::of_data(config))
-            .flatten()
-            .or(self.member.clone());
-        let served = member.as_ref().map_or(0, |member| member.revision);
-        check_bump(options, &self.found, served)?;
-        let restored = restore(RestoreOptions {
-            point: self.source.point.clone(),
-            keys: self.source.keys.clone(),
-            members: Vec::from_iter(member.map(|member| self.found.as_successor(member))),
-            variables: host.backup_variables()?,
-            name: own.name.clone(),
-            peer_urls: own.peer_urls.join(","),
-            initial_cluster: progress.cluster.clone(),
-            initial_cluster_token: progress.token.clone(),
-            data_dir,
-            wal_dir,
-            bump: match options.bump_revision {
-                None => Bump::Above(self.seen.max(served)),
-                Some(0) => Bump::None,
-                Some(amount) => Bump::By(amount),
-            },
-            format: DataFormat::Native,
-            skip_hash_check: false,
-            omit_damaged: false,
-            disable_auth: false,
-            initial_memory_map_size: 0,
-        });
-        let restored = Box::pin(restored).await.map_err(message)?;
-        if let Some(reason) = &restored.shortfall {
-            host.report.note(format!(
-                "this is an earlier state than the target: {reason}"
-            ));
-        }
-        if let Some((revision, time)) = restored.recovered {
-            let age = recovery_flags::age(time);
-            host.report.line(format_args!(
-                "The archived state is revision {revision} of {}, {age} ago.",
-                local(time)
-            ));
-            host.report.field("recovery_point", time.to_string());
-        }
-        let revision = restored
-            .recovered
-            .map_or(*self.found.revisions.end(), |(revision, _)| revision);
-        let revision = revision.saturating_add_unsigned(restored.revision_bump);
-        revisions::record(host, revision.max(self.seen))?;
-        if let Some(details) = &mut progress.details {
-            details.last_entry = last_entry(config);
-        }
-        if !progress.is_first || restored.others.is_empty() {
-            return Ok(progress);
-        }
-        let mut words = restored.point.arguments();
-        words.extend([
-            format!("--bump-revision={}", restored.revision_bump),
-            format!("--initial-cluster={}", progress.cluster),
-            format!("--initial-cluster-token={}", progress.token),
-        ]);
-        words.extend(key_arguments(options));
-        words.extend(progress.sha256.iter().map(|it| format!("--sha256={it}")));
-        let words = shlex::try_join(words.iter().map(String::as_str))?;
-        progress.command = Some(format!("etcd cluster restore {words}"));
-        Ok(progress)
-    }
 }

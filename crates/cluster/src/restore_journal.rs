@@ -49,6 +49,8 @@ pub(super) struct Details {
     pub(super) state: RestoredState,
     pub(super) bump_revision: Option<u64>,
     pub(super) again: bool,
+    /// If an earlier state was accepted: the highest revision that the source had.
+    pub(super) shortfall: Option<i64>,
     /// Index and term of the old data's last entry when the restored data was staged.
     pub(super) last_entry: Option<(u64, u64)>,
 }
@@ -100,6 +102,12 @@ pub(super) fn latest(host: &Host) -> Outcome<Option<Progress>> {
 
 pub(super) fn completed(host: &Host) -> Outcome<Option<Progress>> {
     Ok(latest(host)?.and_then(Progress::completed))
+}
+
+/// The units that an unfinished restore has stopped.
+pub(super) fn stopped_units(host: &Host) -> Outcome<Vec<String>> {
+    let unfinished = latest(host)?.filter(|latest| latest.phase != Phase::Done);
+    Ok(unfinished.map(|restore| restore.units).unwrap_or_default())
 }
 
 pub(super) fn tokens(host: &Host) -> Outcome<Vec<String>> {

@@ -3,6 +3,7 @@
 use super::api::{self, label};
 use super::data;
 use super::host::{Host, Outcome};
+use super::restore_journal::Progress;
 use super::settings::peer_url;
 use etcd_config::{Config, InitialCluster};
 use etcd_pki::ClusterMember;
@@ -66,4 +67,12 @@ pub(super) fn current_members(host: &Host, config: &Config) -> Outcome<Vec<Clust
         return members_of(&hosts.collect::<Vec<_>>().join(","));
     }
     members_of(&config.cluster.initial_cluster)
+}
+
+pub(super) fn own_member(config: &Config, progress: &Progress) -> Outcome<ClusterMember> {
+    let (name, cluster) = (&config.member.name, &progress.cluster);
+    let own = members_of(cluster)?
+        .into_iter()
+        .find(|member| member.name == *name);
+    Ok(own.ok_or_else(|| format!("this member, {name}, is not in {cluster}"))?)
 }

@@ -13,7 +13,9 @@ use super::backup::ARCHIVER;
 use super::host::{Host, Outcome};
 use super::restore_journal::{Point, Progress, RestoredState};
 use super::service;
-use etcd_archive::{Archive, Coverage, RecoveryError, RecoveryOptions, Target, parse_time};
+use etcd_archive::{
+    Archive, Catalog, Coverage, RecoveryError, RecoveryOptions, Target, Timeline, parse_time,
+};
 use etcd_base::types::ClusterId;
 use etcd_cli::exit::Failure;
 use etcd_config::Config;
@@ -223,6 +225,9 @@ async fn find_archived(
         predecessor: is_own.then_some(cluster_id),
     };
     let selector = wanted.selector.as_deref();
+    if let (Some(member), None) = (member, selector) {
+        require_own_history(&archive.catalog, timeline, member)?;
+    }
     let member = member.filter(|member| member.is_selected(&archive.catalog, selector));
     if let (Some(member), Target::Latest, false) = (member, wanted.target, wanted.accepts_earlier)
         && found
@@ -235,6 +240,25 @@ async fn find_archived(
         )));
     }
     Ok(found)
+}
+
+/// Fails if another cluster, such as a copy for a test, has continued the archive of this member's.
+fn require_own_history(
+    catalog: &Catalog,
+    selected: &Timeline,
+    member: &MemberRevision,
+) -> Result<(), RecoveryError> {
+    let is_own = |timeline: &&Timeline| timeline.id.cluster_id == member.cluster_id;
+    let own = catalog.timelines.iter().rfind(is_own);
+    let is_continued = own.is_some_and(|own| own.id.generation < selected.id.generation);
+    let is_related = catalog.family(selected.id).iter().any(is_own);
+    if is_continued && member.revision > 1 && (!is_related || member.is_ahead_of(catalog)) {
+        return Err(RecoveryError::Ambiguous(format!(
+            "this location holds several clusters: choose with --chain={} (the later one) or --chain={} (this member's)",
+            selected.id.cluster_id, member.cluster_id
+        )));
+    }
+    Ok(())
 }
 
 /// Whether the target is after the end of an archive that is being written, here or on another host.

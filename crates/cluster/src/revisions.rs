@@ -1,13 +1,13 @@
 //! The highest revision that clients may have seen, which `restore` and `recover` must exceed.
 
 use super::backup::{self, LISTING_TIMEOUT};
-use super::data;
 use super::host::{Host, Outcome};
 use super::service::{self, MEMBER};
+use super::{data, restore_journal};
 use etcd_archive::Timeline;
 use etcd_config::Config;
 use etcd_ctl::latest_state::{MemberRevision, reachable_members};
-use etcd_utl::{applied_revision, database_revision};
+use etcd_utl::{BUMP_MARGIN, committed_revision, database_revision};
 
 /// The journal entry with the highest revision to which a command has raised this host's data. It outlasts that data.
 const JOURNAL: &str = "revision";
@@ -28,20 +28,30 @@ pub(super) async fn of_member(host: &Host, config: &Config) -> Outcome<Option<Me
 }
 
 pub(super) fn of_data(config: &Config) -> Option<MemberRevision> {
-    applied_revision(&config.member.member_dir(), &config.member.wal_dir())
+    committed_revision(&config.member.member_dir(), &config.member.wal_dir())
 }
 
-/// According to this host's earlier data and its archive.
+/// According to this host's earlier data, and to a database whose WAL is lost.
+fn of_earlier_data(host: &Host, config: &Config) -> Outcome<i64> {
+    let member_dir = config.member.member_dir();
+    let mut databases =
+        Vec::from_iter(data::metadata(config).is_none().then(|| member_dir.clone()));
+    let recorded = match recorded(host)? {
+        Some(recorded) => recorded,
+        // Earlier releases kept no record, and leaving a cluster removes it.
+        None => {
+            databases.extend(data::earlier(&member_dir));
+            2 * BUMP_MARGIN * i64::try_from(restore_journal::tokens(host)?.len())?
+        }
+    };
+    Ok(databases
+        .iter()
+        .filter_map(|path| database_revision(path))
+        .fold(recorded, i64::max))
+}
+
+/// Also according to its archive.
 pub(super) async fn of_history(host: &Host, config: &Config) -> Outcome<i64> {
-    let recorded = host.read_journal(JOURNAL)?;
-    // Earlier releases kept no record, and leaving a cluster removes it.
-    let local = recorded.or_else(|| {
-        let earlier = data::earlier(&config.member.member_dir());
-        earlier
-            .iter()
-            .filter_map(|path| database_revision(path))
-            .max()
-    });
     let mut archived = None;
     if let Some(location) = host.backup_location()? {
         let timeout = LISTING_TIMEOUT.min(host.timeout());
@@ -58,10 +68,14 @@ pub(super) async fn of_history(host: &Host, config: &Config) -> Outcome<i64> {
             )),
         }
     }
-    Ok(local.max(archived).unwrap_or(0))
+    Ok(of_earlier_data(host, config)?.max(archived.unwrap_or(0)))
+}
+
+pub(super) fn recorded(host: &Host) -> Outcome<Option<i64>> {
+    host.read_journal(JOURNAL)
 }
 
 pub(super) fn record(host: &Host, revision: i64) -> Outcome {
-    let highest = host.read_journal(JOURNAL)?.unwrap_or(0).max(revision);
+    let highest = recorded(host)?.unwrap_or(0).max(revision);
     host.write_journal(JOURNAL, &highest)
 }

@@ -177,6 +177,11 @@ impl Host {
             self.stop_member().await?;
         }
         self.set_enabled(MEMBER, true).await?;
+        self.resume_member().await
+    }
+
+    /// Undoes [`Self::stop_member`].
+    pub(super) async fn resume_member(&self) -> Outcome {
         if is_enabled(SOCKET).await? && !is_started(MEMBER).await? {
             self.start(SOCKET).await?;
         }

@@ -62,6 +62,16 @@ pub(super) async fn plan(host: &Host, action: WitnessAction) -> Outcome<WitnessP
         WitnessAction::Add { location } => {
             let variables = store_variables(&location)
                 .ok_or("the location must be an s3://, gs:// or az:// URL")?;
+            let members = stored.membership.members();
+            let voters = members
+                .filter(|member| !member.is_learner || member.awaits_promotion)
+                .count();
+            if voters != 2 && stored.membership.witness().is_none() {
+                return Err(format!(
+                    "a witness is for two voting members, and this cluster has {voters}"
+                )
+                .into());
+            }
             let given = earlier
                 .as_ref()
                 .map(|earlier| credentials(host, &variables, earlier));

@@ -15,6 +15,8 @@
 #![forbid(unsafe_code)]
 
 mod backup;
+mod backup_location;
+mod backup_service;
 mod bootstrap;
 mod bump;
 mod database;
@@ -47,7 +49,7 @@ mod wal_version;
 pub use bump::{Bump, MARGIN as BUMP_MARGIN, database_revision};
 pub use recovery::Recovery;
 pub use status::check_snapshot;
-pub use stopped_member::applied_revision;
+pub use stopped_member::{applied_revision, committed_revision};
 
 use etcd_cli::{Command, Flag};
 use etcd_cli::{HELP_COMMAND, Program};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::migration_dry_run::directories;
 use super::stopped_member::{self, OMIT_DAMAGED};
-use etcd_base::disk::{RealDisk, parent_of};
+use etcd_base::disk::{RealDisk, follow_links, parent_of};
 use etcd_base::types::BoxError;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
@@ -72,6 +72,18 @@ pub(super) fn save(
         )
         .into());
     }
+    if to.metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(format!("{} is not a regular file: specify a file", to.display()).into());
+    }
+    // These links stand for the file that a shell has opened.
+    let is_descriptor = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"]
+        .iter()
+        .any(|link| to.starts_with(link));
+    let to = &if is_descriptor {
+        follow_links(to)
+    } else {
+        to.to_owned()
+    };
     let source = stopped_member::Files {
         database: store::locate(&RealDisk, member_dir),
         wal_dir: Some(wal_dir.to_owned()),

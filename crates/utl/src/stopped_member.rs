@@ -82,6 +82,32 @@ pub fn applied_revision(member_dir: &Path, wal_dir: &Path) -> Option<MemberRevis
     })
 }
 
+/// Like [`applied_revision`], with the entries that a crash has left in the log only. A single voter has committed all of them.
+pub fn committed_revision(member_dir: &Path, wal_dir: &Path) -> Option<MemberRevision> {
+    let applied = applied_revision(member_dir, wal_dir)?;
+    let replayed = || {
+        let (store, loaded) =
+            Store::open_copy(&RealDisk, &store::locate(&RealDisk, member_dir)).ok()?;
+        let log = wal::salvage(
+            &RealDisk,
+            wal_dir,
+            (loaded.applied_index, loaded.applied_term),
+        )
+        .ok()?
+        .log;
+        let (mut entries, is_alone) = (log.entries, loaded.conf_state.voters.len() <= 1);
+        entries.retain(|entry| {
+            entry.index > loaded.applied_index && (is_alone || entry.index <= log.hard_state.commit)
+        });
+        entries.first()?;
+        Some(replay(store, &loaded, &entries).ok()?.1)
+    };
+    Some(MemberRevision {
+        revision: replayed().unwrap_or(applied.revision),
+        ..applied
+    })
+}
+
 impl Files {
     /// A database, with the log beside it if it is in a member's directory.
     pub(super) fn beside(database: &Path, omit_damaged: bool) -> Result<Self, BoxError> {

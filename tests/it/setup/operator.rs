@@ -356,7 +356,12 @@ impl Operator {
         let Restore { first, spellings } = self.last.clone().unwrap();
         self.prepare(first);
         let source = spellings.choose(&mut self.random).unwrap();
-        self.run(first, &format!("cluster restore {source}"));
+        let output = self.hosts[first].run(&format!("cluster restore {source}"));
+        assert!(
+            text(&output).contains("this was restored at"),
+            "{}",
+            text(&output)
+        );
         self.restart_all();
         let (host, command) = (
             self.hosts.choose(&mut self.random).unwrap(),

@@ -17,10 +17,10 @@ pub fn write_beside<S: RowSource>(
     source: &S,
     path: &Path,
 ) -> Result<StagedFile, WriteError<S::Error>> {
-    write(source, path, None, None)
+    write(source, &follow_links(path), None, None)
 }
 
-/// Writes a snapshot next to `path`: a bbolt file and its checksum.
+/// Writes a snapshot next to `path`: a bbolt file and its checksum. It replaces a symbolic link, whose target may be an older backup.
 pub fn write_snapshot_beside<S: RowSource>(
     source: &S,
     path: &Path,
@@ -43,7 +43,7 @@ fn write<S: RowSource>(
     digest: Option<Sha256>,
     offline: Option<Offline>,
 ) -> Result<StagedFile, WriteError<S::Error>> {
-    let beside = StagedFile::new(&follow_links(path), ".tmp");
+    let beside = StagedFile::new(path, ".tmp");
     write_new(source, beside.temporary(), digest, offline)?;
     Ok(beside)
 }

@@ -1,0 +1,121 @@
+//! Restores and archive locations in situations that the operator's model does not create.
+
+use std::fs;
+
+use serde_json::Value;
+
+use super::host::{Host, text};
+use super::{INIT, token};
+use crate::restore::run;
+
+fn path(host: &Host, relative: &str) -> String {
+    host.path(relative).display().to_string()
+}
+
+fn put(host: &Host, value: &str) -> i64 {
+    let response: Value =
+        serde_json::from_str(&host.etcdctl(&format!("put k {value} -w json"))).unwrap();
+    response["header"]["revision"].as_i64().unwrap()
+}
+
+fn value(host: &Host) -> String {
+    host.etcdctl("get k --print-value-only")
+}
+
+#[test]
+fn an_archive_is_not_taken_for_more_than_it_has() {
+    let a = Host::new("a");
+    let (full, partial) = (path(&a, "srv/full"), path(&a, "srv/partial"));
+    let init = format!("{INIT} --backup-to {full}");
+    a.etcd(&init);
+    a.systemctl("stop etcd-backup.service");
+    run("cp", &["-a", &full, &partial]);
+    let revision = put(&a, "logged");
+    a.power_off();
+    a.rejects(
+        "cluster restore --timeout 1s",
+        "this host's member has revision",
+    );
+
+    a.etcd(&init);
+    a.etcd(&format!("cluster restore --revision {revision} --dry-run"));
+    a.etcd(&format!(
+        "cluster restore --from {partial} --revision {revision} --accept-earlier"
+    ));
+    assert_eq!(value(&a), "");
+    a.etcd(&format!("cluster restore --revision {revision}"));
+    assert_eq!(value(&a), "logged\n");
+
+    let relative =
+        format!("cluster restore --from {partial} --at '0 seconds ago' --accept-earlier");
+    a.etcd(&relative);
+    a.rejects(&relative, "pass --again");
+}
+
+#[test]
+fn a_file_is_restored_above_the_revisions_of_lost_data() {
+    let (a, b) = (Host::new("a"), Host::new("b"));
+    let join = format!("cluster join {}", token(&a.etcd(INIT)));
+    a.rejects(
+        "cluster witness add s3://bucket --dry-run",
+        "two voting members",
+    );
+    let file = path(&a, "snapshot.db");
+    a.etcdctl(&format!("snapshot save {file}"));
+    let restore = format!("cluster restore {file}");
+    a.etcd(&restore);
+    let seen = put(&a, "1");
+    a.power_off();
+    fs::remove_dir_all(a.path("var/lib/etcd/member")).unwrap();
+    a.rejects(
+        &format!("{restore} --bump-revision 1000000000"),
+        "may have seen",
+    );
+    // As after a restore by an earlier release.
+    fs::remove_file(a.path("var/lib/etcd-cluster/revision")).unwrap();
+    a.etcd(&restore);
+    assert!(put(&a, "2") > seen);
+
+    b.etcd(&join);
+    b.power_off();
+    a.rejects(&restore, "pass --again");
+    a.etcd(&format!("{restore} --alone"));
+    assert_eq!(value(&a), "");
+}
+
+#[test]
+fn a_location_stays_with_its_cluster() {
+    let (a, b, c) = (Host::new("a"), Host::new("b"), Host::new("c"));
+    let backup_to = |host: &Host, name: &str| format!("--backup-to {}/{name}", path(host, "srv"));
+    a.etcd(&format!("{INIT} {}", backup_to(&a, "a")));
+    let settings = || fs::read(a.path("etc/etcd/backup.conf")).unwrap();
+    let (before, mistyped) = (
+        settings(),
+        format!("{INIT} {}", backup_to(&a, "unwritable")),
+    );
+    a.killed_after(&mistyped, |step| step.contains("set the archive"));
+    assert!(!a.run(&mistyped).status.success() && settings() == before);
+
+    for host in [&b, &c] {
+        std::os::unix::fs::symlink(a.path("srv"), host.path("srv")).unwrap();
+    }
+    let joined = c.run(&format!(
+        "cluster join {} {}",
+        token(&b.etcd(INIT)),
+        backup_to(&c, "a")
+    ));
+    assert!(
+        text(&joined).contains("another cluster") && !text(&joined).contains("learner"),
+        "{}",
+        text(&joined)
+    );
+
+    // A copy for a test continues the archive while the original's archiver is down.
+    put(&a, "original");
+    a.systemctl("stop etcd-backup.service");
+    let file = path(&a, "snapshot.db");
+    a.etcdctl(&format!("snapshot save {file}"));
+    b.etcd(&format!("cluster restore {file}"));
+    b.etcd(&format!("{INIT} {}", backup_to(&b, "a")));
+    a.rejects("cluster restore", "several clusters");
+}
