@@ -8,22 +8,21 @@ use std::ffi::CString;
 use std::fs;
 use std::io::{self, Read, Seek};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Gid, Group, Uid, User, geteuid, initgroups, setgid, setuid};
-use procfs::process::{FDTarget, Process};
 
 use super::peer_check::{PeerCheck, peer_urls};
-use super::{Stop, bootstrap, listeners, memory, settings};
+use super::running_unit::RunningUnit;
+use super::{Stop, bootstrap, listeners, memory, port_check, settings};
 use etcd_api::rpc::TokenKind;
-use etcd_base::disk::{Access, Disk, RealDisk};
+use etcd_base::disk::RealDisk;
 use etcd_config::diagnostics::contradictions::Expected;
 use etcd_config::diagnostics::{ProblemKind, pitfalls};
 use etcd_config::{self as config, Check, Config, Done, Problem, Unit, exit_code_of};
-use etcd_datadir::migration::{self, Rejection, summarize};
+use etcd_datadir::migration::summarize;
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 
@@ -67,7 +66,7 @@ pub(super) fn open_log(
 fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
     let warnings = Warnings::collect();
     // Before the user changes: only root can see the descriptors of a sandboxed process.
-    let unit_sockets = check.unit.as_ref().and_then(sockets_of).unwrap_or_default();
+    let running = check.unit.as_ref().map(RunningUnit::of).unwrap_or_default();
     if let Some(unit) = &check.unit {
         if let Err(problem) = become_user(unit) {
             return vec![problem];
@@ -84,7 +83,7 @@ fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
         .enable_all()
         .build();
     let (mut found, of_peers) = match runtime {
-        Ok(runtime) => runtime.block_on(startup_errors(check, config, peers, &unit_sockets)),
+        Ok(runtime) => runtime.block_on(startup_errors(check, config, peers, &running)),
         Err(error) => (
             vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
             Vec::new(),
@@ -94,6 +93,7 @@ fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
     let found = found.into_iter().map(|stop| problem(stop.for_host(&host)));
     found
         .chain(warnings.map(Warnings::finish).unwrap_or_default())
+        .chain(abandoned_data(&host, &running))
         .chain(after_start)
         .chain(of_peers)
         .collect()
@@ -154,7 +154,7 @@ async fn startup_errors(
     check: &Check,
     mut config: Config,
     mut peers: Vec<Url>,
-    unit_sockets: &[u64],
+    running: &RunningUnit,
 ) -> (Vec<Stop>, Vec<Problem>) {
     let trace = CreatedPaths::of(&config);
     let mut found = Vec::new();
@@ -205,9 +205,10 @@ async fn startup_errors(
     step(listeners::peer_tls(&config).map(|tls| listener = tls));
     step(listeners::client_tls(&config).map(drop));
     config.member.data_dir = data_dir;
-    let whole = config.clone();
-    leave_out_own(&mut config, check, unit_sockets);
-    listeners::try_all(&config).into_iter().for_each(&mut step);
+    port_check::errors(&config, running)
+        .into_iter()
+        .map(Err)
+        .for_each(&mut step);
 
     let is_new = matches!(has_begun, Ok(false));
     match has_begun {
@@ -219,7 +220,7 @@ async fn startup_errors(
     let Some(options) = options else {
         return (found, Vec::new());
     };
-    let mut of_peers = PeerCheck::new(&whole, options, listener)
+    let mut of_peers = PeerCheck::new(&config, options, listener)
         .problems(&peers)
         .await;
     // The other members of a new cluster are not expected to run yet.
@@ -362,91 +363,22 @@ fn is_made_by_systemd(directory: &Path, unit: &Unit) -> bool {
     made.any(|made| fs::metadata(made).map_or(true, |found| found.uid() != geteuid().as_raw()))
 }
 
-/// Removes the URLs of sockets that are free as soon as the running member has stopped, or that systemd listens on for it.
-fn leave_out_own(config: &mut Config, check: &Check, unit_sockets: &[u64]) {
-    let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
-    // Upstream etcd only locks its WAL.
-    let runs = is_in_use(&member_dir)
-        || matches!(
-            migration::lock(&RealDisk, &member_dir, &wal_dir),
-            Err(Rejection::InUse(_))
-        );
-    let own = fs::metadata(&member_dir).map(|found| found.uid()).ok();
-    let listening = listening();
-    let is_listening = || {
-        let unit = check.unit.as_ref();
-        unit.is_some_and(|unit| is_active(&format!("{}.socket", unit.stem)))
-    };
-    let is_own = |url: &Url| {
-        if url.is_unix() {
-            let path = url
-                .address()
-                .map(|address| address.to_string())
-                .unwrap_or_default();
-            // A start replaces a socket that is left, even one in use.
-            return fs::metadata(path).is_ok_and(|found| found.file_type().is_socket());
-        }
-        let port = url
-            .host_port()
-            .and_then(|(_, port)| port.parse::<u16>().ok());
-        let mut holders = listening
-            .iter()
-            .filter(|it| Some(it.local_address.port()) == port);
-        holders.any(|it| {
-            unit_sockets.contains(&it.inode)
-                || (runs && Some(it.uid) == own)
-                || (it.uid == 0 && is_listening())
-        })
-    };
-    let listen = &mut config.listen;
-    for urls in [
-        &mut listen.peer_urls,
-        &mut listen.client_urls,
-        &mut listen.client_http_urls,
-        &mut listen.metrics_urls,
-    ] {
-        urls.retain(|url| !is_own(url));
-    }
-}
-
-/// Whether a running process holds the lock on a file in the directory.
-fn is_in_use(directory: &Path) -> bool {
-    let names = RealDisk.names(directory).unwrap_or_default();
-    names.iter().any(|name| {
-        let file = RealDisk.open(&directory.join(name), Access::Write);
-        file.is_ok_and(|file| matches!(file.try_lock(), Ok(false)))
+/// Warns if a restart would leave the data of the running member behind, as after a typo.
+fn abandoned_data(config: &Config, running: &RunningUnit) -> Option<Problem> {
+    let (open, configured) = (running.member_dir.as_ref()?, config.member.member_dir());
+    let is_same = configured.canonicalize().is_ok_and(|it| it == *open);
+    // A dedicated WAL directory can have data although the data directory has none.
+    let is_empty = matches!(configured.try_exists(), Ok(false))
+        || matches!(settings::has_begun(config), Ok(false));
+    let text = format!(
+        "the running member has its data in {}, but the configured data directory {} has none",
+        open.parent()?.display(),
+        config.member.data_dir.display()
+    );
+    (is_empty && !is_same).then(|| Problem {
+        fix: Some("correct data-dir, or move the data while the member is stopped".to_owned()),
+        ..Problem::warning(text)
     })
-}
-
-fn listening() -> Vec<procfs::net::TcpNetEntry> {
-    let tables = [procfs::net::tcp(), procfs::net::tcp6()];
-    let sockets = tables.into_iter().flat_map(Result::unwrap_or_default);
-    let listening = sockets.filter(|socket| socket.state == procfs::net::TcpState::Listen);
-    listening.collect()
-}
-
-/// The inodes of the sockets of a unit's main process. The data directory does not reveal a member that is still looking for
-/// its cluster, or that was started with another directory.
-fn sockets_of(unit: &Unit) -> Option<Vec<u64>> {
-    let shown = Command::new("systemctl")
-        .args(["show", "--property=MainPID", "--value"])
-        .arg(format!("{}.service", unit.stem))
-        .output()
-        .ok()?;
-    let pid = String::from_utf8_lossy(&shown.stdout).trim().parse().ok()?;
-    let descriptors = Process::new(pid).ok()?.fd().ok()?;
-    let sockets = descriptors.flatten().filter_map(|it| match it.target {
-        FDTarget::Socket(inode) => Some(inode),
-        _ => None,
-    });
-    Some(sockets.collect())
-}
-
-fn is_active(unit: &str) -> bool {
-    let asked = Command::new("systemctl")
-        .args(["is-active", "--quiet", unit])
-        .status();
-    asked.is_ok_and(|status| status.success())
 }
 
 /// The paths that a check may create and must remove.

@@ -25,7 +25,7 @@ use etcd_platform::tls;
 /// members first, and thousands of watches do not delay them there.
 const STREAMS_NOTICE: Duration = Duration::from_millis(200);
 /// Name of client sockets inherited from the service manager.
-const CLIENT_SOCKET_NAME: &str = "client";
+pub(super) const CLIENT_SOCKET_NAME: &str = "client";
 
 /// A socket and its protocols.
 struct Port {

@@ -337,43 +337,6 @@ fn config_check_finds_the_errors_that_fail_a_start() {
 }
 
 #[test]
-fn the_ports_of_a_unit_are_its_own_before_it_has_data() {
-    let directory = tempfile::tempdir().expect("directory");
-    let directory = directory.path();
-    // This process stands in for the member.
-    let port = TcpListener::bind("127.0.0.1:0").expect("port");
-    let url = format!("http://{}", port.local_addr().expect("address"));
-    let peer = format!("http://127.0.0.1:{}", free_port());
-    let user = nix::unistd::User::from_uid(nix::unistd::geteuid());
-    let unit = format!(
-        "[Service]\nUser={}\nExecStart=/usr/bin/etcd --data-dir={}/data --listen-client-urls={url} \
-         --advertise-client-urls={url} --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
-         --initial-cluster=default={peer}\n",
-        user.expect("users").expect("user").name,
-        directory.display()
-    );
-    fs::write(directory.join("m.service"), unit).expect("unit");
-    // `systemctl show …` runs the script `show`.
-    std::os::unix::fs::symlink("/bin/sh", directory.join("systemctl")).expect("link");
-    for (main_pid, is_own) in [(std::process::id(), true), (0, false), (1, false)] {
-        fs::write(directory.join("show"), format!("echo {main_pid}")).expect("script");
-        let output = etcd()
-            .args(["config", "check"])
-            .arg(format!("--unit={}/m.service", directory.display()))
-            .env("PATH", directory)
-            .current_dir(directory)
-            .output()
-            .expect("etcd config check");
-        let is_taken = String::from_utf8_lossy(&output.stdout).contains("address already in use");
-        assert_eq!(
-            (output.status.success(), is_taken),
-            (is_own, !is_own),
-            "{output:?}"
-        );
-    }
-}
-
-#[test]
 fn the_last_log_line_reports_a_failed_start() {
     let directory = tempfile::tempdir().expect("directory");
     let taken = TcpListener::bind("127.0.0.1:0").expect("port");

@@ -625,13 +625,19 @@ async fn a_watch_that_requires_a_leader_ends_without_one() {
     let (script, client) = one().await;
     let gone = Status::unavailable(text::NO_LEADER);
     script.streams.lock().push_back(vec![created(5), Err(gone)]);
-    let mut watcher = client.watch_stream(true).watch(Default::default()).await;
+    let stream = client.watch_stream(true);
+    let mut watcher = stream.watch(Default::default()).await;
     assert!(
         Error::of_watch(&watcher.next().await.unwrap())
             .unwrap()
             .is(text::NO_LEADER)
     );
     assert!(watcher.next().await.is_none());
+
+    let elected = vec![created(5), events(&[6], false)];
+    script.streams.lock().push_back(elected);
+    let mut later = stream.watch(Default::default()).await;
+    assert_eq!(watched(&mut later, 1).await, [6]);
 }
 
 #[tokio::test]
@@ -654,14 +660,16 @@ async fn progress_responses_go_to_every_watcher() {
     let stream = client.watch_stream(false);
     let mut first = stream.watch(Default::default()).await;
     let mut second = stream.watch(Default::default()).await;
-    while script.watched.lock().len() < 2 {
-        tokio::task::yield_now().await;
-    }
     stream.request_progress().await;
     for watcher in [&mut first, &mut second] {
         let response = watcher.next().await.unwrap();
         assert!(response.is_progress());
     }
+    use pb::watch_request::RequestUnion::ProgressRequest;
+    assert!(matches!(
+        script.watched.lock()[..],
+        [_, _, ProgressRequest(_)]
+    ));
 }
 
 #[tokio::test]

@@ -34,6 +34,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The watch id of responses to all watchers.
 const EVERY_WATCHER: i64 = -1;
 
+const PROGRESS: RequestUnion = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
+
 const WATCH: Method = Method {
     path: "/etcdserverpb.Watch/Watch",
     repeat: Repeat::Unsent,
@@ -72,7 +74,8 @@ enum Command {
 }
 
 impl Client {
-    /// Opens a stream for watches. `require_leader`: it ends when the server loses its leader.
+    /// Opens a stream for watches. `require_leader`: its watches end when the server loses its leader. Later
+    /// watches reopen it.
     pub fn watch_stream(&self, require_leader: bool) -> WatchStream {
         let (commands, receiver) = mpsc::channel(REQUESTS_MAX);
         let dropped = Arc::new(Notify::new());
@@ -107,7 +110,7 @@ impl WatchStream {
         watcher
     }
 
-    /// Requests a progress notification for all watchers.
+    /// Requests a progress notification for all watchers, including those that are still being created.
     pub async fn request_progress(&self) {
         let _ = self.commands.send(Command::Progress).await;
     }
@@ -136,6 +139,8 @@ struct Registration {
     responses: read_ahead::Sender<WatchResponse>,
     /// The events of a response's first fragments.
     partial: Vec<Event>,
+    /// A progress request waits for the response to its create request.
+    delays_progress: bool,
 }
 
 struct Task {
@@ -157,14 +162,17 @@ enum End {
 
 impl Task {
     async fn run(mut self) {
+        while let Some(command) = self.commands.recv().await {
+            self.handle_command(command);
+            self.serve_with_retries().await;
+        }
+    }
+
+    /// Returns once all watches have ended.
+    async fn serve_with_retries(&mut self) {
         let mut pause = PAUSE_MIN;
-        let mut first = match self.commands.recv().await {
-            Some(command) => Some(command),
-            None => return,
-        };
         loop {
-            let end = self.serve(first.take()).await;
-            match end {
+            match self.serve().await {
                 End::Unused => return,
                 End::Broken(status) if is_final(&status) && status.code() != Code::Cancelled => {
                     return self.end_all(&status).await;
@@ -178,16 +186,15 @@ impl Task {
     }
 
     /// Opens a stream and serves all watchers on it until it ends.
-    async fn serve(&mut self, first: Option<Command>) -> End {
+    async fn serve(&mut self) -> End {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         for watcher in &mut self.watchers {
             (watcher.id, watcher.partial) = (None, Vec::new());
         }
-        self.requests
-            .retain(|request| matches!(request, RequestUnion::ProgressRequest(_)));
+        let unsent = std::mem::take(&mut self.requests);
         self.register_next();
-        if let Some(command) = first {
-            self.handle_command(command);
+        if unsent.contains(&PROGRESS) {
+            self.request_progress();
         }
         let (client, dropped) = (self.client.clone(), self.dropped.clone());
         let opening = client.streams(WATCH, receiver, self.require_leader);
@@ -226,17 +233,21 @@ impl Task {
                     id: None,
                     responses,
                     partial: Vec::new(),
+                    delays_progress: false,
                 });
                 if !is_registering {
                     self.register_next();
                 }
             }
-            Command::Progress => {
-                let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                if self.requests.back() != Some(&progress) {
-                    self.requests.push_back(progress);
-                }
-            }
+            Command::Progress => self.request_progress(),
+        }
+    }
+
+    fn request_progress(&mut self) {
+        match self.watchers.last_mut() {
+            Some(last) if last.id.is_none() => last.delays_progress = true,
+            _ if self.requests.back() == Some(&PROGRESS) => {}
+            _ => self.requests.push_back(PROGRESS),
         }
     }
 
@@ -292,6 +303,9 @@ impl Task {
         let Some(index) = self.pending() else {
             return;
         };
+        if std::mem::take(&mut self.watchers[index].delays_progress) {
+            self.requests.push_back(PROGRESS);
+        }
         if response.watch_id == EVERY_WATCHER
             || (response.canceled && !response.cancel_reason.is_empty())
         {
@@ -310,9 +324,10 @@ impl Task {
         }
     }
 
-    async fn end_all(self, status: &Status) {
+    async fn end_all(&mut self, status: &Status) {
         let error = Error::from_status(status, false);
-        for watcher in self.watchers {
+        self.requests.clear();
+        for watcher in self.watchers.drain(..) {
             watcher.end(error.clone()).await;
         }
     }

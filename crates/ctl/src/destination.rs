@@ -1,14 +1,15 @@
 //! The destination of a snapshot: a file, or a stream such as a pipe or `/dev/stdout`.
 //!
 //! A file is replaced atomically: it is written under a temporary name and renamed. A pipe or a device must be written in
-//! place: a rename would replace it with a regular file and leave its reader waiting forever.
+//! place: a rename would replace it with a regular file and leave its reader waiting forever. So must the file behind a
+//! descriptor such as `/dev/fd/3`, which would not follow a rename.
 //!
 //! As in etcd, a symbolic link to a file is itself replaced: its target is usually an older backup.
 
 use etcd_base::disk::{follow_links, parent_of};
 use etcd_base::go::os_error_text;
 use nix::sys::statfs::{PROC_SUPER_MAGIC, statfs};
-use std::fs::{File, Metadata, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions, TryLockError};
 use std::io::{ErrorKind, IsTerminal};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
@@ -24,6 +25,8 @@ pub(super) enum Destination {
         part: PathBuf,
         /// Deletes the file unless it is renamed.
         unfinished: TempPath,
+        /// Dropped last, so that the file is locked for as long as it has its temporary name.
+        _lock: File,
     },
     Stream {
         /// Messages about the snapshot must not end up within it.
@@ -35,14 +38,19 @@ impl Destination {
     /// Opens what `path` names for writing.
     pub(super) fn open(path: &Path) -> Result<(Self, File), String> {
         let text = &path.to_string_lossy();
-        let Ok(found) = path.metadata() else {
-            return Self::open_part(path);
+        let found = match path.metadata() {
+            Ok(found) => found,
+            Err(error) if is_descriptor(path) => return Err(could_not_open(path, &error)),
+            Err(_) => return Self::open_part(path),
         };
         let kind = found.file_type();
         let stdout = std::io::stdout().as_fd().try_clone_to_owned();
         let stdout = stdout.map(File::from).ok();
         if let Some(stdout) = stdout.filter(|stdout| is_same(stdout, &found)) {
             return Self::stream(text, stdout, true);
+        }
+        if kind.is_file() && is_descriptor(path) {
+            return Self::open_descriptor(path, &found);
         }
         if kind.is_file() {
             return Self::open_part(path);
@@ -70,20 +78,35 @@ impl Destination {
         }
     }
 
+    fn open_descriptor(path: &Path, found: &Metadata) -> Result<(Self, File), String> {
+        let stderr = std::io::stderr().as_fd().try_clone_to_owned();
+        if !stderr.is_ok_and(|stderr| is_same(&stderr.into(), found)) {
+            return Ok((Self::Stream { is_stdout: false }, open_locked(path)?));
+        }
+        // In place, the log would overwrite parts of the snapshot.
+        if found.nlink() == 0 {
+            let path = path.display();
+            return Err(format!(
+                "{path} also receives the log: specify another file"
+            ));
+        }
+        Self::open_part(&follow_links(path))
+    }
+
     fn open_part(path: &Path) -> Result<(Self, File), String> {
-        let path = replaced_path(path);
+        let path = path.to_owned();
         let mut part = path.clone().into_os_string();
         part.push(".part");
         let part = PathBuf::from(part);
         if part.is_symlink() {
             std::fs::remove_file(&part).map_err(|error| could_not_open(&part, &error))?;
         }
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(&part);
-        let file = file.map_err(|error| could_not_open(&part, &error))?;
+        let file = open_locked(&part)?;
         let unfinished = TempPath::try_from_path(&part).map_err(|error| error.to_string())?;
         let destination = Self::File {
+            _lock: file
+                .try_clone()
+                .map_err(|error| could_not_open(&part, &error))?,
             path,
             part,
             unfinished,
@@ -103,6 +126,7 @@ impl Destination {
             path,
             part,
             unfinished,
+            ..
         } = self
         else {
             return Ok(());
@@ -115,18 +139,49 @@ impl Destination {
     }
 }
 
-/// The name that a new file gets: `path`, unless that stands for a file descriptor, as `/dev/stderr` and `/dev/fd/3` do.
-fn replaced_path(path: &Path) -> PathBuf {
+/// Opens an empty file, unless another run is writing to it.
+fn open_locked(path: &Path) -> Result<File, String> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    let file = options.open(path);
+    let file = file.map_err(|error| could_not_open(path, &error))?;
+    truncate_if_free(&file, path, file.try_lock())?;
+    Ok(file)
+}
+
+fn truncate_if_free(
+    file: &File,
+    path: &Path,
+    locked: Result<(), TryLockError>,
+) -> Result<(), String> {
+    let is_free = match locked {
+        // The previous holder may have renamed or deleted the file since it was opened.
+        Ok(()) => path.metadata().is_ok_and(|found| is_same(file, &found)),
+        Err(TryLockError::WouldBlock) => false,
+        // The file system has no locks.
+        Err(TryLockError::Error(_)) => true,
+    };
+    if !is_free {
+        let path = path.display();
+        return Err(format!(
+            "another process is writing {path}: wait until it has finished, or specify another file"
+        ));
+    }
+    // Some mounts of object stores cannot truncate.
+    if file.metadata().is_ok_and(|found| found.len() == 0) {
+        return Ok(());
+    }
+    file.set_len(0)
+        .map_err(|error| could_not_open(path, &error))
+}
+
+/// Whether `path` stands for a file descriptor, as `/dev/stderr` and `/dev/fd/3` do.
+fn is_descriptor(path: &Path) -> bool {
     let target = |link: &PathBuf| Some(parent_of(link).join(link.read_link().ok()?));
-    let is_descriptor = std::iter::successors(Some(path.to_owned()), target)
+    std::iter::successors(Some(path.to_owned()), target)
         .take(LINK_CHAIN_MAX)
         .filter_map(|link| statfs(parent_of(&link)).ok())
-        .any(|found| found.filesystem_type() == PROC_SUPER_MAGIC);
-    if is_descriptor {
-        follow_links(path)
-    } else {
-        path.to_owned()
-    }
+        .any(|found| found.filesystem_type() == PROC_SUPER_MAGIC)
 }
 
 fn is_same(open: &File, found: &Metadata) -> bool {
@@ -196,6 +251,39 @@ mod tests {
         save(path("link")).unwrap();
         assert!(path("link").is_symlink());
         assert_eq!(std::fs::read(path("file")).unwrap(), b"snapshot");
+    }
+
+    #[test]
+    fn a_file_descriptor_receives_the_snapshot() {
+        let named = tempfile::NamedTempFile::new().unwrap();
+        for file in [named.as_file(), &tempfile::tempfile().unwrap()] {
+            file.set_len(100).unwrap();
+            save(format!("/dev/fd/{}", file.as_raw_fd())).unwrap();
+            assert_eq!(std::io::read_to_string(file).unwrap(), "snapshot");
+        }
+    }
+
+    #[test]
+    fn overlapping_runs_leave_the_first_one_intact() {
+        let directory = tempfile::tempdir().unwrap();
+        let [path, part] = ["db", "db.part"].map(|name| directory.path().join(name));
+        std::fs::write(&part, "left by a crash").unwrap();
+        let (first, mut file) = Destination::open(&path).unwrap();
+        file.write_all(b"first").unwrap();
+        assert!(save(&path).unwrap_err().contains("another process"));
+        let late = OpenOptions::new().write(true).open(&part).unwrap();
+        first.finish(&file).unwrap();
+        truncate_if_free(&late, &part, Ok(())).unwrap_err();
+        assert_eq!(std::fs::read(&path).unwrap(), b"first");
+    }
+
+    #[test]
+    fn a_file_system_without_locks_is_usable() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "left by a crash").unwrap();
+        let error = TryLockError::Error(std::io::Error::from_raw_os_error(libc::ENOLCK));
+        truncate_if_free(file.as_file(), file.path(), Err(error)).unwrap();
+        assert_eq!(std::fs::read(&file).unwrap(), b"");
     }
 
     #[test]

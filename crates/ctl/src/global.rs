@@ -380,7 +380,8 @@ pub(super) fn user_and_password(
         Some((user, password)) => (user.to_owned(), password.to_owned()),
         None => {
             let password = prompt::password(prompt)?;
-            (user, password)
+            // Earlier releases set passwords with this replacement.
+            (user, String::from_utf8_lossy(&password).into_owned())
         }
     };
     Ok(Credentials::Password { user, password })

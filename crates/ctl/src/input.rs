@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Error, ErrorKind, IsTerminal, Read};
 use std::os::fd::AsFd;
 
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+pub(super) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 const UTF_16_MARKS: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
 
 /// Rejects text that begins as UTF-16.

@@ -1,7 +1,7 @@
 //! `member add`, `remove`, `update`, `promote` and `list`.
 
 use super::get::is_serializable;
-use super::member_address;
+use super::member_address::{self, AddressState};
 use super::member_change::{check_urls, peer_urls, print_start_variables};
 use super::member_name::resolve;
 use super::print::{MemberChange, eprint};
@@ -10,6 +10,7 @@ use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_client::{Client, Deadline};
+use etcd_platform::net::Url;
 
 const NO_MEMBER: &str = "member ID is not provided";
 
@@ -146,10 +147,22 @@ async fn warn_of_wrong_urls(
     }
     let request = pb::MemberListRequest { linearizable: true };
     let members = client.member_list(request, invocation.deadline()).await?;
+    let mut parsed = urls.iter().filter_map(|url| Url::parse(url).ok());
+    let exists = |url: String| {
+        members
+            .members
+            .iter()
+            .any(|it| it.peer_ur_ls.contains(&url))
+    };
+    // The server rejects these, with an error that scripts look for.
+    if parsed.any(|url| exists(url.to_string())) {
+        return Ok(());
+    }
     let voters = members.members.iter().filter(|member| !member.is_learner);
     // Two members need both for a quorum.
     let loses_quorum = !is_learner && voters.count() == 1;
-    if loses_quorum && let Some(taken) = problems.iter().find(|it| it.is_taken) {
+    if loses_quorum && let Some(taken) = problems.iter().find(|it| it.state == AddressState::Taken)
+    {
         return Err(Failure::error(format!(
             "{}\nThe cluster would lose quorum until the second member is reachable. Correct --peer-urls, or add the \
              member with --learner or --force",

@@ -15,15 +15,24 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct AddressProblem {
     pub(super) text: String,
-    /// Another server has the address. Otherwise it is unreachable, perhaps because its host does not exist yet.
-    pub(super) is_taken: bool,
+    pub(super) state: AddressState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AddressState {
+    /// Perhaps its host does not exist yet.
+    Unreachable,
+    /// Another server has the address.
+    Taken,
+    /// Without a peer certificate, another server cannot be told from the new member or its load balancer.
+    Unidentified,
 }
 
 impl AddressProblem {
     fn unreachable(text: String) -> Self {
         Self {
             text,
-            is_taken: false,
+            state: AddressState::Unreachable,
         }
     }
 }
@@ -47,7 +56,11 @@ async fn problem(url: &str) -> Option<AddressProblem> {
     };
     // Closed at once, since the listener may serve one connection after the other.
     match dial(&address, None, STEP_TIMEOUT).await.map(drop) {
-        Ok(()) if url.is_tls() => None,
+        Ok(()) if url.is_tls() => Some(AddressProblem {
+            text: "the address already accepts connections; make sure that it is the new member's"
+                .to_owned(),
+            state: AddressState::Unidentified,
+        }),
         Ok(()) => listener(&url).await,
         // The host is reachable.
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => None,
@@ -77,7 +90,7 @@ async fn listener(url: &Url) -> Option<AddressProblem> {
     };
     Some(AddressProblem {
         text,
-        is_taken: true,
+        state: AddressState::Taken,
     })
 }
 
@@ -118,17 +131,19 @@ mod tests {
         let clients = server("404 Not Found").await;
         let unknown = "http://member.invalid:2380".to_owned();
         let mesh = server("503 Service Unavailable").await;
-        let problems = problems(&[member, clients, unknown, mesh]).await;
+        let tls = member.replace("http:", "https:");
+        let problems = problems(&[member, clients, unknown, mesh, tls]).await;
         let texts = [
-            ("cluster cdf818194e3a8c32", true),
-            ("peer port", true),
-            ("lookup member.invalid", false),
-            ("with 503", false),
+            ("cluster cdf818194e3a8c32", AddressState::Taken),
+            ("peer port", AddressState::Taken),
+            ("lookup member.invalid", AddressState::Unreachable),
+            ("with 503", AddressState::Unreachable),
+            ("accepts connections", AddressState::Unidentified),
         ];
         assert_eq!(problems.len(), texts.len());
-        for (problem, (text, is_taken)) in problems.iter().zip(texts) {
+        for (problem, (text, state)) in problems.iter().zip(texts) {
             assert!(problem.text.contains(text), "{}", problem.text);
-            assert_eq!(problem.is_taken, is_taken, "{text}");
+            assert_eq!(problem.state, state, "{text}");
         }
     }
 }

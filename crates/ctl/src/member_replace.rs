@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use super::doctor::collect::collect;
 use super::global::Spec;
+use super::member_address::{self, AddressState};
 use super::member_change::{check_urls, once_settled, peer_urls, print_start_variables};
 use super::print::{Display, MemberChange, eprint};
-use super::{member_address, progress};
+use super::progress;
 use crate::GlobalFlags;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;
@@ -89,7 +90,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     // The old member may still use URLs that the new one reuses.
     let mut new_urls = urls.clone();
     new_urls.retain(|url| !old.peer_ur_ls.contains(url));
-    let problems = member_address::problems(&new_urls).await;
+    let mut problems = member_address::problems(&new_urls).await;
+    for problem in problems.extract_if(.., |it| it.state == AddressState::Unidentified) {
+        eprint(format_args!("Warning: {}", problem.text));
+    }
     if !problems.is_empty() && !invocation.flags.bool("force") {
         let problems: Vec<_> = problems.into_iter().map(|it| it.text).collect();
         let problems = problems.join("\n");

@@ -3,7 +3,7 @@
 //! If standard input is not a terminal, etcd reads a line from it and reports (through `stty`) that it could not
 //! disable the echo.
 
-use super::input::require_utf8;
+use super::input::{BYTE_ORDER_MARK, require_utf8};
 use super::print::eprint;
 use etcd_cli::exit::Failure;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
@@ -11,7 +11,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::AsFd;
 
-pub(super) fn password(question: &str) -> Result<String, Failure> {
+pub(super) fn password(question: &str) -> Result<Vec<u8>, Failure> {
     let mut out = std::io::stdout();
     write!(out, "{question}")?;
     out.flush()?;
@@ -46,7 +46,7 @@ fn without_echo<T>(read: impl FnOnce() -> T) -> T {
 
 /// Reads one line byte by byte and without a buffer, so that the rest of the input remains for the next prompt, even
 /// if that is one of another process: scripts can be given all passwords at once.
-pub(super) fn read_line() -> std::io::Result<String> {
+pub(super) fn read_line() -> std::io::Result<Vec<u8>> {
     let mut line = Vec::new();
     let mut byte = [0];
     let mut input = File::from(std::io::stdin().as_fd().try_clone_to_owned()?);
@@ -55,10 +55,13 @@ pub(super) fn read_line() -> std::io::Result<String> {
     }
     require_utf8(&line)?;
     // A file saved on Windows may start with a byte order mark and end lines with a carriage return.
-    Ok(String::from_utf8_lossy(&line)
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches('\r')
-        .to_owned())
+    while line.starts_with(BYTE_ORDER_MARK) {
+        line.drain(..BYTE_ORDER_MARK.len());
+    }
+    while line.ends_with(b"\r") {
+        line.pop();
+    }
+    Ok(line)
 }
 
 fn read_byte(input: &mut impl Read, byte: &mut [u8; 1]) -> std::io::Result<bool> {

@@ -131,8 +131,8 @@ async fn confirm() -> Result<(), Failure> {
     write!(std::io::stderr(), "Write these changes? [y/N] ")?;
     let response = tokio::task::spawn_blocking(prompt::read_line).await;
     let response = response.map_err(Failure::error)??;
-    match response.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
+    match response.trim_ascii().to_ascii_lowercase().as_slice() {
+        b"y" | b"yes" => Ok(()),
         _ => Err(Failure::error("not confirmed: nothing was written")),
     }
 }

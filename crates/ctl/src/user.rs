@@ -105,12 +105,18 @@ static REVOKE_ROLE: Command = Command {
 async fn add(mut invocation: Invocation) -> Result<(), Failure> {
     let given = one_name(&invocation, "user")?;
     let no_password = invocation.flags.bool("no-password");
-    let password = invocation.flags.text("new-user-password");
+    let password = invocation.flags.bytes("new-user-password");
     let (name, password) = match given.split_once(':') {
         _ if no_password => (given, String::new()),
-        _ if !password.is_empty() => (given, password),
+        _ if !password.is_empty() => (given, password_text(&password)?),
         Some(("", _)) => return Err(Failure::args("empty user name is not allowed")),
-        Some((name, password)) => (name.to_owned(), password.to_owned()),
+        Some((name, _)) => {
+            let password = invocation.args[0].splitn(2, |byte| *byte == b':').nth(1);
+            (
+                name.to_owned(),
+                password_text(password.unwrap_or_default())?,
+            )
+        }
         None => {
             let password = new_password(&invocation, &given)?;
             (given, password)
@@ -199,7 +205,7 @@ async fn revoke_role(mut invocation: Invocation) -> Result<(), Failure> {
 /// Prompts for a password twice, or reads the first word of standard input.
 fn new_password(invocation: &Invocation, user: &str) -> Result<String, Failure> {
     if !invocation.flags.bool("interactive") {
-        let line = prompt::read_line()?;
+        let line = password_text(&prompt::read_line()?)?;
         let mut words = line.split_whitespace();
         return Ok(words.next().unwrap_or_default().to_owned());
     }
@@ -211,5 +217,11 @@ fn new_password(invocation: &Invocation, user: &str) -> Result<String, Failure> 
     if prompt::password(&again)? != first {
         return Err(Failure::args("given passwords are different"));
     }
-    Ok(first)
+    password_text(&first)
+}
+
+/// Replacing invalid bytes would make different passwords equal.
+fn password_text(password: &[u8]) -> Result<String, Failure> {
+    String::from_utf8(password.to_vec())
+        .map_err(|_| Failure::error("the password contains invalid UTF-8: convert it to UTF-8"))
 }

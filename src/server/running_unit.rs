@@ -1,0 +1,83 @@
+//! What a unit holds at the moment, according to systemd and `/proc`.
+//!
+//! The configured data directory does not reveal a member that is still looking for its cluster, or that was started with
+//! another directory.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use procfs::process::{FDTarget, Process};
+
+use super::listeners::CLIENT_SOCKET_NAME;
+use etcd_config::Unit;
+
+/// Empty if the unit is stopped, or systemd does not run.
+#[derive(Default)]
+pub(super) struct RunningUnit {
+    /// The inodes of the main process's sockets.
+    pub(super) sockets: Vec<u64>,
+    /// The user of the main process, if its descriptors are hidden from this one.
+    pub(super) hidden_user: Option<u32>,
+    /// The member directory in which the main process has files open.
+    pub(super) member_dir: Option<PathBuf>,
+    /// The client sockets that systemd passes on. They stay open during a restart.
+    pub(super) activated: Vec<SocketAddr>,
+}
+
+impl RunningUnit {
+    pub(super) fn of(unit: &Unit) -> Self {
+        let service = format!("{}.service", unit.stem);
+        let (triggers, socket) = (
+            show(&service, "TriggeredBy"),
+            format!("{}.socket", unit.stem),
+        );
+        let triggers: BTreeSet<_> = triggers
+            .split_whitespace()
+            .chain([socket.as_str()])
+            .collect();
+        let mut running = Self {
+            activated: triggers.into_iter().flat_map(client_sockets).collect(),
+            ..Self::default()
+        };
+        let Ok(Ok(process)) = show(&service, "MainPID").parse().map(Process::new) else {
+            return running;
+        };
+        let descriptors: Vec<_> = process.fd().into_iter().flatten().flatten().collect();
+        if descriptors.is_empty() {
+            running.hidden_user = process.status().ok().map(|status| status.euid);
+        }
+        for descriptor in descriptors {
+            match descriptor.target {
+                FDTarget::Socket(inode) => running.sockets.push(inode),
+                FDTarget::Path(path) if running.member_dir.is_none() => {
+                    // As in `member/snap/db`.
+                    let member_dir = path.ancestors().take(3).find(|it| it.ends_with("member"));
+                    running.member_dir = member_dir.map(Path::to_owned);
+                }
+                _ => {}
+            }
+        }
+        running
+    }
+}
+
+fn client_sockets(unit: &str) -> Vec<SocketAddr> {
+    if show(unit, "ActiveState") != "active"
+        || show(unit, "FileDescriptorName") != CLIENT_SOCKET_NAME
+    {
+        return Vec::new();
+    }
+    let address = |line: &str| line.strip_suffix(" (Stream)")?.parse().ok();
+    show(unit, "Listen").lines().filter_map(address).collect()
+}
+
+/// The value of a property; empty if it is unknown.
+fn show(unit: &str, property: &str) -> String {
+    let shown = Command::new("systemctl")
+        .args(["show", "--value", "--property", property, unit])
+        .output();
+    let shown = shown.map(|shown| shown.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&shown).trim().to_owned()
+}

@@ -1,0 +1,50 @@
+//! Input that `etcdctl` rejects itself, and input that it leaves to the server.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
+use std::process::Command;
+
+use crate::member::Member;
+
+/// Expects the error, or success if that is empty.
+fn etcdctl(member: &Member, line: &[u8], input: &[u8], error: &str) {
+    let stdin = tempfile::tempfile().expect("file");
+    stdin.write_all_at(input, 0).expect("input");
+    let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
+        .args(["--dial-timeout=60s", "--command-timeout=60s"])
+        .args(["--endpoints", &member.endpoint])
+        .args(line.split(|byte| *byte == b' ').map(OsStr::from_bytes))
+        .env_clear()
+        .stdin(stdin)
+        .output()
+        .expect("etcdctl");
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.success() == error.is_empty() && text.contains(error),
+        "{}: {output:?}",
+        line.escape_ascii()
+    );
+}
+
+#[test]
+fn only_new_passwords_must_be_utf8() {
+    let member = Member::start(&["--bcrypt-cost=4"]);
+    let run = |line: &[u8], error: &str| etcdctl(&member, line, b"p\xe4\np\xe4\n", error);
+    // What earlier releases made of that input.
+    run("user add root:p\u{fffd}".as_bytes(), "");
+    run(b"user add u:p\xe4", "invalid UTF-8");
+    run(b"user add u --new-user-password=p\xe4", "invalid UTF-8");
+    run(b"user add u --interactive=false", "invalid UTF-8");
+    run(b"user passwd root", "invalid UTF-8");
+    run(b"auth enable", "");
+    run(b"--user=root:p\xe4 user list", "");
+    run(b"--user=root user list", "");
+}
+
+#[test]
+fn adding_a_member_again_fails_with_the_error_of_the_server() {
+    let member = Member::start(&[]);
+    let line = format!("member add m --peer-urls=http://{}", member.peer_endpoint);
+    etcdctl(&member, line.as_bytes(), b"", "Peer URLs already exists");
+}

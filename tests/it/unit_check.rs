@@ -1,0 +1,99 @@
+//! `etcd config check --unit` while the member or its socket unit is running.
+
+use std::fs;
+use std::net::TcpListener;
+use std::process::Command;
+
+use crate::member::{Member, free_port};
+
+const IN_USE: &str = "address already in use";
+
+/// Checks a unit whose properties are given as shell assignments. Expects the error, or success if that is empty.
+fn check(properties: &str, client: &str, flags: &str, error: &str) -> String {
+    let directory = tempfile::tempdir().expect("directory");
+    let directory = directory.path();
+    let peer = format!("http://127.0.0.1:{}", free_port());
+    let user = nix::unistd::User::from_uid(nix::unistd::geteuid());
+    let unit = format!(
+        "[Service]\nUser={}\nExecStart=/usr/bin/etcd --data-dir=typo --listen-client-urls=http://{client} \
+         --advertise-client-urls={peer} --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
+         --initial-cluster=default={peer} {flags}\n",
+        user.expect("users").expect("user").name,
+    );
+    fs::write(directory.join("m@.service"), unit).expect("unit");
+    // `systemctl show …` runs the script `show`.
+    std::os::unix::fs::symlink("/bin/sh", directory.join("systemctl")).expect("link");
+    let script = format!("{properties}\ncase $4 in */m@blue.*) eval echo \\$$3;; esac");
+    fs::write(directory.join("show"), script).expect("script");
+    let output = Command::new(env!("CARGO_BIN_EXE_etcd"))
+        .args(["config", "check"])
+        .arg(format!("--unit={}/m@blue.service", directory.display()))
+        .env_clear()
+        .env("PATH", directory)
+        .current_dir(directory)
+        .output()
+        .expect("etcd config check");
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(
+        output.status.success() == error.is_empty() && text.contains(error),
+        "{properties}, {client} {flags}: {output:?}"
+    );
+    text
+}
+
+/// This process stands in for the holder of a port.
+fn listen(ip: &str) -> (TcpListener, impl Fn(&str) -> String) {
+    let port = free_port();
+    let socket = TcpListener::bind((ip, port)).expect("port");
+    (socket, move |ip: &str| format!("{ip}:{port}"))
+}
+
+#[test]
+fn each_port_of_the_main_process_is_free_for_one_listener() {
+    let main = format!("MainPID={}", std::process::id());
+    for ip in ["127.0.0.1", "0.0.0.0"] {
+        let (_socket, at) = listen(ip);
+        let (local, all) = (at("127.0.0.1"), at("0.0.0.0"));
+        check(&main, &local, "", "");
+        check(&main, &all, "", "");
+        check("MainPID=0", &local, "", IN_USE);
+        let both = format!("{local},http://{all}");
+        check(&main, &both, "", IN_USE);
+        check(&main, &both, "--socket-reuse-port", "");
+        let metrics = format!("--listen-metrics-urls=http://{local}");
+        check(&main, &local, &metrics, IN_USE);
+        check(&main, &at("192.0.2.9"), "", "bind: ");
+    }
+}
+
+#[test]
+fn a_socket_unit_serves_only_its_own_client_address() {
+    let ((_socket, at), (_other, other)) = (listen("127.0.0.1"), listen("127.0.0.1"));
+    let local = at("127.0.0.1");
+    let socket = format!("ActiveState=active FileDescriptorName=client Listen='{local} (Stream)'");
+    check(&socket, &other("127.0.0.1"), "", IN_USE);
+    for pid in [0, std::process::id()] {
+        let properties = format!("{socket} MainPID={pid}");
+        check(&properties, &at("localhost"), "", "");
+        check(&properties, &at("0.0.0.0"), "", IN_USE);
+        let metrics = format!("--listen-metrics-urls=http://{local}");
+        check(&properties, &at("127.0.0.2"), &metrics, IN_USE);
+    }
+}
+
+#[test]
+fn a_running_member_is_recognized_by_its_data_or_its_process() {
+    let member = Member::start(&[]);
+    let data = member.data_dir().canonicalize().expect("data directory");
+    let flag = format!("--data-dir={}", data.display());
+    let main = format!("MainPID={}", member.pid());
+    check("", &member.endpoint, &flag, "");
+    let correct = check(&main, &member.endpoint, &flag, "");
+    assert!(!correct.contains("has its data in"), "{correct}");
+    let mistyped = check(&main, &member.endpoint, "", "");
+    let warning = format!("{}, but the configured data directory typo", data.display());
+    assert!(mistyped.contains(&warning), "{mistyped}");
+    // Another instance runs as the same user.
+    let (_socket, at) = listen("127.0.0.1");
+    check(&main, &at("127.0.0.1"), &flag, IN_USE);
+}
