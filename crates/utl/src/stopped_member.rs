@@ -517,16 +517,26 @@ mod tests {
         )
         .unwrap();
         wal.sync().unwrap();
-        let files = Files {
-            database: PathBuf::new(),
-            wal_dir: None,
-            omit_damaged: false,
-            needs_log: true,
+        let read = |applied_term, needs_log, omit_damaged| {
+            let files = Files {
+                database: PathBuf::new(),
+                wal_dir: None,
+                omit_damaged,
+                needs_log,
+            };
+            let loaded = Loaded {
+                applied_index: 2,
+                applied_term,
+                ..Loaded::default()
+            };
+            files.entries(dir, &loaded).map(|entries| entries.len())
         };
-        for (term, replayed) in [(2, 0), (3, 1), (4, 0)] {
-            let read = files.read_log(dir, (2, term)).unwrap().unwrap();
-            let salvaged = wal::salvage(&RealDisk, dir, (2, term)).unwrap().log.entries;
-            assert_eq!([read.len(), salvaged.len()], [replayed; 2], "term {term}");
+        assert_eq!(read(3, true, false).unwrap(), 1);
+        for term in [2, 4] {
+            let error = read(term, true, false).unwrap_err().to_string();
+            assert!(error.contains("add --omit-damaged"), "{error}");
+            assert_eq!(read(term, true, true).unwrap(), 0);
+            assert_eq!(read(term, false, false).unwrap(), 0);
         }
     }
 }

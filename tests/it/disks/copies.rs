@@ -169,13 +169,14 @@ fn a_copy_whose_gap_begins_at_a_sector_names_the_rescue() {
     let mut member = Member::start(&[]);
     fill(&member);
     let (mut gap, mut overhead) = (records(&member).len(), 0);
-    wait_for("a log that ends at a sector", || {
+    let is_aligned = (0..100).any(|_| {
         let bytes = 1024 - (gap + overhead) % 512;
         ctl(&member, &format!("put zz {}", "z".repeat(bytes))).unwrap();
         let end = records(&member).len();
         (gap, overhead) = (end, end - gap - bytes);
-        gap.is_multiple_of(512).then_some(())
+        gap.is_multiple_of(512)
     });
+    assert!(is_aligned);
     for _ in 0..3 {
         ctl(&member, &format!("put zz {}", "z".repeat(5_000))).unwrap();
     }
