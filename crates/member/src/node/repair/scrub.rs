@@ -105,11 +105,7 @@ async fn blocks(node: &impl MaintainStorage) -> Result<Option<StoreError>, BoxEr
         match is_suspect? {
             None => {
                 let mut unreadable = node.repairs().unreadable_blocks.lock();
-                unreadable.scrubbed(
-                    scrub.has_unreadable_blocks(),
-                    Instant::now(),
-                    node.settings().scrub_interval,
-                );
+                unreadable.scrubbed(scrub.has_unreadable_blocks(), Instant::now());
                 return Ok(scrub.corruption());
             }
             Some(true) if node.settings().auto_repair >= AutoRepair::Data => {}

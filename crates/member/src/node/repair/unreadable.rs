@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// How long blocks must stay unreadable before a member that can still serve restarts for them, unless the scrub interval is
-/// shorter.
+/// How long blocks must stay unreadable before a member that can still serve restarts for them.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(60);
 
 /// What consecutive scrubs have found.
@@ -18,12 +17,10 @@ pub(crate) enum UnreadableBlocks {
 }
 
 impl UnreadableBlocks {
-    pub(crate) fn scrubbed(&mut self, has_any: bool, now: Instant, interval: Option<Duration>) {
+    pub(crate) fn scrubbed(&mut self, has_any: bool, now: Instant) {
         *self = match self.at(now) {
             _ if !has_any => Self::None,
-            Self::None => {
-                Self::Until(now + CONFIRMATION_DELAY.min(interval.unwrap_or(Duration::MAX)))
-            }
+            Self::None => Self::Until(now + CONFIRMATION_DELAY),
             Self::NeedsScrub => Self::Confirmed,
             state => state,
         };
@@ -65,7 +62,7 @@ mod tests {
             (130, true, UnreadableBlocks::Confirmed),
             (131, true, UnreadableBlocks::Confirmed),
         ] {
-            blocks.scrubbed(has_any, at(seconds), None);
+            blocks.scrubbed(has_any, at(seconds));
             assert_eq!(blocks, expected, "after {seconds} s");
         }
         let (blocks, pause) = (UnreadableBlocks::Until(at(60)), Duration::from_secs(32));
