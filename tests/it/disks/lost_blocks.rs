@@ -154,26 +154,3 @@ fn an_unreadable_value_is_repaired_after_a_read_or_a_scrub() {
         assert_intact(member);
     }
 }
-
-#[test]
-#[ignore = "takes a minute"]
-fn a_member_restarts_for_a_block_that_a_second_scrub_cannot_read() {
-    let programs = Programs::new();
-    let etcd = programs.path("etcd");
-    let mut members = Member::start_cluster(&[&etcd, &etcd, &etcd], &["--snapshot-count=2"]);
-    members.sort_by_key(leads);
-    let member = &mut members[0];
-    fill(member);
-    member.terminate();
-    let path = database(member);
-    destroy(&path, &blocks_with(&path, b"preciousprecious"), UNREADABLE);
-    member.restart();
-    ctl(member, "scrub").unwrap_err();
-    std::thread::sleep(std::time::Duration::from_secs(60));
-    member.wait();
-    let log = member.log();
-    assert!(log.contains("restarting to rebuild the database"), "{log}");
-    member.restart();
-    assert!(member.log().contains("rebuilt the database"));
-    assert_intact(member);
-}

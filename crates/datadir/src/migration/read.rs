@@ -173,7 +173,7 @@ fn member(
         .metadata
         .restore_id
         .is_some_and(RestoreId::is_of_snapshot);
-    let offline = Offline::of(&database.file).map_err(Rejection::Database)?;
+    let offline = database.file.offline().map_err(Rejection::Database)?;
     // `etcdutl snapshot save` applies the whole log. In earlier releases, it leaves no marker.
     let may_be_uncommitted = applied > commit.max(start.index)
         && (offline.is_some() || term_at(applied) == Some(database.term));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::offline::{MARKER_AT, Offline};
 use super::page::{Header, META, Meta, PAGE_BYTES};
 use super::read_ahead::ReadAhead;
 use super::{BboltError, has_sha256, verify_sha256};
@@ -129,6 +130,14 @@ impl File {
     /// The high-water mark: the number of pages ever allocated.
     pub fn high_water_pages(&self) -> u64 {
         self.meta.high_water
+    }
+
+    /// How it was made, if it is an offline snapshot. Those of earlier releases do not say.
+    pub fn offline(&self) -> Result<Option<Offline>, BboltError> {
+        let mut found = [0; 16];
+        self.read(&mut found, MARKER_AT as u64)?;
+        let mut kinds = [Offline::Replayed, Offline::Rescued].into_iter();
+        Ok(kinds.find(|it| *it.marker() == found))
     }
 
     /// Verifies the checksum of the whole file, if it has one.

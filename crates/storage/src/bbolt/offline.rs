@@ -3,7 +3,6 @@
 //! The marker is in the padding of the second meta page. No hash of rows covers it, and bbolt's first commit overwrites it.
 
 use super::page::{HEADER_BYTES, META_BYTES, PAGE_BYTES};
-use super::{BboltError, File};
 
 /// Offset of the marker in the file.
 pub(super) const MARKER_AT: usize = PAGE_BYTES + HEADER_BYTES + META_BYTES;
@@ -23,14 +22,5 @@ impl Offline {
             Self::Replayed => b"offline:replayed",
             Self::Rescued => b"offline:rescued ",
         }
-    }
-
-    /// `None` for all other files, and for those of earlier releases.
-    pub fn of(file: &File) -> Result<Option<Self>, BboltError> {
-        let mut found = [0; 16];
-        file.read(&mut found, MARKER_AT as u64)?;
-        Ok([Self::Replayed, Self::Rescued]
-            .into_iter()
-            .find(|it| *it.marker() == found))
     }
 }
