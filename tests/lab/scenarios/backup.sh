@@ -86,13 +86,13 @@ scenario_archive_upgrade() {
     assert_no_archiver "an upgrade while it was stopped"
 }
 
-# assert_status PATTERN: the JSON of etcd cluster status comes to match.
-assert_status() {
+# await_status PATTERN: the JSON of etcd cluster status comes to match.
+await_status() {
     until_in m1 "etcd cluster status -w json | grep -q '$1'" 60 || fail "no $1 in: $(run m1 etcd cluster status -w json)"
 }
 
-# assert_metric LINE
-assert_metric() {
+# await_metric LINE
+await_metric() {
     until_in m1 "(exec 3<>/dev/tcp/127.0.0.1/2379; printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3; grep -qx '$1' <&3)" 60 || fail "no metric $1"
 }
 
@@ -103,26 +103,26 @@ scenario_archive_verification() {
     start_archive
     assert_archives a
     assert_eq "$(property ActiveState etcd-backup-verify.timer)" active "the timer"
-    assert_status '"verified": "never"'
+    await_status '"verified": "never"'
     assert_prints m1 'm1 *continuous *s3://bucket/etcd *age ' etcd cluster status
     assert_prints m1 'all equal' etcdutl backup verify
     sh_in m1 'cd /etc/systemd/system; mkdir etcd-backup-verify.timer.d
         printf "[Timer]\nOnActiveSec=1\nRandomizedDelaySec=0\nAccuracySec=1\n" >etcd-backup-verify.timer.d/soon.conf
         systemctl daemon-reload; systemctl restart etcd-backup.timer'
-    assert_status '"verification_age_seconds": [0-9]'
-    assert_metric 'etcd_backup_failed_verifications{kind="continuous"} 0'
+    await_status '"verification_age_seconds": [0-9]'
+    await_metric 'etcd_backup_failed_verifications{kind="continuous"} 0'
 
     # A directory, whose files can be corrupted.
     sh_in m1 'echo ETCD_BACKUP_TO=/srv/backup >>/etc/etcd/backup.conf; systemctl restart etcd-backup'
-    assert_status '"verified": "never"'
+    await_status '"verified": "never"'
     assert_archives b
     sh_in m1 'set -- /srv/backup/*/*.db.age; cp "$1" /tmp/intact; printf corrupt | dd of="$1" bs=1 seek=2000 conv=notrunc status=none'
     ! run m1 systemctl start etcd-backup-verify 2>/dev/null || fail "a corrupt snapshot passes"
-    assert_metric 'etcd_backup_failed_verifications{kind="continuous"} 1'
+    await_metric 'etcd_backup_failed_verifications{kind="continuous"} 1'
     assert_prints m1 'its verification failed.*db.age' etcdctl doctor -w json
     run m1 etcd cluster status 2>&1 | indent
     quietly m1 'cp /tmp/intact /srv/backup/*/*.db.age; systemctl start etcd-backup-verify'
-    assert_metric 'etcd_backup_failed_verifications{kind="continuous"} 0'
+    await_metric 'etcd_backup_failed_verifications{kind="continuous"} 0'
 
     sh_in m1 'cd /etc/systemd/system; mkdir etcd-backup.service.d
         printf "[Service]\nExecStart=\nExecStart=/bin/true\n" >etcd-backup.service.d/own.conf; systemctl daemon-reload'
