@@ -307,14 +307,16 @@ install:
 	sed -i 's|/usr/bin/|$(PREFIX)/bin/|' $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup-setup
 	install -d $(DESTDIR)$(UNIT_DIR) $(DESTDIR)$(DOC_DIR)
 	for unit in etcd.service etcd@.service etcd.socket etcd-backup.service etcd-backup.timer \
-		etcd-backup-boot.service etcd-backup-now.service etcd-backup-verify.service etcd-backup-verify.timer \
+		etcd-backup-boot.service etcd-backup-now.service etcd-archive-verify.service etcd-archive-verify.timer \
 		etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service; do \
 		sed -e 's|/usr/bin/etcd |$(PREFIX)/bin/etcd |' -e 's|/usr/libexec/etcd/|$(LIBEXEC_DIR)/|' \
 			systemd/$$unit > $(DESTDIR)$(UNIT_DIR)/$$unit && \
 		chmod 0644 $(DESTDIR)$(UNIT_DIR)/$$unit || exit 1; \
 	done
 	ln -sfn /etc/systemd/system/etcd-backup.service.d $(DESTDIR)$(UNIT_DIR)/etcd-backup-now.service.d
-	ln -sfn /etc/systemd/system/etcd-backup.service.d $(DESTDIR)$(UNIT_DIR)/etcd-backup-verify.service.d
+	ln -sfn /etc/systemd/system/etcd-backup.service.d $(DESTDIR)$(UNIT_DIR)/etcd-archive-verify.service.d
+	install -D -m 0644 systemd/etcd-archive-verify.conf $(DESTDIR)$(UNIT_DIR)/etcd-archive-.service.d/zz-commands.conf
+	sed -i 's|/usr/libexec/etcd/|$(LIBEXEC_DIR)/|' $(DESTDIR)$(UNIT_DIR)/etcd-archive-.service.d/zz-commands.conf
 	[ "$(SYSTEMD_254)" != yes ] || for unit in etcd.service etcd@.service; do \
 		install -D -m 0644 systemd/etcd-systemd254.conf \
 			$(DESTDIR)$(UNIT_DIR)/$$unit.d/10-systemd254.conf || exit 1; \

@@ -86,8 +86,8 @@ SYSUSERS
 
 %preun
 # The next version may lack these units, and a timer fails if its unit vanishes. Otherwise its %%posttrans starts the timer again.
-[ ! -d /run/systemd/system ] || systemctl stop etcd-backup-verify.timer etcd-backup-verify.service || :
-[ ! -d /run/systemd/system ] || systemctl reset-failed etcd-backup-verify.service 2>/dev/null || :
+[ ! -d /run/systemd/system ] || systemctl stop etcd-archive-verify.timer etcd-archive-verify.service || :
+[ ! -d /run/systemd/system ] || systemctl reset-failed etcd-archive-verify.service 2>/dev/null || :
 %systemd_preun etcd.service etcd.socket etcd-backup.timer etcd-backup-boot.service etcd-backup-now.service etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
 # If upstream etcd takes this one's place, it finds the data in its own format.
 case $1:$(%{_bindir}/etcd --version 2>/dev/null) in
@@ -109,7 +109,8 @@ esac
 %postun
 %systemd_postun_with_restart etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
 # The installed release does not know encryption, and neither does its member, which would serve its archiver.
-if [ $1 -ge 1 ] && grep -Eqs '^[[:blank:]]*ETCD_BACKUP_IDENTITY_FILE[[:blank:]]*=.*/' %{_sysconfdir}/etcd/backup.conf &&
+if [ $1 -ge 1 ] && systemctl show -P Environment etcd-backup.service 2>/dev/null |
+    grep -Eqs '^[^#;]*ETCD_BACKUP_IDENTITY_FILE[[:blank:]]*=.*/' - %{_sysconfdir}/etcd/backup.conf &&
     %{_bindir}/etcdutl version >/dev/null 2>&1 && ! %{_bindir}/etcdutl backup verify --identity=none --help >/dev/null 2>&1; then
     ! systemctl disable --now etcd-backup.timer etcd-backup.service ||
         echo "etcd: this release cannot encrypt, so backups are disabled. After an upgrade, run: systemctl enable --now etcd-backup.timer" >&2

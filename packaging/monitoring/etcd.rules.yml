@@ -161,14 +161,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The archive of {{ $labels.job }} failed a test restore"
-          action: "etcdctl doctor shows the error and the host. Remove the cause, and run systemctl start etcd-backup-verify there"
+          action: "etcdctl doctor shows the error and the host. Remove the cause, and run systemctl start etcd-archive-verify there"
       - alert: EtcdBackupVerificationOverdue
         expr: min by (job) (etcd_backup_verification_age_seconds{kind="continuous"}) > 3 * 86400
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The archive of {{ $labels.job }} has not been verified for 3 days"
-          action: "On an archiver's host, see systemctl status etcd-backup-verify.timer etcd-backup-verify"
+          action: "On an archiver's host, see systemctl status etcd-archive-verify.timer etcd-archive-verify"
       - alert: EtcdBackupMissing
         # Members restored from a snapshot file have no record of earlier backups. Deregistered archivers leave the value 0.
         expr: >

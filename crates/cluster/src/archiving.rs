@@ -16,14 +16,14 @@ use etcd_base::secrets::without_secrets;
 use etcd_base::types::{ClusterId, RestoreId};
 use etcd_client::Client;
 use etcd_config::{self as config, Config};
+use etcd_ctl::backup_details::LAST_SENT;
 use etcd_ctl::latest_state::ARCHIVER_LAG_MAX;
 use etcd_pki::files;
 use etcd_utl::BUMP_MARGIN;
 
 /// The journal entry with the [`EarlierBackups`], until the new settings have been proved.
 const JOURNAL: &str = "archive";
-/// Has the name of the last log file that this host's archiver has uploaded.
-const LAST_SENT: &str = "/var/lib/etcd-backup/queue/last-sent";
+const STATE_DIRECTORY: &str = "/var/lib/etcd-backup";
 const LISTING_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) enum ArchivingHost<'a> {
@@ -152,14 +152,12 @@ impl Archiving {
                 .rfind(|timeline| timeline.id.cluster_id == cluster_id);
             own.is_some_and(|own| !own.snapshots.is_empty())
         };
-        let last_sent = || files::read(&host.path(LAST_SENT));
+        let path = host.path(STATE_DIRECTORY).join(LAST_SENT);
+        let last_sent = || files::read(&path);
         // Those of another host, or from an earlier use of the location, do not prove that this archiver can write.
         let needs_upload = self.earlier.is_some()
             && has_snapshot(&self.catalog)
-            && host
-                .path(LAST_SENT)
-                .parent()
-                .is_some_and(|queue| queue.exists());
+            && path.parent().is_some_and(|queue| queue.exists());
         let (variables, before) = (host.backup_variables()?, last_sent()?);
         let (began, mut shown) = (Instant::now(), Instant::now());
         while needs_upload && last_sent()? == before

@@ -5,8 +5,12 @@ use super::host::{Host, Outcome};
 use super::plan::Steps;
 use super::service::{self, MEMBER};
 use etcd_base::pb::etcdserverpb::{AuthRoleAddRequest, AuthRoleListRequest};
+use etcd_base::pb::inspectpb::BackupsRequest;
 use etcd_client::{Client, Error};
 use etcd_member::node::ENCRYPTION_ROLE;
+
+/// A running archiver reports every 5 s.
+const SILENCE_MILLISECONDS_MAX: u64 = 30_000;
 
 async fn has_role(client: &Client) -> Result<bool, Error> {
     let listed = client.role_list(AuthRoleListRequest {}, deadline()).await?;
@@ -26,6 +30,30 @@ impl Host {
             return Ok(false);
         }
         Api::new(self, &state).call("for a quorum", has_role).await
+    }
+
+    /// Whether the requirement would stop an archiver of an earlier release, which may well encrypt. Adds a note if so.
+    pub(super) async fn has_earlier_archiver(&self) -> Outcome<bool> {
+        let list =
+            async |client: &Client| client.backups(BackupsRequest::default(), deadline()).await;
+        let state = self.store.state()?;
+        let reports = Api::new(self, &state)
+            .call("for a member", list)
+            .await?
+            .backups;
+        let earlier = reports.iter().find(|report| {
+            report.details.is_none()
+                && !report.is_snapshot_only
+                && !report.is_forgotten
+                && report.report_age_milliseconds < SILENCE_MILLISECONDS_MAX
+        });
+        if let Some(earlier) = earlier {
+            self.report.note(format!(
+                "encryption is not required yet, because {} runs an earlier release: upgrade it, and repeat this command",
+                earlier.archiver
+            ));
+        }
+        Ok(earlier.is_some())
     }
 
     /// Fails if the members would refuse an archiver that does not encrypt, as after the restore of an encrypted archive.

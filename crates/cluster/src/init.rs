@@ -122,6 +122,10 @@ pub(super) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
             host.require_all_members().await?;
         }
     }
+    // Provisioning may repeat the command that has enabled encryption during a rolling upgrade.
+    let requires_encryption = !recovery_keys.is_empty()
+        && !host.is_encryption_required().await?
+        && (needs_key || !is_configured || !is_serving || !host.has_earlier_archiver().await?);
     let is_alone = stored.is_none_or(|stored| stored.membership.members().count() <= 1);
     // A repetition must not replace a token that has expired or was revoked.
     let has_invited = state
@@ -138,7 +142,7 @@ pub(super) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
         is_serving,
         changes,
         lacks_auth,
-        requires_encryption: !recovery_keys.is_empty() && !host.is_encryption_required().await?,
+        requires_encryption,
         new_archive_key: needs_key.then_some(recovery_keys),
         archiving,
         has_archiver: service::is_started(ARCHIVER).await?,

@@ -468,6 +468,14 @@ async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outco
     {
         host.wait_for(MEMBER).await?;
         warn_if_open(host, config).await?;
+        if host.has_archive_key()?
+            && host
+                .is_encryption_required()
+                .await
+                .is_ok_and(|is_required| !is_required)
+        {
+            host.report.note("the restored data does not require encrypted backups: repeat etcd cluster init with --backup-recipient");
+        }
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! What an archiver reports about its archive: the location, the encryption and the last verification.
 //!
-//! `etcd-backup-verify.service` leaves its result in the archiver's state directory. It then needs neither a reachable member nor a
+//! `etcd-archive-verify.service` leaves its result in the archiver's state directory. It then needs neither a reachable member nor a
 //! writable archive, whose failures are what it may have to report.
 
 use std::io::{self, ErrorKind};
@@ -11,7 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use etcd_base::disk::{RealDisk, replace_file};
 use etcd_base::pb::archivepb::BackupDetails;
+pub use etcd_member::node::ENCRYPTION_ROLE;
 
+/// The file in the state directory that names the last log file that the archiver has uploaded.
+pub const LAST_SENT: &str = "queue/last-sent";
 const FILE: &str = ".verification";
 
 #[derive(Deserialize, Serialize)]
@@ -77,8 +80,10 @@ impl ArchiveDescription {
             }
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 details.verification_age_milliseconds = Some(0);
-                details.verification_error =
-                    format!("cannot read its result in {}: {error}", path.display());
+                details.verification_error = format!(
+                    "it has left no readable result in {}: {error}",
+                    path.display()
+                );
             }
             _ => {}
         }
@@ -115,6 +120,11 @@ mod tests {
         record_verification(state.path(), "/new", Some("gap".to_owned())).unwrap();
         assert_eq!(archive.details().verification_error, "gap");
         std::fs::write(state.path().join(FILE), "").unwrap();
-        assert!(archive.details().verification_error.contains("cannot read"));
+        assert!(
+            archive
+                .details()
+                .verification_error
+                .contains("no readable result")
+        );
     }
 }

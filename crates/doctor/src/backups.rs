@@ -75,7 +75,7 @@ fn verification(backup: &Backup) -> Option<Finding> {
             code: "backup-verification-failed",
             subject: subject(backup),
             problem: format!("its verification failed {} ago: {}", span(age), escaped(error)),
-            fix: "on that host, see `journalctl -u etcd-backup-verify`, remove the cause, and run `systemctl start etcd-backup-verify`".to_owned(),
+            fix: "on that host, see `journalctl -u etcd-archive-verify`, remove the cause, and run `systemctl start etcd-archive-verify`".to_owned(),
         });
     }
     (age > VERIFICATION_MILLISECONDS_MAX && is_running(backup)).then(|| Finding {
@@ -83,7 +83,7 @@ fn verification(backup: &Backup) -> Option<Finding> {
         code: "backup-verification-overdue",
         subject: subject(backup),
         problem: format!("it was last verified {} ago", span(age)),
-        fix: "on that host, see `systemctl status etcd-backup-verify.timer etcd-backup-verify`"
+        fix: "on that host, see `systemctl status etcd-archive-verify.timer etcd-archive-verify`"
             .to_owned(),
     })
 }

@@ -28,6 +28,9 @@ impl BackupLocation {
     pub(super) fn of(invocation: &Invocation) -> Result<Self, Failure> {
         let flags = &invocation.flags;
         let given = flags.is_given("from").then(|| flags.text("from"));
+        if given.is_none() {
+            invocation.takes(0..=0, "pass the location with --from")?;
+        }
         let Some(location) = given.or_else(|| variable(LOCATION_VARIABLE, &[])) else {
             let missing =
                 |why| Failure::error(format!("required flag(s) \"from\" not set, and {why}"));

@@ -14,7 +14,7 @@ assert_new_archiver() {
 assert_no_archiver() {
     ! run m1 pgrep -x etcdctl || fail "an archiver runs after $1"
     local unit
-    for unit in etcd-backup.timer etcd-backup-verify.timer etcd-backup; do
+    for unit in etcd-backup.timer etcd-archive-verify.timer etcd-backup; do
         [[ $(property ActiveState $unit) == @(inactive|failed) ]] || fail "$unit is $(property ActiveState $unit) after $1"
     done
 }
@@ -98,16 +98,16 @@ await_metric() {
 
 scenario_archive_verification() {
     install_and_start
-    quietly m1 'systemctl start etcd-backup-verify'
+    quietly m1 'systemctl start etcd-archive-verify'
     encrypt_backups
     start_archive
     assert_archives a
-    assert_eq "$(property ActiveState etcd-backup-verify.timer)" active "the timer"
+    assert_eq "$(property ActiveState etcd-archive-verify.timer)" active "the timer"
     await_status '"verified": "never"'
     assert_prints m1 'm1 *continuous *s3://bucket/etcd *age ' etcd cluster status
     assert_prints m1 'all equal' etcdutl backup verify
-    sh_in m1 'cd /etc/systemd/system; mkdir etcd-backup-verify.timer.d
-        printf "[Timer]\nOnActiveSec=1\nRandomizedDelaySec=0\nAccuracySec=1\n" >etcd-backup-verify.timer.d/soon.conf
+    sh_in m1 'cd /etc/systemd/system; mkdir etcd-archive-verify.timer.d
+        printf "[Timer]\nOnActiveSec=1\nRandomizedDelaySec=0\nAccuracySec=1\n" >etcd-archive-verify.timer.d/soon.conf
         systemctl daemon-reload; systemctl restart etcd-backup.timer'
     await_status '"verification_age_seconds": [0-9]'
     await_metric 'etcd_backup_failed_verifications{kind="continuous"} 0'
@@ -117,16 +117,20 @@ scenario_archive_verification() {
     await_status '"verified": "never"'
     assert_archives b
     sh_in m1 'set -- /srv/backup/*/*.db.age; cp "$1" /tmp/intact; printf corrupt | dd of="$1" bs=1 seek=2000 conv=notrunc status=none'
-    ! run m1 systemctl start etcd-backup-verify 2>/dev/null || fail "a corrupt snapshot passes"
+    ! run m1 systemctl start etcd-archive-verify 2>/dev/null || fail "a corrupt snapshot passes"
     await_metric 'etcd_backup_failed_verifications{kind="continuous"} 1'
     assert_prints m1 'its verification failed.*db.age' etcdctl doctor -w json
     run m1 etcd cluster status 2>&1 | indent
-    quietly m1 'cp /tmp/intact /srv/backup/*/*.db.age; systemctl start etcd-backup-verify'
+    quietly m1 'cp /tmp/intact /srv/backup/*/*.db.age; systemctl start etcd-archive-verify'
     await_metric 'etcd_backup_failed_verifications{kind="continuous"} 0'
 
     sh_in m1 'cd /etc/systemd/system; mkdir etcd-backup.service.d
-        printf "[Service]\nExecStart=\nExecStart=/bin/true\n" >etcd-backup.service.d/own.conf; systemctl daemon-reload'
-    ! run m1 systemctl start etcd-backup-verify 2>/dev/null || fail "the archiver's command ran as the verification"
+        printf "[Service]\nExecStart=\nExecStart=/bin/false\nExecStopPost=/bin/false\nRestart=always\n" >etcd-backup.service.d/own.conf; systemctl daemon-reload'
+    quietly m1 'systemctl start etcd-archive-verify'
+    sh_in m1 'printf "[Service]\nEnvironment=ETCDUTL_COMMAND=/bin/false\n" >/etc/systemd/system/etcd-backup.service.d/own.conf
+        systemctl daemon-reload'
+    ! run m1 systemctl start etcd-archive-verify 2>/dev/null || fail "the drop-in does not apply"
+    await_metric 'etcd_backup_failed_verifications{kind="continuous"} 1'
     run m1 systemctl stop etcd-backup.timer etcd-backup
     assert_no_archiver "stopping the timer"
 }

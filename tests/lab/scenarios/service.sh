@@ -4,12 +4,12 @@
 scenario_verify() {
     install_packages
     local unit
-    quietly m1 'systemd-analyze verify --man=no etcd.service etcd.socket etcd-backup{,-boot,-now,-verify}.service etcd-backup{,-verify}.timer \
+    quietly m1 'systemd-analyze verify --man=no etcd.service etcd.socket etcd-backup{,-boot,-now}.service etcd-backup.timer etcd-archive-verify.{service,timer} \
         etcd-pki.service etcd@x.service'
     ! grep etcd "$work/output" || fail "systemd-analyze verify complains"
     quietly m1 'journalctl -q -b'
     ! grep -E 'etcd.*(Unknown|ignoring|obsolete)' "$work/output" || fail "systemd complains"
-    for unit in etcd etcd-backup etcd-backup-now etcd-backup-verify etcd@x; do
+    for unit in etcd etcd-backup etcd-backup-now etcd-archive-verify etcd@x; do
         quietly m1 "systemd-analyze security --no-pager --threshold=12 $unit.service"
         note "$unit: $(tail -n 1 "$work/output" | grep -o 'service.*')"
     done

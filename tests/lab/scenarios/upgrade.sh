@@ -113,8 +113,8 @@ upgrade_and_downgrade() {
         quietly m1 "$with_settings; etcdutl backup verify --from=\$ETCD_BACKUP_TO"
         assert_eq "$(run m1 systemctl list-units --failed --no-legend 'etcd*')" "" "failed units after installing $directory"
         [[ $directory == /packages ]] || continue
-        assert_eq "$(property ActiveState etcd-backup-verify.timer)" active "the timer after an upgrade"
-        quietly m1 'systemctl start etcd-backup-verify'
+        assert_eq "$(property ActiveState etcd-archive-verify.timer)" active "the timer after an upgrade"
+        quietly m1 'systemctl start etcd-archive-verify'
         # Only once: the requirement survives the downgrade.
         [[ -n $is_required ]] || follow m1 "require encryption"
         is_required=yes

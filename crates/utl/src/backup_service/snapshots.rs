@@ -19,6 +19,7 @@ use etcd_archive::{Encryption, KeySet};
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
 use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
+use etcd_ctl::backup_details::ENCRYPTION_ROLE;
 use etcd_ctl::print::{eprint, say};
 use etcd_ctl::scratch::remove_on_signal;
 use etcd_platform::systemd::Notifier;
@@ -98,6 +99,12 @@ fn save(settings: &BackupSettings, is_kept: bool) -> Result<(PathBuf, i64), Fail
     let files = UnverifiedFiles::new(directory)?;
     let [plain, _, encrypted] = &files.0;
     download(settings, plain)?;
+    if encryption.is_none() && is_encryption_required(settings) {
+        return Err(Failure::error(format!(
+            "this cluster requires encrypted backups: set {IDENTITY_VARIABLE} in /etc/etcd/backup.conf, or run etcdctl role delete \
+             {ENCRYPTION_ROLE}"
+        )));
+    }
     let status = verified_status(plain).map_err(|it| {
         Failure::error(format!(
             "the new snapshot is damaged: {}",
@@ -242,11 +249,11 @@ impl Drop for UnverifiedFiles {
     }
 }
 
-fn etcdctl_snapshot(settings: &BackupSettings, subcommand: &str) -> Command {
+fn etcdctl(settings: &BackupSettings, subcommand: [&str; 2]) -> Command {
     let mut command = settings.command(&settings.etcdctl);
     // A proxy in the settings is for the object store.
     command.env_remove("HTTPS_PROXY").env_remove("https_proxy");
-    command.args(["snapshot", subcommand]).stdout(Stdio::null());
+    command.args(subcommand).stdout(Stdio::null());
     command
 }
 
@@ -264,7 +271,7 @@ fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
         None => vec![None],
     };
     for endpoint in endpoints {
-        let status = etcdctl_snapshot(settings, "save")
+        let status = etcdctl(settings, ["snapshot", "save"])
             .arg(to)
             .envs(endpoint.map(|it| (ENDPOINTS, it)))
             .status();
@@ -280,23 +287,38 @@ fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
     ))
 }
 
+/// Members cannot tell this service from `etcdctl snapshot save`. Without a quorum, the snapshot matters more than the rule.
+fn is_encryption_required(settings: &BackupSettings) -> bool {
+    let output = etcdctl(settings, ["role", "list"])
+        .stdout(Stdio::piped())
+        .output();
+    output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(ENCRYPTION_ROLE))
+}
+
 fn report(settings: &BackupSettings, keys: Option<KeySet>) {
     let directory = &settings.directory;
-    let mut command = etcdctl_snapshot(settings, "report");
-    command
-        .args(["--snapshot-age=0s", "--location"])
-        .arg(directory);
-    if let Some(keys) = keys {
-        command.arg("--encrypted");
+    let is_unverified = keys.is_some_and(|keys| {
         let mut records = keys
             .recovery_keys()
             .iter()
             .map(|it| it.verification_record());
-        if !records.any(|name| directory.join(name).exists()) {
-            command.arg("--recovery-key-unverified");
+        !records.any(|name| directory.join(name).exists())
+    });
+    let send = |has_details: bool| {
+        let mut command = etcdctl(settings, ["snapshot", "report"]);
+        command.arg("--snapshot-age=0s");
+        command.args(is_unverified.then_some("--recovery-key-unverified"));
+        if has_details {
+            command
+                .arg("--location")
+                .arg(directory)
+                .args(keys.map(|_| "--encrypted"));
+            command.stderr(Stdio::null());
         }
-    }
-    if !command.status().is_ok_and(|it| it.success()) {
+        command.status().is_ok_and(|status| status.success())
+    };
+    // The client's package may be of an earlier release.
+    if !send(true) && !send(false) {
         eprint(
             "etcd-backup: note: the snapshot is saved, but its age was not reported to the members (upstream etcd and earlier \
              releases do not export it)",

@@ -7,9 +7,11 @@ use std::time::Duration;
 use nix::sys::statvfs::statvfs;
 
 use super::settings::BackupSettings;
+use etcd_archive::Name;
 use etcd_base::go::{GoDuration, HumanBytes, path_error};
+use etcd_base::types::ClusterId;
 use etcd_cli::exit::Failure;
-use etcd_ctl::backup_details::record_verification;
+use etcd_ctl::backup_details::{LAST_SENT, record_verification};
 use etcd_ctl::print::eprint;
 
 const VERIFICATION_MAX: Duration = Duration::from_secs(6 * 3600);
@@ -18,7 +20,7 @@ const VERIFICATION_FREE_BYTES_MIN: u64 = 512 << 20;
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(settings: &BackupSettings, location: &str) -> Result<(), Failure> {
-    let scratch = settings.directory.join("verify");
+    let scratch = settings.directory.join(".verify");
     // A killed run leaves a decrypted database.
     let _ = std::fs::remove_dir_all(&scratch);
     let verified = verify(settings, location, &scratch).await;
@@ -43,6 +45,7 @@ async fn verify(settings: &BackupSettings, location: &str, scratch: &Path) -> Re
     let child = tokio::process::Command::from(settings.command(&program))
         .args(["backup", "verify", "--from", location, "--scratch-dir"])
         .arg(scratch)
+        .args(archived_cluster(settings).map(|id| format!("--timeline={id}")))
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
@@ -61,6 +64,12 @@ async fn verify(settings: &BackupSettings, location: &str, scratch: &Path) -> Re
         (Some(_), Some(last)) => Err(last.to_owned()),
         _ => Err(format!("etcdutl ended with {}", output.status)),
     }
+}
+
+/// The cluster that this host archives. The location may hold others too.
+fn archived_cluster(settings: &BackupSettings) -> Option<ClusterId> {
+    let last_sent = std::fs::read_to_string(settings.directory.join(LAST_SENT)).ok()?;
+    Some(Name::parse(&last_sent)?.timeline().cluster_id)
 }
 
 fn free_bytes(path: &Path) -> Result<u64, String> {
