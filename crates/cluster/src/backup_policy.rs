@@ -7,7 +7,7 @@ use super::service::{self, MEMBER};
 use etcd_base::pb::etcdserverpb::{AuthRoleAddRequest, AuthRoleListRequest};
 use etcd_base::pb::inspectpb::BackupsRequest;
 use etcd_client::{Client, Error};
-use etcd_member::node::ENCRYPTION_ROLE;
+use etcd_core::auth::ENCRYPTION_ROLE;
 
 /// A running archiver reports every 5 s.
 const SILENCE_MILLISECONDS_MAX: u64 = 30_000;

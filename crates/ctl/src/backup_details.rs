@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use etcd_base::disk::{RealDisk, replace_file};
 use etcd_base::pb::archivepb::BackupDetails;
-pub use etcd_member::node::ENCRYPTION_ROLE;
 
 /// The file in the state directory that names the last log file that the archiver has uploaded.
 pub const LAST_SENT: &str = "queue/last-sent";

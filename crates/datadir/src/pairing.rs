@@ -1,19 +1,15 @@
 //! Checks that a database and a log belong together (ADR 43). Indexes and terms cannot show it: every cluster and every restore
 //! begins them anew.
 
-use std::io;
 use std::path::Path;
 
-use etcd_base::disk::{Access, Disk};
+use etcd_base::disk::Disk;
 use etcd_base::pb::raftpb::EntryType;
 use etcd_base::types::MemberId;
 use etcd_core::membership::{ConfigurationChange, Membership};
 use etcd_storage::store::Loaded;
 use etcd_storage::wal::{self, WalError};
 
-/// An empty file beside a log whose database has the restore ID. Earlier releases, which may lose that ID, delete a file of this
-/// name when they open the log, as an unused segment. They would reject a new field in its records.
-const MARKER: &str = "1.tmp";
 /// The term of a restored log with which no member has run.
 const RESTORED_TERM: u64 = 1;
 
@@ -24,18 +20,6 @@ pub enum Mismatch {
     Cluster,
     #[error("etcdutl snapshot restore has created one of them, but not the other")]
     Restore,
-}
-
-/// Records that the database of this log has its restore ID. That holds until the log is next opened for writing.
-pub fn require_restore_id(disk: &dyn Disk, wal_dir: &Path) -> io::Result<()> {
-    disk.open(&wal_dir.join(MARKER), Access::Replace)?;
-    disk.sync_dir(wal_dir)
-}
-
-pub(crate) fn requires_restore_id(disk: &dyn Disk, wal_dir: &Path) -> bool {
-    let file = disk.open(&wal_dir.join(MARKER), Access::Read);
-    // etcd preallocates its file of this name.
-    matches!(file.and_then(|it| it.size()), Ok(0))
 }
 
 /// Changes nothing. A log that is missing or corrupt is left for its reader to report.
@@ -60,9 +44,9 @@ fn compare(
         (Some(id), other) => Some(id) != other,
         (None, Some(id)) if id.is_of_snapshot() => {
             let applied = (database.applied_index, database.applied_term);
-            // Otherwise an earlier release may have omitted the ID.
+            // Otherwise an earlier release may have omitted the ID, or a crash has followed the creation of the database.
             database.cluster_id.is_some()
-                || requires_restore_id(disk, wal_dir)
+                || applied.0 > 0 && wal::requires_restore_id(disk, wal_dir)
                 || wal::salvage(disk, wal_dir, applied)?.log.hard_state.term == RESTORED_TERM
         }
         (None, _) => false,

@@ -64,6 +64,8 @@ impl Recovery<'_> {
             disable_auth: false,
         };
         member.write(&snapshot, || Ok(()), &disk)?;
+        // Unlike that of a restore, the log's term does not show that it is new.
+        wal::require_restore_id(&*disk, wal_dir, true)?;
         store::move_into_place(&*disk, member_dir)?;
         Ok(bumped.revision.map_or(revision, |it| it.main))
     }

@@ -20,10 +20,11 @@ use etcd_base::pb::archivepb::{
     ReportResponse,
 };
 use etcd_base::pb::etcdserverpb::ResponseHeader;
+use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_core::auth::{Auth, AuthError, Caller, Right};
 use etcd_core::machine::redact;
 use etcd_http::grpc::Context;
-use etcd_member::node::{ENCRYPTION_ROLE, LongRead, NodeHandle};
+use etcd_member::node::{LongRead, NodeHandle};
 use etcd_storage::wal::LogTailer;
 
 /// Size of the entries in one response, apart from the last.

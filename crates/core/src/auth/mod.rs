@@ -36,6 +36,9 @@ use etcd_base::pb::{authpb, lenient, names, schema};
 use etcd_storage::store::Bucket;
 use ranges::Ranges;
 
+/// While a role of this name exists, members stream their log only to archivers that encrypt (ADR 52).
+pub const ENCRYPTION_ROLE: &str = "etcd-backup:require-encryption";
+
 /// Name of the user and role with all permissions.
 pub const ROOT: &str = "root";
 

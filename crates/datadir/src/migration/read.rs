@@ -9,7 +9,6 @@ use super::Rejection;
 use super::members::{self, History, Lists};
 use super::snap_file;
 use super::v2_keys::V2Keys;
-use crate::pairing::requires_restore_id;
 use etcd_base::disk::{Access, Disk, DiskFile};
 use etcd_base::pb::raftpb::{ConfState, Entry};
 use etcd_base::types::RestoreId;
@@ -177,7 +176,11 @@ fn member(
     // `etcdutl snapshot save` applies the whole log. In earlier releases, it leaves no marker.
     let may_be_uncommitted = applied > commit.max(start.index)
         && (offline.is_some() || term_at(applied) == Some(database.term));
-    let doubt = if is_restored {
+    let doubt = if is_restored && !database.is_snapshot_file() {
+        Some(
+            "it may predate the restore of this cluster (if upstream etcd was the last to run on these files, remove 1.tmp from the WAL directory instead)",
+        )
+    } else if is_restored {
         // Indexes and terms begin again with a restore.
         Some("it may predate the restore of this cluster")
     } else if database.conf_state.as_ref().is_some_and(is_alone) {
@@ -188,7 +191,8 @@ fn member(
         may_be_uncommitted.then_some("it may include uncommitted writes")
     };
     let doubt = doubt.filter(|_| {
-        is_restored && requires_restore_id(log.disk, log.wal_dir) || database.is_snapshot_file()
+        is_restored && wal::requires_restore_id(log.disk, log.wal_dir)
+            || database.is_snapshot_file()
     });
     if is_placed && !is_log_behind && database.term > 0 && term_at(applied) != Some(database.term) {
         if applied <= commit || term_at(commit.max(start.index)) > Some(database.term) {

@@ -169,6 +169,7 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
         conf_state: Some(conf_state),
     };
     wal.rebase(&at, &hard_state, later)?;
+    wal::require_restore_id(&*disk, wal_dir, false)?;
     drop(wal);
     database.install()?;
     store::move_out_of_place(&*disk, member_dir)?;

@@ -53,7 +53,7 @@ mod witness_store;
 
 pub use admission::{CHEAP_WORK_MAX, Permit};
 pub use apply_level::APPLY_LEVEL_PATH;
-pub use backups::{BackupTable, ENCRYPTION_ROLE, RejectedReport};
+pub use backups::{BackupTable, RejectedReport};
 pub use disk_space::SpaceState;
 pub use drain::DRAIN_PATH;
 pub use error::{Diagnosis, Exclusion, Failure, NodeError, StartError};

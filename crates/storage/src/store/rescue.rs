@@ -135,7 +135,8 @@ impl Remains {
     /// The newest checkpoint in the file that has no lost page. Only the log can bring it up to date.
     pub fn earlier(&self) -> Result<Option<Self>, StoreError> {
         let earlier = Self::search(&self.pages)?;
-        Ok(earlier.filter(|it| it.loaded.restore_id == self.loaded.restore_id))
+        Ok(earlier
+            .filter(|it| self.has_lost_ids() || it.loaded.restore_id == self.loaded.restore_id))
     }
 
     fn search(pages: &Arc<Pages>) -> Result<Option<Self>, StoreError> {

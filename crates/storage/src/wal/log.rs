@@ -12,6 +12,7 @@ use super::reader::LogReader;
 use super::record::{self, Encoder};
 use super::repair;
 use super::replay::{Keep, Recovered, Replay};
+use super::restore_marker::{self, requires_restore_id};
 use super::scrub::{CorruptSegment, LogScrub};
 use super::segment::{self, Name, Segment, open_all};
 use super::{Metadata, Options, WalSnapshot};
@@ -20,8 +21,7 @@ use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::{ConfState, Entry, HardState};
 
 /// Names of incomplete segments; etcd also uses the second.
-/// That is also the marker of a restored log (ADR 43), which relies on being deleted when the log is opened.
-const TEMPORARY: [&str; 2] = ["0.tmp", "1.tmp"];
+const TEMPORARY: [&str; 2] = ["0.tmp", restore_marker::NAME];
 
 /// Distance between the last record and the end of the prepared space.
 const PREPARED_AHEAD_BYTES: u64 = 64 * 1024;
@@ -674,6 +674,9 @@ fn require_vacant(disk: &dyn Disk, dir: &Path) -> Result<(), WalError> {
 /// Deletes segments that were prepared but never used.
 fn remove_temporary(disk: &dyn Disk, dir: &Path) -> Result<(), WalError> {
     for path in TEMPORARY.map(|name| dir.join(name)) {
+        if path.ends_with(restore_marker::NAME) && requires_restore_id(disk, dir) {
+            continue;
+        }
         match disk.remove_file(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             removed => removed.map_err(io_error("remove", &path))?,

@@ -31,6 +31,7 @@ mod reader;
 mod record;
 mod repair;
 mod replay;
+mod restore_marker;
 mod scrub;
 mod segment;
 mod segment_reader;
@@ -46,6 +47,7 @@ pub use replay::{
     Decoded, Recovered, Salvaged, decode_segment, exists, last_snapshot, metadata, newest_snapshot,
     read, read_with_end, salvage, valid_snapshots,
 };
+pub use restore_marker::{require_restore_id, requires_restore_id};
 pub use scrub::{CorruptSegment, LogScrub};
 pub use segment::set_aside;
 pub use tailer::LogTailer;

@@ -7,8 +7,8 @@ use super::{Stream, TestMember, asked, run};
 use etcd_base::pb::archivepb::{BarrierRequest, BarrierResponse, FollowRequest, FollowResponse};
 use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::raftpb::Entry;
+use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_core::machine::{Command, Request};
-use etcd_member::node::ENCRYPTION_ROLE;
 
 const PATH: &str = "/archivepb.Archive/Follow";
 

@@ -23,9 +23,6 @@ use crate::node::settings::{Identity, Settings};
 use etcd_base::disk::RealDisk;
 pub use table::{BackupTable, RejectedReport};
 
-/// While a role of this name exists, members stream their log only to archivers that encrypt (ADR 52).
-pub const ENCRYPTION_ROLE: &str = "etcd-backup:require-encryption";
-
 /// Routine reports are saved at most this often, and a failed save is retried after it.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 

@@ -285,7 +285,7 @@ fn pair(
     store.set_owner(log.node_id, log.cluster_id, restore_id)?;
     // A member must start on a full disk too.
     if restore_id.is_some()
-        && let Err(error) = pairing::require_restore_id(disk, &settings.wal_dir)
+        && let Err(error) = wal::require_restore_id(disk, &settings.wal_dir, true)
     {
         tracing::warn!(path = %settings.wal_dir.display(), %error, "failed to mark the write-ahead log as restored");
     }

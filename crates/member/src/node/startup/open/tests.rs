@@ -44,6 +44,7 @@ impl Files {
         )
         .unwrap();
         wal.sync().unwrap();
+        wal::require_restore_id(&*self.0, &settings.wal_dir, false).unwrap();
         Store::set_aside(disk(), &settings.member_dir, ".old").unwrap();
         let mut store = Store::create(disk(), &settings.member_dir, 1 << 20).unwrap();
         store.write(&checkpoint).unwrap();
@@ -91,4 +92,31 @@ fn the_log_of_another_cluster_is_rejected_but_not_that_of_a_member_that_catches_
         files.assert_rejected("/joining", "/other", Mismatch::Cluster);
         files.start("/joining", "/joining").unwrap();
     }
+}
+
+#[test]
+fn the_marker_outlasts_a_failed_start_and_rejects_no_new_database() {
+    let files = Files(Arc::new(SimulatedDisk::new()));
+    files.create("/before", (1, 1), 0);
+    files.create("/restored", (1, 1), 7);
+    let (disk, restored) = (|| files.0.clone(), settings(Path::new("/restored")));
+    // As etcd leaves it when it cannot preallocate a segment.
+    files
+        .0
+        .open(
+            &restored.wal_dir.join("1.tmp"),
+            etcd_base::disk::Access::Replace,
+        )
+        .unwrap();
+    files.start("/restored", "/restored").unwrap();
+    Wal::open(
+        disk(),
+        &restored.wal_dir,
+        &WalSnapshot::default(),
+        restored.wal_options(),
+    )
+    .unwrap();
+    files.assert_rejected("/before", "/restored", Mismatch::Restore);
+    let mismatch = pairing::mismatch(&*files.0, &restored.wal_dir, &Loaded::default());
+    assert_eq!(mismatch.unwrap(), None);
 }
