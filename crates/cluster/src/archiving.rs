@@ -1,15 +1,16 @@
 //! `--backup-to`: a location is tested before it replaces the current one, and kept only if the archiver saves a snapshot there.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::api::{Api, deadline};
 use super::backup::{self, ARCHIVER, SETTINGS, TEMPORARY, TIMER};
 use super::host::{Host, Outcome};
 use super::plan::{Plan, Steps};
-use super::{data, restore_journal, revisions, service};
+use super::{data, revisions, service};
 use etcd_archive::{Catalog, Timeline, local};
 use etcd_base::pb::etcdserverpb::StatusRequest;
 use etcd_base::secrets::without_secrets;
@@ -24,6 +25,8 @@ use etcd_utl::BUMP_MARGIN;
 /// The journal entry with the [`EarlierBackups`], until the new settings have been proved.
 const JOURNAL: &str = "archive";
 const STATE_DIRECTORY: &str = "/var/lib/etcd-backup";
+/// A later upload is not the earlier archiver's.
+const SWITCH_MAX: Duration = Duration::from_secs(600);
 const LISTING_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) enum ArchivingHost<'a> {
@@ -54,6 +57,16 @@ struct EarlierBackups {
     settings: Vec<u8>,
     started: Vec<String>,
     is_enabled: bool,
+    replaced_at: SystemTime,
+}
+
+impl EarlierBackups {
+    /// Whether the archiver has gone on to work after the command was interrupted.
+    fn is_outdated(&self, host: &Host) -> bool {
+        let last_sent = host.path(STATE_DIRECTORY).join(LAST_SENT).metadata();
+        let sent = last_sent.and_then(|file| file.modified()).ok();
+        sent.and_then(|sent| sent.duration_since(self.replaced_at).ok()) > Some(SWITCH_MAX)
+    }
 }
 
 impl Archiving {
@@ -101,10 +114,14 @@ impl Archiving {
         let started = service::started(&[TIMER, ARCHIVER]).await?;
         let running = (differs && !started.is_empty()).then_some(EarlierBackups {
             settings: current,
+            replaced_at: SystemTime::now(),
             started: started.into_iter().map(str::to_owned).collect(),
             is_enabled: service::is_enabled(TIMER).await?,
         });
-        let earlier = host.read_journal(JOURNAL)?.or(running);
+        let interrupted = host.read_journal::<EarlierBackups>(JOURNAL)?;
+        let earlier = interrupted
+            .filter(|earlier| !earlier.is_outdated(host))
+            .or(running);
         Ok(Self {
             location,
             catalog,
@@ -128,15 +145,18 @@ impl Archiving {
             .await?
             .header
             .unwrap_or_default();
-        match foreign(catalog, Some(ClusterId(own.cluster_id))) {
-            Some(other) if own.revision < BUMP_MARGIN.max(other.highest_revision() + 1) => Err(format!(
+        if let Some(other) = foreign(catalog, Some(ClusterId(own.cluster_id)))
+            && (own.revision < BUMP_MARGIN.max(other.highest_revision().saturating_add(1))
+                || is_growing(host, location, other).await?)
+        {
+            return Err(format!(
                 "{} holds the archive of another cluster, {}: repeat this command with another location",
                 without_secrets(location),
                 other.id.cluster_id
             )
-            .into()),
-            _ => Ok(()),
+            .into());
         }
+        Ok(())
     }
 
     /// An archiver that resumes from its queue is ready without having reached the store.
@@ -223,6 +243,24 @@ fn foreign(catalog: &Catalog, own: Option<ClusterId>) -> Option<&Timeline> {
     timelines.rfind(|timeline| !is_own && !timeline.snapshots.is_empty())
 }
 
+/// A restored copy must not take over the archive of the running original. Even an idle cluster keeps adding files.
+async fn is_growing(host: &Host, location: &str, timeline: &Timeline) -> Outcome<bool> {
+    let variables = config::variables(&host.backup_settings(location)?)?;
+    let now = Timestamp::now();
+    let age = now.duration_since(timeline.ends().unwrap_or_default().min(now));
+    let deadline = Instant::now() + ARCHIVER_LAG_MAX.saturating_sub(age.unsigned_abs());
+    loop {
+        let catalog = backup::catalog(location, &variables, host.timeout()).await?;
+        let has_grown = catalog.timeline(timeline.id).and_then(Timeline::ends) > timeline.ends();
+        if has_grown || Instant::now() >= deadline {
+            return Ok(has_grown);
+        }
+        host.report
+            .waiting("to confirm that no other cluster archives there".to_owned());
+        tokio::time::sleep(2 * LISTING_INTERVAL).await;
+    }
+}
+
 /// Fails if the location belongs to another cluster, whose restores would then be ambiguous.
 async fn check_owner(
     host: &Host,
@@ -241,12 +279,7 @@ async fn check_owner(
     };
     let own = own.unwrap_or_default();
     let (family, ends) = (catalog.family(newest.id), newest.ends().unwrap_or_default());
-    let restored =
-        restore_journal::completed(host)?.map_or_else(etcd_pki::now, |restore| restore.time);
-    // A copy for a test must not take over the archive of the running original.
-    let has_ended =
-        ends.as_second() <= restored.saturating_add_unsigned(ARCHIVER_LAG_MAX.as_secs());
-    if has_ended && own.restore_id.is_some_and(RestoreId::is_of_snapshot) {
+    if own.restore_id.is_some_and(RestoreId::is_of_snapshot) {
         let origin = own.origin.map(|origin| origin.cluster_id);
         let highest = family.iter().copied().map(Timeline::highest_revision).max();
         if family
@@ -257,7 +290,15 @@ async fn check_owner(
                 .map(|member| member.revision)
                 > highest
         {
-            return Ok(());
+            if !is_growing(host, location, newest).await? {
+                return Ok(());
+            }
+            return Err(format!(
+                "another cluster, {}, is still archiving to {}: use another location",
+                newest.id.cluster_id,
+                without_secrets(location)
+            )
+            .into());
         }
     }
     let location = without_secrets(location);

@@ -124,7 +124,7 @@ impl Host {
         Ok(config::variables(&file).map_err(|reason| format!("read {SETTINGS}: {reason}"))?)
     }
 
-    fn backup_setting(&self, wanted: &str) -> Outcome<Option<String>> {
+    pub(super) fn backup_setting(&self, wanted: &str) -> Outcome<Option<String>> {
         let last = self
             .backup_variables()?
             .into_iter()

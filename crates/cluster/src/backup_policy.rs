@@ -8,6 +8,7 @@ use etcd_base::pb::etcdserverpb::{AuthRoleAddRequest, AuthRoleListRequest};
 use etcd_base::pb::inspectpb::BackupsRequest;
 use etcd_client::{Client, Error};
 use etcd_core::auth::ENCRYPTION_ROLE;
+use etcd_ctl::archive_keys::IDENTITY_VARIABLE;
 
 /// A running archiver reports every 5 s.
 const SILENCE_MILLISECONDS_MAX: u64 = 30_000;
@@ -56,6 +57,22 @@ impl Host {
         Ok(earlier.is_some())
     }
 
+    /// A restore brings the requirement of its data, whatever the host's keys are.
+    pub(super) async fn compare_encryption(&self) -> Outcome {
+        if self.backup_location()?.is_none() {
+            return Ok(());
+        }
+        match (self.is_encryption_required().await?, self.backup_setting(IDENTITY_VARIABLE)?) {
+            (true, None) => self.report.note(format!(
+                "THIS HOST'S BACKUPS HAVE STOPPED, because the restored data requires encryption: run etcd cluster init with a new \
+                 --backup-to and --backup-recipient, or etcdctl role delete {ENCRYPTION_ROLE}"
+            )),
+            (false, Some(_)) => self.report.note(format!("the restored data does not require encrypted backups: run etcdctl role add {ENCRYPTION_ROLE}")),
+            _ => {}
+        }
+        Ok(())
+    }
+
     /// Fails if the members would refuse an archiver that does not encrypt, as after the restore of an encrypted archive.
     pub(super) async fn check_unencrypted_allowed(&self) -> Outcome {
         if self.is_encryption_required().await? {
@@ -71,6 +88,17 @@ impl Steps<'_> {
     pub(super) fn require_encryption(&mut self) {
         let host = self.host;
         let add = async |client: &Client| {
+            let reports = client
+                .backups(BackupsRequest::default(), deadline())
+                .await?
+                .backups;
+            let mut details = reports
+                .iter()
+                .filter(|report| !report.is_snapshot_only)
+                .flat_map(|report| &report.details);
+            if !details.any(|details| details.is_encrypted) {
+                return Err(Error::Local("none reports that it encrypts; etcdctl and the running member must be of this release".to_owned()));
+            }
             if !has_role(client).await? {
                 let name = ENCRYPTION_ROLE.to_owned();
                 client
@@ -81,7 +109,7 @@ impl Steps<'_> {
         };
         self.change("make the members refuse archivers that do not encrypt", async move {
             let state = host.store.state()?;
-            Api::new(host, &state).call("for a quorum", add).await?;
+            Api::new(host, &state).call("for an archiver", add).await?;
             if state.registry.current_hosts().count() > 1 {
                 host.report.note("on every other host that archives, run etcd cluster init --backup-to with this location; etcd cluster status lists them");
             }

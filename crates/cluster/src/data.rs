@@ -98,7 +98,14 @@ pub(super) fn has_files(directory: &Path) -> bool {
 
 pub(super) fn is_mount_point(directory: &Path) -> bool {
     let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
+    // A bind mount may have the device of its parent.
+    let mounts = procfs::process::Process::myself().and_then(|process| process.mountinfo());
     device(directory).is_some_and(|own| Some(own) != directory.parent().and_then(device))
+        || mounts.is_ok_and(|mounts| {
+            mounts
+                .into_iter()
+                .any(|mount| mount.mount_point == directory)
+        })
 }
 
 /// A place on the same file system as a directory: next to it, or inside a mount point.

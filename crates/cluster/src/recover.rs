@@ -43,6 +43,8 @@ struct Progress {
     phase: Phase,
     /// Index and term of the last entry that the new data includes.
     last_entry: (u64, u64),
+    /// What an abandoned restore has stopped.
+    units: Vec<String>,
 }
 
 pub(super) struct RecoverPlan {
@@ -76,7 +78,7 @@ pub(super) async fn plan(host: &Host, omit_damaged: bool) -> Outcome<RecoverPlan
         Phase::Begun => false,
         // While the old data is in place, its member may have run again.
         Phase::Staged => is_staged && !has_data,
-        Phase::Vacated => is_staged || has_data && !has_others,
+        Phase::Vacated => !has_others && (is_staged || has_data),
     };
     let (progress, copy) = match host.read_journal::<Progress>(JOURNAL)? {
         Some(progress) if is_resumable(&progress) => (Some(progress), None),
@@ -151,7 +153,7 @@ impl Plan for RecoverPlan {
         }
         steps.start_member();
         steps.wait_for(MEMBER);
-        steps.resume(&restore_journal::stopped_units(host)?);
+        steps.resume(&progress.units);
         steps.note(
             "writes that had not reached this member are lost, so the revision is raised and watchers reload. The old members must never \
              run with their data again, or they form a second cluster: run etcd cluster leave --force on any that returns",
@@ -182,6 +184,8 @@ async fn plan_copy(
     let own = own
         .ok_or("this member has been removed, or never finished joining: recover on another one")?;
     let others = others(stored);
+    let mut units = restore_journal::stopped_units(host)?;
+    units.extend(earlier.iter().flat_map(|earlier| earlier.units.clone()));
     // The checks of an abandoned recovery only hold while the member has not run since.
     let is_down = service::is_down(MEMBER).await?;
     let earlier = earlier.filter(|it| {
@@ -211,6 +215,7 @@ async fn plan_copy(
         lost: others.iter().map(|it| it.id).collect(),
         peer_urls: own.peer_urls.clone(),
         phase: Phase::Begun,
+        units,
         last_entry: stored.last_entry,
     };
     if earlier.is_some_and(|it| it.phase == Phase::Staged) && is_staged(config) {

@@ -60,8 +60,8 @@ pub(super) async fn plan(host: &Host, options: Restore) -> Outcome<RestorePlan> 
     // The report says what is done.
     etcd_ctl::log::disable();
     let source = RestoreSource::new(host, &options)?;
-    data::check_movable(&config)?;
     if options.prepare {
+        data::check_movable(&config)?;
         source.check_readable(host, &config).await?;
         return Ok(RestorePlan::Prepare);
     }
@@ -136,6 +136,9 @@ async fn decide(
                 time_text(earlier.time)
             ).into());
         }
+        if earlier.is_short() {
+            host.report.note("that restore ended before its target. If the archive has been completed since, pass --again");
+        }
         Ok((earlier.clone(), Work::Repetition { units, has_token }))
     };
     // The command that this member has printed names the state in its own way.
@@ -161,14 +164,19 @@ async fn decide(
         }
     }
     let member = revisions::of_member(host, config).await?;
-    let found = source.find(host, config, member.as_ref()).await?;
+    let details = completed.iter().flat_map(|earlier| &earlier.details);
+    let mut predecessors: Vec<_> = details
+        .flat_map(|details| details.predecessors.clone())
+        .collect();
+    let found = source
+        .find(host, config, member.as_ref(), &predecessors)
+        .await?;
+    predecessors.extend(own_id.map(|id| id.0));
     let has_state = |earlier: &&Progress| {
-        earlier.details.as_ref().is_some_and(|details| {
-            details.state == found.state
-                && details
-                    .shortfall
-                    .is_none_or(|end| end == *found.revisions.end())
-        })
+        earlier
+            .details
+            .as_ref()
+            .is_some_and(|details| details.state == found.state)
     };
     if let Some(earlier) = repeated.filter(has_state) {
         return repetition(earlier, units).await;
@@ -209,7 +217,8 @@ async fn decide(
             state: found.state.clone(),
             bump_revision: options.bump_revision,
             again: options.again,
-            shortfall: None,
+            is_short: false,
+            predecessors,
             last_entry: None,
         }),
         previous: completed.map(|earlier| {
@@ -220,6 +229,7 @@ async fn decide(
         }),
     };
     own_member(config, &progress)?;
+    data::check_movable(config)?;
     // Raft's safety depends on a member never forgetting its votes and entries.
     if Some(id_of(&progress)?) == own_id || journal::tokens(host)?.contains(&progress.token) {
         return Err("this member has already taken part in that restore, and cannot go back to its start: replace it with etcd \
@@ -253,11 +263,7 @@ fn has_options_of(options: &Restore, earlier: &Progress) -> bool {
         .details
         .as_ref()
         .and_then(|details| details.bump_revision);
-    let is_exact = earlier
-        .details
-        .as_ref()
-        .is_none_or(|details| details.shortfall.is_none());
-    token.map_or(is_exact || options.accept_earlier, |token| {
+    token.map_or(!earlier.is_short() || options.accept_earlier, |token| {
         *token == earlier.token
     }) && options
         .initial_cluster
@@ -279,9 +285,12 @@ async fn is_resumable(config: &Config, earlier: &Progress, is_installed: bool) -
         Phase::Staged => {
             is_staged(config)
                 && service::is_down(MEMBER).await?
-                && data::last_entry(config).is_none_or(|last| Some(last) == staged_after)
+                && data::last_entry(config) == staged_after
         }
-        Phase::Vacated => is_installed || is_staged(config),
+        Phase::Vacated => {
+            let is_put_back = matches!(data::stored(config), Ok(Some(stored)) if !stored.is_unused);
+            is_installed || is_staged(config) && !is_put_back
+        }
     })
 }
 
@@ -467,27 +476,21 @@ async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outco
     if members.len() == 1 || !progress.is_first && running(&members).await.len() > members.len() / 2
     {
         host.wait_for(MEMBER).await?;
-        warn_if_open(host, config).await?;
-        if host.has_archive_key()?
-            && host
-                .is_encryption_required()
-                .await
-                .is_ok_and(|is_required| !is_required)
-        {
-            host.report.note("the restored data does not require encrypted backups: repeat etcd cluster init with --backup-recipient");
-        }
+        warn_of_restored_rules(host, config).await?;
     }
     Ok(())
 }
 
-async fn warn_if_open(host: &Host, config: &Config) -> Outcome {
+async fn warn_of_restored_rules(host: &Host, config: &Config) -> Outcome {
     if let Some(state) = host
         .store
         .load()?
         .filter(|it| host.is_configured(config) && it.own().is_ok())
-        && !Api::new(host, &state).is_auth_enabled().await?
     {
-        host.report.note("the restored data has authentication disabled, so every certificate has full access: enable it with etcd cluster init");
+        if !Api::new(host, &state).is_auth_enabled().await? {
+            host.report.note("the restored data has authentication disabled, so every certificate has full access: enable it with etcd cluster init");
+        }
+        host.compare_encryption().await?;
     }
     Ok(())
 }

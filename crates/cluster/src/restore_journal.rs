@@ -49,8 +49,10 @@ pub(super) struct Details {
     pub(super) state: RestoredState,
     pub(super) bump_revision: Option<u64>,
     pub(super) again: bool,
-    /// If an earlier state was accepted: the highest revision that the source had.
-    pub(super) shortfall: Option<i64>,
+    /// Whether an earlier state was accepted.
+    pub(super) is_short: bool,
+    /// The IDs of the clusters that this restore and those before it have replaced.
+    pub(super) predecessors: Vec<u64>,
     /// Index and term of the old data's last entry when the restored data was staged.
     pub(super) last_entry: Option<(u64, u64)>,
 }
@@ -72,6 +74,12 @@ pub(super) enum Point {
 }
 
 impl Progress {
+    pub(super) fn is_short(&self) -> bool {
+        self.details
+            .as_ref()
+            .is_some_and(|details| details.is_short)
+    }
+
     /// The last restore that has replaced the data: this one, or the one before it.
     pub(super) fn completed(self) -> Option<Self> {
         if self.phase >= Phase::Vacated {

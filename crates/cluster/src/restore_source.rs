@@ -43,12 +43,12 @@ pub(super) struct FoundState {
     pub(super) revisions: RangeInclusive<i64>,
     /// The size of the snapshot, if it is known.
     pub(super) bytes: Option<u64>,
-    /// The cluster in this host's own archive, if the latest state is restored from that.
+    /// The archived cluster, if it is in this host's own archive, or a restore here has replaced it.
     predecessor: Option<ClusterId>,
 }
 
 impl FoundState {
-    /// A restored member continues its host's archive even if it was restored from elsewhere, so its writes are later ones.
+    /// A restored member succeeds that cluster even if it was restored from elsewhere, so its writes are later ones.
     pub(super) fn as_successor(&self, member: MemberRevision) -> MemberRevision {
         let predecessor = self.predecessor.filter(|_| member.revision >= BUMP_MARGIN);
         MemberRevision {
@@ -135,6 +135,7 @@ impl RestoreSource {
         host: &Host,
         config: &Config,
         member: Option<&MemberRevision>,
+        predecessors: &[u64],
     ) -> Outcome<FoundState> {
         let (location, wanted) = match &self.point {
             RestorePoint::File(path) => return self.find_file(host, config, path),
@@ -144,10 +145,11 @@ impl RestoreSource {
             .backup_location()?
             .is_some_and(|own| Path::new(&own) == Path::new(location));
         let has_archiver = is_own && service::is_started(ARCHIVER).await?;
+        let is_predecessor = |id: ClusterId| is_own || predecessors.contains(&id.0);
         let began = Instant::now();
         loop {
             let archive = self.open(host, location).await?;
-            let error = match find_archived(&archive, wanted, member, is_own).await {
+            let error = match find_archived(&archive, wanted, member, is_predecessor).await {
                 Err(RecoveryError::NotCovered(error)) => error,
                 found => return Ok(found?),
             };
@@ -201,7 +203,7 @@ async fn find_archived(
     archive: &Archive,
     wanted: &RecoveryOptions,
     member: Option<&MemberRevision>,
-    is_own: bool,
+    is_predecessor: impl Fn(ClusterId) -> bool,
 ) -> Result<FoundState, RecoveryError> {
     let Coverage {
         timeline,
@@ -222,7 +224,7 @@ async fn find_archived(
         },
         revisions,
         bytes: snapshot.proof.map(|(_, bytes)| bytes),
-        predecessor: is_own.then_some(cluster_id),
+        predecessor: is_predecessor(cluster_id).then_some(cluster_id),
     };
     let selector = wanted.selector.as_deref();
     if let (Some(member), None) = (member, selector) {

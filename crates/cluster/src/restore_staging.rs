@@ -1,5 +1,7 @@
 //! Chooses the revision of a restore, and creates its data next to the old.
 
+use std::ops::RangeInclusive;
+
 use nix::sys::statvfs::statvfs;
 
 use super::arguments::Restore;
@@ -44,7 +46,7 @@ impl Staging {
             None if follows_unfinished => 0,
             None => revisions::recorded(host)?.unwrap_or(0),
         };
-        check_bump(&options, &found, seen)?;
+        check_bump(&options, &found.revisions, seen)?;
         if options.bump_revision.is_none() {
             seen = seen.max(revisions::of_history(host, config).await?);
         }
@@ -98,7 +100,6 @@ impl Staging {
             .flatten()
             .or(self.member.clone());
         let served = member.as_ref().map_or(0, |member| member.revision);
-        check_bump(options, &self.found, served)?;
         let restored = restore(RestoreOptions {
             point: self.source.point.clone(),
             keys: self.source.keys.clone(),
@@ -135,17 +136,15 @@ impl Staging {
             ));
             host.report.field("recovery_point", time.to_string());
         }
-        let revision = restored
+        let unbumped = restored
             .recovered
             .map_or(*self.found.revisions.end(), |(revision, _)| revision);
-        let revision = revision.saturating_add_unsigned(restored.revision_bump);
+        let revision = unbumped.saturating_add_unsigned(restored.revision_bump);
+        check_bump(options, &(unbumped..=unbumped), self.seen.max(served))?;
         revisions::record(host, revision.max(self.seen))?;
         if let Some(details) = &mut progress.details {
             details.last_entry = data::last_entry(config);
-            details.shortfall = restored
-                .shortfall
-                .is_some()
-                .then_some(*self.found.revisions.end());
+            details.is_short = restored.shortfall.is_some();
         }
         if !progress.is_first || restored.others.is_empty() {
             return Ok(progress);
@@ -182,11 +181,11 @@ fn check_space(config: &Config, found: &FoundState) -> Outcome {
 }
 
 /// Fails if `--bump-revision` leads to revisions that this host's member has served.
-fn check_bump(options: &Restore, found: &FoundState, seen: i64) -> Outcome {
+fn check_bump(options: &Restore, revisions: &RangeInclusive<i64>, seen: i64) -> Outcome {
     let Some(amount) = options.bump_revision.filter(|amount| *amount > 0) else {
         return Ok(());
     };
-    let highest = found.revisions.end().checked_add_unsigned(amount);
+    let highest = revisions.end().checked_add_unsigned(amount);
     let highest = highest.ok_or("--bump-revision is too large")?;
     if options.initial_cluster_token.is_none() {
         if highest > seen {
@@ -199,7 +198,7 @@ fn check_bump(options: &Restore, found: &FoundState, seen: i64) -> Outcome {
     }
     // The first member chooses a multiple. A member that has begun the same restore by mistake has it too, without any write.
     let chosen = highest - highest % BUMP_MARGIN;
-    let is_automatic = chosen >= found.revisions.start().saturating_add_unsigned(amount);
+    let is_automatic = chosen >= revisions.start().saturating_add_unsigned(amount);
     let chosen = if is_automatic { chosen } else { highest };
     if seen > chosen {
         return Err(format!(

@@ -110,12 +110,14 @@ fn a_location_stays_with_its_cluster() {
         text(&joined)
     );
 
-    // A copy for a test continues the archive while the original's archiver is down.
+    // A copy for a test can only continue the archive while the original's archiver is down.
     put(&a, "original");
-    a.systemctl("stop etcd-backup.service");
     let file = path(&a, "snapshot.db");
     a.etcdctl(&format!("snapshot save {file}"));
     b.etcd(&format!("cluster restore {file}"));
-    b.etcd(&format!("{INIT} {}", backup_to(&b, "a")));
+    let init = format!("{INIT} {}", backup_to(&b, "a"));
+    b.rejects(&init, "is still archiving");
+    a.systemctl("stop etcd-backup.service");
+    b.etcd(&init);
     a.rejects("cluster restore", "several clusters");
 }
