@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use nix::unistd::{Gid, Group, Uid, User, geteuid, initgroups, setgid, setuid};
+use nix::unistd::{Gid, Group, Uid, User, geteuid, getgrouplist, setgid, setgroups, setuid};
 
 use super::peer_check::{PeerCheck, peer_urls};
 use super::running_unit::RunningUnit;
@@ -205,7 +205,11 @@ async fn startup_errors(
     step(listeners::peer_tls(&config).map(|tls| listener = tls));
     step(listeners::client_tls(&config).map(drop));
     config.member.data_dir = data_dir;
-    port_check::errors(&config, running)
+    let is_privileged = check
+        .unit
+        .as_ref()
+        .is_some_and(Unit::can_bind_privileged_ports);
+    port_check::errors(&config, running, is_privileged)
         .into_iter()
         .map(Err)
         .for_each(&mut step);
@@ -252,12 +256,18 @@ async fn cluster(
     Ok(())
 }
 
-/// Switches to the user and group of a unit, whose permissions decide what a member can read.
+/// Switches to the user and groups of a unit, whose permissions decide what a member can read.
 fn become_user(unit: &Unit) -> Result<(), Problem> {
-    let (user, group) = (unit.user.as_str(), unit.group.as_str());
-    let known = match user {
-        "" => User::from_uid(Uid::from_raw(0)),
-        name => User::from_name(name),
+    // The user exists only while the unit runs, and reaches its state directory only inside the sandbox.
+    if unit.has_dynamic_user {
+        let text = "files, ports and data are not checked: the unit has DynamicUser=yes";
+        return Err(Problem::warning(text.to_owned()));
+    }
+    let user = unit.user.as_str();
+    let known = match user.parse() {
+        Ok(id) => User::from_uid(Uid::from_raw(id)),
+        Err(_) if user.is_empty() => User::from_uid(Uid::from_raw(0)),
+        Err(_) => User::from_name(user),
     };
     let missing = |what: &str, name: &str| {
         let text = format!("the unit's {what} {name} does not exist");
@@ -271,16 +281,24 @@ fn become_user(unit: &Unit) -> Result<(), Problem> {
     if known.uid == geteuid() {
         return Ok(());
     }
-    let gid = match group {
-        "" => known.gid,
-        name => {
-            let group = Group::from_name(name).ok().flatten();
-            group.ok_or_else(|| missing("group", name))?.gid
-        }
+    let find_group = |name: &String| {
+        let group = match name.parse() {
+            Ok(id) => Group::from_gid(Gid::from_raw(id)),
+            Err(_) => Group::from_name(name),
+        };
+        let gid = group.ok().flatten().map(|group| group.gid);
+        gid.ok_or_else(|| missing("group", name))
     };
+    let gid = if unit.group.is_empty() {
+        known.gid
+    } else {
+        find_group(&unit.group)?
+    };
+    let supplementary = unit.supplementary_groups.iter().map(find_group);
+    let supplementary = supplementary.collect::<Result<Vec<_>, _>>()?;
     let change = |gid: Gid| -> nix::Result<()> {
         let name = CString::new(known.name.as_str()).unwrap_or_default();
-        initgroups(&name, gid)?;
+        setgroups(&[getgrouplist(&name, gid)?, supplementary].concat())?;
         setgid(gid)?;
         setuid(known.uid)
     };

@@ -1,7 +1,8 @@
 //! Whether a member could listen on its URLs once the running member has stopped.
 //!
 //! Addresses are bound as in a start. For those that the running member or its socket unit holds, the result is predicted:
-//! binding them would fail, or with `SO_REUSEPORT` take connections away from the member.
+//! binding them would fail, or with `SO_REUSEPORT` take connections away from the member. So it is for privileged
+//! ports if the unit has the capability for them, which this process loses when it changes its user.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,8 +21,10 @@ use etcd_datadir::migration::{self, Rejection};
 use etcd_http::listener;
 use etcd_platform::net::{Address, Url};
 
+const PRIVILEGED_PORTS: std::ops::Range<u16> = 1..1024;
+
 /// The errors with which a start would fail to listen.
-pub(super) fn errors(config: &Config, unit: &RunningUnit) -> Vec<Stop> {
+pub(super) fn errors(config: &Config, unit: &RunningUnit, is_privileged: bool) -> Vec<Stop> {
     let (wanted, held) = (wanted(config), held(config, unit));
     let mut errors = Vec::new();
     let mut rest = config.clone();
@@ -43,11 +46,13 @@ pub(super) fn errors(config: &Config, unit: &RunningUnit) -> Vec<Stop> {
                 is_client && unit.activated.iter().any(|it| dual_stack(*it) == socket);
             let holders = || held.iter().filter(|it| overlap(it.address, socket));
             let is_released = holders().next().is_some() && holders().all(|it| it.is_released);
-            if !is_inherited && !is_released {
+            let uses_capability = is_privileged && PRIVILEGED_PORTS.contains(&socket.port());
+            if !is_inherited && !is_released && !uses_capability {
                 return true;
             }
             let is_repeated = wanted.iter().filter(|it| overlap(**it, socket)).count() > 1;
-            let error = if is_repeated && !config.listen.reuse_port {
+            let is_taken = !is_inherited && holders().any(|it| !it.is_released);
+            let error = if (is_repeated || is_taken) && !config.listen.reuse_port {
                 Some(io::Error::from_raw_os_error(libc::EADDRINUSE))
             } else if is_inherited {
                 None

@@ -48,3 +48,50 @@ fn adding_a_member_again_fails_with_the_error_of_the_server() {
     let line = format!("member add m --peer-urls=http://{}", member.peer_endpoint);
     etcdctl(&member, line.as_bytes(), b"", "Peer URLs already exists");
 }
+
+/// Runs a script in an empty directory. `save` saves a snapshot, through the command in `$wrapper` if that is set.
+fn with_save(member: &Member, script: &str) {
+    let directory = tempfile::tempdir().expect("directory");
+    let save = r#"save() { $wrapper "$0" --dial-timeout=60s snapshot save "$@"; }"#;
+    let output = Command::new("sh")
+        .args(["-exc", &format!("{save}\n{script}")])
+        .arg(env!("CARGO_BIN_EXE_etcdctl"))
+        .env("ETCDCTL_ENDPOINTS", &member.endpoint)
+        .current_dir(&directory)
+        .output()
+        .expect("sh");
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn a_snapshot_is_not_mixed_with_the_log() {
+    let script = "save /dev/stdout >file 2>&1 && exit 1
+        grep 'receives the log' file
+        save /dev/stdout 2>&1 | grep 'receives the log'
+        save /dev/stderr 2>&1 >/dev/null | grep 'receives the log'
+        save /dev/stdout >/dev/null 2>&1";
+    with_save(&Member::start(&[]), script);
+}
+
+#[test]
+fn a_descriptor_keeps_its_content_until_a_snapshot_arrives() {
+    let script = "seq 200000 >file
+        save /dev/fd/3 --command-timeout=1ns 3>>file && exit 1
+        grep -x 200000 file
+        save /dev/fd/3 3>>file
+        ! grep -x 200000 file";
+    with_save(&Member::start(&[]), script);
+}
+
+#[test]
+fn a_snapshot_is_saved_beside_an_unwritable_part_in_a_write_only_directory() {
+    let script = r#"[ "$(id -u)" != 0 ] || wrapper='setpriv --inh-caps=-all --bounding-set=-all'
+        echo other >db.part
+        chmod 400 db.part
+        chmod 300 .
+        save db
+        chmod 700 .
+        grep other db.part
+        [ "$(echo *)" = 'db db.part' ]"#;
+    with_save(&Member::start(&[]), script);
+}

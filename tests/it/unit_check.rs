@@ -1,15 +1,22 @@
-//! `etcd config check --unit` while the member or its socket unit is running.
+//! `etcd config check --unit`: the unit's credentials, and a member or socket unit that is running.
 
 use std::fs;
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use crate::member::{Member, free_port};
+use crate::skip::skip;
 
 const IN_USE: &str = "address already in use";
 
 /// Checks a unit whose properties are given as shell assignments. Expects the error, or success if that is empty.
 fn check(properties: &str, client: &str, flags: &str, error: &str) -> String {
+    check_with("", properties, client, flags, error)
+}
+
+/// The same, with more lines in the unit.
+fn check_with(lines: &str, properties: &str, client: &str, flags: &str, error: &str) -> String {
     let directory = tempfile::tempdir().expect("directory");
     let directory = directory.path();
     let peer = format!("http://127.0.0.1:{}", free_port());
@@ -17,7 +24,7 @@ fn check(properties: &str, client: &str, flags: &str, error: &str) -> String {
     let unit = format!(
         "[Service]\nUser={}\nExecStart=/usr/bin/etcd --data-dir=typo --listen-client-urls=http://{client} \
          --advertise-client-urls={peer} --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
-         --initial-cluster=default={peer} {flags}\n",
+         --initial-cluster=default={peer} {flags}\n{lines}\n",
         user.expect("users").expect("user").name,
     );
     fs::write(directory.join("m@.service"), unit).expect("unit");
@@ -36,7 +43,7 @@ fn check(properties: &str, client: &str, flags: &str, error: &str) -> String {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
         output.status.success() == error.is_empty() && text.contains(error),
-        "{properties}, {client} {flags}: {output:?}"
+        "{lines} {properties}, {client} {flags}: {output:?}"
     );
     text
 }
@@ -96,4 +103,42 @@ fn a_running_member_is_recognized_by_its_data_or_its_process() {
     // Another instance runs as the same user.
     let (_socket, at) = listen("127.0.0.1");
     check(&main, &at("127.0.0.1"), &flag, IN_USE);
+}
+
+#[test]
+fn the_check_has_the_credentials_of_the_unit() {
+    let client = format!("127.0.0.1:{}", free_port());
+    let text = check_with("User=etcd-dynamic\nDynamicUser=yes", "", &client, "", "");
+    assert!(text.contains("not checked"), "{text}");
+    if !nix::unistd::geteuid().is_root() {
+        return skip("config check as another user", "run the tests as root");
+    }
+    let data = tempfile::tempdir_in("/tmp").expect("directory");
+    fs::set_permissions(&data, fs::Permissions::from_mode(0o770)).expect("mode");
+    let flag = format!("--data-dir={}/data", data.path().display());
+    let run = |lines: &str, client: &str, error: &str| {
+        let lines = format!("User=65534\nGroup=65534\nSupplementaryGroups=0\n{lines}");
+        check_with(&lines, "", client, &flag, error);
+    };
+    run("", &client, "");
+    run("SupplementaryGroups=", &client, "denied");
+
+    let socket = (443..1024).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok());
+    let socket = socket.expect("privileged port");
+    let client = socket.local_addr().expect("address").to_string();
+    let ambient = "AmbientCapabilities=CAP_NET_BIND_SERVICE";
+    run(ambient, &client, IN_USE);
+    drop(socket);
+    run(ambient, &client, "");
+    // Containers often have no privileged ports.
+    let start = fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start");
+    if start.is_ok_and(|start| start.trim() == "1024") {
+        for line in [
+            "AmbientCapabilities=",
+            "CapabilityBoundingSet=",
+            "PrivateUsers=yes",
+        ] {
+            run(&format!("{ambient}\n{line}"), &client, "denied");
+        }
+    }
 }

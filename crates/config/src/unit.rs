@@ -33,6 +33,9 @@ pub struct Unit {
     pub stem: String,
     pub user: String,
     pub group: String,
+    pub supplementary_groups: Vec<String>,
+    /// `DynamicUser=`
+    pub has_dynamic_user: bool,
     /// The directory from which relative paths are resolved.
     pub working_directory: Option<PathBuf>,
     /// Directories below `/var/lib` that systemd creates for the user.
@@ -45,6 +48,12 @@ pub struct Unit {
     files: Vec<(PathBuf, bool)>,
     /// The program and its arguments, with variables.
     command: Vec<String>,
+    /// Whether `AmbientCapabilities=` has [`BIND_CAPABILITY`], if it is set.
+    ambient_set_binds: Option<bool>,
+    /// The same for `CapabilityBoundingSet=`.
+    bounding_set_binds: Option<bool>,
+    /// `PrivateUsers=`, with which capabilities do not apply to the host's network.
+    has_private_users: bool,
     /// `ProtectHome=`
     hides_homes: bool,
     /// `ProtectSystem=strict`
@@ -55,6 +64,8 @@ pub struct Unit {
     secret_file: Option<PathBuf>,
 }
 
+/// The capability to listen on privileged ports.
+const BIND_CAPABILITY: &str = "CAP_NET_BIND_SERVICE";
 /// Directories that `ProtectHome=` hides.
 const HOMES: [&str; 3] = ["/home", "/root", "/run/user"];
 /// Directories that `ProtectSystem=strict` leaves writable.
@@ -142,6 +153,13 @@ impl Unit {
                 "ExecStart" => self.command = words().collect(),
                 "User" => self.user = names.expand(value),
                 "Group" => self.group = names.expand(value),
+                "SupplementaryGroups" if value.is_empty() => self.supplementary_groups.clear(),
+                "SupplementaryGroups" => self.supplementary_groups.extend(words()),
+                "DynamicUser" => self.has_dynamic_user = is_enabled(value),
+                "PrivateUsers" => self.has_private_users = is_enabled(value),
+                "AmbientCapabilities" if value.is_empty() => self.ambient_set_binds = None,
+                "AmbientCapabilities" => merge_capabilities(&mut self.ambient_set_binds, value),
+                "CapabilityBoundingSet" => merge_capabilities(&mut self.bounding_set_binds, value),
                 "ProtectHome" => {
                     self.hides_homes = !matches!(value, "no" | "false" | "0" | "read-only")
                 }
@@ -174,6 +192,13 @@ impl Unit {
                 _ => {}
             }
         }
+    }
+
+    /// Whether the service can listen on privileged ports even if its user cannot.
+    pub fn can_bind_privileged_ports(&self) -> bool {
+        self.ambient_set_binds == Some(true)
+            && self.bounding_set_binds != Some(false)
+            && !self.has_private_users
     }
 
     /// Whether the service cannot see a path.
@@ -266,6 +291,23 @@ impl Unit {
                 .flat_map(|word| expand_variables(word, variables))
                 .collect()
         })
+    }
+}
+
+fn is_enabled(value: &str) -> bool {
+    !["", "0", "no", "n", "false", "f", "off"].contains(&value.to_lowercase().as_str())
+}
+
+/// Updates whether a set has [`BIND_CAPABILITY`]. `~` inverts a list, and an empty list resets the set.
+fn merge_capabilities(binds: &mut Option<bool>, value: &str) {
+    let (is_inverted, list) = (value.starts_with('~'), words(value.trim_start_matches('~')));
+    if list
+        .iter()
+        .any(|it| it.eq_ignore_ascii_case(BIND_CAPABILITY))
+    {
+        *binds = Some(!is_inverted);
+    } else if list.is_empty() || binds.is_none() {
+        *binds = Some(is_inverted);
     }
 }
 

@@ -28,6 +28,8 @@ pub(super) enum Destination {
         /// Dropped last, so that the file is locked for as long as it has its temporary name.
         _lock: File,
     },
+    /// A regular file that is written in place.
+    Descriptor,
     Stream {
         /// Messages about the snapshot must not end up within it.
         is_stdout: bool,
@@ -44,13 +46,28 @@ impl Destination {
             Err(_) => return Self::open_part(path),
         };
         let kind = found.file_type();
+        let stderr = std::io::stderr().as_fd().try_clone_to_owned();
+        let has_log =
+            !kind.is_char_device() && stderr.is_ok_and(|stderr| is_same(&stderr.into(), &found));
         let stdout = std::io::stdout().as_fd().try_clone_to_owned();
         let stdout = stdout.map(File::from).ok();
-        if let Some(stdout) = stdout.filter(|stdout| is_same(stdout, &found)) {
+        let stdout = stdout.filter(|stdout| is_same(stdout, &found));
+        // Only a file that is replaced by a rename stays apart from the log.
+        if has_log && (stdout.is_some() || !kind.is_file() || found.nlink() == 0) {
+            return Err(format!(
+                "{text} also receives the log: redirect standard error elsewhere, or specify another file"
+            ));
+        }
+        if let Some(stdout) = stdout {
             return Self::stream(text, stdout, true);
         }
         if kind.is_file() && is_descriptor(path) {
-            return Self::open_descriptor(path, &found);
+            if has_log {
+                return Self::open_part(&follow_links(path));
+            }
+            let file = open_unchanged(path).map_err(|error| could_not_open(path, &error))?;
+            require_free(&file, path, file.try_lock())?;
+            return Ok((Self::Descriptor, file));
         }
         if kind.is_file() {
             return Self::open_part(path);
@@ -78,31 +95,36 @@ impl Destination {
         }
     }
 
-    fn open_descriptor(path: &Path, found: &Metadata) -> Result<(Self, File), String> {
-        let stderr = std::io::stderr().as_fd().try_clone_to_owned();
-        if !stderr.is_ok_and(|stderr| is_same(&stderr.into(), found)) {
-            return Ok((Self::Stream { is_stdout: false }, open_locked(path)?));
-        }
-        // In place, the log would overwrite parts of the snapshot.
-        if found.nlink() == 0 {
-            let path = path.display();
-            return Err(format!(
-                "{path} also receives the log: specify another file"
-            ));
-        }
-        Self::open_part(&follow_links(path))
-    }
-
     fn open_part(path: &Path) -> Result<(Self, File), String> {
         let path = path.to_owned();
         let mut part = path.clone().into_os_string();
         part.push(".part");
-        let part = PathBuf::from(part);
-        if part.is_symlink() {
-            std::fs::remove_file(&part).map_err(|error| could_not_open(&part, &error))?;
-        }
-        let file = open_locked(&part)?;
-        let unfinished = TempPath::try_from_path(&part).map_err(|error| error.to_string())?;
+        let mut part = PathBuf::from(part);
+        let unlinked = if part.is_symlink() {
+            std::fs::remove_file(&part)
+        } else {
+            Ok(())
+        };
+        let (file, unfinished) = match unlinked.and_then(|()| open_unchanged(&part)) {
+            Ok(file) => {
+                require_free(&file, &part, file.try_lock())?;
+                let unfinished = TempPath::try_from_path(&part);
+                (file, unfinished.map_err(|error| error.to_string())?)
+            }
+            // The file of another user, who may still be writing it.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                let mut prefix = path.file_name().unwrap_or_default().to_owned();
+                prefix.push(".");
+                let unique = tempfile::Builder::new()
+                    .prefix(&prefix)
+                    .suffix(".part")
+                    .tempfile_in(parent_of(&part));
+                let unique = unique.map_err(|_| could_not_open(&part, &error))?;
+                part = unique.path().to_owned();
+                unique.into_parts()
+            }
+            Err(error) => return Err(could_not_open(&part, &error)),
+        };
         let destination = Self::File {
             _lock: file
                 .try_clone()
@@ -112,6 +134,17 @@ impl Destination {
             unfinished,
         };
         Ok((destination, file))
+    }
+
+    /// Discards older content, once there is something to replace it with.
+    pub(super) fn begin(&self, file: &File) -> Result<(), String> {
+        // Some mounts of object stores cannot truncate.
+        let is_empty = file.metadata().is_ok_and(|found| found.len() == 0);
+        if is_empty || matches!(self, Self::Stream { .. }) {
+            return Ok(());
+        }
+        file.set_len(0)
+            .map_err(|error| format!("could not write snapshot: {}", os_error_text(&error)))
     }
 
     /// Makes the complete snapshot durable and gives it its name.
@@ -135,25 +168,30 @@ impl Destination {
             let (path, part) = (path.display(), part.display());
             let error = os_error_text(&failed.error);
             format!("could not rename {part} to {path} (rename {part} {path}: {error})")
+        })?;
+        let directory = parent_of(&path);
+        let synced = File::open(directory).and_then(|directory| directory.sync_all());
+        synced.or_else(|error| match error.kind() {
+            // The file system cannot sync directories, or this one is write-only.
+            ErrorKind::InvalidInput | ErrorKind::Unsupported | ErrorKind::PermissionDenied => {
+                Ok(())
+            }
+            _ => {
+                let (directory, error) = (directory.display(), os_error_text(&error));
+                Err(format!("could not fsync {directory}: {error}"))
+            }
         })
     }
 }
 
-/// Opens an empty file, unless another run is writing to it.
-fn open_locked(path: &Path) -> Result<File, String> {
+fn open_unchanged(path: &Path) -> std::io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(false).mode(0o600);
-    let file = options.open(path);
-    let file = file.map_err(|error| could_not_open(path, &error))?;
-    truncate_if_free(&file, path, file.try_lock())?;
-    Ok(file)
+    options.open(path)
 }
 
-fn truncate_if_free(
-    file: &File,
-    path: &Path,
-    locked: Result<(), TryLockError>,
-) -> Result<(), String> {
+/// Fails if another run is writing to the file.
+fn require_free(file: &File, path: &Path, locked: Result<(), TryLockError>) -> Result<(), String> {
     let is_free = match locked {
         // The previous holder may have renamed or deleted the file since it was opened.
         Ok(()) => path.metadata().is_ok_and(|found| is_same(file, &found)),
@@ -167,12 +205,7 @@ fn truncate_if_free(
             "another process is writing {path}: wait until it has finished, or specify another file"
         ));
     }
-    // Some mounts of object stores cannot truncate.
-    if file.metadata().is_ok_and(|found| found.len() == 0) {
-        return Ok(());
-    }
-    file.set_len(0)
-        .map_err(|error| could_not_open(path, &error))
+    Ok(())
 }
 
 /// Whether `path` stands for a file descriptor, as `/dev/stderr` and `/dev/fd/3` do.
@@ -203,6 +236,7 @@ mod tests {
 
     fn save(path: impl AsRef<Path>) -> Result<(), String> {
         let (destination, mut file) = Destination::open(path.as_ref())?;
+        destination.begin(&file)?;
         file.write_all(b"snapshot").unwrap();
         destination.finish(&file)
     }
@@ -269,21 +303,20 @@ mod tests {
         let [path, part] = ["db", "db.part"].map(|name| directory.path().join(name));
         std::fs::write(&part, "left by a crash").unwrap();
         let (first, mut file) = Destination::open(&path).unwrap();
+        first.begin(&file).unwrap();
         file.write_all(b"first").unwrap();
         assert!(save(&path).unwrap_err().contains("another process"));
         let late = OpenOptions::new().write(true).open(&part).unwrap();
         first.finish(&file).unwrap();
-        truncate_if_free(&late, &part, Ok(())).unwrap_err();
+        require_free(&late, &part, Ok(())).unwrap_err();
         assert_eq!(std::fs::read(&path).unwrap(), b"first");
     }
 
     #[test]
     fn a_file_system_without_locks_is_usable() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, "left by a crash").unwrap();
         let error = TryLockError::Error(std::io::Error::from_raw_os_error(libc::ENOLCK));
-        truncate_if_free(file.as_file(), file.path(), Err(error)).unwrap();
-        assert_eq!(std::fs::read(&file).unwrap(), b"");
+        require_free(file.as_file(), file.path(), Err(error)).unwrap();
     }
 
     #[test]

@@ -68,6 +68,7 @@ async fn receive(client: &Client, deadline: Deadline, path: &Path) -> Result<Sav
             log.log(Line::info("created temporary db file").display("path", part.display()));
             false
         }
+        Destination::Descriptor => false,
         Destination::Stream { is_stdout } => *is_stdout,
     };
     if deadline.is_none() {
@@ -77,6 +78,7 @@ async fn receive(client: &Client, deadline: Deadline, path: &Path) -> Result<Sav
     let start = Instant::now();
     let (mut stream, first) = open(client, deadline).await?;
     let began = tokio::time::Instant::now();
+    destination.begin(&file)?;
     log.log(Line::info("fetching snapshot").with("endpoint", endpoint.as_str()));
     let version = first.version.clone();
     let mut writer = DownloadWriter {

@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use etcd_base::go::GoDuration;
 use etcd_base::secrets::without_secrets;
 use etcd_cli::exit::{Failure, code};
-use etcd_cli::{Flag, FlagKind, FlagValue, Invocation};
+use etcd_cli::{Flag, FlagKind, FlagValue, Flags, Invocation};
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, TlsOptions, discover_endpoints};
 use etcd_config::{secret, without_password};
@@ -146,6 +146,12 @@ impl Spec {
         self.client.logger = Logger::silent();
         self
     }
+}
+
+/// Whether watches ask for fragments. Only with a receive limit: etcd takes quadratic time to fragment a response.
+pub(super) fn needs_fragments(flags: &Flags) -> bool {
+    let limit = usize::try_from(flags.int("max-recv-bytes"));
+    matches!(limit, Ok(1..ClientConfig::RESPONSE_BYTES_MAX))
 }
 
 /// Interprets the global flags of an invocation.
@@ -385,4 +391,19 @@ pub(super) fn user_and_password(
         }
     };
     Ok(Credentials::Password { user, password })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fragments_are_requested_only_with_a_receive_limit() {
+        for (limit, expected) in [(0, false), (4 << 20, true), (i32::MAX, false)] {
+            let mut flags = Flags::new(&FLAGS);
+            let flag = format!("--max-recv-bytes={limit}");
+            flags.parse(&[flag.into_bytes()]).unwrap();
+            assert_eq!(needs_fragments(&flags), expected);
+        }
+    }
 }

@@ -105,7 +105,9 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             first_revision - 1
         };
         // Before the copy, during which the source may be compacted.
-        let watcher = mirror.watch(revision + 1).await;
+        let watcher = mirror
+            .watch(revision + 1, global::needs_fragments(flags))
+            .await;
         if copies {
             mirror.copy(revision).await?;
         }
@@ -200,13 +202,13 @@ impl Mirror {
         }
     }
 
-    async fn watch(&self, from: i64) -> Watcher {
+    async fn watch(&self, from: i64, fragment: bool) -> Watcher {
         let (key, range_end) = self.range();
         let request = pb::WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),
             start_revision: from,
-            fragment: true,
+            fragment,
             ..Default::default()
         };
         self.source.watch(request).await

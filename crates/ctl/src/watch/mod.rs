@@ -3,6 +3,7 @@
 mod args;
 
 use super::get::range;
+use super::global::needs_fragments;
 use super::input::Lines;
 use super::print::{Display, eprint, event_type, say};
 use super::{child, words};
@@ -59,7 +60,8 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let parsed = args::from_command_line(&invocation.argv, &invocation.args, &environment);
     let args::Parsed { keys, command } = parsed.map_err(Failure::args)?;
     let (client, display) = invocation.connect().await?;
-    let request = request(&keys, &invocation.flags).map_err(Failure::args)?;
+    let fragment = needs_fragments(&invocation.flags);
+    let request = request(&keys, &invocation.flags, fragment).map_err(Failure::args)?;
     let watcher = client.watch_stream(true).watch(request).await;
     print_all(watcher, display, command).await?;
     let ended = "watch is canceled by the server";
@@ -67,7 +69,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 /// Builds the request for `key [range_end]`.
-fn request(keys: &[Arg], flags: &Flags) -> Result<WatchCreateRequest, String> {
+fn request(keys: &[Arg], flags: &Flags, fragment: bool) -> Result<WatchCreateRequest, String> {
     let key = keys.first().ok_or(args::BAD_NUMBER)?;
     let prefix = flags.bool("prefix");
     // As in etcd, a range end is ignored if more arguments follow it.
@@ -82,8 +84,7 @@ fn request(keys: &[Arg], flags: &Flags) -> Result<WatchCreateRequest, String> {
         start_revision: flags.int("rev"),
         prev_kv: flags.bool("prev-kv"),
         progress_notify: flags.bool("progress-notify"),
-        // Large responses arrive in fragments, which the client reassembles.
-        fragment: true,
+        fragment,
         ..Default::default()
     })
 }
@@ -170,7 +171,7 @@ async fn interactive(
                 let mut flags = Flags::new(FLAGS.iter().chain([&HELP]));
                 let parsed = args::from_line(&words[1..], &mut flags, environment);
                 let args::Parsed { keys, command } = parsed.map_err(Failure::args)?;
-                match request(&keys, &flags) {
+                match request(&keys, &flags, needs_fragments(&invocation.flags)) {
                     Ok(request) => {
                         let watcher = stream.watch(request).await;
                         let failed = failed.clone();

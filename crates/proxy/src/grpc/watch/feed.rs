@@ -48,7 +48,12 @@ impl Topic {
     }
 
     /// The request for a watch that has everything a watcher may ask for.
-    pub(super) fn request(&self, watch_id: i64, start_revision: i64) -> WatchCreateRequest {
+    pub(super) fn request(
+        &self,
+        watch_id: i64,
+        start_revision: i64,
+        fragment: bool,
+    ) -> WatchCreateRequest {
         let no_puts = self.no_puts.then_some(FilterType::Noput as i32);
         let no_deletes = self.no_deletes.then_some(FilterType::Nodelete as i32);
         WatchCreateRequest {
@@ -59,7 +64,7 @@ impl Topic {
             start_revision,
             progress_notify: true,
             prev_kv: true,
-            fragment: true,
+            fragment,
         }
     }
 }

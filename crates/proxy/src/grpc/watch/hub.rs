@@ -49,7 +49,7 @@ impl Hubs {
     pub fn start(upstream: &Arc<Upstream>, prefix_bytes: usize) -> Self {
         Self([false, true].map(|requires_leader| {
             let hub = Arc::new(Hub {
-                sharing: Mutex::new(Sharing::new(prefix_bytes)),
+                sharing: Mutex::new(Sharing::new(prefix_bytes, upstream.receive_bytes_max)),
                 is_needed: Notify::new(),
                 is_disabled: AtomicBool::new(false),
                 upstream: upstream.clone(),

@@ -26,7 +26,7 @@ use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use etcd_client::text;
+use etcd_client::{ClientConfig, text};
 use etcd_platform::metrics;
 
 /// The ID in responses that concern no watcher, or all of them.
@@ -38,6 +38,8 @@ const RETAINED_BYTES_MAX: usize = if cfg!(test) { 1_200 } else { 16 << 20 };
 pub(super) struct Sharing {
     /// Length of the namespace.
     prefix_bytes: usize,
+    /// Only with a receive limit: etcd takes quadratic time to fragment a response.
+    needs_fragments: bool,
     streams: HashMap<u64, ClientStream>,
     last_stream: u64,
     topics: HashMap<Topic, TopicFeeds>,
@@ -111,9 +113,10 @@ struct ProgressRequests {
 
 /// What clients ask for.
 impl Sharing {
-    pub(super) fn new(prefix_bytes: usize) -> Self {
+    pub(super) fn new(prefix_bytes: usize, receive_bytes_max: usize) -> Self {
         Self {
             prefix_bytes,
+            needs_fragments: receive_bytes_max < ClientConfig::RESPONSE_BYTES_MAX,
             ..Self::default()
         }
     }
@@ -578,9 +581,11 @@ impl Sharing {
         self.last_upstream_id += 1;
         let id = self.last_upstream_id;
         self.pending.push_back((id, asker));
-        self.send(RequestUnion::CreateRequest(
-            topic.request(id, start_revision),
-        ));
+        self.send(RequestUnion::CreateRequest(topic.request(
+            id,
+            start_revision,
+            self.needs_fragments,
+        )));
         id
     }
 

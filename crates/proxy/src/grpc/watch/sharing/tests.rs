@@ -67,7 +67,7 @@ fn header(revision: i64) -> ResponseHeader {
 
 impl World {
     fn new(clients: usize) -> Self {
-        let mut sharing = Sharing::new(0);
+        let mut sharing = Sharing::new(0, ClientConfig::RESPONSE_BYTES_MAX);
         Self {
             member: connect(&mut sharing),
             clients: (0..clients).map(|_| open(&mut sharing)).collect(),
@@ -342,4 +342,15 @@ fn an_endpoint_that_assigns_its_own_watch_ids_is_not_trusted() {
         ..world.response(0)
     };
     assert!(world.sharing.receive(created).is_err());
+}
+
+#[test]
+fn fragments_are_requested_only_with_a_receive_limit() {
+    for (limit, expected) in [(ClientConfig::RESPONSE_BYTES_MAX, false), (4 << 20, true)] {
+        let mut sharing = Sharing::new(0, limit);
+        let (mut member, client) = (connect(&mut sharing), open(&mut sharing));
+        sharing.create(client.id, &WatchCreateRequest::default());
+        let request = member.requests.try_recv().unwrap().request_union.unwrap();
+        assert!(matches!(request, RequestUnion::CreateRequest(it) if it.fragment == expected));
+    }
 }
