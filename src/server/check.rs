@@ -256,19 +256,24 @@ async fn cluster(
     Ok(())
 }
 
+/// The IDs that systemd allocates for `DynamicUser=`.
+const DYNAMIC_USERS: std::ops::RangeInclusive<u32> = 61_184..=65_519;
+
 /// Switches to the user and groups of a unit, whose permissions decide what a member can read.
 fn become_user(unit: &Unit) -> Result<(), Problem> {
-    // The user exists only while the unit runs, and reaches its state directory only inside the sandbox.
-    if unit.has_dynamic_user {
-        let text = "files, ports and data are not checked: the unit has DynamicUser=yes";
-        return Err(Problem::warning(text.to_owned()));
-    }
     let user = unit.user.as_str();
     let known = match user.parse() {
         Ok(id) => User::from_uid(Uid::from_raw(id)),
         Err(_) if user.is_empty() => User::from_uid(Uid::from_raw(0)),
         Err(_) => User::from_name(user),
     };
+    let is_static = !user.is_empty()
+        && matches!(&known, Ok(Some(known)) if !DYNAMIC_USERS.contains(&known.uid.as_raw()));
+    // The user exists only while the unit runs, and reaches its state directory only inside the sandbox.
+    if unit.has_dynamic_user && !is_static {
+        let text = "files, ports and data are not checked: the unit has DynamicUser=yes";
+        return Err(Problem::warning(text.to_owned()));
+    }
     let missing = |what: &str, name: &str| {
         let text = format!("the unit's {what} {name} does not exist");
         Problem::error(

@@ -139,8 +139,8 @@ struct Registration {
     responses: read_ahead::Sender<WatchResponse>,
     /// The events of a response's first fragments.
     partial: Vec<Event>,
-    /// A progress request waits for the response to its create request.
-    delays_progress: bool,
+    /// Progress requests that wait for the response to its create request.
+    delayed_progress: usize,
 }
 
 struct Task {
@@ -233,7 +233,7 @@ impl Task {
                     id: None,
                     responses,
                     partial: Vec::new(),
-                    delays_progress: false,
+                    delayed_progress: 0,
                 });
                 if !is_registering {
                     self.register_next();
@@ -245,8 +245,10 @@ impl Task {
 
     fn request_progress(&mut self) {
         match self.watchers.last_mut() {
-            Some(last) if last.id.is_none() => last.delays_progress = true,
-            _ if self.requests.back() == Some(&PROGRESS) => {}
+            Some(last) if last.id.is_none() => last.delayed_progress += 1,
+            // They would pile up during an outage.
+            _ if self.requests.len() >= REQUESTS_MAX && self.requests.back() == Some(&PROGRESS) => {
+            }
             _ => self.requests.push_back(PROGRESS),
         }
     }
@@ -303,9 +305,9 @@ impl Task {
         let Some(index) = self.pending() else {
             return;
         };
-        if std::mem::take(&mut self.watchers[index].delays_progress) {
-            self.requests.push_back(PROGRESS);
-        }
+        let delayed = std::mem::take(&mut self.watchers[index].delayed_progress);
+        self.requests
+            .extend(std::iter::repeat_n(PROGRESS, delayed.min(REQUESTS_MAX)));
         if response.watch_id == EVERY_WATCHER
             || (response.canceled && !response.cancel_reason.is_empty())
         {

@@ -1,7 +1,7 @@
 //! The destination of a snapshot: a file, or a stream such as a pipe or `/dev/stdout`.
 //!
 //! A file is replaced atomically: it is written under a temporary name and renamed. A pipe or a device must be written in
-//! place: a rename would replace it with a regular file and leave its reader waiting forever. So must the file behind a
+//! place: a rename would replace it with a regular file and leave its reader waiting forever. So must an empty file behind a
 //! descriptor such as `/dev/fd/3`, which would not follow a rename.
 //!
 //! As in etcd, a symbolic link to a file is itself replaced: its target is usually an older backup.
@@ -9,10 +9,10 @@
 use etcd_base::disk::{follow_links, parent_of};
 use etcd_base::go::os_error_text;
 use nix::sys::statfs::{PROC_SUPER_MAGIC, statfs};
-use std::fs::{File, Metadata, OpenOptions, TryLockError};
+use std::fs::{File, Metadata, OpenOptions, Permissions, TryLockError};
 use std::io::{ErrorKind, IsTerminal};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tempfile::TempPath;
 
@@ -62,11 +62,13 @@ impl Destination {
             return Self::stream(text, stdout, true);
         }
         if kind.is_file() && is_descriptor(path) {
-            if has_log {
+            // An older backup must survive a failed transfer.
+            if has_log || found.len() > 0 && found.nlink() > 0 {
                 return Self::open_part(&follow_links(path));
             }
             let file = open_unchanged(path).map_err(|error| could_not_open(path, &error))?;
-            require_free(&file, path, file.try_lock())?;
+            // The shell has created it with its own umask. Another user's file keeps the mode that they chose.
+            let _ = file.set_permissions(Permissions::from_mode(0o600));
             return Ok((Self::Descriptor, file));
         }
         if kind.is_file() {
@@ -290,10 +292,13 @@ mod tests {
     #[test]
     fn a_file_descriptor_receives_the_snapshot() {
         let named = tempfile::NamedTempFile::new().unwrap();
-        for file in [named.as_file(), &tempfile::tempfile().unwrap()] {
-            file.set_len(100).unwrap();
+        for (file, bytes) in [(named.as_file(), 0), (&tempfile::tempfile().unwrap(), 100)] {
+            file.set_len(bytes).unwrap();
+            file.set_permissions(Permissions::from_mode(0o644)).unwrap();
+            file.lock().unwrap();
             save(format!("/dev/fd/{}", file.as_raw_fd())).unwrap();
             assert_eq!(std::io::read_to_string(file).unwrap(), "snapshot");
+            assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
         }
     }
 
