@@ -213,3 +213,15 @@ tests:
         exp_samples:
           - {labels: '{alertname="EtcdBackupVerificationFailed", job="corrupt"}', value: 1}
           - {labels: '{alertname="EtcdBackupVerificationOverdue", job="stopped"}', value: 1}
+
+  - name: an archive without any verification
+    interval: 1m
+    input_series:
+      - {series: 'etcd_backup_archivers{job="healthy", instance="n1", kind="continuous"}', values: '1x10'}
+      - {series: 'etcd_backup_verification_age_seconds{job="healthy", instance="n1", kind="continuous"}', values: '60x10'}
+      - {series: 'etcd_backup_archivers{job="never", instance="n1", kind="continuous"}', values: '1x10'}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="EtcdBackupNeverVerified", alertstate="pending"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{job="never"}', value: 1}

@@ -162,6 +162,13 @@ groups:
         annotations:
           summary: "The archive of {{ $labels.job }} failed a test restore"
           action: "etcdctl doctor shows the error and the host. Remove the cause, and run systemctl start etcd-archive-verify there"
+      - alert: EtcdBackupNeverVerified
+        expr: max by (job) (etcd_backup_archivers{kind="continuous"}) > 0 unless on (job) etcd_backup_verification_age_seconds
+        for: 3d
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.job }} has never been verified"
+          action: "On an archiver's host, see systemctl status etcd-archive-verify.timer etcd-archive-verify"
       - alert: EtcdBackupVerificationOverdue
         expr: min by (job) (etcd_backup_verification_age_seconds{kind="continuous"}) > 3 * 86400
         for: 5m

@@ -1,5 +1,6 @@
 //! `snapshot save`: makes a snapshot from the directory of a member that is stopped or dead, without changing it.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::migration_dry_run::directories;
@@ -72,8 +73,15 @@ pub(super) fn save(
         )
         .into());
     }
-    if to.metadata().is_ok_and(|found| !found.is_file()) {
-        return Err(format!("{} is not a regular file: specify a file", to.display()).into());
+    if to
+        .metadata()
+        .is_ok_and(|found| !found.is_file() || found.nlink() == 0)
+    {
+        return Err(format!(
+            "{} is not a regular file with a name: specify one",
+            to.display()
+        )
+        .into());
     }
     // These links stand for the file that a shell has opened.
     let is_descriptor = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"]

@@ -290,9 +290,18 @@ fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
 /// Members cannot tell this service from `etcdctl snapshot save`. Without a quorum, the snapshot matters more than the rule.
 fn is_encryption_required(settings: &BackupSettings) -> bool {
     let output = etcdctl(settings, ["role", "list"])
+        .env("ETCDCTL_WRITE_OUT", "simple")
         .stdout(Stdio::piped())
         .output();
-    output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(ENCRYPTION_ROLE))
+    let Some(output) = output.ok().filter(|output| output.status.success()) else {
+        eprint(
+            "etcd-backup: note: etcdctl role list failed, so it is unknown whether the cluster requires encryption",
+        );
+        return false;
+    };
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .any(|role| role == ENCRYPTION_ROLE)
 }
 
 fn report(settings: &BackupSettings, keys: Option<KeySet>) {

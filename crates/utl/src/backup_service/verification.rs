@@ -4,12 +4,12 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use nix::sys::statvfs::statvfs;
 
 use super::settings::BackupSettings;
 use etcd_archive::Name;
 use etcd_base::go::{GoDuration, HumanBytes, path_error};
-use etcd_base::types::ClusterId;
 use etcd_cli::exit::Failure;
 use etcd_ctl::backup_details::{LAST_SENT, record_verification};
 use etcd_ctl::print::eprint;
@@ -17,6 +17,8 @@ use etcd_ctl::print::eprint;
 const VERIFICATION_MAX: Duration = Duration::from_secs(6 * 3600);
 /// The scratch directory may be on the member's disk, which must not fill up.
 const VERIFICATION_FREE_BYTES_MIN: u64 = 512 << 20;
+/// How much later the child may read the clock.
+const START_MAX: Duration = Duration::from_secs(60);
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(settings: &BackupSettings, location: &str) -> Result<(), Failure> {
@@ -45,7 +47,7 @@ async fn verify(settings: &BackupSettings, location: &str, scratch: &Path) -> Re
     let child = tokio::process::Command::from(settings.command(&program))
         .args(["backup", "verify", "--from", location, "--scratch-dir"])
         .arg(scratch)
-        .args(archived_cluster(settings).map(|id| format!("--timeline={id}")))
+        .args(expectations(settings).into_iter().flatten())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
@@ -66,10 +68,17 @@ async fn verify(settings: &BackupSettings, location: &str, scratch: &Path) -> Re
     }
 }
 
-/// The cluster that this host archives. The location may hold others too.
-fn archived_cluster(settings: &BackupSettings) -> Option<ClusterId> {
+/// The flags that require this host's cluster, up to the last file that its archiver has uploaded.
+fn expectations(settings: &BackupSettings) -> Option<[String; 2]> {
     let last_sent = std::fs::read_to_string(settings.directory.join(LAST_SENT)).ok()?;
-    Some(Name::parse(&last_sent)?.timeline().cluster_id)
+    let Name::Log(log) = Name::parse(&last_sent)? else {
+        return None;
+    };
+    let age = Timestamp::now().duration_since(log.time).unsigned_abs() + START_MAX;
+    Some([
+        format!("--timeline={}", log.timeline.cluster_id),
+        format!("--max-age={}s", age.as_secs()),
+    ])
 }
 
 fn free_bytes(path: &Path) -> Result<u64, String> {
