@@ -133,6 +133,7 @@ impl Plan for RecoverPlan {
             if copy.was_started {
                 rollback.resume_member();
             }
+            rollback.resume(&progress.units);
             steps.attempt(stage, rollback, "The data is unchanged");
         } else if is_staged(config) {
             steps.stop_member();
@@ -147,6 +148,7 @@ impl Plan for RecoverPlan {
             };
             steps.then(async move { host.write_journal(JOURNAL, &vacated) });
         }
+        steps.then(async { restore_journal::forget_command(host) });
         steps.install(config, self.copy.is_some());
         if self.is_managed {
             steps.continue_alone();

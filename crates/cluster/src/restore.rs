@@ -15,8 +15,8 @@ use super::plan::{Plan, Steps};
 use super::recover::{self, running};
 use super::restore_journal::{self as journal, Details, Phase, Progress};
 use super::restore_members::{current_members, members_of, own_member};
-use super::restore_source::{RestoreSource, key_arguments};
-use super::restore_staging::Staging;
+use super::restore_source::{LATEST_SUFFIX, RestoreSource, key_arguments};
+use super::restore_staging::{Staging, check_space};
 use super::service::{self, MEMBER};
 use super::settings::initial_cluster;
 use super::staging::{discard, is_staged};
@@ -27,6 +27,8 @@ use etcd_config::Config;
 use etcd_pki::{ClusterMember, now, random_hex, time_text};
 use etcd_utl::restore::{RestorePoint, cluster_id};
 
+/// The journal entry that says that `--prepare` has stopped the member.
+const PREPARED: &str = "prepared";
 const UNITS: [&str; 3] = [MEMBER, TIMER, ARCHIVER];
 /// For this long after a restore, the same relative time is taken for a repetition of that command.
 const RELATIVE_TIME_SECONDS: i64 = 3600;
@@ -62,7 +64,7 @@ pub(super) async fn plan(host: &Host, options: Restore) -> Outcome<RestorePlan> 
     let source = RestoreSource::new(host, &options)?;
     if options.prepare {
         data::check_movable(&config)?;
-        source.check_readable(host, &config).await?;
+        check_space(&config, source.check_readable(host, &config).await?)?;
         return Ok(RestorePlan::Prepare);
     }
     let (progress, work) = Box::pin(decide(host, &config, options, source)).await?;
@@ -94,8 +96,10 @@ async fn decide(
     {
         let former = source.former_time(earlier, &options);
         let details = earlier.details.as_ref();
-        let is_added = options.again && details.is_some_and(|details| !details.again);
-        let is_resumed = former.is_none() || is_recent(earlier);
+        let is_added = options.again && details.is_none_or(|details| !details.again);
+        let has_moved =
+            former.is_some() || source.target() == Some(Target::Latest) && completed.is_some();
+        let is_resumed = !has_moved || is_recent(earlier);
         // Staged data that has not replaced the old can still follow other options.
         let is_altered = earlier.phase == Phase::Staged
             && (earlier.alone != options.alone
@@ -202,11 +206,13 @@ async fn decide(
     units.retain(|unit| !started.contains(&&**unit));
     units.extend(started.iter().map(ToString::to_string));
     let token = options.initial_cluster_token.clone();
+    let suffix = if source.is_latest { LATEST_SUFFIX } else { "" };
     let progress = Progress {
         source: source.arguments.clone(),
         sha256: source.sha256.clone(),
         alone: options.alone,
-        token: token.unwrap_or_else(|| format!("{}-{}", config.cluster.token, &random_hex()[..12])),
+        token: token
+            .unwrap_or_else(|| format!("{}-{}{suffix}", config.cluster.token, &random_hex()[..12])),
         is_first,
         cluster: initial_cluster(members.iter().map(|it| (&*it.name, &it.peer_urls[..]))),
         units,
@@ -347,8 +353,14 @@ impl Plan for RestorePlan {
     fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
         match self {
             Self::Restore(restoration) => return restoration.list(host, steps),
-            Self::Prepare => steps.stop_member(),
+            Self::Prepare => steps.then(async {
+                if service::is_started(MEMBER).await? {
+                    host.write_journal(PREPARED, &())?;
+                }
+                Ok(())
+            }),
         }
+        steps.stop_member();
         let line = "This host can read the backup. Once all others but one are prepared, restore on that one.";
         Ok(steps.conclude(async move { Ok(host.report.line(line)) }))
     }
@@ -375,9 +387,13 @@ impl Plan for Restoration {
                 host.report.line(format_args!(
                     "Nothing was changed: this was restored at {time}. To roll back once more, {how}."
                 ));
-                // A repeated --prepare has stopped it.
-                steps.resume_member();
-                if others(config).is_empty() {
+                let is_alone = others(config).is_empty();
+                // Otherwise its cluster may have been recovered without it.
+                if is_alone || host.read_journal::<()>(PREPARED)?.is_some() {
+                    steps.resume_member();
+                }
+                steps.then(async { host.clear_journal(PREPARED) });
+                if is_alone {
                     steps.wait_for(MEMBER);
                 }
                 steps.resume(units);
@@ -389,6 +405,7 @@ impl Plan for Restoration {
                 stage.then(async move {
                     // Both commands stage their data in the same place.
                     host.clear_journal(recover::JOURNAL)?;
+                    host.clear_journal(PREPARED)?;
                     advance(Phase::Begun).await
                 });
                 stop(&mut stage);

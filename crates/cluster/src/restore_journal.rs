@@ -129,3 +129,17 @@ pub(super) fn abandon(host: &Host) -> Outcome {
         None => host.clear_journal(JOURNAL),
     }
 }
+
+/// After a recovery, the members for which a restore has printed its command are gone.
+pub(super) fn forget_command(host: &Host) -> Outcome {
+    match completed(host)? {
+        Some(completed) => host.write_journal(
+            JOURNAL,
+            &Progress {
+                command: None,
+                ..completed
+            },
+        ),
+        None => Ok(()),
+    }
+}

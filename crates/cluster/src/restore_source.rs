@@ -28,8 +28,12 @@ use etcd_utl::restore::{RestorePoint, snapshot_revision};
 
 /// Interval between listings while an archiver may still be sending the target.
 const LISTING_INTERVAL: Duration = Duration::from_secs(1);
+/// Ends the token of a restore that must lose no member's writes. Unlike a flag, members of earlier releases accept it.
+pub(super) const LATEST_SUFFIX: &str = "-latest";
 
 pub(super) struct RestoreSource {
+    /// Whether the latest state was asked for, here or on the first member.
+    pub(super) is_latest: bool,
     pub(super) point: RestorePoint,
     pub(super) keys: ReaderKeys,
     /// As they were given; the first names the file or the location.
@@ -61,9 +65,14 @@ impl FoundState {
 impl RestoreSource {
     pub(super) fn new(host: &Host, options: &Restore) -> Outcome<Self> {
         let variables = host.backup_variables()?;
+        let point = point(host, options)?;
+        let token = options.initial_cluster_token.as_deref().unwrap_or_default();
+        let is_latest = token.ends_with(LATEST_SUFFIX)
+            || matches!(&point, RestorePoint::Archive { wanted, .. } if wanted.target == Target::Latest);
         Ok(Self {
+            is_latest: is_latest && !options.accept_earlier,
             arguments: arguments(host, options)?,
-            point: point(host, options)?,
+            point,
             sha256: checksum(options)?,
             keys: ReaderKeys::new(&options.identity, options.allow_unencrypted, &variables)?,
         })
@@ -99,10 +108,16 @@ impl RestoreSource {
         (former.as_millisecond() != time.as_millisecond()).then_some(former)
     }
 
-    /// For `--prepare`, which has no recovery target.
-    pub(super) async fn check_readable(&self, host: &Host, config: &Config) -> Outcome {
+    /// For `--prepare`, which has no recovery target. Returns the size of the smallest snapshot, if it is known.
+    pub(super) async fn check_readable(
+        &self,
+        host: &Host,
+        config: &Config,
+    ) -> Outcome<Option<u64>> {
         let archive = match &self.point {
-            RestorePoint::File(path) => return self.find_file(host, config, path).map(drop),
+            RestorePoint::File(path) => {
+                return self.find_file(host, config, path).map(|found| found.bytes);
+            }
             RestorePoint::Archive { location, .. } => self.open(host, location).await?,
         };
         // The recovery target may need only an earlier key.
@@ -111,7 +126,7 @@ impl RestoreSource {
             .timelines
             .iter()
             .flat_map(|it| &it.snapshots);
-        let keys: Vec<_> = snapshots.map(|it| it.keys).collect();
+        let keys: Vec<_> = snapshots.clone().map(|it| it.keys).collect();
         if let Some(Some(newest)) = keys.last()
             && !archive.keyring.can_read(Some(*newest))
         {
@@ -126,7 +141,7 @@ impl RestoreSource {
                 "this host can only read a part of the archive: {missing}"
             ));
         }
-        Ok(())
+        Ok(snapshots.map(|name| Some(name.proof?.1)).min().flatten())
     }
 
     /// Fails unless the source has the state. `member`: this host's, whose writes the latest state must include.
@@ -149,10 +164,13 @@ impl RestoreSource {
         let began = Instant::now();
         loop {
             let archive = self.open(host, location).await?;
-            let error = match find_archived(&archive, wanted, member, is_predecessor).await {
-                Err(RecoveryError::NotCovered(error)) => error,
-                found => return Ok(found?),
-            };
+            let error =
+                match find_archived(&archive, (wanted, self.is_latest), member, is_predecessor)
+                    .await
+                {
+                    Err(RecoveryError::NotCovered(error)) => error,
+                    found => return Ok(found?),
+                };
             if began.elapsed() >= ARCHIVER_LAG_MAX.min(host.timeout())
                 || !may_arrive(&archive, wanted.target, has_archiver)
             {
@@ -201,7 +219,7 @@ impl RestoreSource {
 
 async fn find_archived(
     archive: &Archive,
-    wanted: &RecoveryOptions,
+    (wanted, is_latest): (&RecoveryOptions, bool),
     member: Option<&MemberRevision>,
     is_predecessor: impl Fn(ClusterId) -> bool,
 ) -> Result<FoundState, RecoveryError> {
@@ -231,14 +249,15 @@ async fn find_archived(
         require_own_history(&archive.catalog, timeline, member)?;
     }
     let member = member.filter(|member| member.is_selected(&archive.catalog, selector));
-    if let (Some(member), Target::Latest, false) = (member, wanted.target, wanted.accepts_earlier)
+    if let Some(member) = member.filter(|_| is_latest)
         && found
             .as_successor(member.clone())
             .is_later_than(cluster_id, highest, BUMP_MARGIN)
     {
         let reason = member.shortfall(highest, timeline.ends().unwrap_or_default());
         return Err(RecoveryError::NotCovered(format!(
-            "the latest state cannot be restored: {reason}. Add --accept-earlier to restore revision {highest}"
+            "the latest state cannot be restored: {reason}. Add --accept-earlier to restore revision {highest}, or continue \
+             with this member's data: see etcd cluster recover"
         )));
     }
     Ok(found)

@@ -18,7 +18,7 @@ use etcd_config::Config;
 use etcd_ctl::latest_state::MemberRevision;
 use etcd_ctl::recovery_flags;
 use etcd_utl::restore::{DataFormat, RestoreOptions, restore};
-use etcd_utl::{BUMP_MARGIN, Bump};
+use etcd_utl::{BUMP_MARGIN, Bump, database_revision};
 
 pub(super) struct Staging {
     options: Restore,
@@ -39,12 +39,16 @@ impl Staging {
         member: Option<MemberRevision>,
         follows_unfinished: bool,
     ) -> Outcome<Self> {
-        check_space(config, &found)?;
+        check_space(config, found.bytes)?;
         let mut seen = match &member {
             Some(member) => member.revision,
             // An unfinished restore has recorded a revision that no client has seen.
             None if follows_unfinished => 0,
-            None => revisions::recorded(host)?.unwrap_or(0),
+            // Clients may have written since.
+            None => revisions::recorded(host)?
+                .map(|start| start.saturating_add(1))
+                .max(database_revision(&config.member.member_dir()))
+                .unwrap_or(0),
         };
         check_bump(&options, &found.revisions, seen)?;
         if options.bump_revision.is_none() {
@@ -164,11 +168,11 @@ impl Staging {
 }
 
 /// Only rejects what certainly does not fit.
-fn check_space(config: &Config, found: &FoundState) -> Outcome {
+pub(super) fn check_space(config: &Config, bytes: Option<u64>) -> Outcome {
     let member_dir = config.member.member_dir();
     let disk = member_dir.ancestors().find_map(|path| statvfs(path).ok());
     let free = disk.map(|disk| disk.blocks_free().saturating_mul(disk.fragment_size()));
-    match free.zip(found.bytes) {
+    match free.zip(bytes) {
         Some((free, needed)) if free < needed && !is_staged(config) => Err(format!(
             "the restored data needs at least {} next to {}, but {} are free: make room, such as by deleting data that was set aside",
             HumanBytes(needed),

@@ -36,14 +36,13 @@ fn of_earlier_data(host: &Host, config: &Config) -> Outcome<i64> {
     let member_dir = config.member.member_dir();
     let mut databases =
         Vec::from_iter(data::metadata(config).is_none().then(|| member_dir.clone()));
-    let recorded = match recorded(host)? {
-        Some(recorded) => recorded,
-        // Earlier releases kept no record, and leaving a cluster removes it.
-        None => {
-            databases.extend(data::earlier(&member_dir));
-            2 * BUMP_MARGIN * i64::try_from(restore_journal::tokens(host)?.len())?
-        }
-    };
+    // Earlier releases keep no record, and leaving a cluster removes it.
+    let recorded = recorded(host)?;
+    if recorded.is_none() {
+        databases.extend(data::earlier(&member_dir));
+    }
+    let restores = i64::try_from(restore_journal::tokens(host)?.len())?;
+    let recorded = recorded.unwrap_or(0).max(2 * BUMP_MARGIN * restores);
     Ok(databases
         .iter()
         .filter_map(|path| database_revision(path))

@@ -121,3 +121,26 @@ fn a_location_stays_with_its_cluster() {
     b.etcd(&init);
     a.rejects("cluster restore", "several clusters");
 }
+
+#[test]
+fn the_latest_state_includes_the_writes_of_every_member() {
+    let (a, b) = (Host::new("a"), Host::new("b"));
+    let first = a.etcd(&format!("{INIT} --backup-to {}", path(&a, "srv/archive")));
+    b.etcd(&format!("cluster join {}", token(&first)));
+    a.systemctl("stop etcd-backup.service");
+    put(&b, "unarchived");
+    b.systemctl("stop etcd.service");
+    a.power_off();
+    fs::remove_dir_all(a.path("var/lib/etcd/member")).unwrap();
+    let restored = a.etcd("cluster restore");
+    let command = restored["command"]
+        .as_str()
+        .unwrap()
+        .strip_prefix("etcd ")
+        .unwrap();
+    b.rejects(command, "this host's member has revision");
+    b.etcd(&format!("{command} --accept-earlier"));
+    assert_eq!(value(&b), "");
+    b.systemctl("stop etcd.service");
+    assert_eq!(b.etcd(command)["changed"], false);
+}
