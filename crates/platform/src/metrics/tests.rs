@@ -66,7 +66,7 @@ const UNRECORDED: [&str; 12] = [
 ];
 
 /// Families that etcd does not have.
-const OURS: [&str; 34] = [
+const OURS: [&str; 36] = [
     "etcd_prefix_quota_allotted_bytes",
     "etcd_server_admission_memory_backlog_bytes",
     "etcd_server_admission_memory_budget_bytes",
