@@ -133,7 +133,7 @@ pub(super) async fn listen(address: &str, remotes: &[String]) -> Option<TcpListe
 
 /// Fails unless a member could listen on `host:port`.
 pub(super) async fn require_free(address: &str) -> Result<(), String> {
-    let resolved = places(address).await.map_err(|error| error.to_string())?;
+    let resolved = places(address).await?;
     TcpListener::bind(&resolved[..])
         .map(drop)
         .map_err(|error| error.to_string())
