@@ -2,8 +2,9 @@
 //!
 //! They are stored per leaf, not per key: recent ones in a small log that is copied with the leaf, the others in a
 //! chain of shared immutable blocks. A put therefore only copies bytes and one reference, however much history there
-//! is. Each key is identified by a tag that is unique in the leaf over its whole lifetime. After a split, both halves
-//! share the chain, and each looks up only its own tags.
+//! is. Each key is identified by a tag that is unique in the leaf over its whole lifetime. After a split, a half with much history
+//! shares the chain, and looks up only its own tags. One with little copies its rows: otherwise the leaves that a job queue leaves
+//! behind would each have a chain with the rows of all earlier ones.
 //!
 //! Invariant: the rows of *one key* are newest first, from the end of the log along the chain. There is no order across
 //! keys: a row is added when it is superseded, so the newest block may hold a very old row of a quiet key.
@@ -23,6 +24,9 @@ const RECENT_ROWS_MAX: usize = if cfg!(test) { 12 } else { 64 };
 const RECENT_ROWS_SPARE: usize = 8;
 /// Blocks are merged up to this number of rows.
 const BLOCK_ROWS_MAX: usize = 4096;
+
+/// After a split, a leaf with at most this many rows in the chain copies them.
+const COPIED_ROWS_MAX: usize = if cfg!(test) { 16 } else { BLOCK_ROWS_MAX };
 
 /// An older revision of a key, in 20 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,15 +81,27 @@ impl Row {
 struct Block {
     rows: Arc<[Row]>,
     oldest_main: i64,
+    /// The highest tag in this block and all that follow.
+    tag_max: u32,
     next: Option<Arc<Block>>,
 }
 
 impl Block {
     fn new(rows: Vec<Row>, next: Option<Arc<Self>>) -> Arc<Self> {
         debug_assert!(rows.is_sorted_by_key(|row| (row.tag(), Reverse(row.revision()))));
+        let oldest_main = rows.iter().map(|row| row.main()).min();
+        Self::linked(rows.into(), oldest_main.unwrap_or(i64::MAX), next)
+    }
+
+    fn linked(rows: Arc<[Row]>, oldest_main: i64, next: Option<Arc<Self>>) -> Arc<Self> {
+        let tags = [
+            rows.last().map(|row| row.tag()),
+            next.as_ref().map(|next| next.tag_max),
+        ];
         Arc::new(Self {
-            oldest_main: rows.iter().map(|row| row.main()).min().unwrap_or(i64::MAX),
-            rows: rows.into(),
+            tag_max: tags.into_iter().flatten().max().unwrap_or(0),
+            rows,
+            oldest_main,
             next,
         })
     }
@@ -228,6 +244,23 @@ impl History {
         }
     }
 
+    /// Replaces the chain by the rows of some tags (in ascending order), if these are few.
+    pub(super) fn unshare(&mut self, tags: &[u32]) {
+        let may_have_rows =
+            |block: &&Arc<Block>| tags.first().is_some_and(|it| *it <= block.tag_max);
+        let mut rows = Vec::new();
+        for block in self.blocks().take_while(may_have_rows) {
+            let own = tags.iter().flat_map(|tag| block.rows_of(*tag, i64::MAX));
+            rows.extend(own.take(COPIED_ROWS_MAX + 1));
+            if rows.len() > COPIED_ROWS_MAX {
+                return;
+            }
+        }
+        // The sort is stable, and newer rows already come first.
+        rows.sort_by_key(|row| row.tag());
+        self.blocks = Self::from_sorted(rows).blocks;
+    }
+
     /// All rows of some tags (in ascending order) in historical order; `None` if there are more than `rows_max`.
     pub(super) fn log(&self, tags: &[u32], rows_max: usize) -> Option<Vec<Row>> {
         let mut rows = Vec::new();
@@ -266,11 +299,8 @@ impl History {
             }
         }
         let blocks = filtered.iter().rev().fold(None, |next, block| {
-            Some(Arc::new(Block {
-                rows: Arc::clone(&block.rows),
-                oldest_main: block.oldest_main,
-                next,
-            }))
+            let rows = Arc::clone(&block.rows);
+            Some(Block::linked(rows, block.oldest_main, next))
         });
         Self { recent, blocks }
     }
@@ -283,6 +313,11 @@ impl History {
             let rows = || block.rows.iter();
             assert!(rows().is_sorted_by_key(|row| (row.tag(), Reverse(row.revision()))));
             assert_eq!(rows().map(|row| row.main()).min(), Some(block.oldest_main));
+            let following = block.next.as_ref().map(|next| next.tag_max);
+            assert_eq!(
+                rows().map(|row| row.tag()).max().max(following),
+                Some(block.tag_max)
+            );
             assert!(
                 rows().all(|row| row.tag() < tag_next),
                 "a new key would inherit rows"

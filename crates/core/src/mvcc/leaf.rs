@@ -337,8 +337,11 @@ impl Leaf {
             entries,
             tag_next: self.tag_next,
         };
-        self.drop_foreign();
-        right.drop_foreign();
+        for half in [&mut *self, &mut right] {
+            let older = half.entries.iter().copied().filter(Entry::has_older);
+            half.history.unshare(&tags(&Vec::from_iter(older)));
+            half.drop_foreign();
+        }
         right
     }
 
@@ -550,6 +553,30 @@ impl Pruning {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_job_queue_leaves_no_shared_chains_behind() {
+        let head = |main| Head {
+            version: 1,
+            ..Head::tombstone(Revision::new(main, 0), 1)
+        };
+        // The last key is hot, and stays in the leaf that gets the new jobs.
+        let mut moving = Leaf::default();
+        moving.insert(0, &[0xff; 3], head(0));
+        for job in 1..100_u16 {
+            if moving.is_full() {
+                let right = moving.split_off(LEAF_KEYS_MAX - 2);
+                let behind = std::mem::replace(&mut moving, right);
+                behind.check_invariants();
+                assert!(behind.block_count() <= 1, "job {job}");
+            }
+            let (at, main) = (moving.len() - 1, i64::from(job) * 100);
+            moving.insert(at, &job.to_be_bytes(), head(main));
+            moving.update(at, head(main + 1));
+            (2..50).for_each(|more| moving.update(at + 1, head(main + more)));
+        }
+        assert!(moving.block_count() > 1);
+    }
 
     #[test]
     fn renumbering_after_a_split_keeps_each_keys_history() {
