@@ -229,6 +229,7 @@ impl Serving {
                 keepalive_interval: Some(config.rpc.keepalive_interval)
                     .filter(|interval| !interval.is_zero()),
                 keepalive_timeout: config.rpc.keepalive_timeout,
+                stream_window_bytes: node.clients().stream_window_bytes(),
             },
         });
         let ports: Vec<Port> = self.client.lock().drain(..).collect();

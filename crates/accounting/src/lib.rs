@@ -27,7 +27,7 @@ pub use memory::Reclaimer;
 pub use memory::Reservation;
 pub use meter::Limit;
 pub use meter::Meter;
-pub use registry::{Clients, MemoryUsage};
+pub use registry::{Clients, MemoryUsage, STREAM_WINDOW_BYTES_MIN};
 pub use reserve::{CALL_BYTES, MEMORY_TIMEOUT};
 pub use reserve::{RequestMemory, UNCOUNTED_BYTES_MAX};
 pub use task::cancellable;

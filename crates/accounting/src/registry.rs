@@ -21,6 +21,12 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const EXPENSIVE_MAX: usize = 20;
 const EXPENSIVE_AGE_MAX: Duration = Duration::from_secs(300);
 
+/// The range of a stream's HTTP/2 flow-control window. The largest request fits into the upper end by default.
+pub const STREAM_WINDOW_BYTES_MIN: u32 = 256 << 10;
+const STREAM_WINDOW_BYTES_MAX: u32 = 2 << 20;
+/// The window is this fraction of the memory budget, so that the backlog has room for as many waiting requests on any machine.
+const STREAM_WINDOW_PART: u64 = 1024;
+
 pub struct Clients {
     pub(super) accounts: Accounts,
     pub(super) memory: Arc<Memory>,
@@ -65,6 +71,13 @@ impl Clients {
             expensive: Mutex::default(),
             leases: Mutex::default(),
         })
+    }
+
+    /// What a stream may send before it is read.
+    pub fn stream_window_bytes(&self) -> u32 {
+        let bytes =
+            u32::try_from(self.memory_budget_bytes / STREAM_WINDOW_PART).unwrap_or(u32::MAX);
+        bytes.clamp(STREAM_WINDOW_BYTES_MIN, STREAM_WINDOW_BYTES_MAX)
     }
 
     /// Reclaims memory, and moves the window. Never ends.

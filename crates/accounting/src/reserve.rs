@@ -17,8 +17,6 @@ use etcd_core::admission::{KeySet, Purpose};
 pub const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
 /// The memory of a waiting call besides its request.
 pub const CALL_BYTES: usize = 4096;
-/// What a stream may send before it is read: its HTTP/2 flow-control window.
-const WINDOW_BYTES: usize = 256 << 10;
 /// How long a call waits for memory while its connection is not served.
 pub const MEMORY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A longer wait means that the budget is exhausted.
@@ -140,7 +138,8 @@ impl Meter {
             granted
         };
         if let Some(granted) = granted {
-            let _window = self.hold_backlog(bytes.min(WINDOW_BYTES))?;
+            let _window =
+                self.hold_backlog(bytes.min(call.clients.stream_window_bytes() as usize))?;
             self.await_memory(granted)
                 .await
                 .map_err(|_| self.rejected(Limit::Memory))?;

@@ -63,6 +63,8 @@ pub struct Http2Settings {
     pub keepalive_interval: Option<Duration>,
     /// Timeout for the acknowledgement of a ping.
     pub keepalive_timeout: Duration,
+    /// Request bytes a stream may send ahead of its handler.
+    pub stream_window_bytes: u32,
 }
 
 impl Default for Http2Settings {
@@ -71,14 +73,13 @@ impl Default for Http2Settings {
             concurrent_streams_max: u32::MAX,
             keepalive_interval: Some(Duration::from_secs(2 * 3600)),
             keepalive_timeout: Duration::from_secs(20),
+            stream_window_bytes: etcd_accounting::STREAM_WINDOW_BYTES_MIN,
         }
     }
 }
 
 // Overrides of library defaults; docs/reference/limits.md lists all of them.
 
-/// Request bytes a stream may send ahead of its handler.
-const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// Request bytes a connection may send ahead of its handlers: large enough that streams with slow handlers do not stall the
 /// others. h2 also allows half of it for the overhead of small frames and closes the connection beyond that.
 const CONNECTION_WINDOW_BYTES: u32 = 256 << 20;
@@ -99,7 +100,7 @@ impl Http2Settings {
         builder
             .timer(TokioTimer::new())
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_stream_window_size(self.stream_window_bytes)
             .max_pending_accept_reset_streams(CANCELLED_UNSEEN_MAX)
             // The count covers the whole life of a connection, and connections are meant to live long.
             .max_local_error_reset_streams(None)

@@ -103,6 +103,7 @@ pub(super) fn listen(flags: &Flags) -> Result<Listen, String> {
                 Duration::ZERO => Duration::from_secs(20),
                 timeout => timeout,
             },
+            ..Http2Settings::default()
         },
     })
 }
