@@ -36,7 +36,7 @@ use tokio::sync::oneshot;
 
 use crate::discovery;
 use etcd_api::rpc::{Audit, TokenKind};
-use etcd_base::disk::StagedFile;
+use etcd_base::disk::{StagedFile, set_wait_handler};
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::MemberId;
 use etcd_config::diagnostics::pitfalls;
@@ -122,7 +122,12 @@ fn serve(config: Config) -> ExitCode {
         Ok(cores) if cores.get() == 1 && !cfg!(feature = "failpoints") => {
             tokio::runtime::Builder::new_current_thread()
         }
-        _ => tokio::runtime::Builder::new_multi_thread(),
+        _ => {
+            let mut runtime = tokio::runtime::Builder::new_multi_thread();
+            // The first miss of a database that was warm may hit a worker. Later reads go to the read pool.
+            runtime.on_thread_start(|| set_wait_handler(|read| tokio::task::block_in_place(read)));
+            runtime
+        }
     };
     let runtime = runtime
         .enable_all()

@@ -2,7 +2,7 @@
 
 use std::fs::Metadata;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,12 @@ use etcd_config::{Config, EXIT_CONFIG, exit_code_of};
 use etcd_member::node;
 use etcd_platform::logging::AuditSink;
 
-/// Size of the record cache, not counting records that are not durable yet.
+/// Initial size of the record cache, not counting records that are not durable yet.
 const VALUE_CACHE_BYTES: usize = 4 << 20;
-/// Size of the database's page cache; the kernel caches the rest of the file.
-const PAGE_CACHE_BYTES: usize = 6 << 20;
+/// Minimum size of the database's page cache; the kernel caches the rest of the file.
+const PAGE_CACHE_BYTES: u64 = 6 << 20;
+/// The branches of a database take about this fraction of its file.
+const PAGE_CACHE_PART: u64 = 256;
 /// Only the owner may access the data.
 const DIRECTORY_MODE: u32 = 0o700;
 
@@ -33,6 +35,8 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
     let auto_compaction = config.auto_compaction.clone();
     let auto_compaction = auto_compaction.map_err(Stop::Configuration)?;
     let quota = config.storage.quota_bytes;
+    let memory_budget_bytes =
+        (config.storage.memory_budget_bytes).unwrap_or_else(memory_budget::derive);
     Ok(node::Settings {
         member_dir: config.member.member_dir(),
         wal_dir: config.member.wal_dir(),
@@ -61,10 +65,7 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
         request_bytes_max: usize::try_from(config.rpc.request_bytes_max).unwrap_or(usize::MAX),
         warning_apply_duration: config.rpc.warning_apply_duration,
         quota_bytes: quota.map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
-        memory_budget_bytes: config
-            .storage
-            .memory_budget_bytes
-            .unwrap_or_else(memory_budget::derive),
+        memory_budget_bytes,
         learners_max: config.learners_max(),
         corruption_checks: corruption_checks(config),
         auto_repair: config.storage.auto_repair,
@@ -78,7 +79,7 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
             .enabled("LeaseCheckpoint")
             .then_some(Duration::from_secs(300)),
         value_cache_bytes_max: VALUE_CACHE_BYTES,
-        page_cache_bytes_max: PAGE_CACHE_BYTES,
+        page_cache_bytes_max: page_cache_bytes(config, memory_budget_bytes),
         bootstrap_defrag_threshold_bytes: config
             .storage
             .bootstrap_defrag_threshold_mib
@@ -86,6 +87,14 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
         unsafe_no_fsync: config.raft.unsafe_no_fsync,
         logins: logins(config),
     })
+}
+
+/// redb's cache cannot be resized, so it follows the size of the file at startup.
+fn page_cache_bytes(config: &Config, memory_budget_bytes: u64) -> usize {
+    let path = etcd_storage::store::locate(&RealDisk, &config.member.member_dir());
+    let file_bytes = path.metadata().map_or(0, |it| it.blocks() * 512);
+    let bytes = (file_bytes / PAGE_CACHE_PART).min(memory_budget_bytes / 8);
+    bytes.max(PAGE_CACHE_BYTES) as usize
 }
 
 /// Opens the audit log if there is one.
@@ -245,7 +254,7 @@ mod tests {
             std::os::unix::fs::chown(parent.path(), Some(4711), Some(4712)).unwrap();
             let directory = parent.path().join("c/d");
             touch(&directory).unwrap();
-            let found = std::os::unix::fs::MetadataExt::uid(&directory.metadata().unwrap());
+            let found = directory.metadata().unwrap().uid();
             assert_eq!(found, 4711, "a service with this user has to start with it");
         }
     }

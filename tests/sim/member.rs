@@ -195,6 +195,8 @@ impl Member {
             logins: Logins::default(),
         };
         let disk = SimulatedDisk::new();
+        // Its watchers' reads then run in the background.
+        disk.set_cold(id.is_multiple_of(2));
         Self {
             id,
             up: None,

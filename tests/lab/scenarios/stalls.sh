@@ -82,7 +82,7 @@ scenario_start_timeout() {
     run m1 systemd-analyze log-level debug
     local began=$EPOCHREALTIME extensions took
     # The first two reads identify the database. Delaying them too would keep the replay from starting within 7 s.
-    slow_start /var/lib/etcd/member/snap/db pread64 4s:when=3+
+    slow_start /var/lib/etcd/member/snap/db pread64,preadv2 4s:when=3+
     run m1 systemctl start etcd || fail "a slow start was killed: $(property Result)"
     took=$(ms_since "$began")
     extensions=$(sh_in m1 'journalctl --sync; journalctl -b -q _PID=1' | count EXTEND_TIMEOUT_USEC=30000000)
@@ -102,7 +102,7 @@ scenario_start_timeout() {
     assert_eq "$(property ExecMainStatus)/$(property Result)" 0/success "stop during the replay"
     [[ $took -lt 5000 ]] || fail "the stop took $took ms"
 
-    slow_start /var/lib/etcd/member/snap/db pread64 600s:when=3+
+    slow_start /var/lib/etcd/member/snap/db pread64,preadv2 600s:when=3+
     began=$EPOCHREALTIME
     ! run m1 systemctl start etcd 2>/dev/null || fail "a start that hangs succeeded"
     note "hanging start: $(property Result) after $(ms_since "$began") ms"

@@ -200,6 +200,9 @@ impl World {
             if let Some(Effect::LeaseRevoked(lease)) = applied.effect {
                 checks.leases.ends(lease, now, honours_unconfirmed)?;
             }
+            if let Some(Effect::CompactionScheduled { revision, .. }) = applied.effect {
+                checks.records.compacted = revision.max(checks.records.compacted);
+            }
             let linearizable = &mut checks.linearizable;
             linearizable.applies(entry.index, request_id, applied, outcome)
         });

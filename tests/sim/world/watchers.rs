@@ -71,6 +71,7 @@ impl World {
             key: Bytes::from_static(b"\0"),
             range_end: Bytes::from_static(b"\0"),
             start_revision: watcher.next,
+            prev_kv: true,
             ..WatchCreateRequest::default()
         };
         stream.create(all_keys);
@@ -127,9 +128,11 @@ impl World {
                 format_args!("watcher {id} hears {} events", heard.len()),
             );
             if let Some(watcher) = self.watchers.get_mut(&id) {
-                let next = &mut watcher.next;
-                self.checks
-                    .judge(|checks| checks.linearizable.is_next(next, &heard));
+                let (next, may_lose) = (&mut watcher.next, self.swarm.bad_disks > 0);
+                self.checks.judge(|checks| {
+                    checks.linearizable.is_next(next, &heard)?;
+                    checks.records.has_previous(&heard, may_lose)
+                });
             }
         }
     }

@@ -25,10 +25,9 @@ use etcd_member::node::{LongRead, Meter, Reservation, UNCOUNTED_BYTES_MAX};
 /// Maximum number of keys examined, and of response bytes built, on the threads that serve connections.
 pub(super) const WORK_INLINE_MAX: u64 = 1000;
 const BYTES_INLINE_MAX: usize = if cfg!(test) { 50_000 } else { 512 * 1024 };
-/// Maximum number of records read from the database there.
+/// Maximum number of records read from the database there, unless it is cold.
 const RECORDS_INLINE_MAX: usize = 50;
-/// Responses up to this size are complete before the first byte is sent. A compaction may remove records needed by a
-/// longer one if its client is too slow.
+/// Responses up to this size are complete before the first byte is sent.
 const BYTES_WHOLE_MAX: usize = if cfg!(test) { 100_000 } else { 1 << 20 };
 /// Size of the pieces of longer responses; up to two of them wait for the client.
 const PIECE_BYTES: usize = if cfg!(test) { 20_000 } else { 256 * 1024 };
@@ -248,7 +247,11 @@ impl Server {
             if !inline || bytes <= BYTES_INLINE_MAX {
                 written.reserve_exact(bytes.min(BYTES_WHOLE_MAX));
                 complete = response.write(values, BYTES_WHOLE_MAX, inline, &mut written)?;
-                if inline && !complete && response.pairs_left() <= RECORDS_INLINE_MAX {
+                if inline
+                    && !complete
+                    && response.pairs_left() <= RECORDS_INLINE_MAX
+                    && !values.is_cold()
+                {
                     complete = response.write(values, BYTES_WHOLE_MAX, false, &mut written)?;
                 }
             }
@@ -387,6 +390,7 @@ impl Server {
         explain: fn(Status) -> Status,
     ) -> Result<ReadResponse, Status> {
         let about = begun.response.about.clone();
+        read.needs_up_to(about.revision);
         let rest = if is_compressed(context) {
             let message = self.compressed(read, begun).await?;
             memory.shrink_to(message.capacity() as u64);
@@ -471,11 +475,11 @@ impl Server {
     }
 }
 
-/// The error for a response that cannot be completed, normally because a compaction stopped waiting for it.
+/// The error for a response that cannot be completed, normally because the disk had no room for its compacted records.
 fn overtaken(error: MvccError) -> Status {
     tracing::warn!(%error, "a read was aborted before its client had received the whole response");
     match error {
-        MvccError::Stale => status::compacted(),
+        MvccError::Stale | MvccError::Compacted => status::read_too_slow(),
         error => status::of(error),
     }
 }

@@ -21,6 +21,7 @@ mod reserve;
 mod scratch;
 mod simulated;
 mod unreadable;
+mod wait;
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
@@ -35,6 +36,7 @@ pub use reserve::{RESERVE_FILE, ReserveDisk};
 pub use scratch::ScratchDisk;
 pub use simulated::{Fault, SimulatedDisk};
 pub use unreadable::{Unreadable, read_around};
+pub use wait::{set_wait_handler, wait_for_disk};
 
 /// The unit that a disk writes atomically.
 pub const SECTOR_BYTES: u64 = 512;
@@ -130,6 +132,17 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(content))
 }
 
+/// The result of [`DiskFile::read_cached`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CachedRead {
+    /// The buffer is filled.
+    Hit,
+    /// A read has to wait for the disk.
+    Miss,
+    /// The file system does not say.
+    Unknown,
+}
+
 /// An open file. Dropping it closes it and releases its lock.
 pub trait DiskFile: Debug + Send + Sync {
     fn size(&self) -> io::Result<u64>;
@@ -139,6 +152,12 @@ pub trait DiskFile: Debug + Send + Sync {
     fn read_uncached(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.read_at(buffer, offset)
     }
+    /// Fills `buffer` from `offset` on if the page cache has all of it.
+    fn read_cached(&self, _buffer: &mut [u8], _offset: u64) -> CachedRead {
+        CachedRead::Unknown
+    }
+    /// Starts reading into the page cache.
+    fn prefetch(&self, _offset: u64, _bytes: usize) {}
     /// Writes all of `bytes` at `offset`, growing the file if needed.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// A vectored [`DiskFile::write_at`] of at most [`PARTS_MAX`] buffers.

@@ -6,7 +6,7 @@ use std::io;
 
 use parking_lot::RwLock;
 
-use super::{BLOCK_BYTES, DiskFile};
+use super::{BLOCK_BYTES, CachedRead, DiskFile};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -72,6 +72,19 @@ impl DiskFile for Overlay {
         }
         self.read_base(&mut buffer[within(done)..], done, changes.base_bytes)?;
         Ok(buffer.len())
+    }
+
+    fn read_cached(&self, buffer: &mut [u8], offset: u64) -> CachedRead {
+        let (changes, end) = (self.changes.read(), offset + buffer.len() as u64);
+        let mut changed = changes.blocks.range(offset - offset % BLOCK..end);
+        if end > changes.base_bytes || changed.next().is_some() {
+            return CachedRead::Unknown;
+        }
+        self.base.read_cached(buffer, offset)
+    }
+
+    fn prefetch(&self, offset: u64, bytes: usize) {
+        self.base.prefetch(offset, bytes);
     }
 
     fn write_at(&self, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {

@@ -8,15 +8,15 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use nix::errno::Errno;
-use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
+use nix::fcntl::{FallocateFlags, FcntlArg, PosixFadviseAdvice, fallocate, fcntl, posix_fadvise};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, fstatfs};
 use nix::sys::statvfs::statvfs;
 use nix::sys::uio::pwritev;
 
-use super::{Access, BLOCK_BYTES, Disk, DiskFile, owner};
+use super::{Access, BLOCK_BYTES, CachedRead, Disk, DiskFile, owner};
 
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
@@ -111,6 +111,8 @@ pub(super) struct RealFile {
     prepares: bool,
     /// Whether [`DiskFile::sync_data`] really syncs.
     syncs: bool,
+    /// Set once the file system has rejected `RWF_NOWAIT`.
+    always_waits: AtomicBool,
 }
 
 pub(super) fn open(path: &Path, access: Access, syncs: bool) -> io::Result<RealFile> {
@@ -126,6 +128,7 @@ pub(super) fn open(path: &Path, access: Access, syncs: bool) -> io::Result<RealF
         direct: OnceLock::new(),
         prepares,
         syncs,
+        always_waits: AtomicBool::new(false),
     })
 }
 
@@ -166,6 +169,40 @@ impl DiskFile for RealFile {
         };
         buffer[..read].copy_from_slice(&blocks[skipped..][..read]);
         Ok(read + self.read_at(&mut buffer[read..], offset + read as u64)?)
+    }
+
+    fn read_cached(&self, buffer: &mut [u8], offset: u64) -> CachedRead {
+        let (Ok(offset), false) = (off_t(offset), self.always_waits.load(Ordering::Relaxed)) else {
+            return CachedRead::Unknown;
+        };
+        let part = libc::iovec {
+            iov_base: buffer.as_mut_ptr().cast(),
+            iov_len: buffer.len(),
+        };
+        // SAFETY: the file is open, and `part` describes a buffer that is borrowed for the call.
+        let read =
+            unsafe { libc::preadv2(self.file.as_raw_fd(), &part, 1, offset, libc::RWF_NOWAIT) };
+        match Errno::result(read) {
+            Ok(read) if read.unsigned_abs() == buffer.len() => {
+                count();
+                CachedRead::Hit
+            }
+            Ok(_) | Err(Errno::EAGAIN) => CachedRead::Miss,
+            Err(Errno::EOPNOTSUPP | Errno::ENOSYS | Errno::EINVAL | Errno::EPERM) => {
+                self.always_waits.store(true, Ordering::Relaxed);
+                CachedRead::Unknown
+            }
+            // An ordinary read reports the error.
+            Err(_) => CachedRead::Unknown,
+        }
+    }
+
+    fn prefetch(&self, offset: u64, bytes: usize) {
+        if let (Ok(offset), Ok(bytes)) = (off_t(offset), off_t(bytes as u64)) {
+            let advice = PosixFadviseAdvice::POSIX_FADV_WILLNEED;
+            // Only advice.
+            let _ = posix_fadvise(&self.file, offset, bytes, advice);
+        }
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

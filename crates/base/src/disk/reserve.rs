@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::{Access, BLOCK_BYTES, Disk, DiskFile, parent_of};
+use super::{Access, BLOCK_BYTES, CachedRead, Disk, DiskFile, parent_of};
 
 /// The name of a reserve file. etcd removes files with this extension from its WAL directory.
 pub const RESERVE_FILE: &str = "reserve.tmp";
@@ -241,6 +241,14 @@ impl DiskFile for ReserveFile {
 
     fn read_uncached(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.file.read_uncached(buffer, offset)
+    }
+
+    fn read_cached(&self, buffer: &mut [u8], offset: u64) -> CachedRead {
+        self.file.read_cached(buffer, offset)
+    }
+
+    fn prefetch(&self, offset: u64, bytes: usize) {
+        self.file.prefetch(offset, bytes);
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -34,7 +34,7 @@ use crate::alarm::Alarms;
 use crate::auth::{Auth, AuthError};
 use crate::lease::{Deadline, Expiry, LeaseError, Table};
 use crate::membership::{Membership, MembershipError};
-use crate::mvcc::{Deferred, EAGER_WORK_MAX, Mvcc, MvccError, Operations, View};
+use crate::mvcc::{ColdReads, Deferred, EAGER_WORK_MAX, Mvcc, MvccError, Operations, Pruned, View};
 use crate::quota::{Quota, Quotas};
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::etcdserverpb::{
@@ -419,6 +419,21 @@ impl Machine {
         let count = pruned.removed.len();
         self.pending.removed.extend(pruned.removed);
         (pruned.finished, count)
+    }
+
+    /// Like [`Machine::prune`], but the caller removes the revisions from the database.
+    pub fn prune_index(&mut self, entries_max: usize) -> Pruned {
+        self.mvcc.prune_index(entries_max)
+    }
+
+    /// See [`Mvcc::merge_compactions`].
+    pub fn merge_compactions(&mut self) {
+        self.mvcc.merge_compactions();
+    }
+
+    /// Applies to the following entries. It changes their responses, never their effects.
+    pub fn set_cold_reads(&mut self, cold_reads: ColdReads) {
+        self.mvcc.set_cold_reads(cold_reads);
     }
 
     /// Stores the auth revision, as etcd does at startup. An upstream member would take a snapshot without it for revision 0,

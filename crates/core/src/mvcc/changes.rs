@@ -16,6 +16,9 @@ use etcd_storage::store::{RevisionRow, StoreError};
 /// which costs the same for any range but needs no sorting.
 const INDEX_REVISIONS_MAX: usize = if cfg!(test) { 8 } else { 4096 };
 
+/// Size of records after which no further main revision is read.
+const READ_BYTES_MAX: u64 = if cfg!(test) { 100 } else { 1 << 20 };
+
 /// A past change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PastChange {
@@ -36,7 +39,7 @@ pub struct Changes {
 
 impl View {
     /// The changes to a range's keys at main revisions >= `from`, in order. Returns about `changes_max`, or fewer if
-    /// there are many unrelated changes in between. There may be more unless `next` is above the view's revision.
+    /// they are large or there are many unrelated changes in between. There may be more unless `next` is above the view's revision.
     ///
     /// Fails with [`MvccError::Compacted`] if changes may be missing, and with the store's error if a record at `from`
     /// is corrupt. Changes before a corrupt record are returned first.
@@ -60,15 +63,15 @@ impl View {
         &self,
         range: &KeyRange<'_>,
         from: i64,
-    ) -> Option<Vec<(Revision, bool, KeyRef<'_>)>> {
+    ) -> Option<Vec<(Revision, bool, KeyRef<'_>, u32)>> {
         let mut revisions = Vec::new();
         let full = self.tree.walk_changed(range, from, |leaf, at| {
             let key = leaf.keys().get(at);
-            let end = leaf.revisions(at, |revision, tombstone, _| {
+            let end = leaf.revisions(at, |revision, tombstone, record_bytes| {
                 if revision.main < from {
                     return ControlFlow::Break(false);
                 }
-                revisions.push((revision, tombstone, key));
+                revisions.push((revision, tombstone, key, record_bytes));
                 match revisions.len() {
                     INDEX_REVISIONS_MAX.. => ControlFlow::Break(true),
                     _ => ControlFlow::Continue(()),
@@ -84,13 +87,14 @@ impl View {
 
     fn read_index(
         &self,
-        mut revisions: Vec<(Revision, bool, KeyRef<'_>)>,
+        mut revisions: Vec<(Revision, bool, KeyRef<'_>, u32)>,
         from: i64,
         changes_max: usize,
     ) -> Result<Changes, MvccError> {
         revisions.sort_unstable_by_key(|one| one.0);
-        let next = cut(&mut revisions, changes_max, |one| one.0.main);
-        let rows = revisions.into_iter().map(|(revision, tombstone, key)| {
+        let count = fitting(revisions.iter().map(|one| one.3));
+        let next = cut(&mut revisions, changes_max.min(count), |one| one.0.main);
+        let rows = revisions.into_iter().map(|(revision, tombstone, key, _)| {
             (
                 RevisionRow {
                     revision,
@@ -123,7 +127,9 @@ impl View {
             None => self.revision + 1,
         };
         let matching = rows.into_iter().filter(|row| range.contains(&row.key));
-        let matching = matching.map(|row| (row, false)).collect();
+        let mut matching: Vec<_> = matching.map(|row| (row, false)).collect();
+        let count = fitting(matching.iter().map(|(row, _)| row.record_bytes));
+        let next = cut(&mut matching, count, |(row, _)| row.revision.main).unwrap_or(next);
         let (changes, corrupt) = self.with_records(matching, from)?;
         if self.values.pruned_revision() > from {
             return Err(MvccError::Compacted);
@@ -168,6 +174,17 @@ impl View {
         });
         Ok((changes.collect::<Result<_, MvccError>>()?, corrupt))
     }
+}
+
+/// How many records of these lengths are read at once: at least one.
+fn fitting(lengths: impl Iterator<Item = u32>) -> usize {
+    let mut bytes = 0;
+    let has_room = |length: &u32| {
+        let had_room = bytes < READ_BYTES_MAX;
+        bytes += u64::from(*length);
+        had_room
+    };
+    lengths.take_while(has_room).count()
 }
 
 /// Truncates a list to `max` items, but never within the first main revision, and returns the main revision at which it

@@ -64,6 +64,11 @@ impl Deferred {
             .min(self.revision - 1)
     }
 
+    /// The main revision after the write.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
     /// The key and range end of the first deferred read.
     pub fn first_range(&self) -> (&[u8], &[u8]) {
         self.reads.first().map_or((&[], &[]), |read| {

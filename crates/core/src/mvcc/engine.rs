@@ -23,8 +23,7 @@ pub struct Mvcc {
     pub(super) values: Arc<Values>,
     pub(super) revision: i64,
     pub(super) compact_revision: i64,
-    /// Compactions whose revisions have not all been removed, oldest first. They are processed one at a time, because
-    /// the hash of each covers what the previous one left.
+    /// Compactions whose revisions have not all been removed from the index, oldest first.
     pub(super) pruning: VecDeque<Pruning>,
     pub(super) stored_bytes: u64,
     pub(super) tombstone_bytes: u64,
@@ -35,9 +34,20 @@ pub struct Mvcc {
     pub(super) operations: Operations,
     /// The cost of the ranges that one write reads for its response; further ones are deferred.
     pub(super) eager_work_max: u64,
+    pub(super) cold_reads: ColdReads,
     /// The reads that the last write deferred.
     pub(super) deferred: Vec<DeferredRead>,
     pub(super) tallies: Option<Arc<Tallies>>,
+}
+
+/// What a write does about records that only its response needs, if reading them is likely to wait for the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ColdReads {
+    Wait,
+    /// Ranges and deletions defer their reads.
+    Defer,
+    /// Nobody waits for the response, so puts omit their previous pairs too.
+    Skip,
 }
 
 /// Progress of removing compacted revisions.
@@ -49,7 +59,7 @@ pub(super) struct Pruning {
 /// The result of one pruning step.
 #[derive(Debug, Default)]
 pub struct Pruned {
-    /// Removed revisions. The next checkpoint removes them from the database.
+    /// Revisions that the index has lost, in the order of their keys.
     pub removed: Vec<Revision>,
     /// The compact revision completed by this step, if any.
     pub finished: Option<i64>,
@@ -72,6 +82,7 @@ impl Mvcc {
             unread: None,
             operations: Operations::default(),
             eager_work_max: u64::MAX,
+            cold_reads: ColdReads::Wait,
             deferred: Vec::new(),
             tallies: None,
         }
@@ -106,6 +117,10 @@ impl Mvcc {
     /// From now on, responses to writes lack the pairs of ranges beyond this cost. Complete them with [`Mvcc::take_deferred`].
     pub fn defer_reads_beyond(&mut self, work: u64) {
         self.eager_work_max = work;
+    }
+
+    pub fn set_cold_reads(&mut self, cold_reads: ColdReads) {
+        self.cold_reads = cold_reads;
     }
 
     /// The reads that the last write deferred, for [`Deferred::new`](super::Deferred::new).
@@ -155,15 +170,29 @@ impl Mvcc {
         Ok(())
     }
 
-    /// Removes revisions of the oldest unfinished compaction until about `entries_max` keys and revisions have been
-    /// examined. Call it repeatedly between other work. Existing views keep their part of the index.
+    /// Skips the unfinished compactions before the latest, which removes all that they would.
+    pub fn merge_compactions(&mut self) {
+        self.pruning.drain(..self.pruning.len().saturating_sub(1));
+    }
+
+    /// [`Mvcc::prune_index`] for a caller whose next checkpoint removes the revisions from the database.
     pub fn prune(&mut self, entries_max: usize) -> Pruned {
+        if let Some(pruning) = self.pruning.front() {
+            self.values.prune(pruning.revision);
+        }
+        let pruned = self.prune_index(entries_max);
+        self.values.forget(&pruned.removed);
+        pruned
+    }
+
+    /// Removes revisions of the oldest unfinished compaction from the index, until about `entries_max` keys and revisions have been
+    /// examined. Call it repeatedly between other work. Existing views keep their part of the index.
+    pub fn prune_index(&mut self, entries_max: usize) -> Pruned {
         let mut pruned = Pruned::default();
         let Some(pruning) = self.pruning.front_mut() else {
             pruned.done = true;
             return pruned;
         };
-        self.values.prune(pruning.revision);
         let mut looked_at = 0;
         let mut freed = 0;
         while looked_at + pruned.removed.len() < entries_max.max(1) {
@@ -183,7 +212,6 @@ impl Mvcc {
             }
         }
         self.stored_bytes -= freed;
-        self.values.forget(&pruned.removed);
         if pruned.finished.is_some() {
             self.pruning.pop_front();
             if let Some(tallies) = &mut self.tallies {

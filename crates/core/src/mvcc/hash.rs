@@ -22,7 +22,7 @@ use super::view::View;
 use etcd_storage::store::RevisionRow;
 
 /// Number of rows read at a time.
-const ROWS: usize = 1024;
+pub(super) const ROWS: usize = 1024;
 /// Number of compaction hashes kept.
 const COMPACTION_HASHES_MAX: usize = 10;
 
@@ -148,7 +148,7 @@ impl View {
         Hashing::new(self, previous, revision, true).finish()
     }
 
-    fn any_alive(&self, revision: i64, matches: impl Fn(Found<'_>) -> bool) -> bool {
+    pub(super) fn any_alive(&self, revision: i64, matches: impl Fn(Found<'_>) -> bool) -> bool {
         let all = KeyRange::new(&[], &[0]);
         let walk = self.tree.walk(&all, revision, 0, |found| {
             if matches(found) {
@@ -173,26 +173,36 @@ impl View {
         found
     }
 
-    fn is_newest(&self, row: &RevisionRow, revision: i64) -> bool {
+    pub(super) fn is_newest(&self, row: &RevisionRow, revision: i64) -> bool {
         let newest = self.tree.get(&row.key, revision);
         newest.is_some_and(|newest| newest.revision == row.revision)
     }
 
     fn append(&self, mut hash: u32, rows: &[&RevisionRow]) -> Result<u32, MvccError> {
+        self.hashed_bytes(rows, |part| hash = crc32c::crc32c_append(hash, part))?;
+        Ok(hash)
+    }
+
+    /// Calls `visit` with the parts of what a hash covers of some rows.
+    pub(super) fn hashed_bytes(
+        &self,
+        rows: &[&RevisionRow],
+        mut visit: impl FnMut(&[u8]),
+    ) -> Result<(), MvccError> {
         let puts = rows.iter().filter(|row| !row.tombstone);
         let revisions: Vec<_> = puts.map(|row| row.revision).collect();
         let mut records = self.values.records(&revisions, false)?.into_iter();
         for row in rows {
-            hash = crc32c::crc32c_append(hash, &row.revision.to_key());
+            visit(&row.revision.to_key());
             let record: Bytes = if row.tombstone {
-                hash = crc32c::crc32c_append(hash, b"t");
+                visit(b"t");
                 tombstone(&row.key)
             } else {
                 records.next().flatten().ok_or(MvccError::Stale)?
             };
-            hash = crc32c::crc32c_append(hash, &record);
+            visit(&record);
         }
-        Ok(hash)
+        Ok(())
     }
 }
 

@@ -7,7 +7,7 @@
 //!
 //! Reading order: `range.rs` (key ranges of requests), `keys.rs`, `history.rs`, `leaf.rs`, `tree.rs` (the index),
 //! `read.rs` (ranges), `response.rs` (encoded responses), `engine.rs` and `write.rs` (writes), `txn.rs`, `deferred.rs`, `prune.rs`
-//! (compaction), `view.rs` and its uses: `stream.rs`, `changes.rs`, `hash.rs`, `work.rs` (cost estimates), `usage.rs`
+//! (compaction), `view.rs` and its uses: `stream.rs`, `changes.rs`, `hash.rs`, `compaction_hash.rs`, `work.rs` (cost estimates), `usage.rs`
 //! (space usage), `levels.rs` (keys as a tree of paths), `search.rs`, `versions.rs` (history of a key), `tally.rs` and `growth.rs` (for quotas).
 //!
 //! Invariants: revisions have no gaps; the record of a revision never changes; compacted revisions are removed from the
@@ -20,6 +20,7 @@ mod build;
 mod changes;
 mod check;
 mod collected;
+mod compaction_hash;
 mod compare;
 mod deferred;
 mod engine;
@@ -64,8 +65,9 @@ pub use changes::PastChange;
 pub use check::{
     RequestError, check_delete, check_put, check_range, check_range_stream, check_txn,
 };
+pub use compaction_hash::{CompactionHasher, PrunedCompaction};
 pub use deferred::{Deferred, DeferredRead, Outline};
-pub use engine::Mvcc;
+pub use engine::{ColdReads, Mvcc, Pruned};
 pub use fork::Fork;
 pub use growth::Growth;
 pub use hash::{CompactionHashes, KvHash};

@@ -267,7 +267,7 @@ impl PlannedResponse {
     }
 
     /// Continues writing until `out` has about `bytes_max` bytes or the end is reached; returns whether it is. With
-    /// `in_memory` it also stops before several records that must be read from the database.
+    /// `in_memory` it also stops before records that must be read from the database.
     ///
     /// Fails with [`MvccError::Stale`] or [`MvccError::Compacted`] if a compaction has removed a record in the
     /// meantime.
@@ -297,7 +297,7 @@ impl PlannedResponse {
                 let some = rest.iter().take(RECORDS_TOGETHER).take_while(fits);
                 let revisions: Vec<Revision> = some.map(|pair| pair.revision()).collect();
                 let lookup = self.lookup.get_or_insert_with(|| values.lookup());
-                lookup.only_memory = in_memory && revisions.len() > 1;
+                lookup.only_memory = in_memory;
                 let mut sizes = rest.iter().map(|pair| pair.record_bytes as usize);
                 let mut as_planned = true;
                 let shown = values.visit(&revisions, lookup, |record| {

@@ -25,14 +25,17 @@ const TALLIED: [&[u8]; 5] = [b"a", b"aa", b"aab", b"ab", b"\xff"];
 
 /// An in-memory database.
 #[derive(Default)]
-struct Disk(
-    Mutex<BTreeMap<Revision, (RevisionRow, Bytes)>>,
+pub(super) struct Disk(
+    pub(super) Mutex<BTreeMap<Revision, (RevisionRow, Bytes)>>,
     /// The most bytes that were read at once.
     Mutex<usize>,
+    /// The number of records read.
+    pub(super) Mutex<usize>,
 );
 
 impl RevisionSource for Disk {
     fn record(&self, revision: Revision) -> Result<Option<Bytes>, StoreError> {
+        *self.2.lock() += 1;
         let rows = self.0.lock();
         Ok(rows.get(&revision).map(|(_, record)| record.clone()))
     }

@@ -8,6 +8,7 @@ use super::response::PlannedResponse;
 use super::tree::Tree;
 use etcd_base::pb::KeyValue;
 use etcd_base::pb::etcdserverpb::{Compare, RangeRequest, RangeResponse, TxnRequest};
+use etcd_base::types::Revision;
 use etcd_storage::store::Values;
 
 /// The store as of some revision. Cheap to clone, immutable, and never blocks anyone.
@@ -73,6 +74,16 @@ impl View {
     pub fn get(&self, key: &[u8], revision: i64) -> Result<Option<KeyValue>, MvccError> {
         let reader = self.reader();
         reader.pair(key, reader.at(revision)?)
+    }
+
+    /// The revision of a key's pair at a main revision (0 or less: the current one), and the length of its record.
+    pub fn locate(&self, key: &[u8], revision: i64) -> Result<Option<(Revision, u32)>, MvccError> {
+        let found = self.tree.get(key, self.reader().at(revision)?);
+        Ok(found.map(|found| (found.revision, found.record_bytes)))
+    }
+
+    pub(crate) fn values(&self) -> &Values {
+        &self.values
     }
 
     pub(super) fn reader(&self) -> StateReader<'_> {

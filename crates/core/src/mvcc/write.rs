@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::MvccError;
 use super::deferred::DeferredRead;
-use super::engine::Mvcc;
+use super::engine::{ColdReads, Mvcc};
 use super::leaf::Head;
 use super::operations::{self, Operations};
 use super::range::KeyRange;
@@ -26,6 +26,9 @@ use etcd_base::pb::etcdserverpb::{
 use etcd_base::pb::{KeyValue, KeyValueFields};
 use etcd_base::types::Revision;
 use etcd_storage::store::{Change, RevisionRow, StoreError};
+
+/// While the database is cold, ranges with more keys are deferred without looking for their records in memory.
+const COLD_CHECK_KEYS_MAX: usize = 16;
 
 /// A response, and the changes of the revision that the request created, if any.
 pub type Applied<R> = (R, Option<Arc<[Change]>>);
@@ -99,7 +102,8 @@ impl WriteTxn<'_> {
 
     pub fn put(&mut self, request: &PutRequest) -> Result<PutResponse, MvccError> {
         self.done.ranges += u64::from(operations::reads(request));
-        let previous = if request.prev_kv || request.ignore_value {
+        let is_skipped = || self.mvcc.cold_reads == ColdReads::Skip && self.mvcc.values.is_cold();
+        let previous = if request.ignore_value || request.prev_kv && !is_skipped() {
             self.reader().pair(&request.key, self.revision())
         } else {
             Ok(None)
@@ -184,7 +188,10 @@ impl WriteTxn<'_> {
             ControlFlow::<()>::Continue(())
         });
         let mut prev_kvs = Ok(Vec::new());
-        if request.prev_kv && self.try_charge(revisions.len() as u64 + bytes_work(bytes)) {
+        if request.prev_kv
+            && self.try_charge(revisions.len() as u64 + bytes_work(bytes))
+            && !self.is_cold(&range, at)
+        {
             prev_kvs = self.reader().records(&revisions, at);
         } else if request.prev_kv {
             self.defer(RangeRequest {
@@ -250,17 +257,41 @@ impl WriteTxn<'_> {
         self.for_response(response)
     }
 
-    /// `None` if the range is too expensive.
+    /// `None` if the range is too expensive, or cold.
     fn eager_range(&mut self, request: &RangeRequest) -> Result<Option<RangeResponse>, MvccError> {
         if !self.try_charge(self.reader().range_work(request)) {
             return Ok(None);
         }
         let at = self.reader().at(request.revision)?;
+        if !request.count_only && self.is_cold(&KeyRange::new(&request.key, &request.range_end), at)
+        {
+            return Ok(None);
+        }
         let picked = self.reader().pick(request, at)?;
         let is_affordable = self.try_charge(bytes_work(picked.record_bytes()));
         is_affordable
             .then(|| self.reader().response(picked, at))
             .transpose()
+    }
+
+    /// Whether a read of a range at a main revision is deferred, because it may wait for the disk.
+    fn is_cold(&self, range: &KeyRange<'_>, at: i64) -> bool {
+        let Mvcc { tree, values, .. } = &*self.mvcc;
+        if self.mvcc.cold_reads == ColdReads::Wait || !values.is_cold() {
+            return false;
+        }
+        // With a limit, the range may be much larger than what was charged for.
+        let mut keys_left = COLD_CHECK_KEYS_MAX;
+        let walk = tree.walk(range, at, 0, |found| {
+            let is_own = found.revision.main > self.mvcc.revision;
+            keys_left -= 1;
+            if keys_left > 0 && (is_own || values.remembered(found.revision).is_some()) {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+        walk.is_break()
     }
 
     fn try_charge(&mut self, work: u64) -> bool {

@@ -6,19 +6,20 @@ use bytes::Bytes;
 
 use super::delivery::Delivery;
 use super::hub::{Hub, Stream, StreamId};
+use super::watcher::WatchRange;
 use super::{Outbox, Watcher};
 use crate::mvcc::{MvccError, PastChange, View};
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::types::Revision;
 use etcd_storage::store::StoreError;
 
-/// Maximum number of changes per step, and per read.
+/// Number of changes after which a step ends, and of rows per read.
 const STEP_CHANGES_MAX: usize = if cfg!(test) { 4 } else { 1024 };
-const READ_CHANGES_MAX: usize = if cfg!(test) { 2 } else { 64 };
+const READ_CHANGES_MAX: usize = if cfg!(test) { 2 } else { 1024 };
 /// Maximum number of reads per step; a read finds few changes if there are many unrelated ones.
-const STEP_READS_MAX: usize = if cfg!(test) { 2 } else { 16 };
+const STEP_READS_MAX: usize = if cfg!(test) { 2 } else { 4 };
 /// Size of records after which a step ends.
-const STEP_BYTES_MAX: usize = 2 << 20;
+const STEP_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of watchers examined, and of events delivered, per step.
 const STEP_WATCHERS_MAX: usize = 4096;
 const STEP_EVENTS_MAX: usize = 64 * 1024;
@@ -30,39 +31,132 @@ struct HistoryChunk {
     to: i64,
 }
 
+/// The read of a step, which any thread can run.
+pub struct HistoryRead {
+    stream: u32,
+    /// The watcher for which it is made, with its range and its next revision.
+    leader: u32,
+    range: WatchRange,
+    from: i64,
+    /// The hub's revision. A view may be newer, but the hub receives those changes live.
+    up_to: i64,
+}
+
+/// A [`HistoryRead`] that has run.
+pub struct HistoryResult(HistoryRead, Result<HistoryChunk, MvccError>);
+
+impl HistoryRead {
+    /// Whether running it is likely to wait for the disk.
+    pub fn is_cold(&self, view: &View) -> bool {
+        view.values().is_cold() && !view.values().is_recent(self.from)
+    }
+
+    /// `view` must not be older than the hub's revision.
+    pub fn run(self, view: &View) -> HistoryResult {
+        let chunk = self.chunk(view);
+        HistoryResult(self, chunk)
+    }
+
+    fn chunk(&self, view: &View) -> Result<HistoryChunk, MvccError> {
+        let mut chunk = HistoryChunk {
+            changes: Vec::new(),
+            to: self.from,
+        };
+        let mut bytes = 0;
+        for _ in 0..STEP_READS_MAX {
+            let read = match view.changes(&self.range.keys(), chunk.to, READ_CHANGES_MAX) {
+                // Reported by the next step, after all earlier changes have been delivered.
+                Err(MvccError::Store(StoreError::DamagedRecord { .. })) if chunk.to > self.from => {
+                    break;
+                }
+                read => read?,
+            };
+            let lengths = read.changes.iter().map(|change| change.record.len());
+            bytes += lengths.sum::<usize>();
+            chunk.changes.extend(read.changes);
+            chunk.to = read.next;
+            if chunk.to > self.up_to
+                || chunk.changes.len() >= STEP_CHANGES_MAX
+                || bytes >= STEP_BYTES_MAX
+            {
+                break;
+            }
+        }
+        let told = |change: &PastChange| change.row.revision.main <= self.up_to;
+        let count = chunk.changes.partition_point(told);
+        chunk.changes.truncate(count);
+        chunk.to = chunk.to.min(self.up_to + 1);
+        Ok(chunk)
+    }
+}
+
 impl Hub {
     /// Performs one step: serves the next watcher of the next stream that is behind, together with others of the same
     /// range that need the same part of the history. Does nothing unless a stream with room is behind. `view` must not
     /// be older than the hub's revision.
     pub fn catch_up(&mut self, view: &View, outbox: &mut impl Outbox) -> Result<(), MvccError> {
-        let Some(leading) = self.ready.pop_front() else {
-            return Ok(());
-        };
+        match self.begin_catch_up(view, outbox) {
+            Some(read) => self.finish_catch_up(read.run(view), view, outbox),
+            None => Ok(()),
+        }
+    }
+
+    /// The first half of [`Hub::catch_up`]. The stream gets no further step until the second.
+    pub fn begin_catch_up(&mut self, view: &View, outbox: &mut impl Outbox) -> Option<HistoryRead> {
+        let leading = self.ready.pop_front()?;
         self.streams[leading as usize].queued = false;
         self.end_compacted(leading, view.compact_revision(), outbox);
         let stream = &mut self.streams[leading as usize];
         if stream.blocked {
-            return Ok(());
+            return None;
         }
-        let Some((from, leader)) = stream.next_unsynced(self.revision) else {
+        let (from, leader) = stream.next_unsynced(self.revision)?;
+        stream.reading = true;
+        Some(HistoryRead {
+            stream: leading,
+            leader,
+            range: self.watchers[leader as usize].range.clone(),
+            from,
+            up_to: self.revision,
+        })
+    }
+
+    /// The second half of [`Hub::catch_up`]. Anything may have happened to the hub since the first.
+    pub fn finish_catch_up(
+        &mut self,
+        HistoryResult(read, chunk): HistoryResult,
+        view: &View,
+        outbox: &mut impl Outbox,
+    ) -> Result<(), MvccError> {
+        let Some(stream) = self.streams.get_mut(read.stream as usize) else {
             return Ok(());
         };
-        let chunk = match self.read(leader, from, view) {
-            Ok(chunk) => chunk,
-            // The view has been affected by a compaction; the next one will show it.
-            Err(MvccError::Compacted) => {
-                self.mark_ready(leading);
-                return Ok(());
+        stream.reading = false;
+        // Slots are reused, but the history of a range is the same for any watcher.
+        let is_wanted = stream.unsynced.contains(&(read.from, read.leader))
+            && self.watchers[read.leader as usize].range == read.range;
+        match chunk {
+            Ok(chunk) if is_wanted => self.serve(&read, &chunk, view, outbox)?,
+            Err(MvccError::Store(StoreError::DamagedRecord { revision, key })) if is_wanted => {
+                self.end_corrupt(read.leader, revision, key, outbox);
             }
-            Err(MvccError::Store(StoreError::DamagedRecord { revision, key })) => {
-                self.end_corrupt(leader, revision, key, outbox);
-                self.mark_ready(leading);
-                return Ok(());
-            }
+            // After a compaction, the next view shows what has become of the watcher.
+            Ok(_)
+            | Err(MvccError::Compacted | MvccError::Store(StoreError::DamagedRecord { .. })) => {}
             Err(error) => return Err(error),
-        };
+        }
+        self.mark_ready(read.stream);
+        Ok(())
+    }
 
-        let chosen = self.choose(leader, from, &chunk);
+    fn serve(
+        &mut self,
+        read: &HistoryRead,
+        chunk: &HistoryChunk,
+        view: &View,
+        outbox: &mut impl Outbox,
+    ) -> Result<(), MvccError> {
+        let chosen = self.choose(read.leader, read.from, chunk);
         for change in &chunk.changes {
             self.hit(change, &chosen, view)?;
         }
@@ -73,8 +167,7 @@ impl Hub {
                 self.advance_watcher(watcher, next, chunk.to);
             }
         }
-        self.streams[leading as usize].cursor = (chunk.to, leader);
-        self.mark_ready(leading);
+        self.streams[read.stream as usize].cursor = (chunk.to, read.leader);
         Ok(())
     }
 
@@ -126,44 +219,6 @@ impl Hub {
         } else {
             self.streams[stream as usize].blocked = true;
         }
-    }
-
-    /// Reads the changes to a watcher's range from a revision on, as far as one step permits.
-    fn read(&self, watcher: u32, from: i64, view: &View) -> Result<HistoryChunk, MvccError> {
-        let range = self.watchers[watcher as usize].range.keys();
-        let mut chunk = HistoryChunk {
-            changes: Vec::new(),
-            to: from,
-        };
-        let mut bytes = 0;
-        for _ in 0..STEP_READS_MAX {
-            let read = match view.changes(&range, chunk.to, READ_CHANGES_MAX) {
-                // Reported by the next step, after all earlier changes have been delivered.
-                Err(MvccError::Store(StoreError::DamagedRecord { .. })) if chunk.to > from => {
-                    break;
-                }
-                read => read?,
-            };
-            bytes += read
-                .changes
-                .iter()
-                .map(|change| change.record.len())
-                .sum::<usize>();
-            chunk.changes.extend(read.changes);
-            chunk.to = read.next;
-            if chunk.to > self.revision
-                || chunk.changes.len() >= STEP_CHANGES_MAX
-                || bytes >= STEP_BYTES_MAX
-            {
-                break;
-            }
-        }
-        // The view may be newer than the hub, which will receive these changes live.
-        let told = |change: &PastChange| change.row.revision.main <= self.revision;
-        let count = chunk.changes.partition_point(told);
-        chunk.changes.truncate(count);
-        chunk.to = chunk.to.min(self.revision + 1);
-        Ok(chunk)
     }
 
     /// The leader, and other watchers of its range that need part of these changes and none before them.

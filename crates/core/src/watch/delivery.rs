@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use prost::encoding::{WireType, decode_varint, encode_key, encode_varint, encoded_len_varint};
 
 use etcd_base::pb::EventType;
 use etcd_base::types::Revision;
-use etcd_storage::store::RevisionRow;
+use etcd_storage::store::{RevisionRow, StoreError, Values};
 
 /// Field numbers of `WatchResponse.events`, and of `Event` and `KeyValue`.
 const EVENTS: u32 = 11;
@@ -77,6 +77,49 @@ pub struct Events {
     pub shares: Vec<u32>,
     /// How `shares` is divided among the watchers.
     pub parts: Vec<Part>,
+    /// What `fields` still lack, by ascending field; see [`complete`].
+    pub unread: Vec<UnreadPrevious>,
+}
+
+/// The previous pair of an event, which the hub has not waited for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnreadPrevious {
+    pub(super) field: u32,
+    pub(super) revision: Revision,
+    pub(super) record_bytes: u32,
+}
+
+/// Reads the previous pairs that some fields lack, and adds them, except those that are compacted or corrupt.
+pub fn complete(
+    fields: &[Bytes],
+    unread: &[UnreadPrevious],
+    values: &Values,
+) -> Result<Arc<[Bytes]>, StoreError> {
+    let mut fields = fields.to_vec();
+    for unread in unread {
+        let previous = match values.records(&[unread.revision], false) {
+            Err(StoreError::DamagedRecord { .. }) => None,
+            records => records?.pop().flatten(),
+        };
+        if let Some(previous) = previous {
+            let field = &mut fields[unread.field as usize];
+            *field = with_previous(field, &previous);
+        }
+    }
+    Ok(fields.into())
+}
+
+fn with_previous(field: &[u8], previous: &[u8]) -> Bytes {
+    let mut event = &field[1..];
+    // The length, which this module has written.
+    let _ = decode_varint(&mut event);
+    let event_bytes = event.len() + field_bytes(previous.len());
+    let mut out = BytesMut::with_capacity(field_bytes(event_bytes));
+    encode_head(EVENTS, event_bytes, &mut out);
+    out.put_slice(event);
+    encode_head(EVENT_PREV_KV, previous.len(), &mut out);
+    out.put_slice(previous);
+    out.freeze()
 }
 
 /// Whole revisions of one watcher in [`Events`].
@@ -118,6 +161,11 @@ impl Delivery {
             + size_of_val(events.parts.as_slice())
             + size_of_val(events.shares.as_slice())
             + events.fields.iter().map(Bytes::len).sum::<usize>()
+            + events
+                .unread
+                .iter()
+                .map(|it| it.record_bytes as usize)
+                .sum::<usize>()
     }
 
     /// Whether [`super::Hub::retract`] can retract it.
@@ -210,6 +258,8 @@ mod tests {
         let put = encode_event(&row(900, false), &record, None);
         let gone = encode_event(&row(901, true), &[], Some(&record));
         assert_eq!(put.len(), field_bytes(field_bytes(record.len())));
+        let bare = encode_event(&row(901, true), &[], None);
+        assert_eq!(with_previous(&bare, &record), gone);
 
         let response = WatchResponse::decode(&[put, gone].concat()[..]).unwrap();
         let [put, gone] = response.events.try_into().unwrap();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use slab::Slab;
 
 use super::Outbox;
-use super::delivery::{Delivery, Events, Part, WatchRejected, encode_event};
+use super::delivery::{Delivery, Events, Part, UnreadPrevious, WatchRejected, encode_event};
 use super::index::Index;
 use super::watcher::{WatchRange, Watcher};
 use crate::mvcc::{MvccError, View};
@@ -63,6 +63,8 @@ pub(super) struct Stream {
     future: usize,
     /// Whether the outbox was full and has not been drained since.
     pub(super) blocked: bool,
+    /// Whether a step of its catch-up has begun, and not finished.
+    pub(super) reading: bool,
     /// Whether requested or periodic progress could not be sent.
     owes_progress: bool,
     owes_interval: bool,
@@ -81,6 +83,8 @@ pub(super) struct Scratch {
     pub(super) fields: Vec<Bytes>,
     /// The main revision of each field.
     revisions: Vec<i64>,
+    unread: Vec<UnreadPrevious>,
+    defers_cold_reads: bool,
     streams: Vec<u32>,
 }
 
@@ -91,6 +95,11 @@ impl Hub {
             revision,
             ..Self::default()
         }
+    }
+
+    /// From now on, events may lack previous pairs, which the outbox must add with [`complete`](super::complete).
+    pub fn defer_cold_reads(&mut self) {
+        self.scratch.defers_cold_reads = true;
     }
 
     /// The last main revision published to the hub.
@@ -139,7 +148,7 @@ impl Hub {
             let listed = self.ready.iter().filter(|ready| **ready == id as u32);
             assert_eq!(listed.count(), usize::from(stream.queued));
             assert!(
-                stream.queued || stream.blocked || stream.unsynced.is_empty(),
+                stream.queued || stream.blocked || stream.reading || stream.unsynced.is_empty(),
                 "stalled stream"
             );
         }
@@ -300,6 +309,7 @@ impl Hub {
                 fields: Arc::default(),
                 shares: Vec::new(),
                 parts,
+                unread: Vec::new(),
             });
             stream.owes_interval = !outbox.try_send(id, progress);
         }
@@ -435,7 +445,7 @@ impl Hub {
 
     pub(super) fn mark_ready(&mut self, id: u32) {
         let stream = &mut self.streams[id as usize];
-        if !stream.queued && !stream.blocked && !stream.unsynced.is_empty() {
+        if !stream.queued && !stream.blocked && !stream.reading && !stream.unsynced.is_empty() {
             stream.queued = true;
             self.ready.push_back(id);
         }
@@ -483,6 +493,7 @@ impl Hub {
                 fields: fields.clone(),
                 shares: std::mem::take(&mut stream.shares),
                 parts: std::mem::take(&mut stream.parts),
+                unread: self.scratch.unread.clone(),
             });
             if stream.blocked || !outbox.try_send(StreamId(id), delivery) {
                 stream.blocked = true;
@@ -491,6 +502,7 @@ impl Hub {
             stream.recipients.clear();
         }
         self.scratch.streams = streams;
+        self.scratch.unread.clear();
         rejected
     }
 
@@ -536,7 +548,9 @@ impl Scratch {
         let revision = |hit: &(u32, u32)| self.revisions[hit.1 as usize];
         let (mut count, mut bytes) = (0, 0);
         for hits in hits.chunk_by(|a, b| revision(a) == revision(b)) {
-            let sizes = hits.iter().map(|hit| fields[hit.1 as usize].len());
+            let sizes = hits
+                .iter()
+                .map(|hit| fields[hit.1 as usize].len() + self.unread_bytes(hit.1));
             bytes += sizes.sum::<usize>();
             if count > 0 && bytes > PART_BYTES_MAX {
                 break;
@@ -544,6 +558,11 @@ impl Scratch {
             count += hits.len();
         }
         count
+    }
+
+    fn unread_bytes(&self, field: u32) -> usize {
+        let found = self.unread.binary_search_by_key(&field, |it| it.field);
+        found.map_or(0, |at| self.unread[at].record_bytes as usize)
     }
 
     /// Encodes the event of one change for the hits from `first_hit` on, which say whether the previous pair is wanted:
@@ -556,13 +575,13 @@ impl Scratch {
         view: &View,
     ) -> Result<(), MvccError> {
         let mut fields: [Option<u32>; 2] = [None; 2];
-        for hit in &mut self.hits[first_hit..] {
-            let with_prev = hit.1 == 1;
+        for hit in first_hit..self.hits.len() {
+            let with_prev = self.hits[hit].1 == 1;
             let field = match fields[usize::from(with_prev)] {
                 Some(field) => field,
                 None => {
                     let prev = if with_prev {
-                        previous(row, view)?
+                        self.previous(row, view)?
                     } else {
                         None
                     };
@@ -572,22 +591,38 @@ impl Scratch {
                 }
             };
             fields[usize::from(with_prev)] = Some(field);
-            hit.1 = field;
+            self.hits[hit].1 = field;
         }
         Ok(())
     }
-}
 
-/// A key's pair before the main revision of a change; `None` if the change created the key, or if the pair is compacted
-/// or corrupt.
-fn previous(row: &RevisionRow, view: &View) -> Result<Option<Bytes>, MvccError> {
-    let main = row.revision.main;
-    if !row.tombstone && row.create_revision == main {
-        return Ok(None);
-    }
-    match view.get(&row.key, main - 1) {
-        Ok(pair) => Ok(pair.map(|pair| pair.encoded())),
-        Err(MvccError::Compacted | MvccError::Store(StoreError::DamagedRecord { .. })) => Ok(None),
-        Err(error) => Err(error),
+    /// A key's pair before the main revision of a change, for the next field; `None` if the change created the key, or if the pair
+    /// is compacted, corrupt or left unread.
+    fn previous(&mut self, row: &RevisionRow, view: &View) -> Result<Option<Bytes>, MvccError> {
+        let (main, values) = (row.revision.main, view.values());
+        if !row.tombstone && row.create_revision == main {
+            return Ok(None);
+        }
+        let (revision, record_bytes) = match view.locate(&row.key, main - 1) {
+            Ok(Some(found)) => found,
+            Ok(None) | Err(MvccError::Compacted) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        if let Some(record) = values.remembered(revision) {
+            return Ok(Some(record));
+        }
+        if self.defers_cold_reads && values.is_cold() {
+            self.unread.push(UnreadPrevious {
+                field: self.fields.len() as u32,
+                revision,
+                record_bytes,
+            });
+            return Ok(None);
+        }
+        // A superseded record is rarely read again, so it is not cached.
+        match values.records(&[revision], false) {
+            Err(StoreError::DamagedRecord { .. }) => Ok(None),
+            records => Ok(records?.pop().flatten()),
+        }
     }
 }

@@ -13,6 +13,9 @@
 //! which is ensured by `next` alone. For the same reason, deliveries that have not been sent can be
 //! retracted ([`Hub::retract`]).
 //!
+//! While the database is cold, a hub can leave its reads to other threads, so that one watcher's read delays no other: previous
+//! pairs ([`Hub::defer_cold_reads`]) and history ([`Hub::begin_catch_up`]).
+//!
 //! Invariants:
 //! - All changes of one main revision reach a watcher in one part of one delivery, in order.
 //! - The revisions seen by a watcher only increase, without gaps or duplicates.
@@ -34,7 +37,8 @@ mod watcher;
 #[cfg(test)]
 mod tests;
 
-pub use delivery::{Delivery, Events, WatchRejected};
+pub use catch_up::{HistoryRead, HistoryResult};
+pub use delivery::{Delivery, Events, UnreadPrevious, WatchRejected, complete};
 pub use hub::{Hub, StreamId};
 pub use watcher::Watcher;
 

@@ -330,6 +330,9 @@ enum Step {
     Take(usize, usize),
     Retract(usize),
     CatchUp,
+    /// The halves of a step whose read runs on another thread.
+    BeginCatchUp,
+    FinishCatchUp(usize),
     Compact(i64),
 }
 
@@ -372,7 +375,9 @@ fn step() -> impl Strategy<Value = Step> {
         1 => stream().prop_map(Step::Interval),
         4 => (stream(), 0usize..6).prop_map(|(stream, count)| Step::Take(stream, count)),
         2 => stream().prop_map(Step::Retract),
-        4 => Just(Step::CatchUp),
+        3 => Just(Step::CatchUp),
+        2 => Just(Step::BeginCatchUp),
+        2 => (0usize..3).prop_map(Step::FinishCatchUp),
         1 => (0i64..3).prop_map(Step::Compact),
     ]
 }
@@ -384,8 +389,8 @@ proptest! {
         limit in 1usize..5,
         steps in prop::collection::vec(step(), 1..150),
     ) {
-        let mut world = World::new(limit);
-        for step in steps {
+        let (mut world, mut reads) = (World::new(limit), Vec::new());
+        for step in steps.into_iter().chain(vec![Step::FinishCatchUp(0); 3]) {
             let World { past, hub, queues, streams, asked, .. } = &mut world;
             match step {
                 Step::Write(writes) => {
@@ -411,6 +416,15 @@ proptest! {
                 Step::Take(stream, count) => {
                     let stream = streams[stream];
                     world.take(stream, count);
+                }
+                Step::BeginCatchUp => {
+                    let read = hub.begin_catch_up(&past.view(), queues);
+                    reads.extend(read.map(|read| (read, past.view())));
+                }
+                Step::FinishCatchUp(_) if reads.is_empty() => {}
+                Step::FinishCatchUp(at) => {
+                    let (read, view) = reads.remove(at % reads.len());
+                    hub.finish_catch_up(read.run(&view), &past.view(), queues).unwrap();
                 }
                 Step::Retract(stream) => {
                     let queue = queues.queues.entry(streams[stream]).or_default();

@@ -7,7 +7,7 @@ use etcd_base::pb::etcdserverpb::watch_create_request::FilterType;
 pub(super) const NONE: u32 = u32::MAX;
 
 /// The keys of a watcher: a single one, or a half-open interval. Both bounds share one allocation.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WatchRange {
     bounds: Box<[u8]>,
     start_bytes: u32,

@@ -11,8 +11,8 @@ use etcd_accounting::{
 };
 use etcd_base::pb::etcdserverpb::compare::CompareTarget;
 use etcd_base::pb::etcdserverpb::request_op::Request;
-use etcd_base::pb::etcdserverpb::{RequestOp, TxnRequest};
-use etcd_base::types::LeaseId;
+use etcd_base::pb::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use etcd_base::types::{LeaseId, Revision};
 use etcd_core::admission::KeySet;
 use etcd_core::auth::{Caller, Right};
 use etcd_core::lease::Zones;
@@ -49,6 +49,29 @@ impl NodeHandle {
         keys / CHECKS_PER_KEY
     }
 
+    /// The records of single keys for which applying a command may have to wait for the disk. Its caller reads them first, so that
+    /// no other write waits. Ranges are deferred instead.
+    fn cold_records(&self, command: &Command) -> Vec<Revision> {
+        let values = &self.shared.values;
+        let mut needed = Vec::new();
+        match command {
+            Command::Put(put) if reads_previous(put) => needed.push(KeyRange::new(&put.key, &[])),
+            Command::Txn(txn) if values.is_cold() => {
+                needed_values(txn, reads_previous, &mut needed)
+            }
+            _ => {}
+        }
+        if needed.is_empty() || !values.is_cold() {
+            return Vec::new();
+        }
+        let view = self.shared.published.load();
+        let points = needed.iter().filter(|it| it.is_point());
+        let found = points.filter_map(|it| Some(view.mvcc.locate(it.start, 0).ok()??.0));
+        found
+            .filter(|it| values.remembered(*it).is_none())
+            .collect()
+    }
+
     /// Admits a cheap write that does not have to wait.
     pub fn try_admit(
         &self,
@@ -57,7 +80,10 @@ impl NodeHandle {
         caller: &Caller,
         command: &Command,
     ) -> Option<Box<Permit>> {
-        if meter.has_waiting_writes() || self.needed_apply_level(caller, command) > 0 {
+        if meter.has_waiting_writes()
+            || self.needed_apply_level(caller, command) > 0
+            || !self.cold_records(command).is_empty()
+        {
             return None;
         }
         self.shared.admission.try_acquire(meter, work)
@@ -80,6 +106,13 @@ impl NodeHandle {
             .transpose()?;
         if let level @ 1.. = self.needed_apply_level(caller, command) {
             Box::pin(self.require_apply_level(level)).await?;
+        }
+        let cold = self.cold_records(command);
+        if !cold.is_empty() {
+            let values = self.shared.values.clone();
+            // If the read fails, so does that of the apply thread, which knows what to do.
+            let read = move |_: &dyn Fn() -> bool| drop(values.records(&cold, true));
+            self.begin_range(meter).step(read).await?;
         }
         let (shared, timeout) = (&self.shared, self.shared.settings.request_timeout());
         let permit = async {
@@ -151,7 +184,7 @@ impl NodeHandle {
         let mut needed = Vec::new();
         match command {
             Command::Put(put) if put.ignore_value => needed.push(KeyRange::new(&put.key, &[])),
-            Command::Txn(txn) => needed_values(txn, &mut needed),
+            Command::Txn(txn) => needed_values(txn, |put| put.ignore_value, &mut needed),
             _ => {}
         }
         if needed.is_empty() {
@@ -232,17 +265,25 @@ impl NodeHandle {
     }
 }
 
-/// Adds the keys whose values decide what a transaction writes.
-fn needed_values<'a>(txn: &'a TxnRequest, needed: &mut Vec<KeyRange<'a>>) {
+fn reads_previous(put: &PutRequest) -> bool {
+    put.prev_kv || put.ignore_value
+}
+
+/// Adds the keys whose values a transaction compares, and those of some of its puts.
+fn needed_values<'a>(
+    txn: &'a TxnRequest,
+    selects: fn(&PutRequest) -> bool,
+    needed: &mut Vec<KeyRange<'a>>,
+) {
     let compared = txn.compare.iter();
     let compared = compared.filter(|it| it.target == CompareTarget::Value as i32);
     needed.extend(compared.map(|it| KeyRange::new(&it.key, &it.range_end)));
     for op in txn.success.iter().chain(&txn.failure) {
         match &op.request {
-            Some(Request::RequestPut(put)) if put.ignore_value => {
+            Some(Request::RequestPut(put)) if selects(put) => {
                 needed.push(KeyRange::new(&put.key, &[]));
             }
-            Some(Request::RequestTxn(nested)) => needed_values(nested, needed),
+            Some(Request::RequestTxn(nested)) => needed_values(nested, selects, needed),
             _ => {}
         }
     }

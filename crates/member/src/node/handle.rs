@@ -16,7 +16,7 @@ use crate::node::passwords::Passwords;
 use crate::node::proposal_meter::ProposalMeter;
 use crate::node::proposal_trace::{ProposalTrace, Stages};
 use crate::node::queue::Sender;
-use crate::node::reads::frozen_views::FrozenView;
+use crate::node::reads::frozen_view::FrozenView;
 use crate::node::reads::read_pool::{LongRead, ReadKind};
 use crate::node::settings::Identity;
 use crate::node::shared::{Shared, Status};
@@ -403,7 +403,7 @@ impl NodeHandle {
         let mut read = self.begin_read(client).await?;
         loop {
             let view = self.view().mvcc.clone();
-            read.needs(view.compact_revision());
+            read.needs_rows(view.compact_revision());
             let mut hashing = read.step(move |_| view.hash_kv(revision)).await??;
             let result = loop {
                 let step = read.step(move |_| (hashing.step(), hashing));
@@ -414,7 +414,7 @@ impl NodeHandle {
                 }
             };
             match result {
-                // A compaction has intervened; a new view is not affected by it.
+                // A snapshot or a sweep has intervened; a new view is not affected by it.
                 Err(MvccError::Stale) => {}
                 result => return Ok(result?),
             }
@@ -453,9 +453,10 @@ impl NodeHandle {
     /// A durable view of everything applied so far, for a client's snapshot or hash.
     pub async fn freeze(&self, client: ClientAddress) -> Result<Arc<FrozenView>, NodeError> {
         let (responder, response) = oneshot::channel();
-        self.send_apply(ApplyInput::Checkpoint(AfterCheckpoint::Freeze(responder)))?;
-        let frozen = response.await.unwrap_or(Err(NodeError::Stopped))?;
-        Ok(self.shared.frozen_views.hold(frozen, client))
+        self.send_apply(ApplyInput::Checkpoint(AfterCheckpoint::Freeze(
+            client, responder,
+        )))?;
+        response.await.unwrap_or(Err(NodeError::Stopped))
     }
 
     /// Runs on the checkpoint thread, once everything applied so far is durable.

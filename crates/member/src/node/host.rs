@@ -21,7 +21,7 @@ pub(crate) trait Host: Send + Sync {
     fn set_members(&self, membership: &Membership);
     fn connectivity(&self) -> Connectivity;
     /// Runs a job in the background.
-    fn spawn(&self, name: &'static str, is_low_priority: bool, job: Job) -> io::Result<()>;
+    fn spawn(&self, name: &'static str, job: Job) -> io::Result<()>;
 
     // For the simulation's checkers.
     fn acting(&self, _: &Actions<Box<Waiter>, ReadResponder>) {}
@@ -43,25 +43,10 @@ impl Host for Peers {
         Peers::connectivity(self)
     }
 
-    fn spawn(&self, name: &'static str, is_low_priority: bool, job: Job) -> io::Result<()> {
+    fn spawn(&self, name: &'static str, job: Job) -> io::Result<()> {
         let thread = std::thread::Builder::new().name(name.to_owned());
-        let run = move || {
-            if is_low_priority {
-                lower_thread_priority();
-            }
-            job();
-        };
-        thread.spawn(run).map(drop)
+        thread.spawn(job).map(drop)
     }
-}
-
-/// Added to the niceness of background threads.
-const NICE: libc::c_int = 10;
-
-fn lower_thread_priority() {
-    // SAFETY: a system call without pointers. On Linux it applies to the calling thread. A sandbox may refuse it, and then
-    // the work has the same priority as all other.
-    unsafe { libc::nice(NICE) };
 }
 
 /// The pipeline's built-in limits. The simulation lowers them, to reach the paths that only overload takes.
@@ -80,6 +65,8 @@ pub struct Limits {
     pub batch_entries: usize,
     /// Keys that a compaction examines between two batches.
     pub prune_keys: usize,
+    /// Revisions that one transaction of a sweep removes.
+    pub sweep_revisions: usize,
     /// Size of changes without a checkpoint at which `apply` waits for the disk.
     pub not_durable_bytes: usize,
     /// Unused space in the database file that triggers an automatic defragmentation.
@@ -112,32 +99,14 @@ impl Limits {
             fetch_inputs: 64,
             batch_entries: 1000,
             prune_keys: 500,
+            sweep_revisions: 1 << 20,
             not_durable_bytes: 32 << 20,
             shrink_gain_bytes: 64 << 20,
             fetch_bytes: FETCH_BYTES_MAX,
             watch: WatchLimits {
                 revisions: 4096,
-                deliveries: 128,
+                deliveries: 1024,
             },
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn background_threads_have_lower_priority() {
-        let niceness = || -> i32 {
-            use procfs::FromRead;
-            let stat = procfs::process::Stat::from_file("/proc/thread-self/stat");
-            stat.unwrap().nice as i32
-        };
-        let background = std::thread::spawn(move || {
-            lower_thread_priority();
-            niceness()
-        });
-        assert_eq!(background.join().unwrap(), (niceness() + NICE).min(19));
     }
 }

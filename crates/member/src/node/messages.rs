@@ -8,14 +8,17 @@ use tokio::sync::oneshot;
 use crate::node::admission::Permit;
 use crate::node::error::NodeError;
 use crate::node::proposal_trace::Stages;
+use crate::node::reads::frozen_view::FrozenView;
 use crate::node::startup::state::Received;
+use etcd_accounting::ClientAddress;
 use etcd_base::pb::raftpb::{ConfState, Entry, Message, Snapshot};
-use etcd_base::types::{LeaseId, MemberId};
+use etcd_base::types::{LeaseId, MemberId, Revision};
 use etcd_core::machine::{Machine, Response};
 use etcd_core::membership::Membership;
+use etcd_core::mvcc::KvHash;
 use etcd_core::raft::{CoreStatus, Driver, Fetch, Interest, Proposal, Proposer, Write};
 use etcd_datadir::state::State;
-use etcd_storage::store::{Checkpoint, Frozen, Retained, Store};
+use etcd_storage::store::{Checkpoint, Store};
 use etcd_storage::wal::{Wal, WalError};
 
 /// Keep-alives that a follower may merge with others.
@@ -179,9 +182,26 @@ pub(crate) enum CheckpointInput {
     /// Replace the database by a received snapshot.
     Install {
         received: Box<Received>,
-        responder: oneshot::Sender<State>,
+        responder: oneshot::Sender<Installed>,
         then: Vec<AfterCheckpoint>,
     },
+}
+
+/// The result of [`CheckpointInput::Install`].
+pub(crate) struct Installed {
+    pub(crate) state: State,
+    /// What waited for sweeps of the replaced database.
+    pub(crate) waiting: Vec<AfterCheckpoint>,
+}
+
+/// What a compaction has removed from the index, and has yet to remove from the database.
+pub(crate) struct Sweep {
+    pub(crate) revision: i64,
+    /// Sorted.
+    pub(crate) removed: Vec<Revision>,
+    pub(crate) hash: Option<KvHash>,
+    /// The start of the compaction.
+    pub(crate) began: Instant,
 }
 
 /// A checkpoint, and what to do once it is durable.
@@ -201,16 +221,18 @@ pub(crate) struct CheckpointTask {
 
 /// An operation that waits for a checkpoint.
 pub(crate) enum AfterCheckpoint {
-    /// Take a view of exactly this state.
-    Freeze(oneshot::Sender<Result<Frozen, NodeError>>),
-    /// Keep the records of this state readable.
-    Retain(oneshot::Sender<Arc<Retained>>),
-    /// Replace the database by a copy without its unused space.
+    /// Take a view of exactly this state for a client.
+    Freeze(
+        ClientAddress,
+        oneshot::Sender<Result<Arc<FrozenView>, NodeError>>,
+    ),
+    Sweep(Box<Sweep>),
+    /// Replace the database by a copy without its unused space, after the sweeps so far.
     Defragment(DefragmentResponder),
     /// Record the checkpoint in the log, whether or not that is due.
     Mark,
     /// Maintenance between two checkpoints.
     Run(Box<dyn FnOnce(&mut Store) + Send>),
-    /// Respond to a request whose effects must also be durable in the database.
+    /// Respond to a physical compaction, after the sweeps so far.
     Respond(Responder, Box<Result<Response, NodeError>>),
 }

@@ -65,7 +65,7 @@ pub use etcd_witness::REVOKED_TOKEN;
 pub use handle::NodeHandle;
 pub use leases::LeaseLeft;
 pub use proof::{PROOF_PATH, ProofKey, has_proof};
-pub use reads::frozen_views::FrozenView;
+pub use reads::frozen_view::FrozenView;
 pub use reads::read_pool::LongRead;
 pub use repair::offline::{
     Repairer, dependent_voters, diagnose, others_can_repair, partner_can_continue,

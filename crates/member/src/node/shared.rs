@@ -18,7 +18,6 @@ use crate::node::messages::{RaftInput, Renewal};
 use crate::node::passwords::Passwords;
 use crate::node::proof::ConfirmedProofs;
 use crate::node::queue::Sender;
-use crate::node::reads::frozen_views::FrozenViews;
 use crate::node::reads::read_pool::ReadPool;
 use crate::node::repair::state::Repairs;
 use crate::node::request_id::RequestIds;
@@ -79,7 +78,6 @@ pub(crate) struct Shared {
     pub(crate) http: HttpClient,
     pub(crate) watches: Watches,
     pub(crate) read_pool: Arc<ReadPool>,
-    pub(crate) frozen_views: FrozenViews,
     pub(crate) passwords: Passwords,
     /// The `apply` thread adds and removes leases; clients renew them, and the lease clock expires them.
     pub(crate) leases: Timed<Expiry>,

@@ -55,7 +55,7 @@ pub enum Thread {
     Checkpoint,
     Watch,
     Fetch,
-    /// Hashes of compactions, and deletions of WAL segments.
+    /// Hashes of compactions, cold reads for watchers, and deletions of WAL segments.
     Background,
 }
 
@@ -118,7 +118,7 @@ impl Host for Recorder {
         self.connectivity.lock().clone()
     }
 
-    fn spawn(&self, _: &'static str, _: bool, job: Job) -> io::Result<()> {
+    fn spawn(&self, _: &'static str, job: Job) -> io::Result<()> {
         Ok(self.jobs.lock().push_back(job))
     }
 
@@ -225,7 +225,9 @@ impl Pipeline {
                 .is_some_and(|it| it.inputs.is_ready()),
             Thread::Watch => self.node.shared.watches.0.is_ready(),
             Thread::Fetch => self.fetch.as_ref().is_some_and(|it| it.inputs.is_ready()),
-            Thread::Background => !self.host.jobs.lock().is_empty(),
+            Thread::Background => {
+                !self.host.jobs.lock().is_empty() || self.node.shared.read_pool.has_steps()
+            }
         }
     }
 
@@ -241,6 +243,7 @@ impl Pipeline {
             Thread::Background => {
                 let job = self.host.jobs.lock().pop_front();
                 job.into_iter().for_each(|job| job());
+                self.node.shared.read_pool.run_step();
                 Ok(Next::Input(None))
             }
         };

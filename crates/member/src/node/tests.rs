@@ -362,7 +362,15 @@ fn concurrent_compactions_get_the_same_hashes_as_sequential_ones() {
     };
     let alone = hashes(false);
     assert!(alone.iter().all(Option::is_some), "{alone:?}");
-    assert_eq!(hashes(true), alone);
+    // Those in between may be merged.
+    let merged = hashes(true);
+    assert_eq!((merged[0], merged[4]), (alone[0], alone[4]));
+    assert!(
+        merged
+            .iter()
+            .zip(alone)
+            .all(|(it, alone)| it.is_none() || *it == alone)
+    );
 }
 
 /// The amount of log read by a restart is limited in bytes, however few entries there are.

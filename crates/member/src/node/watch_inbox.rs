@@ -7,14 +7,15 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
 use etcd_accounting::{Meter, Reclaimer, Reservation};
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
-use etcd_core::watch::Delivery;
+use etcd_core::watch::{Delivery, HistoryResult};
 use etcd_platform::metrics;
 use etcd_storage::store::Change;
 
@@ -26,7 +27,10 @@ pub struct WatchLimits {
     pub deliveries: usize,
 }
 
-/// Maximum size of a stream's queue, unless it is a single delivery.
+/// A stream's queue takes this many deliveries of any size that the memory budget permits, as etcd's does: a compaction ends a
+/// watcher whose events are not queued.
+const DELIVERIES_MIN: usize = 128;
+/// It takes more of them up to this size.
 const BYTES_QUEUED_MAX: usize = 4 << 20;
 
 /// What a stream may buffer without the memory budget, so that one that keeps up takes no further lock.
@@ -41,6 +45,8 @@ pub(crate) enum Input {
         revision: i64,
         request: Request,
     },
+    /// The result of a cold read for a stream that is catching up.
+    History(Box<HistoryResult>),
     Stop,
 }
 
@@ -144,6 +150,10 @@ impl Inbox {
         });
     }
 
+    pub(crate) fn history(&self, result: HistoryResult) {
+        self.push(|_| Some(Input::History(Box::new(result))));
+    }
+
     /// No more changes follow.
     pub(crate) fn stop(&self) {
         self.push(|_| Some(Input::Stop));
@@ -203,6 +213,25 @@ struct Queued {
     delivery: Delivery,
     bytes: usize,
     memory: Option<Reservation>,
+    completion: Option<Completion>,
+}
+
+/// The fields of a delivery with their previous pairs, once these have been read.
+pub(crate) type Completion = Arc<OnceLock<Arc<[Bytes]>>>;
+
+impl Queued {
+    fn is_complete(&self) -> bool {
+        self.completion.as_ref().is_none_or(|it| it.get().is_some())
+    }
+
+    fn into_delivery(self) -> (Delivery, Option<Reservation>) {
+        let mut delivery = self.delivery;
+        let fields = self.completion.as_deref().and_then(OnceLock::get);
+        if let (Delivery::Events(events), Some(fields)) = (&mut delivery, fields) {
+            (events.fields, events.unread) = (fields.clone(), Vec::new());
+        }
+        (delivery, self.memory)
+    }
 }
 
 #[derive(Default)]
@@ -247,14 +276,15 @@ impl Queue {
     pub(crate) fn take(&self, taken: &mut VecDeque<Delivery>, cx: &mut Context<'_>) -> Poll<Taken> {
         let mut state = self.state.lock();
         state.taken_memory.clear();
-        if state.deliveries.is_empty() {
+        if !state.deliveries.front().is_some_and(Queued::is_complete) {
+            let is_empty = state.deliveries.is_empty();
             if state.closed {
                 return Poll::Ready(Taken::End);
             }
-            if state.retracted {
+            if is_empty && state.retracted {
                 return Poll::Ready(Taken::Deliveries(state.drain()));
             }
-            if let Some(bytes) = state.needed_bytes.take() {
+            if let Some(bytes) = state.needed_bytes.take_if(|_| is_empty) {
                 return Poll::Ready(Taken::NeedsMemory(bytes));
             }
             match &mut state.waker {
@@ -265,12 +295,14 @@ impl Queue {
         }
         let mut bytes = 0;
         while let Some(first) = state.deliveries.front()
+            && first.is_complete()
             && (taken.is_empty() || bytes + first.bytes <= BYTES_UNCOUNTED_MAX)
             && let Some(next) = state.deliveries.pop_front()
         {
             bytes += next.bytes;
-            state.taken_memory.extend(next.memory);
-            taken.push_back(next.delivery);
+            let (delivery, memory) = next.into_delivery();
+            state.taken_memory.extend(memory);
+            taken.push_back(delivery);
         }
         state.bytes -= bytes;
         Poll::Ready(Taken::Deliveries(
@@ -316,12 +348,12 @@ impl Queue {
         self.id.store(id, Ordering::Relaxed);
     }
 
-    /// Adds a delivery if there is room.
-    pub(crate) fn try_push(&self, delivery: Delivery) -> bool {
+    /// Adds a delivery if there is room. With a `completion`, it and later ones wait for that, and then for [`Queue::wake`].
+    pub(crate) fn try_push(&self, delivery: Delivery, completion: Option<Completion>) -> bool {
         let mut state = self.state.lock();
         let bytes = delivery.bytes();
         let full = state.deliveries.len() >= self.deliveries_max
-            || state.bytes > 0 && state.bytes + bytes > BYTES_QUEUED_MAX;
+            || state.deliveries.len() >= DELIVERIES_MIN && state.bytes + bytes > BYTES_QUEUED_MAX;
         if full {
             state.rejected = true;
             return false;
@@ -344,6 +376,7 @@ impl Queue {
             delivery,
             bytes,
             memory,
+            completion,
         });
         let waker = state.waker.take();
         drop(state);
@@ -358,9 +391,15 @@ impl Queue {
             delivery,
             bytes: 0,
             memory: None,
+            completion: None,
         });
         let waker = state.waker.take();
         drop(state);
+        wake(waker);
+    }
+
+    pub(crate) fn wake(&self) {
+        let waker = self.state.lock().waker.take();
         wake(waker);
     }
 

@@ -23,7 +23,7 @@
 //! anywhere else is an error, and so is a block that the disk cannot read.
 //!
 //! While building a database that need not survive a crash, syncs only start writeback, so that the next rows are
-//! prepared while the disk writes.
+//! prepared while the disk writes. A large transaction starts writeback as well, so that its commit takes no longer than a small one's.
 //!
 //! Blocks that were never written cannot be read, so zeroed parts of the file are detected as well. The head contains
 //! the minimum length of the file: it is updated before the file shrinks and after it has grown, with a sync in
@@ -31,6 +31,7 @@
 //!
 //! Deliberately absent: locks. The caller has already locked it.
 
+use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -40,9 +41,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 use redb::StorageBackend;
 
+use super::readahead::Readahead;
 use super::salvage::{keep_records, looks_intact};
-use super::write_buffer::{BLOCK_BYTES, WriteBuffer};
-use etcd_base::disk::{DiskFile, Unreadable, read_around};
+use super::write_buffer::{BLOCK_BYTES, BUFFERED_BYTES_MAX, WriteBuffer};
+use etcd_base::disk::{CachedRead, DiskFile, Unreadable, read_around, wait_for_disk};
 
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
@@ -101,7 +103,7 @@ fn corrupt(offset: u64, reason: &'static str) -> io::Error {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskUse {
     pub bytes_written: u64,
-    /// Time spent in writes.
+    /// Time spent in the writes that a sync had to wait for.
     pub write: Duration,
     /// Time spent in syncs.
     pub sync: Duration,
@@ -149,9 +151,14 @@ pub(super) struct BlockFile {
     file: Arc<dyn DiskFile>,
     head: Mutex<Head>,
     groups: RwLock<Vec<Arc<Mutex<Group>>>>,
+    /// The groups whose checksums have changed since they were last written.
+    dirty_groups: Mutex<BTreeSet<usize>>,
     /// Blocks that redb has written but the file does not have yet. They are written before the head is, and before a
     /// sync or a read of them.
     buffered: RwLock<WriteBuffer>,
+    /// What redb has written since the last sync.
+    unsynced_bytes: AtomicU64,
+    pub(super) readahead: Arc<Readahead>,
     is_draft: Arc<AtomicBool>,
     is_detached: Arc<AtomicBool>,
     /// Set when a block does not match its checksum.
@@ -171,14 +178,8 @@ struct Head {
     content: [u8; HEAD_CONTENT_BYTES],
 }
 
-/// Checksums of the blocks in a group; 0 for blocks never written.
-#[derive(Default)]
-struct Group {
-    /// `None` until needed.
-    sums: Option<Box<[u32; GROUP_BLOCKS]>>,
-    /// Whether they have changed since they were last written.
-    dirty: bool,
-}
+/// Checksums of the blocks in a group, once they are needed; 0 for blocks never written.
+type Group = Option<Box<[u32; GROUP_BLOCKS]>>;
 
 /// Blocks that are contiguous in the file.
 struct Run {
@@ -215,7 +216,10 @@ impl BlockFile {
             file: file.into(),
             head: Mutex::new(head),
             groups: RwLock::default(),
+            dirty_groups: Mutex::default(),
             buffered: RwLock::default(),
+            unsynced_bytes: AtomicU64::new(0),
+            readahead: Arc::default(),
             is_draft: Arc::default(),
             is_detached: Arc::default(),
             has_corruption: Arc::default(),
@@ -229,7 +233,7 @@ impl BlockFile {
     /// Reads all checksums, including those that only a write would need.
     pub(super) fn check_sums(&self) -> io::Result<()> {
         let groups = self.groups.read().len();
-        (0..groups).try_for_each(|group| self.with_group(group, |_, _| ()))
+        (0..groups).try_for_each(|group| self.with_group(group, |_| ()))
     }
 
     /// Counters of data written from now on.
@@ -253,14 +257,9 @@ impl BlockFile {
     }
 
     fn write_file(&self, offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
-        let traffic = &self.traffic;
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
-        traffic
-            .bytes_written
-            .fetch_add(bytes as u64, Ordering::Relaxed);
-        timed(&traffic.write_nanoseconds, || {
-            self.file.write_parts_at(parts, offset)
-        })
+        (self.traffic.bytes_written).fetch_add(bytes as u64, Ordering::Relaxed);
+        self.file.write_parts_at(parts, offset)
     }
 
     fn sync_file(&self) -> io::Result<()> {
@@ -281,8 +280,37 @@ impl BlockFile {
         Ok(())
     }
 
+    /// Writes the buffered blocks before a sync, once the writeback of earlier ones has ended.
+    fn write_rest(&self) -> io::Result<()> {
+        if self.unsynced_bytes.swap(0, Ordering::Relaxed) >= BUFFERED_BYTES_MAX {
+            self.file.begin_sync()?;
+        }
+        timed(&self.traffic.write_nanoseconds, || self.write_buffered())
+    }
+
+    /// Reads a part of the page that begins at a data block.
+    fn read_run(&self, page: u64, run: &Run, part: &mut [u8]) -> io::Result<()> {
+        match self.file.read_cached(part, run.file_offset) {
+            CachedRead::Hit => Ok(()),
+            CachedRead::Unknown => read_whole(&*self.file, part, run.file_offset),
+            CachedRead::Miss => {
+                let ahead = self.readahead.missed(page);
+                wait_for_disk(|| {
+                    for blocks in &ahead {
+                        let start = block_offset(blocks.start);
+                        let bytes = block_offset(blocks.end - 1) - start;
+                        self.file.prefetch(start, bytes as usize + BLOCK_BYTES);
+                    }
+                    // The checksums may be cold too. An error is reported when they are compared.
+                    let _ = self.with_group(run.group, |_| ());
+                    read_whole(&*self.file, part, run.file_offset)
+                })
+            }
+        }
+    }
+
     fn write_head(&self, content: &[u8]) -> io::Result<()> {
-        self.write_buffered()?;
+        self.write_rest()?;
         let mut head = self.head.lock();
         let position = head.content.get_mut(..content.len());
         position
@@ -312,17 +340,16 @@ impl BlockFile {
     fn with_group<R>(
         &self,
         index: usize,
-        with: impl FnOnce(&mut [u32; GROUP_BLOCKS], &mut bool) -> R,
+        with: impl FnOnce(&mut [u32; GROUP_BLOCKS]) -> R,
     ) -> io::Result<R> {
         let group = self.groups.read().get(index).cloned();
         let group = group.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
         let mut group = group.lock();
-        let Group { sums, dirty } = &mut *group;
-        let sums = match sums {
+        let sums = match &mut *group {
             Some(sums) => sums,
-            None => sums.insert(self.read_sums(index)?),
+            none => none.insert(self.read_sums(index)?),
         };
-        Ok(with(sums, dirty))
+        Ok(with(sums))
     }
 
     fn read_sums(&self, group: usize) -> io::Result<Box<[u32; GROUP_BLOCKS]>> {
@@ -337,7 +364,7 @@ impl BlockFile {
 
     fn check_run(&self, run: &Run, data: &[u8]) -> io::Result<()> {
         for (index, block) in data.chunks(BLOCK_BYTES).enumerate() {
-            let expected = self.with_group(run.group, |sums, _| sums[run.first + index])?;
+            let expected = self.with_group(run.group, |sums| sums[run.first + index])?;
             let reason = match expected {
                 0 => "this block was never written",
                 sum if sum != block_sum(run.number(index), block) => "this block is corrupted",
@@ -354,7 +381,7 @@ impl BlockFile {
         for run in runs(offset, page.len())? {
             let blocks = page[run.buffer_offset..].chunks(BLOCK_BYTES);
             for (index, block) in blocks.take(run.blocks).enumerate() {
-                let sum = match self.with_group(run.group, |sums, _| sums[run.first + index]) {
+                let sum = match self.with_group(run.group, |sums| sums[run.first + index]) {
                     Err(error) if error.kind() == io::ErrorKind::InvalidData => 0,
                     sum => sum?,
                 };
@@ -368,15 +395,15 @@ impl BlockFile {
 
     /// Writes changed checksums.
     fn write_sums(&self) -> io::Result<()> {
-        let groups = self.groups.read().clone();
-        for (index, group) in groups.iter().enumerate() {
-            let mut group = group.lock();
-            let Group { sums, dirty } = &mut *group;
-            if let Some(sums) = sums.as_deref().filter(|_| *dirty) {
-                self.write_file(group_offset(index), &[IoSlice::new(&encode_sums(sums))])?;
-                *dirty = false;
+        let mut dirty = self.dirty_groups.lock();
+        for index in dirty.iter().copied() {
+            // The file may have shrunk since.
+            let group = self.groups.read().get(index).cloned();
+            if let Some(block) = group.and_then(|it| it.lock().as_deref().map(encode_sums)) {
+                self.write_file(group_offset(index), &[IoSlice::new(&block)])?;
             }
         }
+        dirty.clear();
         Ok(())
     }
 }
@@ -402,7 +429,7 @@ impl StorageBackend for BlockFile {
         if self.is_detached.load(Ordering::Relaxed) {
             return Err(io::Error::other("the file is detached"));
         }
-        let mut corruption = None;
+        let (block, mut corruption) = (offset / BLOCK_BYTES as u64 - 1, None);
         for run in runs(offset, out.len())? {
             let part = &mut out[run.buffer_offset..run.buffer_offset + run.blocks * BLOCK_BYTES];
             let is_buffered = self.buffered.read().overlaps(run.file_offset, part.len());
@@ -410,7 +437,7 @@ impl StorageBackend for BlockFile {
                 self.write_buffered()?;
             }
             // Disk errors may be temporary, so nothing is salvaged after one: that would discard the rest of the page.
-            read_whole(&*self.file, part, run.file_offset).inspect_err(|error| {
+            self.read_run(block, &run, part).inspect_err(|error| {
                 let is_corrupt = error.kind() == io::ErrorKind::InvalidData;
                 self.has_corruption.fetch_or(is_corrupt, Ordering::Relaxed);
             })?;
@@ -420,13 +447,13 @@ impl StorageBackend for BlockFile {
             }
         }
         let Some(corruption) = corruption else {
+            self.readahead.read(out);
             return Ok(());
         };
         self.has_corruption.store(true, Ordering::Relaxed);
         // redb reads whole pages. A dropped write leaves an intact leaf where redb expects a page of any table, so such a leaf
         // must match its checksums once its unused space is cleared.
         let may_be_stale = looks_intact(out);
-        let block = offset / BLOCK_BYTES as u64 - 1;
         if !keep_records(out)
             || (may_be_stale && self.contradicts_sums(offset, out)?)
             || (self.is_stale)(self.file.clone(), block, out)
@@ -447,8 +474,8 @@ impl StorageBackend for BlockFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.write_buffered()?;
-        self.write_sums()?;
+        self.write_rest()?;
+        timed(&self.traffic.write_nanoseconds, || self.write_sums())?;
         self.sync_file()
     }
 
@@ -458,19 +485,19 @@ impl StorageBackend for BlockFile {
         }
         for run in runs(offset, data.len())? {
             let part = &data[run.buffer_offset..run.buffer_offset + run.blocks * BLOCK_BYTES];
-            self.with_group(run.group, |sums, dirty| {
+            self.with_group(run.group, |sums| {
                 let sums = sums[run.first..].iter_mut();
                 for (index, (block, sum)) in part.chunks(BLOCK_BYTES).zip(sums).enumerate() {
                     *sum = block_sum(run.number(index), block);
                 }
-                *dirty = true;
             })?;
-            let mut buffered = self.buffered.write();
-            buffered.put(run.file_offset, part);
-            let is_full = buffered.is_full();
-            drop(buffered);
-            if is_full {
+            self.dirty_groups.lock().insert(run.group);
+            self.buffered.write().put(run.file_offset, part);
+            let bytes = part.len() as u64;
+            let before = self.unsynced_bytes.fetch_add(bytes, Ordering::Relaxed);
+            if (before + bytes) / BUFFERED_BYTES_MAX > before / BUFFERED_BYTES_MAX {
                 self.write_buffered()?;
+                self.file.begin_sync()?;
             }
         }
         Ok(())
@@ -656,6 +683,11 @@ pub(super) fn check_group(group: usize, content: &[u8]) -> Vec<bool> {
 /// Offset of a group's checksums in the file.
 pub(super) fn group_offset(group: usize) -> u64 {
     ((1 + group * (1 + GROUP_BLOCKS)) * BLOCK_BYTES) as u64
+}
+
+/// Offset of a data block in the file.
+fn block_offset(block: u64) -> u64 {
+    file_bytes(block + 1) - BLOCK_BYTES as u64
 }
 
 /// Size of a file with this many data blocks.

@@ -16,13 +16,16 @@ use super::database::Database;
 use super::schema::{
     ABOUT, ABOUT_CONTENT_BYTES, BUCKETS, META_CONF_STATE, META_INDEX, META_TERM, RECORDS,
     REVISION_KEY_BYTES, ROWS, RevisionKey, StoredKey, bucket_key, encode_record, encode_row,
-    revision_key,
+    revision_key, revision_of,
 };
 use super::write_buffer::BLOCK_BYTES;
 use etcd_base::types::Revision;
 
 /// Size of a run of appended records. The database keeps a run in memory until it ends, in addition to its pages.
 const RUN_BYTES: u64 = 64 * 1024;
+
+/// Revisions are removed in one pass over their range if their main or sub revisions are at most this far apart.
+const NEAR_REVISIONS: i64 = 8;
 
 /// A transaction that tracks the size of the content.
 pub(super) struct Transaction<'a> {
@@ -169,8 +172,8 @@ impl<'a> Transaction<'a> {
             bytes += self.correct_record_count(removed)?;
             for table in [ROWS, RECORDS] {
                 let mut table = self.txn.open_table(table)?;
-                for revision in removed {
-                    bytes += remove_one(&mut table, *revision)?;
+                for run in removed.chunk_by(is_near) {
+                    bytes += remove_run(&mut table, run)?;
                 }
             }
             Ok(())
@@ -307,13 +310,38 @@ impl Appender<'_> {
     }
 }
 
-/// Removes a revision from a table if it exists; returns the size of the removed data.
-fn remove_one(
+/// Whether there are probably few revisions between two. A high sub revision is the sign of large transactions.
+fn is_near(one: &Revision, next: &Revision) -> bool {
+    match next.main - one.main {
+        0 => next.sub - one.sub <= NEAR_REVISIONS,
+        1 if next.sub == 0 => true,
+        mains => mains <= NEAR_REVISIONS && one.sub.max(next.sub) < NEAR_REVISIONS,
+    }
+}
+
+/// Removes those of the sorted revisions that a table has, rewriting each leaf once; returns the size of the removed data.
+fn remove_run(
     table: &mut Table<'_, StoredKey, &'static [u8]>,
-    revision: Revision,
+    run: &[Revision],
 ) -> Result<u64, redb::Error> {
-    let old = table.remove(&revision_key(revision))?;
-    Ok(old.map_or(0, |old| (REVISION_KEY_BYTES + old.value().len()) as u64))
+    let size = |value: &[u8]| (REVISION_KEY_BYTES + value.len()) as u64;
+    let (first, last) = match run {
+        [] => return Ok(0),
+        [one] => {
+            let old = table.remove(&revision_key(*one))?;
+            return Ok(old.map_or(0, |old| size(old.value())));
+        }
+        [first, .., last] => (revision_key(*first), revision_key(*last)),
+    };
+    let (mut rest, mut bytes) = (run.iter().peekable(), 0);
+    table.retain_in::<&RevisionKey, _>(&first..=&last, |key, value| {
+        let revision = revision_of(key);
+        while rest.next_if(|it| **it < revision).is_some() {}
+        let is_removed = rest.next_if_eq(&&revision).is_some();
+        bytes += if is_removed { size(value) } else { 0 };
+        !is_removed
+    })?;
+    Ok(bytes)
 }
 
 /// The last write to each row, by full key.

@@ -10,6 +10,7 @@ use redb::{ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use super::blocks::{BlockFile, Traffic};
 use super::paths::DatabasePaths;
+use super::readahead::Readahead;
 use super::schema::{
     ABOUT, ABOUT_CONTENT_BYTES, ABOUT_FORMAT, ABOUT_RESTORE, BUCKETS, FORMAT, RECORDS, ROWS,
 };
@@ -27,6 +28,7 @@ pub(super) struct Database {
     is_draft: Arc<AtomicBool>,
     is_detached: Arc<AtomicBool>,
     traffic: Arc<Traffic>,
+    pub(super) readahead: Arc<Readahead>,
     path: PathBuf,
     corruption: Arc<Corruption>,
     /// The original error; redb itself only reports that there was a previous one.
@@ -127,7 +129,7 @@ impl Database {
         file.has_corruption = has_corruption.clone();
         file.is_stale = is_stale;
         let (traffic, is_draft) = (file.traffic(), file.is_draft());
-        let is_detached = file.is_detached();
+        let (is_detached, readahead) = (file.is_detached(), file.readahead.clone());
         let mut builder = redb::Builder::new();
         builder.set_cache_size(cache_bytes);
         builder.set_check_integrity_on_open(opening == Opening::Verifying);
@@ -142,6 +144,7 @@ impl Database {
             is_draft,
             is_detached,
             traffic,
+            readahead,
             path,
             corruption: paths.corruption().clone(),
             first_error: OnceLock::new(),

@@ -11,7 +11,7 @@
 //! - [`Store`] writes and is used by one thread at a time; [`Reader`] reads from any thread and never waits for the
 //!   writer.
 //! - `schema`: the tables. `checkpoint`: writes a checkpoint in one transaction. `blocks`: the checksummed file
-//!   underneath redb.
+//!   underneath redb. `readahead`: what it does when the page cache misses.
 //! - [`Frozen`]: the complete state as of one checkpoint, for hashes and snapshots.
 //! - `location`: where in a member's directory the file is.
 //! - `successor`: a database that replaces the current one after defragmentation or `import`.
@@ -29,6 +29,7 @@
 
 mod batch;
 mod blocks;
+mod branch;
 mod change;
 mod checkpoint;
 mod corruption;
@@ -41,6 +42,7 @@ mod loaded;
 mod location;
 mod pages;
 mod paths;
+mod readahead;
 mod reader;
 mod rescue;
 mod revisions;
@@ -77,7 +79,7 @@ pub use paths::received_path;
 pub use reader::Reader;
 pub use rescue::{Remains, Rescue};
 pub use scrub::{BlockScrub, ScrubView, TreeScrub};
-pub use store::{Defragmented, Size, Store};
+pub use store::{Defragmented, Remover, Size, Store, Written};
 pub use stream::{STREAM_MAGIC, StreamReader, StreamWriter};
 pub use successor::DEFRAGMENT_STEP_BYTES;
 pub use unfinished::{Mark, Unfinished};

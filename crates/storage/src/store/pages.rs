@@ -12,13 +12,11 @@ use twox_hash::XxHash3_128;
 
 use super::StoreError;
 use super::blocks::{logical_blocks, read_header, read_unverified};
+use super::branch::{BRANCH, REGION_BITS, blocks_of};
 use etcd_base::disk::{BLOCK_BYTES, DiskFile};
 
-/// The first byte of a page.
+/// The first byte of a leaf.
 pub(super) const LEAF: u8 = 1;
-pub(super) const BRANCH: u8 = 2;
-/// A region has two to the power of this many blocks.
-const REGION_BITS: u32 = 20;
 
 /// The sizes of a tree's keys and values, if they are fixed.
 pub(super) type Widths = (Option<usize>, Option<usize>);
@@ -391,13 +389,11 @@ fn root(bytes: &[u8], at: usize) -> Option<Page> {
     page_at(bytes, at, Some(u128_at(bytes, at + 8)?))
 }
 
-/// A page number has the index within the region, the region, and in its highest bits the order.
 fn page_at(bytes: &[u8], at: usize, checksum: Option<u128>) -> Option<Page> {
-    let (number, mask) = (u64_at(bytes, at)?, (1_u64 << REGION_BITS) - 1);
-    let order = number >> 59;
+    let blocks = blocks_of(u64_at(bytes, at)?);
     Some(Page {
-        first: (number & (mask << REGION_BITS)) + ((number & (mask >> order)) << order),
-        blocks: 1 << order,
+        first: blocks.start,
+        blocks: blocks.end - blocks.start,
         checksum,
     })
 }

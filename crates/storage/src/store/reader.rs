@@ -103,6 +103,7 @@ const PASSED_MAX: usize = 8;
 impl RevisionSource for Reader {
     fn record(&self, revision: Revision) -> Result<Option<Bytes>, StoreError> {
         self.with(|database| {
+            database.readahead.looking_up(1);
             let txn = database.begin_read()?;
             let stored = stored_record(database, &open(database, &txn, RECORDS)?, revision)?;
             stored.map_or_else(
@@ -114,6 +115,7 @@ impl RevisionSource for Reader {
 
     fn records(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, StoreError> {
         self.with(|database| {
+            database.readahead.looking_up(revisions.len());
             let txn = database.begin_read()?;
             let table = open(database, &txn, RECORDS)?;
             let mut records = vec![None; revisions.len()];
@@ -153,6 +155,10 @@ impl RevisionSource for Reader {
         })?;
         cut_to_whole_revisions(&mut rows, limit_rows);
         Ok(rows)
+    }
+
+    fn is_cold(&self) -> bool {
+        self.shared.current.load().readahead.is_cold()
     }
 }
 

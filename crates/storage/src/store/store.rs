@@ -10,14 +10,15 @@ use super::database::{CurrentDatabase, Database, PAGE_CACHE_BYTES, Retained};
 use super::loaded::{id_rows, load};
 use super::location;
 use super::paths::{DatabasePaths, open_read_only};
+use super::schema::{META_FINISHED_COMPACT, bucket_key};
 use super::scrub::{BlockScrub, ScrubView};
 use super::successor::{Defragmentation, Finished, Successor};
 use super::{
-    Checkpoint, Corruption, DiskUse, Frozen, Imported, Importer, Loaded, Reader, StoreError,
+    Bucket, Checkpoint, Corruption, DiskUse, Frozen, Imported, Importer, Loaded, Reader, StoreError,
 };
 use etcd_base::disk::Disk;
 use etcd_base::failpoint;
-use etcd_base::types::{ClusterId, MemberId, RestoreId};
+use etcd_base::types::{ClusterId, MemberId, RestoreId, Revision};
 
 /// Statistics of writing a checkpoint.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,6 +48,27 @@ pub enum Defragmented {
     Complete,
     /// The defragmentation failed, for instance because the disk lacks the space. The database is unchanged.
     Aborted(StoreError),
+}
+
+/// The transaction of [`Store::remove`].
+pub struct Remover<'a, 'b> {
+    transaction: &'a mut Transaction<'b>,
+    removed: &'a mut Vec<Revision>,
+}
+
+impl Remover<'_, '_> {
+    /// Removes sorted revisions; missing ones are ignored.
+    pub fn remove(&mut self, revisions: &[Revision]) -> Result<(), StoreError> {
+        self.removed.extend(revisions);
+        self.transaction.remove(revisions)
+    }
+
+    /// Records that the compaction at a main revision has nothing more to remove.
+    pub fn finish_compaction(&mut self, main: i64) -> Result<(), StoreError> {
+        let key = bucket_key(Bucket::Meta, META_FINISHED_COMPACT);
+        let value = Revision::new(main, 0).to_key();
+        self.transaction.write_buckets([(key, Some(value))])
+    }
 }
 
 /// The database, owned by the single thread that writes to it.
@@ -215,6 +237,38 @@ impl Store {
                 checkpoint.applied_index, self.applied_index
             )));
         }
+        let copies = self.paths.corruption().copies();
+        let written = self.transact(|transaction, removed| {
+            transaction.write(checkpoint)?;
+            removed.extend(&checkpoint.removed);
+            transaction.repair(&copies)
+        })?;
+        self.applied_index = checkpoint.applied_index;
+        self.paths.corruption().written(&copies);
+        Ok(written)
+    }
+
+    /// Removes compacted revisions in one transaction, which is durable when this returns. `fill` decides how many.
+    pub fn remove(
+        &mut self,
+        fill: impl FnOnce(&mut Remover<'_, '_>) -> Result<(), StoreError>,
+    ) -> Result<Written, StoreError> {
+        let shared = self.shared.clone();
+        shared.attempt(|| {
+            self.transact(|transaction, removed| {
+                fill(&mut Remover {
+                    transaction,
+                    removed,
+                })
+            })
+        })
+    }
+
+    /// Commits what `fill` writes. It lists the revisions that it removes.
+    fn transact(
+        &mut self,
+        fill: impl FnOnce(&mut Transaction<'_>, &mut Vec<Revision>) -> Result<(), StoreError>,
+    ) -> Result<Written, StoreError> {
         let database = self.shared.current.load();
         let before = database.disk_use();
         let began = Instant::now();
@@ -223,9 +277,8 @@ impl Store {
         let mut transaction = Transaction::new(&database, txn, self.content_bytes);
         failpoint::hit("afterStartDBTxn");
         failpoint::hit("commitBeforePreCommitHook");
-        transaction.write(checkpoint)?;
-        let copies = self.paths.corruption().copies();
-        transaction.repair(&copies)?;
+        let mut removed = Vec::new();
+        fill(&mut transaction, &mut removed)?;
         failpoint::hit("commitAfterPreCommitHook");
         let filled = database.disk_use();
         failpoint::hit("beforeCommit");
@@ -233,11 +286,9 @@ impl Store {
         failpoint::hit("afterCommit");
         let committed = database.disk_use();
         let took = began.elapsed();
-        self.applied_index = checkpoint.applied_index;
-        self.paths.corruption().written(&copies);
-        self.paths.corruption().forget(&checkpoint.removed);
+        self.paths.corruption().forget(&removed);
         if let Some(defragmentation) = &mut self.defragmentation {
-            defragmentation.note_removed(&checkpoint.removed);
+            defragmentation.note_removed(&removed);
         }
         self.close_replaced();
         let DiskUse { write, sync, .. } = committed.since(filled);
@@ -310,6 +361,11 @@ impl Store {
         Some((copied_bytes.min(self.content_bytes), self.content_bytes))
     }
 
+    /// What the current defragmentation has written, which is about the size of its file so far.
+    pub fn defragmentation_written_bytes(&self) -> u64 {
+        (self.defragmentation.as_ref()).map_or(0, Defragmentation::written_bytes)
+    }
+
     /// Ends a defragmentation and removes its copy.
     pub fn abandon_defragmentation(&mut self) {
         self.defragmentation = None;
@@ -357,11 +413,6 @@ impl Store {
         self.close_replaced();
     }
 
-    fn close_replaced(&mut self) {
-        self.replaced
-            .retain(|database| Arc::strong_count(database) > 1);
-    }
-
     /// The corrupt records found so far, including those in replaced databases.
     pub fn corruption(&self) -> Arc<Corruption> {
         self.paths.corruption().clone()
@@ -390,6 +441,12 @@ impl Store {
             allocated_bytes,
             in_use_bytes: self.content_bytes.min(allocated_bytes),
         })
+    }
+
+    /// Closes replaced databases that are no longer read, which releases their disk space.
+    pub fn close_replaced(&mut self) {
+        self.replaced
+            .retain(|database| Arc::strong_count(database) > 1);
     }
 
     /// Closes the store. All data is already durable; this only reports an error not yet returned.

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use hashbrown::{DefaultHashBuilder, HashTable};
@@ -17,9 +17,7 @@ const SHARDS: usize = 16;
 /// Memory overhead of a cached record: queue slot, index entry, allocation header.
 const CACHED_RECORD_OVERHEAD_BYTES: usize = 96;
 /// Maximum number of records looked up while holding the lock; limits how long a large read delays writes.
-const LOOKUP_RECORDS: usize = 128;
-/// Maximum amount of data copied while holding the lock, not counting the last record.
-const LOOKUP_BYTES: usize = 256 * 1024;
+const LOOKUP_RECORDS: usize = u128::BITS as usize;
 /// Number of records read from the source at once; limits the memory used by a large read.
 const READ_RECORDS: usize = 256;
 /// A single read may fill this fraction of the cache; more would only displace what others read.
@@ -36,6 +34,10 @@ pub trait RevisionSource: Send + Sync {
     /// Rows with `from <= revision.main < to` in order. Returns at most `limit_rows`, but only complete main revisions,
     /// and at least one.
     fn rows(&self, from: i64, to: i64, limit_rows: usize) -> Result<Vec<RevisionRow>, StoreError>;
+    /// Whether a read has recently had to wait for the disk.
+    fn is_cold(&self) -> bool {
+        false
+    }
 }
 
 /// All existing records, in memory or on disk.
@@ -45,7 +47,7 @@ pub struct Values {
     recent: RwLock<Recent>,
     shards: [Mutex<Shard>; SHARDS],
     source: Option<Arc<dyn RevisionSource>>,
-    shard_bytes_max: usize,
+    shard_bytes_max: AtomicUsize,
     /// Compaction may have removed rows at or below this main revision.
     pruned_revision: AtomicI64,
 }
@@ -107,9 +109,24 @@ impl Values {
             }),
             shards: Default::default(),
             source,
-            shard_bytes_max: cache_bytes_max / SHARDS,
+            shard_bytes_max: AtomicUsize::new(cache_bytes_max / SHARDS),
             pruned_revision: AtomicI64::new(-1),
         })
+    }
+
+    /// Raises the size of the cache.
+    pub fn grow_cache(&self, bytes_max: usize) {
+        (self.shard_bytes_max).fetch_max(bytes_max / SHARDS, Ordering::Relaxed);
+    }
+
+    /// Whether reading a record that is not in memory is likely to wait for the disk. Threads that serve many callers avoid that.
+    pub fn is_cold(&self) -> bool {
+        self.source.as_ref().is_some_and(|source| source.is_cold())
+    }
+
+    /// Whether all rows and records from a main revision on are in memory.
+    pub fn is_recent(&self, main: i64) -> bool {
+        main >= self.recent.read().base
     }
 
     /// Adds the changes of the next main revision. There must be no gaps.
@@ -252,25 +269,25 @@ impl Values {
 
     /// Handles the first records as long as they are in memory; returns their number, which may be 0.
     fn visit_in_memory(&self, revisions: &[Revision], show: &mut impl FnMut(&[u8])) -> usize {
+        let revisions = &revisions[..revisions.len().min(LOOKUP_RECORDS)];
+        // One lock at a time, and none while the records are copied, so that the writer does not wait for a range.
         let recent = self.recent.read();
-        let shards = self.shards.each_ref().map(|shard| shard.lock());
-        // Look up all of them before using the first, so that their cache misses overlap.
-        let mut found: [&[u8]; LOOKUP_RECORDS] = [&[]; LOOKUP_RECORDS];
-        let (mut count, mut bytes) = (0, 0);
-        for (slot, &revision) in found.iter_mut().zip(revisions) {
-            let cached = || shards[shard_of(revision)].get(revision);
-            let Some(record) = recent.get(revision).or_else(cached) else {
-                break;
-            };
-            *slot = record;
-            count += 1;
-            bytes += record.len();
-            if bytes >= LOOKUP_BYTES {
-                break;
+        let mut found = Vec::from_iter(revisions.iter().map(|&one| recent.get(one).cloned()));
+        drop(recent);
+        let mut wanted = [0_u128; SHARDS];
+        for (at, _) in found.iter().enumerate().filter(|(_, it)| it.is_none()) {
+            wanted[shard_of(revisions[at])] |= 1 << at;
+        }
+        for (shard, mut wanted) in self.shards.iter().zip(wanted).filter(|it| it.1 != 0) {
+            let shard = shard.lock();
+            while wanted != 0 {
+                let at = wanted.trailing_zeros() as usize;
+                found[at] = shard.get(revisions[at]).cloned();
+                wanted &= wanted - 1;
             }
         }
-        found[..count].iter().for_each(|record| show(record));
-        count
+        let records = found.iter().map_while(Option::as_ref);
+        records.map(|record| show(record)).count()
     }
 
     /// Records that compaction up to `revision` starts to remove rows and records.
@@ -338,12 +355,16 @@ impl Values {
                 bytes += cost_bytes(&cached.record);
             }
             assert_eq!((shard.bytes, shard.places.len()), (bytes, indexed));
-            assert!(bytes <= self.shard_bytes_max);
+            assert!(bytes <= self.shard_bytes_max());
         }
     }
 
     fn kept_bytes_max(&self) -> usize {
-        self.shard_bytes_max * SHARDS / KEPT_PART
+        self.shard_bytes_max() * SHARDS / KEPT_PART
+    }
+
+    fn shard_bytes_max(&self) -> usize {
+        self.shard_bytes_max.load(Ordering::Relaxed)
     }
 
     fn shard(&self, revision: Revision) -> &Mutex<Shard> {
@@ -363,7 +384,7 @@ impl Values {
     fn cache(&self, revision: Revision, record: &Bytes) {
         self.shard(revision)
             .lock()
-            .insert(revision, record.clone(), self.shard_bytes_max);
+            .insert(revision, record.clone(), self.shard_bytes_max());
     }
 }
 

@@ -10,9 +10,8 @@ use etcd_base::disk::PARTS_MAX;
 
 /// Size of a block, and of redb's pages.
 pub(super) const BLOCK_BYTES: usize = 4096;
-/// Maximum number of buffered blocks: 8 MiB, more than most commits write, because adjacent blocks may arrive far
-/// apart.
-const BUFFERED_BLOCKS_MAX: usize = 2048;
+/// How much may be buffered: more than most commits write, because adjacent blocks may arrive far apart.
+pub(super) const BUFFERED_BYTES_MAX: u64 = 8 << 20;
 /// Maximum number of blocks in a single write: 1 MiB.
 const CALL_BLOCKS_MAX: usize = 256;
 const _: () = assert!(CALL_BLOCKS_MAX <= PARTS_MAX);
@@ -30,11 +29,6 @@ impl WriteBuffer {
         for (at, block) in offsets.zip(data.chunks(BLOCK_BYTES)) {
             self.blocks.insert(at, block.into());
         }
-    }
-
-    /// Whether there is enough data to write.
-    pub(super) fn is_full(&self) -> bool {
-        self.blocks.len() >= BUFFERED_BLOCKS_MAX
     }
 
     /// Whether any of the bytes at `offset` are buffered.

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use super::{Access, Disk, DiskFile};
+use super::{Access, CachedRead, Disk, DiskFile};
 use content::Survival;
 use tree::Tree;
 
@@ -52,6 +52,7 @@ struct Machine {
     capacity_bytes: Option<u64>,
     /// Number of crashes; files opened before the last one are unusable.
     boot: u64,
+    is_cold: bool,
 }
 
 impl SimulatedDisk {
@@ -63,6 +64,11 @@ impl SimulatedDisk {
     /// Durably creates a directory and its parents.
     pub fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.0.lock().tree.create_dir_all(path)
+    }
+
+    /// Makes [`DiskFile::read_cached`] always miss.
+    pub fn set_cold(&self, is_cold: bool) {
+        self.0.lock().is_cold = is_cold;
     }
 
     /// Number of calls so far.
@@ -272,6 +278,14 @@ impl DiskFile for SimulatedFile {
 
     fn read_uncached(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.read(buffer, offset, false)
+    }
+
+    fn read_cached(&self, _: &mut [u8], _: u64) -> CachedRead {
+        if self.disk.0.lock().is_cold {
+            CachedRead::Miss
+        } else {
+            CachedRead::Unknown
+        }
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -9,20 +9,19 @@
 //! The memory budget limits ranges. Other reads have a number of places per connection and [`ReadKind`], and further ones
 //! wait: streams that a client does not receive delay no other kind of read.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::Stream;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use slab::Slab;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::node::error::NodeError;
+use crate::node::reads::needs::{Need, Needs};
 use crate::node::reads::run_queue::RunQueue;
 use etcd_accounting::{CALL_BYTES, Connection, Limit, Meter};
-use etcd_core::mvcc::Deferred;
 
 /// Maximum number of concurrent long reads per client and [`ReadKind`], because a snapshot that is not received can keep 2 MiB
 /// in memory.
@@ -33,8 +32,8 @@ const READS_WAITING_MAX: usize = 65_536;
 const WAITING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first steps of a read take precedence over reads that have had more.
 const FIRST_STEPS: usize = 2;
-/// How long a compaction keeps records needed by current reads.
-const PRUNING_HELD_UP_MAX: Duration = Duration::from_secs(60);
+/// Number of threads that take steps in place of those that wait for the disk.
+pub(crate) const SPARE_THREADS: usize = 16;
 
 /// Planning a response with more work than this, in keys visited, takes too long for a step.
 const STEP_WORK_MAX: u64 = 20_000;
@@ -61,12 +60,9 @@ type PlaceOwner = (Option<Connection>, ReadKind);
 /// The pool of threads for long reads.
 pub(crate) struct ReadPool {
     /// The run queues, by [`Lane`].
-    lanes: [RunQueue; 2],
+    lanes: [Arc<RunQueue>; 2],
     clients: Mutex<HashMap<PlaceOwner, Reads>>,
-    /// Main revisions needed by current reads, and since when.
-    needed: Mutex<Slab<(i64, Instant)>>,
-    /// Responses to writes whose reads may not have begun yet.
-    deferred: Mutex<Vec<(i64, Weak<Deferred>)>>,
+    pub(crate) needs: Needs,
 }
 
 /// The long reads of a client.
@@ -80,28 +76,41 @@ impl ReadPool {
     /// Creates a pool with `cores` threads of [`Lane::Steps`] and twice as many of [`Lane::Scans`].
     pub(crate) fn new(cores: usize) -> Self {
         Self {
-            lanes: [usize::MAX, cores].map(RunQueue::new),
+            lanes: [usize::MAX, cores].map(|it| Arc::new(RunQueue::new(it))),
             clients: Mutex::default(),
-            needed: Mutex::default(),
-            deferred: Mutex::default(),
+            needs: Needs::default(),
         }
     }
 
     /// The body of each thread: runs steps until the pool is stopped.
     pub(crate) fn run(&self, lane: Lane) {
-        self.lanes[lane as usize].run();
+        self.lanes[lane as usize].run(false);
+    }
+
+    /// The body of each of the [`SPARE_THREADS`].
+    pub(crate) fn run_spare(&self) {
+        self.lanes[Lane::Steps as usize].run(true);
     }
 
     /// Ends the threads and drops waiting steps.
     pub(crate) fn stop(&self) {
-        self.lanes.iter().for_each(RunQueue::stop);
+        self.lanes.iter().for_each(|lane| lane.stop());
     }
 
-    /// Makes compactions keep what a response needs as long as it exists.
-    pub(crate) fn keep_for(&self, response: &Arc<Deferred>) {
-        let mut deferred = self.deferred.lock();
-        deferred.retain(|(_, known)| known.strong_count() > 0);
-        deferred.push((response.oldest(), Arc::downgrade(response)));
+    /// Runs a short read that may wait for the disk, on the member's own behalf.
+    pub(crate) fn spawn(&self, read: impl FnOnce() + Send + 'static) {
+        let tenant = Meter::default().tenant();
+        self.lanes[Lane::Steps as usize].push(tenant, Box::new(read), true);
+    }
+
+    #[cfg(any(test, feature = "test-support"))]
+    pub(crate) fn has_steps(&self) -> bool {
+        self.lanes[Lane::Steps as usize].has_steps()
+    }
+
+    #[cfg(any(test, feature = "test-support"))]
+    pub(crate) fn run_step(&self) -> bool {
+        self.lanes[Lane::Steps as usize].run_one()
     }
 
     /// Starts a long read that takes no place, because its caller reserves its memory.
@@ -155,20 +164,6 @@ impl ReadPool {
         read.place = Some((place.map_err(|_| NodeError::Stopped)?, counted));
         Ok(read)
     }
-
-    /// Whether a compaction at `revision`, started at `began`, must keep its records for now because a read needs them.
-    pub(crate) fn holds_up(&self, revision: i64, began: Instant) -> bool {
-        let needs = |(needed, since): &(i64, Instant)| {
-            *needed < revision && since.elapsed() < PRUNING_HELD_UP_MAX
-        };
-        let awaits = |(needed, response): &(i64, Weak<Deferred>)| {
-            *needed < revision && response.strong_count() > 0
-        };
-        // In this order, because a response is only dropped after its read has stated what it needs.
-        began.elapsed() < PRUNING_HELD_UP_MAX
-            && (self.deferred.lock().iter().any(awaits)
-                || self.needed.lock().iter().any(|(_, read)| needs(read)))
-    }
 }
 
 /// A long read, from start to end.
@@ -185,7 +180,7 @@ pub struct LongRead {
 impl Drop for LongRead {
     fn drop(&mut self) {
         if let Some(needed) = self.needed {
-            self.pool.needed.lock().remove(needed);
+            self.pool.needs.remove(needed);
         }
     }
 }
@@ -209,13 +204,25 @@ impl Drop for Counted {
 }
 
 impl LongRead {
-    /// Asks compaction to keep the state at a main revision until the read ends.
-    pub fn needs(&mut self, revision: i64) {
-        let mut needed = self.pool.needed.lock();
-        if let Some(before) = self.needed.take() {
-            needed.remove(before);
-        }
-        self.needed = Some(needed.insert((revision, Instant::now())));
+    /// Keeps the records of the states from a main revision on readable until the read ends, as long as the disk has room.
+    pub fn needs(&mut self, oldest: i64) {
+        let newest = i64::MAX;
+        self.pool
+            .needs
+            .set(&mut self.needed, Need::Records { oldest, newest });
+    }
+
+    /// States that the read needs no state after a main revision.
+    pub fn needs_up_to(&self, newest: i64) {
+        self.needed
+            .inspect(|key| self.pool.needs.limit(*key, newest));
+    }
+
+    /// Makes the sweeps of later compactions wait until the read ends, which must not depend on a client.
+    pub(crate) fn needs_rows(&mut self, compact_revision: i64) {
+        self.pool
+            .needs
+            .set(&mut self.needed, Need::Rows(compact_revision));
     }
 
     /// Queues a step immediately and returns its result. The step can ask whether it has been cancelled; if it is before its
@@ -376,20 +383,37 @@ mod tests {
         assert!(nothing.recv().is_err(), "dropped without being called");
     }
 
-    #[tokio::test]
-    async fn compaction_leaves_what_a_read_needs_for_a_while() {
-        let pool = pool(1);
-        let now = Instant::now();
-        let mut read = pool.begin(client(0), ReadKind::Call).await.unwrap();
-        assert!(!pool.holds_up(8, now));
+    #[test]
+    fn a_read_states_its_need_until_it_ends() {
+        let pool = pool(0);
+        let mut read = pool.begin_range(client(0));
         read.needs(7);
-        assert!(pool.holds_up(8, now));
-        assert!(!pool.holds_up(7, now));
-        if let Some(long_ago) = now.checked_sub(PRUNING_HELD_UP_MAX) {
-            assert!(!pool.holds_up(8, long_ago));
-        }
+        read.needs_up_to(9);
+        let (oldest, newest) = (7, 9);
+        assert_eq!(pool.needs.all(), [Need::Records { oldest, newest }]);
         drop(read);
-        assert!(!pool.holds_up(8, now));
+        assert_eq!(pool.needs.all(), []);
+    }
+
+    #[tokio::test]
+    async fn steps_that_wait_for_the_disk_delay_no_other() {
+        let pool = pool(1);
+        for _ in 0..2 {
+            let pool = pool.clone();
+            std::thread::spawn(move || pool.run_spare());
+        }
+        let read = pool.begin_range(client(0));
+        let (release, released) = flume::unbounded::<()>();
+        let cold = [(); 2].map(|()| {
+            let released = released.clone();
+            read.step(move |_| etcd_base::disk::wait_for_disk(|| released.recv().is_err()))
+        });
+        let warm = tokio::time::timeout(Duration::from_secs(30), read.step(|_| 7));
+        assert_eq!(warm.await.unwrap().unwrap(), 7);
+        drop(release);
+        for step in cold {
+            assert!(step.await.unwrap());
+        }
     }
 
     #[tokio::test]

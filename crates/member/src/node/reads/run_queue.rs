@@ -1,6 +1,8 @@
 //! The steps that wait for a group of threads. Clients take turns.
 
 use std::collections::VecDeque;
+use std::mem::take;
+use std::sync::Arc;
 
 use hashbrown::HashMap;
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -16,6 +18,7 @@ pub(super) struct RunQueue {
     state: Mutex<State>,
     /// Notified when a step is queued.
     ready: Condvar,
+    spare_needed: Condvar,
     threads_per_client_max: usize,
 }
 
@@ -27,7 +30,19 @@ struct State {
     turn: usize,
     /// The number of threads that work for each client.
     running: HashMap<Tenant, usize>,
+    waiting_for_disk: usize,
+    running_spares: usize,
     ended: bool,
+}
+
+impl State {
+    fn has_steps(&self) -> bool {
+        !self.first.order.is_empty() || !self.later.order.is_empty()
+    }
+
+    fn needs_spare(&self) -> bool {
+        self.running_spares < self.waiting_for_disk
+    }
 }
 
 #[derive(Default)]
@@ -63,6 +78,7 @@ impl RunQueue {
         Self {
             state: Mutex::default(),
             ready: Condvar::new(),
+            spare_needed: Condvar::new(),
             threads_per_client_max,
         }
     }
@@ -77,21 +93,49 @@ impl RunQueue {
         } else {
             state.later.push(client, step)
         }
+        self.wake_spare(&state);
         drop(state);
         self.ready.notify_one();
     }
 
-    /// Runs steps until [`RunQueue::stop`].
-    pub(super) fn run(&self) {
+    fn wake_spare(&self, state: &State) {
+        if state.needs_spare() && state.has_steps() {
+            self.spare_needed.notify_one();
+        }
+    }
+
+    /// Runs steps until [`RunQueue::stop`]. A spare thread only does while another one waits for the disk.
+    pub(super) fn run(self: &Arc<Self>, is_spare: bool) {
+        let queue = self.clone();
+        etcd_base::disk::set_wait_handler(move |read| {
+            let mut state = queue.state.lock();
+            state.waiting_for_disk += 1;
+            queue.wake_spare(&state);
+            MutexGuard::unlocked(&mut state, read);
+            state.waiting_for_disk -= 1;
+        });
         let mut state = self.state.lock();
         while !state.ended {
-            if !self.run_next(&mut state) {
-                self.ready.wait(&mut state);
+            if !is_spare {
+                if !self.run_next(&mut state) {
+                    self.ready.wait(&mut state);
+                }
+            } else if state.needs_spare() && state.has_steps() {
+                state.running_spares += 1;
+                self.run_next(&mut state);
+                state.running_spares -= 1;
+            } else {
+                self.spare_needed.wait(&mut state);
             }
         }
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-support"))]
+    pub(super) fn has_steps(&self) -> bool {
+        self.state.lock().has_steps()
+    }
+
+    #[cfg(any(test, feature = "test-support"))]
     pub(super) fn run_one(&self) -> bool {
         self.run_next(&mut self.state.lock())
     }
@@ -130,14 +174,12 @@ impl RunQueue {
 
     /// Ends the threads and drops waiting steps.
     pub(super) fn stop(&self) {
-        let left = std::mem::replace(
-            &mut *self.state.lock(),
-            State {
-                ended: true,
-                ..State::default()
-            },
-        );
+        let mut state = self.state.lock();
+        state.ended = true;
+        let left = [take(&mut state.first), take(&mut state.later)];
+        drop(state);
         self.ready.notify_all();
+        self.spare_needed.notify_all();
         drop(left);
     }
 }

@@ -14,7 +14,6 @@ use crate::node::host::{Host, Limits};
 use crate::node::messages::{RaftDriver, Renewal};
 use crate::node::passwords::Passwords;
 use crate::node::queue::queue;
-use crate::node::reads::frozen_views::FrozenViews;
 use crate::node::reads::read_pool::ReadPool;
 use crate::node::repair::state::Repairs;
 use crate::node::request_id::RequestIds;
@@ -153,7 +152,6 @@ pub(crate) fn assemble(
             limits.watch,
         ))),
         read_pool: Arc::new(ReadPool::new(cores)),
-        frozen_views: FrozenViews::new(settings.quota_bytes),
         request_ids: RequestIds::new(identity.member_id, unix_milliseconds),
         backups: Backups::open(&settings, &identity, clock),
         identity,

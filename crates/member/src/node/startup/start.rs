@@ -13,7 +13,7 @@ use crate::node::error::{Exclusion, Failure, StartError};
 use crate::node::handle::NodeHandle;
 use crate::node::host::Limits;
 use crate::node::messages::RaftInput;
-use crate::node::reads::read_pool::Lane;
+use crate::node::reads::read_pool::{Lane, SPARE_THREADS};
 use crate::node::repair::online;
 use crate::node::repair::values::{IS_APPLYING, ValueFetcher};
 use crate::node::settings::Settings;
@@ -94,6 +94,10 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
             let read_pool = shared.read_pool.clone();
             threads.push(spawn(name, &reporter, move || Ok(read_pool.run(lane)))?);
         }
+    }
+    for _ in 0..SPARE_THREADS {
+        let read_pool = shared.read_pool.clone();
+        threads.push(spawn("read", &reporter, move || Ok(read_pool.run_spare()))?);
     }
     let mut tasks: Vec<BoxFuture<'static, ()>> = vec![
         Box::pin(channels.responses.deliver()),

@@ -114,6 +114,10 @@ impl Received {
         self.state.machine.publish().membership.conf_state()
     }
 
+    pub(crate) fn compact_revision(&self) -> i64 {
+        self.state.machine.publish().mvcc.compact_revision()
+    }
+
     /// Removes it, if raft does not need it.
     pub fn discard(self) {
         self.imported.discard();

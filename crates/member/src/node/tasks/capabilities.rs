@@ -16,7 +16,7 @@ use crate::node::error::{NodeError, StartError};
 use crate::node::handle::NodeHandle;
 use crate::node::messages::{AfterCheckpoint, ApplyInput, RaftInput};
 use crate::node::queue::Sender;
-use crate::node::reads::frozen_views::FrozenView;
+use crate::node::reads::frozen_view::FrozenView;
 use crate::node::reads::read_pool::LongRead;
 use crate::node::repair::protocol::RepairClient;
 use crate::node::repair::state::Repairs;

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::node::messages::RaftInput;
-use crate::node::reads::frozen_views::FrozenView;
+use crate::node::reads::frozen_view::FrozenView;
 use crate::node::reads::read_pool::LongRead;
 use crate::node::tasks::capabilities::{RaftInbox, SendSnapshots};
 use etcd_accounting::{ClientAddress, Connection, Meter};

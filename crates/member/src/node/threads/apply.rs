@@ -1,4 +1,4 @@
-//! The `apply` stage: applies committed entries and snapshots in the order of its queue, prunes compacted history between them,
+//! The `apply` stage: applies committed entries and snapshots in the order of its queue, prunes the index between them,
 //! and submits checkpoints.
 
 pub(crate) mod applier;
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use crate::node::messages::{AfterCheckpoint, ApplyInput, CheckpointInput};
+use crate::node::messages::{AfterCheckpoint, ApplyInput, CheckpointInput, Installed};
 use crate::node::queue::{OrderedOutbox, Receiver, Sender};
 use crate::node::shared::Shared;
 use crate::node::startup::lines;
@@ -46,7 +46,7 @@ pub(crate) struct ApplyStage {
 enum Phase {
     Applying,
     /// The `checkpoint` stage is replacing the database.
-    Installing(oneshot::Receiver<State>),
+    Installing(oneshot::Receiver<Installed>),
     Stopping,
 }
 
@@ -58,7 +58,7 @@ impl PipelineStage for ApplyStage {
         match &mut self.phase {
             Phase::Applying => self.take_inputs()?,
             Phase::Installing(state) => match state.try_recv() {
-                Ok(state) => self.finish_install(state)?,
+                Ok(installed) => self.finish_install(installed)?,
                 Err(TryRecvError::Empty) => return Ok(Next::Retry),
                 // That stage reports its failure. The old state must not be used any more.
                 Err(TryRecvError::Closed) => return Ok(Next::Stopped),
@@ -140,26 +140,19 @@ impl ApplyStage {
     /// Does the pruning and checkpointing that is due.
     fn maintain(&mut self) -> Result<Next, Fatal> {
         let now = self.shared.clock.now();
-        let is_held_up =
-            |this: &Self| this.applier.is_checkpoint_due(now) && this.checkpoints.is_full();
-        // Removed history is also written by checkpoints.
-        if self
-            .applier
-            .compactions
-            .next_step()
-            .is_some_and(|at| at <= now)
-            && !is_held_up(self)
-        {
-            self.applier.prune()?;
-        }
+        self.applier.compact(now)?;
         if now >= self.next_timer {
             self.next_timer = now + TIMER;
             self.applier.timer();
         }
         if self.applier.is_checkpoint_due(now) {
             // While checkpoints are being written, the next one grows up to a limit instead of delaying responses.
-            if is_held_up(self) && self.applier.log_bytes() < self.shared.limits.not_durable_bytes {
-                return Ok(Next::Input(Some(now + self.shared.limits.retry)));
+            if self.checkpoints.is_full() && self.applier.can_postpone_checkpoint() {
+                let retry = now + self.shared.limits.retry;
+                let next_step = self.applier.compactions.next_step();
+                return Ok(Next::Input(Some(
+                    next_step.map_or(retry, |at| at.min(retry)),
+                )));
             }
             self.send_checkpoint();
             return Ok(Next::Now);
@@ -194,14 +187,13 @@ impl ApplyStage {
         self.phase = Phase::Installing(state);
     }
 
-    fn finish_install(&mut self, state: State) -> Result<(), Fatal> {
+    fn finish_install(&mut self, installed: Installed) -> Result<(), Fatal> {
+        let Installed { state, mut waiting } = installed;
         tracing::info!("applySnapshot: opened snapshot backend");
         failpoint::hit("applyAfterOpenSnapshot");
         let (index, outputs) = (state.machine.applied_index(), self.applier.outputs.clone());
-        let waiting = self.applier.compactions.clear();
-        let applier = Applier::new(state, index, outputs, self.shared.clone())?;
-        let former = std::mem::replace(&mut self.applier, applier);
-        self.applier.compactions.keep_retained(former.compactions);
+        waiting.extend(self.applier.compactions.clear());
+        self.applier = Applier::new(state, index, outputs, self.shared.clone())?;
         for then in waiting {
             self.applier.after_compactions(then);
         }

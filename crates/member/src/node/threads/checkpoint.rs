@@ -1,20 +1,26 @@
-//! The `checkpoint` stage: makes applied state durable, and performs operations that need it to be.
+//! The `checkpoint` stage: makes applied state durable, sweeps compacted history, and performs operations that need the database.
 
+mod pins;
 pub(crate) mod status;
+mod sweeps;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use crate::node::error::NodeError;
 use crate::node::messages::{
-    AfterCheckpoint, CheckpointInput, CheckpointTask, DefragmentResponder, RaftInput,
+    AfterCheckpoint, CheckpointInput, CheckpointTask, DefragmentResponder, Installed, RaftInput,
 };
 use crate::node::queue::{OrderedOutbox, Receiver};
+use crate::node::reads::frozen_view::FrozenView;
+use crate::node::reads::needs::Need;
 use crate::node::shared::Shared;
 use crate::node::startup::state::Received;
+use crate::node::threads::checkpoint::pins::{FileState, Pins, Room};
+use crate::node::threads::checkpoint::sweeps::{Sweeps, Swept};
 use crate::node::threads::defragmentation::Defragmentation;
 use crate::node::threads::shrink::ShrinkPolicy;
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
@@ -27,7 +33,7 @@ use etcd_datadir::migration::snap_file;
 use etcd_datadir::state::State;
 use etcd_platform::metrics;
 use etcd_storage::store::{
-    Bucket, Checkpoint, DEFRAGMENT_STEP_BYTES, Defragmented, Store, StoreError,
+    Checkpoint, DEFRAGMENT_STEP_BYTES, Defragmented, Store, StoreError, Written,
 };
 
 /// Interval of snapshot records in bytes of log; limits how much log a restart reads in addition to entries not yet
@@ -36,15 +42,27 @@ const UNMARKED_LOG_BYTES_MAX: usize = 16 << 20;
 /// Removing a revision copies up to two pages in each table. The old ones are only free after the commit.
 const REMOVAL_BYTES: u64 = 16 << 10;
 const REMOVALS_MIN: u64 = 8;
+/// How long a sweep fills one transaction, while checkpoints wait. It grows like the intervals of checkpoints.
+const SWEEP_STEP: Duration = Duration::from_millis(50);
+/// Interval for looking whether readers have ended.
+const READERS_INTERVAL: Duration = Duration::from_millis(100);
+/// The record cache grows to this fraction of the database.
+const VALUE_CACHE_PART: u64 = 256;
 
 pub(crate) struct CheckpointStage {
     disk: Arc<dyn Disk>,
+    /// Declared before the store, so that it is dropped first.
+    pins: Pins,
     pub(crate) store: Store,
     pub(crate) inputs: Receiver<CheckpointInput>,
     raft: OrderedOutbox<RaftInput>,
     shared: Arc<Shared>,
     /// Size of the entries since the last snapshot record.
     unmarked_log_bytes: usize,
+    /// The last main revision in the database.
+    revision: i64,
+    file: FileState,
+    sweeps: Sweeps,
     /// The defragmentation in progress.
     defragmentation: Option<Defragmentation>,
     /// Callers that asked for a defragmentation while another one ran. Its copy may have what was compacted since.
@@ -58,23 +76,35 @@ impl PipelineStage for CheckpointStage {
         if !self.raft.flush() {
             return Ok(Next::Retry);
         }
-        match self.inputs.take() {
+        self.release_pins();
+        let input = self.inputs.take();
+        let has_input = input.is_some();
+        match input {
             Some(CheckpointInput::Write(task)) => self.write(task)?,
             Some(CheckpointInput::Install {
                 received,
                 responder,
                 then,
             }) => {
-                let state = self.install(*received)?;
-                let _ = responder.send(state);
+                let (state, waiting) = (self.install(*received)?, self.sweeps.clear());
+                let _ = responder.send(Installed { state, waiting });
                 self.follow_up(then);
             }
             None if self.inputs.is_exhausted() => return Ok(Next::Stopped),
             // It proceeds in steps between checkpoints, so that it does not delay them.
             None if self.defragmentation.is_some() => self.defragment_step()?,
-            None => return Ok(Next::Input(None)),
+            None => {}
         }
-        Ok(Next::Now)
+        // Also after a checkpoint, so that no load starves it.
+        let next_sweep = self.sweep()?;
+        if has_input || self.defragmentation.is_some() {
+            return Ok(Next::Now);
+        }
+        let next_release =
+            (!self.pins.is_empty()).then(|| self.shared.clock.now() + READERS_INTERVAL);
+        Ok(Next::Input(
+            next_sweep.into_iter().chain(next_release).min(),
+        ))
     }
 
     fn close(self) -> Result<(), BoxError> {
@@ -93,8 +123,12 @@ impl CheckpointStage {
         inputs: Receiver<CheckpointInput>,
         shared: Arc<Shared>,
     ) -> Self {
-        let this = Self {
+        let mut this = Self {
             disk,
+            pins: Pins::new(),
+            revision: shared.published.load().mvcc.revision(),
+            file: FileState::default(),
+            sweeps: Sweeps::default(),
             store,
             inputs,
             raft: OrderedOutbox::new(shared.raft.clone()),
@@ -113,17 +147,11 @@ impl CheckpointStage {
     }
 
     fn write(&mut self, task: CheckpointTask) -> Result<(), StoreError> {
-        let (mut checkpoint, log_bytes) = (task.checkpoint, task.log_bytes);
-        let removals_max = self.removals_max();
-        let parts = split_removals(&mut checkpoint, removals_max);
-        let mut written_bytes = self.commit(&checkpoint)?;
+        let (checkpoint, log_bytes) = (task.checkpoint, task.log_bytes);
+        let written_bytes = self.commit(|store| store.write(&checkpoint))?;
         self.shared.disk_space.written(task.disk_bytes);
         self.shared.values.durable(task.revision);
-        self.shared.values.forget(&checkpoint.removed);
-        for part in parts {
-            written_bytes += self.commit(&part)?;
-            self.shared.values.forget(&part.removed);
-        }
+        self.revision = task.revision;
         metrics::global()
             .checkpoint_lag_bytes
             .add(-(log_bytes as i64));
@@ -144,17 +172,82 @@ impl CheckpointStage {
         self.outpace(written_bytes)
     }
 
+    /// Takes the step of a sweep that is due. Returns when the next one is.
+    fn sweep(&mut self) -> Result<Option<Instant>, StoreError> {
+        let shared = self.shared.clone();
+        let (began, pause) = (shared.clock.now(), shared.settings.compaction_pause);
+        match self.sweeps.next_step(pause) {
+            Some(due) if due <= began => {}
+            later => return Ok(later),
+        }
+        let needs = shared.read_pool.needs.all();
+        let Some(compacted) = self.sweeps.admitted(&needs) else {
+            return Ok(Some(began + READERS_INTERVAL));
+        };
+        self.retain(&needs, compacted)?;
+        shared.values.prune(compacted);
+        let deadline = began + SWEEP_STEP * shared.checkpoint_status.scale() as u32;
+        let limits = (compacted, self.removals_max());
+        let (mut sweeps, mut swept) = (std::mem::take(&mut self.sweeps), Swept::default());
+        failpoint::hit("compactBeforeCommitBatch");
+        self.commit(|store| {
+            store.remove(|remover| {
+                swept = sweeps.fill(remover, limits, || shared.clock.now() >= deadline)?;
+                Ok(())
+            })
+        })?;
+        failpoint::hit("compactAfterCommitBatch");
+        shared.values.forget(&swept.removed);
+        self.measure();
+        let size_bytes = shared.published.load().size_bytes;
+        let then = sweeps.stepped(&swept, (began, shared.clock.now()), size_bytes);
+        self.sweeps = sweeps;
+        then.into_iter().for_each(|then| self.perform(then));
+        self.begin_due_defragmentation();
+        Ok(self.sweeps.next_step(pause))
+    }
+
+    /// Keeps what reads in progress would lose if history were removed up to a compaction.
+    fn retain(&mut self, needs: &[Need], compacted: i64) -> Result<(), StoreError> {
+        if self.pins.must_retain(needs, compacted) {
+            let at = (self.revision, self.file);
+            self.pins.retain(self.store.retain()?, compacted, at);
+        }
+        Ok(())
+    }
+
+    /// Releases the pins that nobody needs, or that the disk has no room for.
+    fn release_pins(&mut self) {
+        if self.pins.is_empty() {
+            return;
+        }
+        self.pins.release_unused(&self.shared.read_pool.needs.all());
+        if let (Ok(size), Some(free_bytes)) = (self.store.size(), self.store.free_bytes()) {
+            self.pins.release_excess(Room {
+                file: self.file,
+                free_bytes,
+                copy_bytes: self.shrink.required_bytes(size),
+                reserve_bytes: 2 * self.shared.settings.wal_segment_bytes,
+            });
+        }
+        self.store.close_replaced();
+    }
+
     /// How many revisions one transaction can remove with the free space and a small part of the reserve.
     fn removals_max(&self) -> usize {
         let spare_bytes = self.shared.settings.wal_segment_bytes / 16;
-        self.store.free_bytes().map_or(usize::MAX, |free_bytes| {
+        let fitting = self.store.free_bytes().map_or(usize::MAX, |free_bytes| {
             REMOVALS_MIN.max(free_bytes.saturating_add(spare_bytes) / REMOVAL_BYTES) as usize
-        })
+        });
+        fitting.min(self.shared.limits.sweep_revisions)
     }
 
     /// Writes one transaction, and returns its size.
-    fn commit(&mut self, checkpoint: &Checkpoint) -> Result<u64, StoreError> {
-        let written = self.watched(|store| store.write(checkpoint))?;
+    fn commit(
+        &mut self,
+        write: impl FnOnce(&mut Store) -> Result<Written, StoreError>,
+    ) -> Result<u64, StoreError> {
+        let written = self.watched(write)?;
         let metrics = metrics::global();
         // Alerts take this for the speed of the disk. In etcd, hardly any other time passes during a commit.
         metrics.backend_commit.observe_duration(written.commit);
@@ -164,18 +257,13 @@ impl CheckpointStage {
         metrics
             .backend_commit_spill
             .observe_duration(written.prepare);
-        self.shared.frozen_views.written(written.bytes);
         Ok(written.bytes)
     }
 
-    /// Copies more than a checkpoint has added, so that a defragmentation with a caller ends under any load.
+    /// Copies more than a checkpoint has added, so that a defragmentation ends under any load.
     fn outpace(&mut self, written_bytes: u64) -> Result<(), StoreError> {
         for _ in 0..=2 * written_bytes / DEFRAGMENT_STEP_BYTES {
-            if self
-                .defragmentation
-                .as_ref()
-                .is_some_and(Defragmentation::has_callers)
-            {
+            if self.defragmentation.is_some() {
                 self.defragment_step()?;
             }
         }
@@ -185,11 +273,11 @@ impl CheckpointStage {
     fn install(&mut self, received: Received) -> Result<State, StoreError> {
         let shared = self.shared.clone();
         let (at, conf_state) = (received.applied(), received.conf_state());
+        self.retain(&shared.read_pool.needs.all(), received.compact_revision())?;
         let state = self.watched(|store| received.install(store, &shared.values))?;
         failpoint::hit("raftAfterWALRelease");
-        // Views of the old state now keep an entire file on the disk.
-        let size = self.store.size()?;
-        shared.frozen_views.written(size.allocated_bytes);
+        self.revision = state.machine.revision();
+        self.file.generation += 1;
         self.measure();
         // The log already has this snapshot record.
         self.write_snap_file(at, conf_state, state.machine.publish().membership.to_tree());
@@ -201,23 +289,37 @@ impl CheckpointStage {
 
     fn follow_up(&mut self, then: Vec<AfterCheckpoint>) {
         for then in then {
-            match then {
-                AfterCheckpoint::Respond(responder, response) => drop(responder.send(*response)),
-                AfterCheckpoint::Freeze(responder) => {
-                    let _ = responder.send(self.store.frozen().map_err(NodeError::from));
+            let then = match then {
+                AfterCheckpoint::Respond(..) | AfterCheckpoint::Defragment(_) => {
+                    self.sweeps.hold(then)
                 }
-                // After an error, the next checkpoint fails as well.
-                AfterCheckpoint::Retain(responder) => {
-                    drop(self.store.retain().map(|it| responder.send(it)))
-                }
-                AfterCheckpoint::Mark => {}
-                AfterCheckpoint::Run(run) => run(&mut self.store),
-                AfterCheckpoint::Defragment(responder) => self.next_defragmentation.push(responder),
-            }
+                then => Some(then),
+            };
+            then.into_iter().for_each(|then| self.perform(then));
         }
+        self.begin_due_defragmentation();
+    }
+
+    fn perform(&mut self, then: AfterCheckpoint) {
+        match then {
+            AfterCheckpoint::Respond(responder, response) => drop(responder.send(*response)),
+            AfterCheckpoint::Freeze(client, responder) => {
+                let view = self.store.frozen().map(|it| FrozenView::new(it, client));
+                let view = view.inspect(|view| self.pins.hold(view, self.file));
+                let _ = responder.send(view.map_err(NodeError::from));
+            }
+            AfterCheckpoint::Sweep(sweep) => self.sweeps.push(*sweep, self.shared.clock.now()),
+            AfterCheckpoint::Mark => {}
+            AfterCheckpoint::Run(run) => run(&mut self.store),
+            AfterCheckpoint::Defragment(responder) => self.next_defragmentation.push(responder),
+        }
+    }
+
+    fn begin_due_defragmentation(&mut self) {
         self.begin_requested_defragmentation();
         let size = self.store.size().unwrap_or_default();
-        if self.defragmentation.is_none() && self.shrink.is_due(size, self.shared.clock.now()) {
+        let is_idle = self.defragmentation.is_none() && self.sweeps.is_empty();
+        if is_idle && self.shrink.is_due(size, self.shared.clock.now()) {
             match self.admit_defragmentation() {
                 Ok(()) => {
                     self.defragmentation = Some(Defragmentation::begin(
@@ -277,12 +379,21 @@ impl CheckpointStage {
         result
     }
 
-    fn measure(&self) {
-        if let Ok(size) = self.store.size() {
-            metrics::global()
-                .db_physical_size
-                .set(size.allocated_bytes as i64);
-        }
+    /// Publishes the size of the file, and adapts to it.
+    fn measure(&mut self) {
+        let Ok(size) = self.store.size() else {
+            return;
+        };
+        self.file.bytes = size.allocated_bytes;
+        metrics::global()
+            .db_physical_size
+            .set(self.file.bytes as i64);
+        let budget_bytes = self.shared.settings.memory_budget_bytes;
+        self.shared
+            .checkpoint_status
+            .rescale(self.file.bytes, budget_bytes);
+        let cache_bytes = (size.in_use_bytes / VALUE_CACHE_PART).min(budget_bytes / 4);
+        self.shared.values.grow_cache(cache_bytes as usize);
     }
 
     fn defragment_step(&mut self) -> Result<(), StoreError> {
@@ -294,11 +405,30 @@ impl CheckpointStage {
             }
         };
         match stepped {
-            Defragmented::Partly => self.report_progress(),
-            Defragmented::Complete => self.end_defragmentation(Ok(())),
+            Defragmented::Partly => {
+                self.reconsider_shrinking()?;
+                self.report_progress();
+            }
+            Defragmented::Complete => {
+                self.file.generation += 1;
+                self.end_defragmentation(Ok(()));
+            }
             Defragmented::Aborted(error) => self.end_defragmentation(Err(error)),
         }
         self.begin_requested_defragmentation();
+        Ok(())
+    }
+
+    /// Abandons an automatic defragmentation whose beginning shows that it will not pay.
+    fn reconsider_shrinking(&mut self) -> Result<(), StoreError> {
+        let (copied_bytes, _) = self.store.defragmentation_progress().unwrap_or_default();
+        let sample = (copied_bytes, self.store.defragmentation_written_bytes());
+        if self.shrink.is_futile(self.store.size()?, sample)
+            && let Some(automatic) = self.defragmentation.take_if(|it| !it.has_callers())
+        {
+            self.store.abandon_defragmentation();
+            automatic.abandon();
+        }
         Ok(())
     }
 
@@ -367,60 +497,5 @@ impl CheckpointStage {
             let path = snap_dir.display();
             tracing::warn!(%path, %error, "cannot write the .snap file that etcd's tools read");
         }
-    }
-}
-
-/// Moves too many removals to checkpoints that follow this one. A start can resume the compaction after each: old revisions go
-/// first, so that no deleted key returns, and the last one records that the compaction has finished.
-fn split_removals(checkpoint: &mut Checkpoint, removals_max: usize) -> Vec<Checkpoint> {
-    if checkpoint.removed.len() <= removals_max {
-        return Vec::new();
-    }
-    let mut removed = std::mem::take(&mut checkpoint.removed);
-    removed.sort_unstable();
-    let parts = removed.chunks(removals_max).map(|removed| Checkpoint {
-        applied_index: checkpoint.applied_index,
-        applied_term: checkpoint.applied_term,
-        conf_state: checkpoint.conf_state.clone(),
-        removed: removed.to_vec(),
-        ..Checkpoint::default()
-    });
-    let mut parts: Vec<_> = parts.collect();
-    if let Some(last) = parts.last_mut() {
-        let finished = checkpoint.buckets.extract_if(.., |write| {
-            write.bucket == Bucket::Meta && write.key == "finishedCompactRev"
-        });
-        last.buckets = finished.collect();
-    }
-    parts
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use etcd_base::types::Revision;
-    use etcd_storage::store::BucketWrite;
-
-    #[test]
-    fn a_split_compaction_removes_old_revisions_first_and_finishes_last() {
-        let marks = ["scheduledCompactRev", "finishedCompactRev"]
-            .map(|name| BucketWrite::put(Bucket::Meta, name, "9"));
-        let mut checkpoint = Checkpoint {
-            removed: [7, 2, 5].map(|main| Revision::new(main, 0)).into(),
-            buckets: marks.to_vec(),
-            ..Checkpoint::default()
-        };
-        assert!(split_removals(&mut checkpoint, 3).is_empty());
-        let parts = split_removals(&mut checkpoint, 2);
-        let all = std::iter::once(checkpoint).chain(parts);
-        let mains = |it: &Checkpoint| Vec::from_iter(it.removed.iter().map(|it| it.main));
-        assert_eq!(
-            Vec::from_iter(all.map(|it| (mains(&it), it.buckets))),
-            [
-                (vec![], marks[..1].to_vec()),
-                (vec![2, 5], vec![]),
-                (vec![7], marks[1..].to_vec())
-            ]
-        );
     }
 }

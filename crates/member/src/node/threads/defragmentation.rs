@@ -58,6 +58,12 @@ impl Defragmentation {
         took
     }
 
+    /// Ends an automatic one that would free too little.
+    pub(crate) fn abandon(self) {
+        metrics::global().defrag_inflight.set(0);
+        tracing::info!("stopped defragmenting: most of the file is needed for its content");
+    }
+
     fn log_success(&self, store: &Store, took: Duration) {
         metrics::global().defrag.observe_duration(took);
         let after = store.size().unwrap_or_default();

@@ -17,6 +17,9 @@ const OVERHEAD_MAX: f64 = 4.0;
 /// Keeps the fixed size of a small file out of the overhead.
 const FIXED_BYTES: u64 = 8 << 20;
 
+/// The overhead is first estimated from a copy of this much.
+const SAMPLE_BYTES: u64 = 64 << 20;
+
 pub(super) struct ShrinkPolicy {
     /// Disk space that a copy leaves for the log and for checkpoints.
     reserve_bytes: u64,
@@ -24,6 +27,7 @@ pub(super) struct ShrinkPolicy {
     gain_bytes_min: u64,
     /// Size of a fresh file per byte of content, as of the last copy. It depends on how records fit into pages.
     overhead: f64,
+    is_overhead_known: bool,
     not_before: Instant,
 }
 
@@ -35,6 +39,7 @@ impl ShrinkPolicy {
             wal_segment_bytes,
             gain_bytes_min,
             overhead: 1.0,
+            is_overhead_known: false,
             not_before: now,
         }
     }
@@ -51,8 +56,27 @@ impl ShrinkPolicy {
 
     /// Whether a copy would free more than half of the file, and much.
     pub(super) fn is_due(&self, size: Size, now: Instant) -> bool {
-        let worthwhile = 2 * self.copy_bytes(size) as u64 + self.gain_bytes_min;
-        now >= self.not_before && size.allocated_bytes > worthwhile
+        now >= self.not_before && self.is_worthwhile(size)
+    }
+
+    fn is_worthwhile(&self, size: Size) -> bool {
+        size.allocated_bytes > 2 * self.copy_bytes(size) as u64 + self.gain_bytes_min
+    }
+
+    /// Learns the overhead from the first copy since startup, given its content and its size so far. Returns whether that shows
+    /// that the copy is not worthwhile.
+    pub(super) fn is_futile(&mut self, size: Size, (content, bytes): (u64, u64)) -> bool {
+        if self.is_overhead_known || content < SAMPLE_BYTES {
+            return false;
+        }
+        self.is_overhead_known = true;
+        self.overhead = (bytes as f64 / content as f64).clamp(self.overhead, OVERHEAD_MAX);
+        !self.is_worthwhile(size)
+    }
+
+    /// The free space that a copy requires.
+    pub(super) fn required_bytes(&self, size: Size) -> u64 {
+        (self.copy_bytes(size) * MARGIN) as u64 + self.reserve_bytes
     }
 
     /// Rejects a copy without room for it and the reserve. `free_bytes`: `None` if unknown.
@@ -87,7 +111,7 @@ impl ShrinkPolicy {
     /// `size` is that of the new file.
     pub(super) fn copied(&mut self, size: Size, took: Duration, now: Instant) {
         let overhead = size.allocated_bytes as f64 / (size.in_use_bytes + FIXED_BYTES) as f64;
-        self.overhead = overhead.clamp(1.0, OVERHEAD_MAX);
+        (self.overhead, self.is_overhead_known) = (overhead.clamp(1.0, OVERHEAD_MAX), true);
         self.not_before = now + PAUSES * took;
     }
 
@@ -106,6 +130,19 @@ mod tests {
     const MIB: u64 = 1 << 20;
     const GAIN_BYTES_MIN: u64 = 64 << 20;
     const SEGMENT_BYTES: u64 = 64 * MIB;
+
+    #[test]
+    fn a_file_of_half_empty_pages_is_sampled_and_not_copied() {
+        let now = Instant::now();
+        let mut policy = ShrinkPolicy::new(SEGMENT_BYTES, GAIN_BYTES_MIN, now);
+        let size = Size {
+            allocated_bytes: 2_200 * MIB,
+            in_use_bytes: 1_000 * MIB,
+        };
+        assert!(policy.is_due(size, now) && !policy.is_futile(size, (MIB, 2 * MIB)));
+        assert!(policy.is_futile(size, (SAMPLE_BYTES, 2 * SAMPLE_BYTES)));
+        assert!(!policy.is_due(size, now));
+    }
 
     /// A member on a volume of any size, whose fresh file has any overhead, while the log allocates segments.
     #[test]

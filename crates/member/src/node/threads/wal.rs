@@ -177,7 +177,7 @@ impl WalStage {
             drop(running);
         };
         // Without a thread, or after an error, the next snapshot record leads here again.
-        let _ = self.shared.host.spawn("purge", false, Box::new(purge));
+        let _ = self.shared.host.spawn("purge", Box::new(purge));
         Ok(())
     }
 

@@ -1,17 +1,22 @@
 //! The stage of the watch hub. It receives changes from `apply` and requests from streams, and puts deliveries into
-//! the streams' queues.
+//! the streams' queues. While the database is cold, it leaves its reads to the read pool.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+
 use crate::node::shared::Shared;
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
-use crate::node::watch_inbox::{Input, Queue, Request};
-use etcd_core::watch::{Delivery, Hub, Outbox, StreamId};
+use crate::node::watch_inbox::{Completion, Input, Queue, Request};
+use etcd_core::mvcc::MvccError;
+use etcd_core::watch::{Delivery, Hub, Outbox, StreamId, UnreadPrevious, complete};
 use etcd_platform::metrics;
 
 /// Interval for measuring the lag of watchers.
 const LAG_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of cold reads of history at a time.
+const HISTORY_READS_MAX: usize = 8;
 
 pub(crate) struct WatchStage {
     hub: Hub,
@@ -19,22 +24,54 @@ pub(crate) struct WatchStage {
     /// Empty between steps; keeps its capacity.
     inputs: Vec<Input>,
     outboxes: Outboxes,
+    history_reads: usize,
     lag_measured: Instant,
 }
 
-/// The streams' queues by ID.
 #[derive(Default)]
-struct Outboxes(Vec<Option<Arc<Queue>>>);
+struct Outboxes {
+    /// The streams' queues by ID.
+    queues: Vec<Option<Arc<Queue>>>,
+    incomplete: Vec<Incomplete>,
+}
+
+/// Events that lack previous pairs, and the queues in which they wait.
+struct Incomplete {
+    fields: Arc<[Bytes]>,
+    unread: Vec<UnreadPrevious>,
+    completion: Completion,
+    queues: Vec<Arc<Queue>>,
+}
 
 impl Outboxes {
     fn get(&self, id: StreamId) -> Option<&Arc<Queue>> {
-        self.0.get(id.0 as usize)?.as_ref()
+        self.queues.get(id.0 as usize)?.as_ref()
     }
 }
 
 impl Outbox for Outboxes {
     fn try_send(&mut self, id: StreamId, delivery: Delivery) -> bool {
-        self.get(id).is_none_or(|queue| queue.try_push(delivery))
+        let Some(Some(queue)) = self.queues.get(id.0 as usize) else {
+            return true;
+        };
+        let events = match &delivery {
+            Delivery::Events(events) if !events.unread.is_empty() => events,
+            _ => return queue.try_push(delivery, None),
+        };
+        // The deliveries that share their fields are consecutive.
+        let known = (self.incomplete).pop_if(|it| Arc::ptr_eq(&it.fields, &events.fields));
+        let mut incomplete = known.unwrap_or_else(|| Incomplete {
+            fields: events.fields.clone(),
+            unread: events.unread.clone(),
+            completion: Completion::default(),
+            queues: Vec::new(),
+        });
+        let is_queued = queue.try_push(delivery, Some(incomplete.completion.clone()));
+        incomplete.queues.extend(is_queued.then(|| queue.clone()));
+        if !incomplete.queues.is_empty() {
+            self.incomplete.push(incomplete);
+        }
+        is_queued
     }
 
     fn send(&mut self, id: StreamId, responder: Delivery) {
@@ -47,7 +84,7 @@ impl Outbox for Outboxes {
 impl PipelineStage for WatchStage {
     /// When it stops, all streams end.
     fn step(&mut self) -> Stepped {
-        let failed = |error: etcd_core::mvcc::MvccError| format!("history cannot be read: {error}");
+        let failed = |error: MvccError| format!("history cannot be read: {error}");
         let mut inputs = std::mem::take(&mut self.inputs);
         let revision = self.shared.watches.0.take(&mut inputs);
         for input in inputs.drain(..) {
@@ -67,25 +104,30 @@ impl PipelineStage for WatchStage {
                     self.hub.skip_to(revision);
                     self.serve(&stream, request);
                 }
+                Input::History(result) => {
+                    self.history_reads -= 1;
+                    let view = &self.shared.published.load().mvcc;
+                    let step = self.hub.finish_catch_up(*result, view, &mut self.outboxes);
+                    step.map_err(failed)?;
+                }
                 Input::Stop => {
-                    let queues = self.outboxes.0.iter().flatten();
+                    let queues = self.outboxes.queues.iter().flatten();
                     queues.for_each(|queue| queue.close());
                     return Ok(Next::Stopped);
                 }
             }
         }
         self.hub.skip_to(revision);
-        if self.hub.is_behind() {
-            let published = self.shared.published.load();
-            let step = self.hub.catch_up(&published.mvcc, &mut self.outboxes);
-            step.map_err(failed)?;
+        if self.can_catch_up() {
+            self.catch_up().map_err(failed)?;
         }
+        self.complete_events();
         self.measure();
         self.inputs = inputs;
         if self.hub.counts().watchers == 0 {
             self.shared.watches.0.unwatch();
         }
-        Ok(if self.hub.is_behind() {
+        Ok(if self.can_catch_up() {
             Next::Now
         } else {
             Next::Input(None)
@@ -99,12 +141,52 @@ impl PipelineStage for WatchStage {
 
 impl WatchStage {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        let mut hub = Hub::new(shared.published.load().mvcc.revision());
+        hub.defer_cold_reads();
         Self {
-            hub: Hub::new(shared.published.load().mvcc.revision()),
+            hub,
             shared,
             inputs: Vec::new(),
             outboxes: Outboxes::default(),
+            history_reads: 0,
             lag_measured: Instant::now(),
+        }
+    }
+
+    fn can_catch_up(&self) -> bool {
+        self.hub.is_behind() && self.history_reads < HISTORY_READS_MAX
+    }
+
+    fn catch_up(&mut self) -> Result<(), MvccError> {
+        let view = &self.shared.published.load().mvcc;
+        let Some(read) = self.hub.begin_catch_up(view, &mut self.outboxes) else {
+            return Ok(());
+        };
+        if !read.is_cold(view) {
+            return (self.hub).finish_catch_up(read.run(view), view, &mut self.outboxes);
+        }
+        self.history_reads += 1;
+        let (inbox, view) = (self.shared.watches.0.clone(), view.clone());
+        self.shared
+            .read_pool
+            .spawn(move || inbox.history(read.run(&view)));
+        Ok(())
+    }
+
+    /// Starts to read the previous pairs that queued events lack.
+    fn complete_events(&mut self) {
+        for events in self.outboxes.incomplete.drain(..) {
+            let values = self.shared.values.clone();
+            self.shared.read_pool.spawn(move || {
+                match complete(&events.fields, &events.unread, &values) {
+                    Ok(fields) => {
+                        events.completion.get_or_init(|| fields);
+                        events.queues.iter().for_each(|queue| queue.wake());
+                    }
+                    // The database has failed, which stops the member.
+                    Err(_) => events.queues.iter().for_each(|queue| queue.close()),
+                }
+            });
         }
     }
 
@@ -115,10 +197,10 @@ impl WatchStage {
                 let id = self.hub.open();
                 stream.set_id(id.0);
                 let slot = id.0 as usize;
-                if self.outboxes.0.len() <= slot {
-                    self.outboxes.0.resize(slot + 1, None);
+                if self.outboxes.queues.len() <= slot {
+                    self.outboxes.queues.resize(slot + 1, None);
                 }
-                self.outboxes.0[slot] = Some(stream.clone());
+                self.outboxes.queues[slot] = Some(stream.clone());
             }
             Request::Create(request) => self.hub.create(id, &request, &mut self.outboxes),
             Request::Cancel(watch_id) => self.hub.cancel(id, watch_id, &mut self.outboxes),
@@ -142,7 +224,7 @@ impl WatchStage {
             }
             Request::Close => {
                 self.hub.close(id);
-                if let Some(slot) = self.outboxes.0.get_mut(id.0 as usize) {
+                if let Some(slot) = self.outboxes.queues.get_mut(id.0 as usize) {
                     *slot = None;
                 }
             }

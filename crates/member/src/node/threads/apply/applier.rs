@@ -30,16 +30,17 @@ use etcd_core::machine::{
     Applied, ApplyError, Command, Effect, Fatal, KeySpaceError, Machine, Published, Request,
     Response,
 };
+use etcd_core::mvcc::ColdReads;
 use etcd_datadir::state::State;
 use etcd_platform::metrics;
 use etcd_storage::store::Change;
 
+// These three grow with the database: see `CheckpointStatus::scale`.
+
 /// Number of changes that makes a checkpoint due.
 const CHECKPOINT_CHANGES_MAX: usize = 5_000;
-/// Size of changes that makes a checkpoint due.
+/// Size of changes that makes a checkpoint due. Expensive writes then wait for it, so that the apply thread does not have to.
 const CHECKPOINT_BYTES_MAX: usize = 4 << 20;
-/// Size of changes at which expensive writes wait for the next checkpoint, so that the apply thread does not have to.
-const BACKPRESSURE_BYTES: usize = CHECKPOINT_BYTES_MAX;
 /// Maximum time until applied entries are checkpointed.
 const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(5);
 
@@ -154,7 +155,9 @@ impl Applier {
             .checkpoint_lag_bytes
             .add(-(self.checkpoint.bytes as i64));
         self.shared.disk_space.written(self.checkpoint.disk_bytes);
-        std::mem::take(&mut self.checkpoint.then)
+        let mut then = std::mem::take(&mut self.checkpoint.then);
+        then.retain(|then| !matches!(then, AfterCheckpoint::Sweep(_)));
+        then
     }
 
     /// The checkpoint covers everything applied by the time it is submitted.
@@ -228,6 +231,10 @@ impl Applier {
         let is_physical = request
             .as_ref()
             .is_some_and(|request| is_physical(&request.command));
+        self.machine.set_cold_reads(match responder {
+            Some(_) => ColdReads::Defer,
+            None => ColdReads::Skip,
+        });
         let applied = self.machine.apply(entry, request)?;
         self.shared
             .host
@@ -250,7 +257,7 @@ impl Applier {
         batch.changes.extend(applied.changes);
         if let Some(responder) = responder {
             if let Ok(Response::Deferred(deferred)) = &applied.result {
-                self.shared.read_pool.keep_for(deferred);
+                self.shared.read_pool.needs.add_deferred(deferred);
             }
             let waits = is_physical && is_compacted(&applied.result);
             let response = applied.result.map_err(NodeError::from);
@@ -278,7 +285,7 @@ impl Applier {
         self.publish(batch.changes)?;
         failpoint::hit("afterWritebackBuf");
         // Between the two, so that neither a quota check nor the caller's next write counts an entry twice or not at all.
-        let is_behind = self.checkpoint.bytes >= BACKPRESSURE_BYTES;
+        let is_behind = self.checkpoint.bytes >= CHECKPOINT_BYTES_MAX * self.scale();
         for mut permit in batch.permits {
             permit.settle();
             if is_behind && permit.is_expensive() {
@@ -378,33 +385,22 @@ impl Applier {
         Ok(())
     }
 
-    pub(super) fn prune(&mut self) -> Result<(), Fatal> {
-        let began = Instant::now();
-        failpoint::hit("compactBeforeCommitBatch");
-        let (finished, removed) = self.machine.prune(self.shared.limits.prune_keys);
-        failpoint::hit("compactAfterCommitBatch");
-        self.compactions.slice(removed, began.elapsed());
-        let Some(revision) = finished else {
-            return Ok(());
-        };
-        failpoint::hit("compactBeforeSetFinishedCompact");
-        self.machine.finish_compaction(revision);
-        failpoint::hit("compactAfterSetFinishedCompact");
-        self.machine.refresh_size();
-        self.publish(Vec::new())?;
-        let then = self.compactions.finished(revision);
-        self.checkpoint.then.extend(then);
-        self.compactions.retry(&mut self.machine);
+    /// Takes the step of a compaction that is due.
+    pub(super) fn compact(&mut self, now: Instant) -> Result<(), Fatal> {
+        if self.compactions.next_step().is_some_and(|at| at <= now)
+            && self.compactions.prune(&mut self.machine)
+        {
+            self.machine.refresh_size();
+            self.publish(Vec::new())?;
+        }
+        let sweep = self.compactions.take_sweep(&mut self.machine);
+        self.checkpoint.then.extend(sweep);
         Ok(())
     }
 
     pub(super) fn timer(&mut self) {
         let before = self.shared.published.load().size_bytes;
         self.machine.refresh_size();
-        self.compactions.retry(&mut self.machine);
-        self.checkpoint
-            .then
-            .extend(self.compactions.retain_for_readers());
         let published = self.machine.publish();
         if published.size_bytes != before {
             self.shared.published.state.store(Arc::new(published));
@@ -415,11 +411,16 @@ impl Applier {
         let entries = (self.machine.applied_index()).saturating_sub(self.checkpoint.applied_index);
         let applied = entries > 0;
         let pending = self.machine.pending_changes();
-        pending >= CHECKPOINT_CHANGES_MAX
-            || self.is_snapshot_due()
-            || self.checkpoint.bytes >= CHECKPOINT_BYTES_MAX
+        let (scale, age) = (self.scale(), now - self.checkpoint.last);
+        pending >= CHECKPOINT_CHANGES_MAX * scale
+            || self.is_snapshot_due() && scale == 1
+            || self.checkpoint.bytes >= CHECKPOINT_BYTES_MAX * scale
             || !self.checkpoint.then.is_empty()
-            || (applied || pending > 0) && now - self.checkpoint.last >= CHECKPOINT_AGE_MAX
+            || (applied || pending > 0) && age >= CHECKPOINT_AGE_MAX * scale as u32
+    }
+
+    fn scale(&self) -> usize {
+        self.shared.checkpoint_status.scale()
     }
 
     fn is_snapshot_due(&self) -> bool {
@@ -427,9 +428,9 @@ impl Applier {
         entries > self.shared.settings.snapshot_entries
     }
 
-    /// Size of the entries since the last checkpoint was taken.
-    pub(super) fn log_bytes(&self) -> usize {
-        self.checkpoint.bytes
+    /// Whether the next checkpoint may still grow while earlier ones are being written.
+    pub(super) fn can_postpone_checkpoint(&self) -> bool {
+        self.checkpoint.bytes < self.shared.limits.not_durable_bytes * self.scale().div_ceil(2)
     }
 
     pub(super) fn take_checkpoint(&mut self) -> CheckpointTask {

@@ -1,28 +1,27 @@
-//! Scheduled compactions: history is hashed in the background, then pruned in steps.
+//! The first parts of a compaction: the index is pruned in steps between batches, and then history is hashed in the background. The
+//! `checkpoint` stage sweeps the database afterwards (ADR 54).
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::sync::oneshot::error::TryRecvError;
 
-use crate::node::messages::{AfterCheckpoint, ApplyInput};
+use crate::node::messages::{AfterCheckpoint, ApplyInput, Sweep};
 use crate::node::queue::Sender;
 use crate::node::shared::Shared;
 use etcd_base::failpoint;
+use etcd_base::types::Revision;
 use etcd_core::machine::Machine;
-use etcd_core::mvcc::{KvHash, View};
-use etcd_platform::logging::{GoDuration, HumanBytes};
+use etcd_core::mvcc::{CompactionHasher, PrunedCompaction, View};
 use etcd_platform::metrics;
-use etcd_storage::store::Retained;
 
-/// Compactions in the order of acceptance; one is processed at a time.
+/// One compaction is processed at a time. Those that are accepted meanwhile are merged.
 pub(crate) struct Compactions {
-    queue: VecDeque<Job>,
     running: Option<Running>,
-    /// What reads still need of compactions that did not wait for them, with the revision and start of each.
-    retained: Vec<(i64, Instant, Arc<Retained>)>,
+    queued: Option<Job>,
+    /// With the hash thread while it runs.
+    hasher: CompactionHasher,
     apply: Sender<ApplyInput>,
     shared: Arc<Shared>,
 }
@@ -32,33 +31,35 @@ struct Job {
     /// The previous compaction. `None` if this one was interrupted by a restart: some of the history covered by its
     /// hash may be gone.
     previous: Option<i64>,
+    is_merged: bool,
     /// What waits until its history has been removed.
     then: Vec<AfterCheckpoint>,
 }
 
 struct Running {
     job: Job,
-    /// Pruning starts when this has ended, with or without a hash.
-    hashing: Option<oneshot::Receiver<KvHash>>,
-    hash: Option<KvHash>,
-    /// Set once the checkpoint thread has been asked to retain the history.
-    retaining: Option<oneshot::Receiver<Arc<Retained>>>,
-    is_retained: bool,
     began: Instant,
-    /// The end of the latest pruning step, or the start of the compaction.
-    last_step: Instant,
-    /// Number of revisions removed so far.
-    removed: usize,
-    /// The longest pruning step, which is the longest delay of a write.
-    pause_max: Duration,
+    phase: Phase,
+}
+
+enum Phase {
+    Pruning {
+        /// What each step has removed.
+        removed: Vec<Vec<Revision>>,
+        /// The end of the latest step, or the start of the compaction.
+        last_step: Instant,
+        /// The longest step, which is the longest delay of a write.
+        pause_max: Duration,
+    },
+    Hashing(oneshot::Receiver<(CompactionHasher, Sweep)>),
 }
 
 impl Compactions {
     pub(crate) fn new(apply: Sender<ApplyInput>, shared: Arc<Shared>) -> Self {
         Self {
-            queue: VecDeque::new(),
             running: None,
-            retained: Vec::new(),
+            queued: None,
+            hasher: CompactionHasher::default(),
             apply,
             shared,
         }
@@ -67,19 +68,35 @@ impl Compactions {
     /// Adds an accepted compaction. One without `previous` is a resumed one and gets no hash.
     pub(crate) fn schedule(&mut self, revision: i64, previous: Option<i64>, machine: &mut Machine) {
         failpoint::hit("compactBeforeCommitScheduledCompact");
-        self.queue.push_back(Job {
+        let earlier = self.queued.take();
+        self.queued = Some(Job {
             revision,
             previous,
-            then: Vec::new(),
+            is_merged: earlier.is_some(),
+            then: earlier.map_or(Vec::new(), |job| job.then),
         });
-        self.retry(machine);
+        self.start_next(machine);
         failpoint::hit("compactAfterCommitScheduledCompact");
     }
 
-    /// Keeps `then` until the compactions accepted so far have ended. Returns it if there are none.
+    fn start_next(&mut self, machine: &mut Machine) {
+        let Some(job) = self.queued.take_if(|_| self.running.is_none()) else {
+            return;
+        };
+        machine.merge_compactions();
+        let began = self.shared.clock.now();
+        let phase = Phase::Pruning {
+            removed: Vec::new(),
+            last_step: began,
+            pause_max: Duration::ZERO,
+        };
+        self.running = Some(Running { job, began, phase });
+    }
+
+    /// Keeps `then` until the compactions accepted so far have their sweeps. Returns it if there are none.
     pub(crate) fn hold(&mut self, then: AfterCheckpoint) -> Option<AfterCheckpoint> {
         let running = self.running.as_mut().map(|running| &mut running.job);
-        match self.queue.back_mut().or(running) {
+        match self.queued.as_mut().or(running) {
             Some(last) => last.then.push(then),
             None => return Some(then),
         }
@@ -89,156 +106,85 @@ impl Compactions {
     /// Drops all compactions, because the state is being replaced. Returns what waited for them.
     pub(crate) fn clear(&mut self) -> Vec<AfterCheckpoint> {
         let running = self.running.take().map(|running| running.job);
-        let jobs = running.into_iter().chain(self.queue.drain(..));
+        let jobs = running.into_iter().chain(self.queued.take());
         jobs.flat_map(|job| job.then).collect()
     }
 
-    /// Reads of a replaced state still need what was retained for them.
-    pub(crate) fn keep_retained(&mut self, former: Self) {
-        self.retained = former.retained;
-    }
-
-    /// Starts the next compaction if none is running.
-    pub(crate) fn retry(&mut self, machine: &mut Machine) {
-        if self.running.is_some() {
-            return;
-        }
-        let Some(job) = self.queue.pop_front() else {
-            return;
-        };
-        let (revision, previous) = (job.revision, job.previous);
-        let (responder, hashing) = oneshot::channel();
-        self.running = Some(Running {
-            job,
-            hashing: Some(hashing),
-            hash: None,
-            retaining: None,
-            is_retained: false,
-            began: self.shared.clock.now(),
-            last_step: self.shared.clock.now(),
-            removed: 0,
-            pause_max: Duration::ZERO,
-        });
-        let Some(previous) = previous else {
-            tracing::info!(
-                "previous compaction was interrupted, skip storing compaction hash value"
-            );
-            return;
-        };
-        let view = machine.publish().mvcc;
-        let apply = self.apply.clone();
-        // Hashing reads all history up to the compact revision; pruning starts when it is done.
-        let job = move || {
-            let _ = hash(view, revision, previous).map(|hash| responder.send(hash));
-            // If the queue is full, the stage is awake anyway.
-            let _ = apply.try_send(ApplyInput::Wake);
-        };
-        if let Err(error) = self.shared.host.spawn("compact-hash", true, Box::new(job)) {
-            tracing::warn!(%error, "compaction continues without a hash");
-        }
-    }
-
     /// When the next step of pruning is due, if there is one.
-    pub(crate) fn next_step(&mut self) -> Option<Instant> {
-        let running = self.running.as_mut()?;
-        match running.hashing.as_mut().map(oneshot::Receiver::try_recv) {
-            Some(Err(TryRecvError::Empty)) => return None,
-            Some(hash) => (running.hashing, running.hash) = (None, hash.ok()),
-            None => {}
-        }
-        // Responses still being sent may need what it removes.
-        let held_up = |running: &Running| {
-            let revision = running.job.revision;
-            self.shared.read_pool.holds_up(revision, running.began)
-        };
+    pub(crate) fn next_step(&self) -> Option<Instant> {
         let running = self.running.as_ref()?;
-        let ready = running.is_retained || !held_up(running);
-        let pause = if self.is_urgent() {
-            Duration::ZERO
-        } else {
-            self.shared.settings.compaction_pause
+        let Phase::Pruning { last_step, .. } = running.phase else {
+            return None;
         };
-        ready.then(|| running.last_step + pause)
-    }
-
-    /// Lets a defragmentation pass slow readers, which continue from the old file. Returns a request for the next checkpoint.
-    pub(crate) fn retain_for_readers(&mut self) -> Option<AfterCheckpoint> {
-        let (is_urgent, reads) = (self.is_urgent(), &self.shared.read_pool);
-        self.retained
-            .retain(|(revision, began, _)| reads.holds_up(*revision, *began));
-        let running = self.running.as_mut()?;
-        let (revision, began) = (running.job.revision, running.began);
-        match &mut running.retaining {
-            None if is_urgent && reads.holds_up(revision, began) => {
-                let (responder, retaining) = oneshot::channel();
-                running.retaining = Some(retaining);
-                return Some(AfterCheckpoint::Retain(responder));
-            }
-            None => {}
-            Some(retaining) => {
-                if let Ok(retained) = retaining.try_recv() {
-                    running.is_retained = true;
-                    self.retained.push((revision, began, retained));
-                }
-            }
+        let jobs = std::iter::once(&running.job).chain(&self.queued);
+        let mut then = jobs.flat_map(|job| &job.then);
+        // The database may be full until a defragmentation ends. Without pauses, a write still waits for one step at most.
+        if then.any(|then| matches!(then, AfterCheckpoint::Defragment(_))) {
+            return Some(last_step);
         }
-        None
+        Some(last_step + self.shared.settings.compaction_pause)
     }
 
-    /// Whether a defragmentation waits. The database may be full until it ends. Without
-    /// pauses, a write still waits for one step at most.
-    fn is_urgent(&self) -> bool {
-        let running = self.running.iter().map(|running| &running.job);
-        let mut then = running.chain(&self.queue).flat_map(|job| &job.then);
-        then.any(|then| matches!(then, AfterCheckpoint::Defragment(_)))
-    }
-
-    /// Records a pruning step.
-    pub(crate) fn slice(&mut self, removed: usize, took: Duration) {
-        metrics::global().compaction_keys.add(removed as u64);
-        metrics::global()
-            .compaction_pause
-            .observe(milliseconds(took));
-        if let Some(running) = &mut self.running {
-            running.removed += removed;
-            running.pause_max = running.pause_max.max(took);
-            running.last_step = self.shared.clock.now();
+    /// Takes a step of pruning. Returns whether it was the last.
+    pub(crate) fn prune(&mut self, machine: &mut Machine) -> bool {
+        let Some(Running { job, began, phase }) = &mut self.running else {
+            return false;
+        };
+        let Phase::Pruning {
+            removed,
+            last_step,
+            pause_max,
+        } = phase
+        else {
+            return false;
+        };
+        let step_began = self.shared.clock.now();
+        let pruned = machine.prune_index(self.shared.limits.prune_keys);
+        removed.push(pruned.removed);
+        *last_step = self.shared.clock.now();
+        let (metrics, took) = (metrics::global(), *last_step - step_began);
+        *pause_max = took.max(*pause_max);
+        metrics.compaction_pause.observe(milliseconds(took));
+        if pruned.finished.is_none() {
+            return false;
         }
+        let pause_max = milliseconds(*pause_max);
+        metrics.index_compaction_pause.observe(pause_max);
+        tracing::info!(revision = job.revision, "compact tree index");
+        let hashing = Hashing {
+            hasher: std::mem::take(&mut self.hasher),
+            view: machine.publish().mvcc,
+            removed: std::mem::take(removed),
+            revision: job.revision,
+            previous: job.previous,
+            is_merged: job.is_merged,
+            began: *began,
+        };
+        *phase = Phase::Hashing(hashing.start(&self.shared, self.apply.clone()));
+        true
     }
 
-    /// Ends the current compaction. Returns what waited for it.
-    pub(crate) fn finished(&mut self, revision: i64) -> Vec<AfterCheckpoint> {
-        let Some(running) = self.running.take() else {
+    /// Once the hash is known, returns the sweep, followed by what waits for it, and starts the next compaction.
+    pub(crate) fn take_sweep(&mut self, machine: &mut Machine) -> Vec<AfterCheckpoint> {
+        let Some(Running {
+            job,
+            phase: Phase::Hashing(result),
+            ..
+        }) = &mut self.running
+        else {
             return Vec::new();
         };
-        let hash = running.hash;
-        if let Some(hash) = hash {
-            let hashes = &self.shared.published.compaction_hashes;
-            hashes.lock().push(hash);
+        let Ok((hasher, sweep)) = result.try_recv() else {
+            return Vec::new();
+        };
+        if let Some(hash) = sweep.hash {
+            self.shared.published.compaction_hashes.lock().push(hash);
         }
-        let took = self.shared.clock.now() - running.began;
-        let metrics = metrics::global();
-        metrics.compaction_total.observe(milliseconds(took));
-        metrics
-            .index_compaction_pause
-            .observe(milliseconds(running.pause_max));
-        metrics
-            .compaction_last
-            .set(jiff::Timestamp::now().as_second());
-        let size = self.shared.published.load().size_bytes;
-        tracing::info!(revision, "compact tree index");
-        tracing::info!(
-            "compact-revision" = revision,
-            took = %GoDuration::from(took),
-            "number-of-keys-compacted" = running.removed,
-            hash = hash.map_or(0, |hash| hash.hash),
-            "current-db-size-bytes" = size,
-            "current-db-size" = %HumanBytes(size.unsigned_abs()),
-            "current-db-size-in-use-bytes" = size,
-            "current-db-size-in-use" = %HumanBytes(size.unsigned_abs()),
-            "finished scheduled compaction"
-        );
-        running.job.then
+        let mut then = vec![AfterCheckpoint::Sweep(Box::new(sweep))];
+        then.append(&mut job.then);
+        (self.hasher, self.running) = (hasher, None);
+        self.start_next(machine);
+        then
     }
 }
 
@@ -246,13 +192,80 @@ fn milliseconds(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }
 
-/// Drops the view before the caller reports the hash, because the member may stop and release its database then.
-fn hash(view: View, revision: i64, previous: i64) -> Option<KvHash> {
-    let hash = view.hash_compaction(previous, revision);
-    hash.inspect_err(|error| {
-        tracing::warn!(%error, revision, "compaction hash could not be computed");
-    })
-    .ok()
+/// The work of the hash thread.
+struct Hashing {
+    hasher: CompactionHasher,
+    view: View,
+    removed: Vec<Vec<Revision>>,
+    revision: i64,
+    previous: Option<i64>,
+    is_merged: bool,
+    began: Instant,
+}
+
+impl Hashing {
+    fn start(
+        self,
+        shared: &Shared,
+        apply: Sender<ApplyInput>,
+    ) -> oneshot::Receiver<(CompactionHasher, Sweep)> {
+        let (responder, result) = oneshot::channel();
+        // Shared, because a thread that cannot be started drops its job.
+        let work = Arc::new(Mutex::new(Some((self, responder))));
+        let taken = work.clone();
+        let job = move || {
+            if let Some((hashing, responder)) = taken.lock().take() {
+                let _ = responder.send(hashing.run());
+                // If the queue is full, the stage is awake anyway.
+                let _ = apply.try_send(ApplyInput::Wake);
+            }
+        };
+        if let Err(error) = shared.host.spawn("compact-hash", Box::new(job))
+            && let Some((mut hashing, responder)) = work.lock().take()
+        {
+            tracing::warn!(%error, "compaction continues without a hash");
+            hashing.previous = None;
+            let _ = responder.send(hashing.run());
+        }
+        result
+    }
+
+    /// Drops the view before the caller reports the result, because the member may stop and release its database then.
+    fn run(mut self) -> (CompactionHasher, Sweep) {
+        let mut removed = Vec::with_capacity(self.removed.iter().map(Vec::len).sum());
+        removed.extend(self.removed.into_iter().flatten());
+        removed.sort_unstable();
+        let revision = self.revision;
+        let hashed = match self.previous {
+            Some(previous) => {
+                let compaction = PrunedCompaction {
+                    revision,
+                    previous,
+                    removed: &removed,
+                    is_merged: self.is_merged,
+                };
+                self.hasher.hash(&self.view, &compaction)
+            }
+            None => {
+                tracing::info!(
+                    "previous compaction was interrupted, skip storing compaction hash value"
+                );
+                self.hasher = CompactionHasher::default();
+                Ok(None)
+            }
+        };
+        let hash = hashed.unwrap_or_else(|error| {
+            tracing::warn!(%error, revision, "compaction hash could not be computed");
+            None
+        });
+        let sweep = Sweep {
+            revision,
+            removed,
+            hash,
+            began: self.began,
+        };
+        (self.hasher, sweep)
+    }
 }
 
 #[cfg(test)]
@@ -261,7 +274,6 @@ mod tests {
     use crate::node::{Meter, NodeError, Running, Settings, start};
     use crate::test_support::{put, runtime, settings};
     use etcd_base::pb::etcdserverpb::CompactionRequest;
-    use etcd_base::types::Revision;
     use etcd_core::auth::Caller;
     use etcd_core::machine::{ApplyError, Command, KeySpaceError};
 
@@ -371,6 +383,33 @@ mod tests {
             while has_record() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
+            stop(running).await;
+        });
+    }
+
+    #[test]
+    fn a_physical_compaction_passes_a_slow_reader_and_a_snapshot_and_ends_neither() {
+        let directory = tempfile::tempdir().unwrap();
+        runtime().block_on(async {
+            let running = compacting(directory.path(), Duration::ZERO).await;
+            let (node, kept) = (&running.handle, Revision::new(PUTS + 1, 0));
+            let mut read = node.begin_range(&Meter::default());
+            read.needs(kept.main);
+            let view = node.freeze(None).await.unwrap();
+            for _ in 0..3 {
+                node.propose(Caller::Anonymous, put("k", "")).await.unwrap();
+                let compaction = Command::Compaction(CompactionRequest {
+                    revision: node.view().mvcc.revision(),
+                    physical: true,
+                });
+                let done = node.propose(Caller::Anonymous, compaction);
+                let done = tokio::time::timeout(Duration::from_secs(30), done);
+                done.await.unwrap().unwrap();
+            }
+            assert_eq!(node.shared.reader.intact_record(kept).unwrap(), None);
+            assert!(node.values().records(&[kept], false).unwrap()[0].is_some());
+            assert!(view.get().is_some());
+            drop((read, view));
             stop(running).await;
         });
     }

@@ -1,8 +1,13 @@
 //! The status that the `checkpoint` thread publishes. It is the only writer.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+
+/// Every commit stores redb's allocator, which has 512 KiB for each region of this size.
+const REGION_BYTES: u64 = 4 << 30;
+/// The memory that the changes between two checkpoints may take, for each unit of the scale.
+const SCALE_MEMORY_BYTES: u64 = 32 << 20;
 
 #[derive(Default)]
 pub(crate) struct CheckpointStatus {
@@ -11,6 +16,7 @@ pub(crate) struct CheckpointStatus {
     over: AtomicU64,
     /// Start of the current operation on the caller's clock, plus one; 0: none.
     began: AtomicU64,
+    scale: AtomicUsize,
     pub(super) defragmented: Mutex<Option<(u64, u64)>>,
 }
 
@@ -25,6 +31,16 @@ impl CheckpointStatus {
     /// Index of the last entry in a durable checkpoint.
     pub(crate) fn index(&self) -> u64 {
         self.index.load(Ordering::Acquire)
+    }
+
+    /// The factor by which checkpoints are rarer than in a small database, so that their fixed cost keeps its share.
+    pub(crate) fn scale(&self) -> usize {
+        self.scale.load(Ordering::Relaxed).max(1)
+    }
+
+    pub(super) fn rescale(&self, file_bytes: u64, memory_bytes: u64) {
+        let scale = (file_bytes.div_ceil(REGION_BYTES)).min(memory_bytes / SCALE_MEMORY_BYTES);
+        self.scale.store(scale as usize, Ordering::Relaxed);
     }
 
     /// Bytes that the current defragmentation has copied, and their total.
@@ -55,6 +71,16 @@ impl CheckpointStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_scale_follows_the_file_as_far_as_memory_permits() {
+        let status = CheckpointStatus::default();
+        for (file_gib, memory_mib, scale) in [(0, 16, 1), (4, 999, 1), (100, 999, 25), (100, 64, 2)]
+        {
+            status.rescale(file_gib << 30, memory_mib << 20);
+            assert_eq!(status.scale(), scale);
+        }
+    }
 
     #[test]
     fn progress_advances_only_during_an_operation() {

@@ -1,0 +1,396 @@
+//! The hash of a compaction, at a cost that depends on what has changed since the previous one.
+//!
+//! etcd hashes every revision up to the compact revision (see `hash.rs`). The CRC of a concatenation follows from the CRCs and the
+//! lengths of its parts, so history is divided into *segments*, and a segment is only read again if it has lost a revision.
+//!
+//! Invariant: a segment's digest covers exactly the revisions that the index has in its range, and none of them is a tombstone by
+//! the time that it is used again, because a compaction removes all tombstones below it.
+
+use std::ops::RangeInclusive;
+
+use super::MvccError;
+use super::hash::{KvHash, ROWS};
+use super::read::batches;
+use super::view::View;
+use etcd_base::types::Revision;
+use etcd_storage::store::RevisionRow;
+
+/// A segment ends with the main revision at which it reaches this size.
+const SEGMENT_BYTES: u64 = if cfg!(test) { 200 } else { 32 << 10 };
+/// Unchanged segments are read again in turn, which finds corruption in them: this much per compaction, or a quarter of what was
+/// written before the previous one.
+const VERIFIED_BYTES_MIN: u64 = if cfg!(test) { 500 } else { 32 << 20 };
+/// CRC-32C's polynomial, reflected.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+/// The polynomial 1, reflected.
+const ONE: u32 = 1 << 31;
+
+/// Computes the hashes of successive compactions. It must see all of them, or be replaced.
+#[derive(Default)]
+pub struct CompactionHasher {
+    segments: Vec<Segment>,
+    /// The main revision from which unchanged segments are read again.
+    unverified: i64,
+    /// Size of the revisions between the last two compactions.
+    written_bytes: u64,
+}
+
+/// A compaction that has been pruned from the index, and not yet from the database.
+pub struct PrunedCompaction<'a> {
+    pub revision: i64,
+    /// The revision of the compaction before it; -1 if there was none.
+    pub previous: i64,
+    /// What the index has lost, sorted.
+    pub removed: &'a [Revision],
+    /// Whether that includes what earlier compactions have removed.
+    pub is_merged: bool,
+}
+
+/// The main revisions after those of the preceding segment, up to `last`.
+#[derive(Clone, Copy)]
+struct Segment {
+    last: i64,
+    /// `None` once it has lost a revision.
+    digest: Option<Digest>,
+}
+
+#[derive(Clone, Copy)]
+struct Digest {
+    crc: u32,
+    /// What a CRC is multiplied by when these bytes are appended.
+    shift: u32,
+    bytes: u32,
+}
+
+impl CompactionHasher {
+    /// The hash that [`View::hash_compaction`] computes before pruning. `view` is from after it. There is none if merged compactions
+    /// have left no key, since [`KvHash::legacy_hash`] is unknown then.
+    pub fn hash(
+        &mut self,
+        view: &View,
+        compaction: &PrunedCompaction<'_>,
+    ) -> Result<Option<KvHash>, MvccError> {
+        let is_newest = |row: &RevisionRow| view.is_newest(row, compaction.revision);
+        let hash = self.advance(view, compaction, &is_newest)?;
+        let mut legacy_hash = None;
+        if !view.any_alive(compaction.revision, |_| true) {
+            if compaction.is_merged {
+                return Ok(None);
+            }
+            let was_newest =
+                |row: &RevisionRow| compaction.removed.binary_search(&row.revision).is_ok();
+            let legacy = Self::default().advance(view, compaction, &was_newest)?;
+            legacy_hash = Some(legacy).filter(|legacy| *legacy != hash);
+        }
+        Ok(Some(KvHash {
+            hash,
+            compact_revision: compaction.previous,
+            revision: compaction.revision,
+            legacy_hash,
+        }))
+    }
+
+    /// `counts` selects the puts up to the previous compaction. After an error, no segment is known.
+    fn advance(
+        &mut self,
+        view: &View,
+        compaction: &PrunedCompaction<'_>,
+        counts: &dyn Fn(&RevisionRow) -> bool,
+    ) -> Result<u32, MvccError> {
+        let is_intact = |first: i64, last: i64| {
+            let removed = compaction.removed;
+            let next = removed.get(removed.partition_point(|it| it.main < first));
+            next.is_none_or(|it| it.main > last)
+        };
+        let counts = |row: &RevisionRow| !row.tombstone && counts(row);
+        let mut pass = Pass {
+            view,
+            hash: crc32c::crc32c(b"key"),
+            segments: Vec::with_capacity(self.segments.len()),
+            read_bytes: 0,
+        };
+        let mut verified_bytes_left = VERIFIED_BYTES_MIN.max(self.written_bytes / 4);
+        // The start of the next segment, and of those that are still to be read.
+        let (mut first, mut unread) = (0, 0);
+        for Segment { last, digest } in std::mem::take(&mut self.segments) {
+            match digest.filter(|_| is_intact(first, last)) {
+                Some(digest) if verified_bytes_left > 0 && last >= self.unverified => {
+                    verified_bytes_left = verified_bytes_left.saturating_sub(digest.bytes.into());
+                    self.unverified = last + 1;
+                }
+                Some(digest) => {
+                    pass.read(unread..=first - 1, &counts, &|_, _| true)?;
+                    pass.push(last, digest, true);
+                    unread = last + 1;
+                }
+                None => {}
+            }
+            first = last + 1;
+        }
+        if verified_bytes_left > 0 {
+            self.unverified = 0;
+        }
+        pass.read(unread..=compaction.previous, &counts, &|_, _| true)?;
+        pass.read_bytes = 0;
+        let written = compaction.previous + 1..=compaction.revision;
+        pass.read(written, &|_| true, &is_intact)?;
+        (self.segments, self.written_bytes) = (pass.segments, pass.read_bytes);
+        Ok(pass.hash)
+    }
+}
+
+/// One hash in progress, and the segments that it leaves.
+struct Pass<'a> {
+    view: &'a View,
+    hash: u32,
+    segments: Vec<Segment>,
+    read_bytes: u64,
+}
+
+impl Pass<'_> {
+    /// Hashes the rows of some main revisions that count. `stays` says whether the index still has all that count in a range.
+    fn read(
+        &mut self,
+        mains: RangeInclusive<i64>,
+        counts: &dyn Fn(&RevisionRow) -> bool,
+        stays: &dyn Fn(i64, i64) -> bool,
+    ) -> Result<(), MvccError> {
+        let (mut next, end) = (*mains.start(), mains.end() + 1);
+        let (mut segment, mut bytes) = (Vec::new(), 0);
+        while next < end {
+            let rows = self.view.values.rows(next, end, ROWS)?;
+            next = rows.last().map_or(end, |row| row.revision.main + 1);
+            for row in rows.into_iter().filter(counts) {
+                let is_new_main = |last: &RevisionRow| last.revision.main < row.revision.main;
+                if bytes >= SEGMENT_BYTES && segment.last().is_some_and(is_new_main) {
+                    self.digest(&std::mem::take(&mut segment), stays)?;
+                    bytes = 0;
+                }
+                bytes += u64::from(row.record_bytes) + Revision::KEY_BYTES as u64;
+                segment.push(row);
+            }
+        }
+        self.digest(&segment, stays)
+    }
+
+    fn digest(
+        &mut self,
+        rows: &[RevisionRow],
+        stays: &dyn Fn(i64, i64) -> bool,
+    ) -> Result<(), MvccError> {
+        let Some((first, last)) = rows.first().zip(rows.last()) else {
+            return Ok(());
+        };
+        let (mut crc, mut bytes) = (0, 0);
+        for rows in batches(&Vec::from_iter(rows), |row| row.record_bytes) {
+            self.view.hashed_bytes(rows, |part| {
+                crc = crc32c::crc32c_append(crc, part);
+                bytes += part.len() as u64;
+            })?;
+        }
+        self.read_bytes += bytes;
+        let digest = Digest {
+            crc,
+            shift: shift(bytes),
+            bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
+        };
+        let (first, last) = (first.revision.main, last.revision.main);
+        self.push(last, digest, stays(first, last));
+        Ok(())
+    }
+
+    fn push(&mut self, last: i64, digest: Digest, stays: bool) {
+        self.hash = multiply(digest.shift, self.hash) ^ digest.crc;
+        match self.segments.last_mut() {
+            Some(before) if !stays && before.digest.is_none() => before.last = last,
+            _ => self.segments.push(Segment {
+                last,
+                digest: stays.then_some(digest),
+            }),
+        }
+    }
+}
+
+/// The product of two polynomials modulo [`POLYNOMIAL`]. The library's `crc32c_combine` builds a matrix for every call, which takes
+/// longer than hashing a segment.
+fn multiply(one: u32, mut other: u32) -> u32 {
+    let mut product = 0;
+    for bit in (0..32).rev() {
+        product ^= other * (one >> bit & 1);
+        other = (other >> 1) ^ (POLYNOMIAL * (other & 1));
+    }
+    product
+}
+
+/// x to the power of the number of bits in `bytes` bytes.
+fn shift(mut bytes: u64) -> u32 {
+    let (mut power, mut square) = (ONE, ONE >> 8);
+    while bytes > 0 {
+        if bytes & 1 == 1 {
+            power = multiply(power, square);
+        }
+        (square, bytes) = (multiply(square, square), bytes >> 1);
+    }
+    power
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rand::prelude::*;
+
+    use super::super::Mvcc;
+    use super::super::tests::Disk;
+    use super::*;
+    use etcd_base::pb::etcdserverpb::PutRequest;
+    use etcd_storage::store::Values;
+
+    struct Member {
+        mvcc: Mvcc,
+        disk: Arc<Disk>,
+        hasher: CompactionHasher,
+        /// What sweeps have yet to remove.
+        unswept: Vec<Revision>,
+    }
+
+    impl Member {
+        fn new() -> Self {
+            let disk = Arc::new(Disk::default());
+            Self {
+                mvcc: Mvcc::new(Values::new(Some(disk.clone()), 1, 0)),
+                disk,
+                hasher: CompactionHasher::default(),
+                unswept: Vec::new(),
+            }
+        }
+
+        /// Deletes some keys and puts others in one transaction.
+        fn write(&mut self, deleted: impl Iterator<Item = u32>, put: &[u32]) {
+            let mut write = self.mvcc.write();
+            write.delete_keys(deleted.map(u32::to_be_bytes));
+            for key in put {
+                let request = PutRequest {
+                    key: key.to_be_bytes().to_vec().into(),
+                    value: vec![7; *key as usize % 90].into(),
+                    ..PutRequest::default()
+                };
+                write.put(&request).unwrap();
+            }
+            for change in write.finish().iter().flat_map(|it| it.iter()) {
+                let stored = (change.row.clone(), change.record.clone());
+                self.disk.0.lock().insert(change.row.revision, stored);
+            }
+            self.mvcc.values.durable(self.mvcc.revision());
+        }
+
+        /// Merges compactions. Returns the hash, that of a full scan, and the number of records read for the former.
+        fn compact(&mut self, revisions: &[i64]) -> (Option<KvHash>, KvHash, usize) {
+            let mut previous = 0;
+            for revision in revisions {
+                previous = self.mvcc.compact_revision();
+                self.mvcc.compact(*revision).unwrap();
+            }
+            let revision = self.mvcc.compact_revision();
+            let expected = self.mvcc.view().hash_compaction(previous, revision);
+            self.mvcc.merge_compactions();
+            let pruned = self.mvcc.prune_index(usize::MAX);
+            assert!(pruned.done);
+            let mut removed = pruned.removed;
+            removed.sort_unstable();
+            let compaction = PrunedCompaction {
+                revision,
+                previous,
+                removed: &removed,
+                is_merged: revisions.len() > 1,
+            };
+            *self.disk.2.lock() = 0;
+            let hash = self.hasher.hash(&self.mvcc.view(), &compaction).unwrap();
+            self.unswept.append(&mut removed);
+            (hash, expected.unwrap(), *self.disk.2.lock())
+        }
+    }
+
+    #[test]
+    fn hashes_equal_those_of_a_full_scan() {
+        let (mut reused, mut merged, mut legacy, mut unknown) = (0, 0, 0, 0);
+        for seed in 0..40 {
+            let (mut random, mut member) = (SmallRng::seed_from_u64(seed), Member::new());
+            let keys = random.random_range(1..300);
+            for _ in 0..30 {
+                for _ in 0..random.random_range(2..40) {
+                    let hot = random.random_range(1..=keys);
+                    let mut some =
+                        |count| Vec::from_iter((0..count).map(|_| random.random_range(0..hot)));
+                    let (deleted, put) = (some(seed % 2), some(1 + seed % 3));
+                    member.write(deleted.into_iter(), &put);
+                }
+                let is_cleared = random.random_ratio(1, 15);
+                if is_cleared {
+                    member.write(0..keys, &[]);
+                }
+                let (first, current) = (
+                    member.mvcc.compact_revision().max(0) + 1,
+                    member.mvcc.revision(),
+                );
+                let last = random.random_range(if is_cleared { current } else { first }..=current);
+                let mut revisions = vec![last];
+                if first < last && random.random_ratio(1, 4) {
+                    revisions.insert(0, random.random_range(first..last));
+                    merged += 1;
+                }
+                let (hash, expected, read) = member.compact(&revisions);
+                match hash {
+                    Some(hash) => assert_eq!(hash, expected, "seed {seed}"),
+                    None => {
+                        assert!(revisions.len() > 1, "seed {seed}");
+                        unknown += 1;
+                    }
+                }
+                legacy += usize::from(hash.is_some_and(|it| it.legacy_hash.is_some()));
+                reused += usize::from(
+                    !is_cleared && read + 20 < member.mvcc.view().live_count() as usize,
+                );
+                let swept = random.random_range(0..=member.unswept.len());
+                for revision in member.unswept.drain(..swept) {
+                    member.disk.0.lock().remove(&revision);
+                }
+            }
+        }
+        let reached = [reused, merged, legacy, unknown];
+        assert!(reached.iter().all(|count| *count > 5), "{reached:?}");
+    }
+
+    #[test]
+    fn idle_history_is_read_in_turns_which_finds_a_changed_record() {
+        let mut member = Member::new();
+        (0..200).for_each(|key| member.write(0..0, &[key]));
+        let compact = |member: &mut Member| {
+            member.write(0..0, &[999]);
+            member.compact(&[member.mvcc.revision()])
+        };
+        (0..2).for_each(|_| _ = compact(&mut member));
+        let changed = Revision::new(190, 0);
+        member.disk.0.lock().get_mut(&changed).unwrap().1 = "other".into();
+        let mut is_found = false;
+        for _ in 0..60 {
+            let (hash, expected, read) = compact(&mut member);
+            assert!(read < 40, "{read}");
+            is_found = hash == Some(expected);
+        }
+        assert!(is_found);
+    }
+
+    #[test]
+    fn crcs_combine_as_in_the_library() {
+        for bytes in [1, 2, 255, 32_768, 5_000_000_001_u64] {
+            let Ok(length) = usize::try_from(bytes) else {
+                continue;
+            };
+            assert_eq!(
+                multiply(shift(bytes), 0x1234_5678) ^ 77,
+                crc32c::crc32c_combine(0x1234_5678, 77, length)
+            );
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! Earlier states of the database that are kept for readers: the views of snapshots, and the records that long responses need after
+//! a compaction.
+//!
+//! No page is reused while an earlier state is pinned, so the file grows with every write. That is the only reason to end a reader:
+//! a pin is released once it has taken more space than remains, unless there is still room for the copy that shrinks the file.
+
+use std::sync::{Arc, Weak};
+
+use crate::node::reads::frozen_view::FrozenView;
+use crate::node::reads::needs::Need;
+use etcd_platform::logging::HumanBytes;
+use etcd_platform::net::address_text;
+use etcd_storage::store::Retained;
+
+/// The database file at some time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct FileState {
+    /// Incremented when a defragmentation or a snapshot replaces the file.
+    pub(super) generation: u64,
+    pub(super) bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Room {
+    pub(super) file: FileState,
+    pub(super) free_bytes: u64,
+    /// The free space that a defragmentation requires.
+    pub(super) copy_bytes: u64,
+    /// The free space that the log and checkpoints require.
+    pub(super) reserve_bytes: u64,
+}
+
+/// The state from before a sweep.
+struct Retention<Records> {
+    /// The revision of that compaction.
+    compacted: i64,
+    /// The last main revision that it has.
+    revision: i64,
+    since: FileState,
+    _records: Records,
+}
+
+pub(super) struct Pins<Records = Arc<Retained>> {
+    views: Vec<(Weak<FrozenView>, FileState)>,
+    /// Oldest first.
+    retentions: Vec<Retention<Records>>,
+    /// Reads of states before this main revision have lost records, so nothing is retained for them.
+    lost_below: i64,
+    /// The size that the file had before pins that had to be released. Otherwise each further one could halve the free space again.
+    overgrown: Option<FileState>,
+}
+
+impl<Records> Pins<Records> {
+    pub(super) fn new() -> Self {
+        Self {
+            views: Vec::new(),
+            retentions: Vec::new(),
+            lost_below: i64::MIN,
+            overgrown: None,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.views.is_empty() && self.retentions.is_empty()
+    }
+
+    pub(super) fn hold(&mut self, view: &Arc<FrozenView>, file: FileState) {
+        self.views.push((Arc::downgrade(view), file));
+    }
+
+    /// Whether a read would lose records if history were removed up to a compaction.
+    pub(super) fn must_retain(&self, needs: &[Need], compacted: i64) -> bool {
+        self.spans(needs).any(|(oldest, newest)| {
+            let covers = |it: &Retention<_>| oldest < it.compacted && newest <= it.revision;
+            oldest < compacted && !self.retentions.iter().any(covers)
+        })
+    }
+
+    /// Keeps the state at a main revision, from before history is removed up to a compaction.
+    pub(super) fn retain(&mut self, records: Records, compacted: i64, at: (i64, FileState)) {
+        self.retentions.push(Retention {
+            compacted,
+            revision: at.0,
+            since: at.1,
+            _records: records,
+        });
+    }
+
+    fn spans(&self, needs: &[Need]) -> impl Iterator<Item = (i64, i64)> {
+        needs.iter().filter_map(|need| match *need {
+            Need::Records { oldest, newest } if oldest >= self.lost_below => Some((oldest, newest)),
+            _ => None,
+        })
+    }
+
+    /// Releases what nobody needs any more.
+    pub(super) fn release_unused(&mut self, needs: &[Need]) {
+        self.views.retain(|(view, _)| view.strong_count() > 0);
+        let mut spans = Vec::from_iter(self.spans(needs));
+        self.retentions.retain(|it| {
+            let is_needed = spans.iter().any(|(oldest, _)| *oldest < it.compacted);
+            spans.retain(|(oldest, newest)| *oldest >= it.compacted || *newest > it.revision);
+            is_needed
+        });
+    }
+
+    /// Releases what the disk has no room for.
+    pub(super) fn release_excess(&mut self, room: Room) {
+        let overgrown = &mut self.overgrown;
+        overgrown.take_if(|it| it.generation != room.file.generation);
+        let mut is_excess = |since: FileState| {
+            // A replaced file does not grow, but is only deleted with its last pin.
+            if since.generation != room.file.generation {
+                return room.free_bytes < room.reserve_bytes;
+            }
+            let before = overgrown.unwrap_or(since);
+            let is_excess = room.file.bytes > since.bytes
+                && room.file.bytes.saturating_sub(before.bytes) > room.free_bytes
+                && room.free_bytes < room.copy_bytes + room.copy_bytes / 2;
+            if is_excess {
+                *overgrown = Some(before);
+            }
+            is_excess
+        };
+        let free = HumanBytes(room.free_bytes);
+        for (view, _) in self.views.extract_if(.., |(_, since)| is_excess(*since)) {
+            if let Some(view) = view.upgrade() {
+                view.revoke();
+                tracing::warn!(
+                    "remote-addr" = address_text(view.client),
+                    "free-space" = %free,
+                    "cancelled a snapshot because its client reads it too slowly: the database would grow until the transfer \
+                     ends"
+                );
+            }
+        }
+        for retention in self.retentions.extract_if(.., |it| is_excess(it.since)) {
+            self.lost_below = self.lost_below.max(retention.compacted);
+            tracing::warn!(
+                "compact-revision" = retention.compacted,
+                "free-space" = %free,
+                "released compacted history that slow reads still need: the disk lacks the space to keep it"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+    use etcd_base::disk::RealDisk;
+    use etcd_storage::store::{PAGE_CACHE_BYTES, Store};
+
+    fn room(generation: u64, bytes: u64, free_bytes: u64) -> Room {
+        Room {
+            file: FileState { generation, bytes },
+            free_bytes,
+            copy_bytes: 100,
+            reserve_bytes: 10,
+        }
+    }
+
+    #[test]
+    fn only_a_lack_of_space_revokes_a_view() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::create(Arc::new(RealDisk), directory.path(), PAGE_CACHE_BYTES).unwrap();
+        let mut pins = Pins::<()>::new();
+        let mut survives = |since: Room, later: Room| {
+            let view = FrozenView::new(store.frozen().unwrap(), None);
+            pins.hold(&view, since.file);
+            pins.release_excess(later);
+            let survives = view.get().is_some();
+            drop(view);
+            pins.release_unused(&[]);
+            assert!(pins.is_empty());
+            survives
+        };
+        assert!(survives(room(0, 100, 9000), room(0, 8000, 1100)));
+        assert!(survives(room(0, 100, 0), room(0, 100, 0)), "no growth");
+        assert!(survives(room(0, 100, 80), room(0, 140, 40)));
+        assert!(!survives(room(0, 100, 80), room(0, 141, 39)));
+        assert!(!survives(room(0, 141, 39), room(0, 142, 38)), "again");
+        assert!(survives(room(0, 141, 39), room(1, 20, 19)), "replaced");
+        assert!(!survives(room(1, 20, 29), room(2, 20, 9)));
+    }
+
+    /// Reads begin, are planned and end, while compactions are swept from a database that lags behind.
+    #[test]
+    fn a_read_keeps_its_records_and_nothing_else_is_retained() {
+        let mut needed_two = 0;
+        for seed in 0..200 {
+            let mut random = SmallRng::seed_from_u64(seed);
+            let (mut pins, mut needs) = (Pins::new(), Vec::new());
+            let (mut current, mut durable, mut swept) = (1, 1, 0);
+            // The compaction and the last durable revision of each sweep.
+            let mut sweeps: Vec<(i64, i64)> = Vec::new();
+            for _ in 0..200 {
+                match random.random_range(0..6) {
+                    0 => current += random.random_range(1..4),
+                    1 => durable = current,
+                    2 => needs.push(Need::Records {
+                        oldest: random.random_range(swept..=current),
+                        newest: i64::MAX,
+                    }),
+                    3 => {
+                        if let Some(Need::Records { newest, .. }) = needs.last_mut() {
+                            *newest = current.min(*newest);
+                        }
+                    }
+                    4 if !needs.is_empty() => _ = needs.remove(random.random_range(0..needs.len())),
+                    5 if swept < durable => {
+                        swept = random.random_range(swept + 1..=durable);
+                        if pins.must_retain(&needs, swept) {
+                            pins.retain((), swept, (durable, FileState::default()));
+                        }
+                        sweeps.push((swept, durable));
+                    }
+                    _ => {}
+                }
+                pins.release_unused(&needs);
+                let mut expected = Vec::new();
+                for (oldest, newest) in pins.spans(&needs) {
+                    // Each later sweep may remove some of its records, until a retention has all of them.
+                    let later = Vec::from_iter(sweeps.iter().filter(|it| it.0 > oldest));
+                    let complete = later.iter().position(|it| it.1 >= newest);
+                    let later = &later[..complete.map_or(later.len(), |at| at + 1)];
+                    needed_two += usize::from(later.len() > 1);
+                    expected.extend(later.iter().map(|it| it.0));
+                }
+                expected.sort_unstable();
+                expected.dedup();
+                let retained = Vec::from_iter(pins.retentions.iter().map(|it| it.compacted));
+                assert_eq!(retained, expected, "seed {seed}");
+            }
+        }
+        assert!(needed_two > 100, "{needed_two}");
+    }
+
+    #[test]
+    fn nothing_is_retained_again_for_a_read_that_has_lost_its_records() {
+        let (oldest, newest) = (3, 9);
+        let (mut pins, needs) = (Pins::new(), [Need::Records { oldest, newest }]);
+        pins.retain((), 5, (6, room(0, 100, 80).file));
+        assert!(pins.must_retain(&needs, 7));
+        pins.release_excess(room(0, 170, 10));
+        assert!(pins.is_empty() && !pins.must_retain(&needs, 7));
+    }
+}
