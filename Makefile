@@ -19,6 +19,8 @@ MEMBERS ?= 1
 SECONDS ?= 600
 RUNS ?= 100
 CRATE ?=
+NODES ?= 5000
+FLAGS ?=
 STORE ?=
 ELECTION_TIMEOUT ?=
 # Compiled test programs of etcd, and the source tree in which they look for their fixtures.
@@ -70,7 +72,7 @@ ETCD_MANUAL ?=
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim operator x509 crash power-cuts bit-flips watch lock doctor load soak chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim operator x509 crash power-cuts bit-flips watch lock doctor load soak fleet chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -185,6 +187,18 @@ soak: deps
 	mkdir -p $(dir $(SAMPLES))
 	cd tests/load && go test -count=1 -v -timeout 0 -run 'TestGrowth|TestSoak' . -etcd $(abspath $(or $(PROGRAMS),$(RELEASE))/etcd) \
 		-seconds $(if $(filter file,$(origin SECONDS)),3600,$(SECONDS)) -samples $(abspath $(SAMPLES))
+
+## fleet      send the load of $(NODES) Kubernetes nodes to one and three members, with maintenance, and check the watches;
+##            needs root; NODES=number, MEMBERS=1 or 3, ETCD=path for comparison, FLAGS as in CONTRIBUTING.md
+FLEET = $(abspath $(or $(CARGO_TARGET_DIR),target)/fleet)
+fleet: deps
+	@packaging/deps load
+	$(BUILD_RELEASE) --bin etcd
+	cd tests/fleet && go build -buildvcs=false -o $(FLEET)/fleet
+	status=0; for members in $(if $(filter file,$(origin MEMBERS)),1 3,$(MEMBERS)); do \
+		$(FLEET)/fleet -dir $(FLEET) -nodes $(NODES) -members $$members $(FLAGS) \
+			ours=$(RELEASE)/etcd $(if $(ETCD),etcd=$(ETCD)) || status=1; \
+	done; exit $$status
 
 ## chaos      inject faults into clusters of the server (or ETCD=path) for $(SECONDS) s, and check their histories; needs root;
 ##            OTHER=path, SEED=number, MEMBERS=3,5, WITNESS=1, STORE=gcs and more in docs/chaos.md
