@@ -52,6 +52,8 @@ type connection struct {
 	address string
 	socket  *net.TCPConn
 	raw     syscall.RawConn
+	// Closed when all streams have finished.
+	ended chan struct{}
 
 	mutex                                sync.Mutex
 	err                                  error
@@ -79,7 +81,7 @@ func dial(address string) (*connection, error) {
 		return nil, err
 	}
 	c := &connection{
-		address: address, socket: socket.(*net.TCPConn), streams: map[uint32]*stream{}, nextID: 1,
+		address: address, socket: socket.(*net.TCPConn), streams: map[uint32]*stream{}, nextID: 1, ended: make(chan struct{}),
 		sendWindow: defaultWindowBytes, initialWindow: defaultWindowBytes, streamMax: 100,
 	}
 	if c.raw, err = c.socket.SyscallConn(); err != nil {
@@ -229,6 +231,7 @@ func (c *connection) write(descriptor uintptr) {
 }
 
 func (c *connection) run() {
+	defer close(c.ended)
 	buffer, filled := make([]byte, 2*receiveFrameBytesMax), 0
 	var failure error
 	err := c.raw.Read(func(descriptor uintptr) bool {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 )
@@ -287,6 +288,28 @@ func (l *load) connect() {
 	}
 }
 
+// disconnect ends the requests and watches of a killed member while their failure is still excused.
+func (l *load) disconnect(m *member) {
+	l.connecting.Lock()
+	defer l.connecting.Unlock()
+	for _, c := range l.allConnections() {
+		if c.address == m.client {
+			c.close()
+			<-c.ended
+		}
+	}
+}
+
+func (l *load) allConnections() []*connection {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	all := slices.Clone(l.connections)
+	for _, w := range l.watches {
+		all = append(all, w.connection)
+	}
+	return slices.DeleteFunc(all, func(c *connection) bool { return c == nil })
+}
+
 // maintain does what is needed once a second.
 func (l *load) maintain() {
 	l.connect()
@@ -365,15 +388,8 @@ func (l *load) close() {
 				r.release()
 			}
 		}
-		for _, c := range l.connections {
-			if c != nil {
-				go c.close()
-			}
-		}
-		for _, w := range l.watches {
-			if w.connection != nil {
-				go w.connection.close()
-			}
-		}
 	})
+	for _, c := range l.allConnections() {
+		c.close()
+	}
 }

@@ -278,6 +278,7 @@ func (r *run) restart(ctx context.Context) (string, error) {
 		defer l.locked(func() { l.outageEnd = clock() })
 	}
 	m.stop(syscall.SIGKILL)
+	l.disconnect(m)
 	// The new process counts from zero.
 	delete(r.commits, m)
 	if err := m.start(r.program, "new", r.members, r.abort); err != nil {
