@@ -1,4 +1,4 @@
-//! Archives: snapshots and the log after them, for point-in-time recovery (ADR 27, 32, 45).
+//! Archives: snapshots and the log after them, for point-in-time recovery (ADR 27, 32, 45, 53).
 //!
 //! ```text
 //!   member ──► archiver ──► storage: a directory or a bucket, with a subdirectory for each timeline
@@ -18,9 +18,11 @@ mod agreement;
 mod archiver;
 mod catalog;
 mod clock;
+mod compression;
 mod coverage;
 mod encryption;
 mod key_id;
+mod local_file;
 mod log_file;
 mod name;
 mod position;
@@ -42,6 +44,7 @@ pub use archiver::{
 };
 pub use catalog::Catalog;
 pub use clock::{TimeBounds, at_millisecond, local};
+pub use compression::{DecompressionError, decompress_file, is_compressed};
 pub use coverage::Coverage;
 pub use encryption::{
     DecryptionError, Encryption, IdentityFile, Keyring, PrivateKey, PublicKey, is_encrypted,

@@ -9,7 +9,8 @@
 //! verified-KEY.txt
 //! ```
 //!
-//! An encrypted snapshot or log file has `-kKEY.KEY…` before its extension and `.age` after it, and its digests are keyed.
+//! An encrypted snapshot or log file has `-kKEY.KEY…` before its extension and `.age` after it, and its digests are keyed. A compressed
+//! snapshot has the same name as any other. `SIZE` is that of the stored file.
 //!
 //! Format 1 has directories `CLUSTER-RESTORE`, and names that end after the entries. Such a directory may be continued in format 2.
 

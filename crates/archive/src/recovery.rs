@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use super::catalog::{Catalog, nearest};
 use super::clock::{TOLERANCE_MILLISECONDS, TimeBounds, at_millisecond, local};
 use super::clock::{second_after, second_before};
+use super::compression::{DecompressionError, decompress_file, is_compressed};
 use super::encryption::{Decrypting, Keyring};
 use super::log_file::{ArchivedEntry, DecodedLog, FileError};
 use super::name::{SnapshotName, TimelineId};
@@ -164,7 +165,7 @@ impl Archive {
     ) -> Result<Result<S, RecoveryError>, FileError> {
         let copy = scratch.join("archived.db");
         let path = self.storage.download(&name.to_string(), &copy).await;
-        let path = path.map_err(|error| FileError::of(name, error))?;
+        let mut path = path.map_err(|error| FileError::of(name, error))?;
         let corrupt =
             |why: &dyn std::fmt::Display| FileError::Lost(format!("{name} is damaged: {why}"));
         // A permission error is not corruption.
@@ -173,6 +174,13 @@ impl Archive {
                 std::io::ErrorKind::NotFound => FileError::Lost(format!("{name}: {error}")),
                 _ => FileError::Unavailable(format!("could not read {name}: {error}")),
             });
+        }
+        if is_compressed(&path) {
+            decompress_file(&path, &copy).map_err(|error| match error {
+                DecompressionError::Corrupt(_) => FileError::Lost(format!("{name} {error}")),
+                DecompressionError::Failed(_) => FileError::Unavailable(format!("{name} {error}")),
+            })?;
+            path = copy;
         }
         match S::load(&path, &scratch.join("state")).map_err(|why| corrupt(&why))? {
             Ok(state) if state.position() != (name.index, name.revision) => {

@@ -198,7 +198,7 @@ impl RestoreSource {
         let directory = member_dir.ancestors().skip(1).find(|path| path.is_dir());
         let scratch = self
             .keys
-            .needs_decryption(path)?
+            .needs_decoding(path)?
             .then(|| private_scratch(directory.unwrap_or(&host.root)));
         let scratch = scratch.transpose().map_err(message)?;
         let plaintext = scratch

@@ -62,6 +62,10 @@ pub(super) static COMMAND: Command = Command {
             "save one snapshot that is exempt from retention, delete nothing, and exit",
         )
         .excluding(&["keep-hourly", "keep-daily", "keep-weekly"]),
+        Flag::bool(
+            "compress",
+            "compress snapshots with zstd; upstream etcd and releases without this flag cannot read them",
+        ),
         Flag::text(
             "identity",
             "age identity file whose last key encrypts the archive (default: $ETCD_BACKUP_IDENTITY_FILE)",
@@ -153,6 +157,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         scratch,
         retention: (!is_once).then_some(retention),
         encryption,
+        compresses_snapshots: invocation.flags.bool("compress"),
     };
     let keep = Notify::new();
     if is_once {

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use etcd_archive::{Catalog, Encryption, IdentityFile, KeySet, Keyring, PublicKey, is_encrypted};
+use etcd_archive::{Catalog, Encryption, IdentityFile, KeySet, Keyring, PublicKey};
+use etcd_archive::{decompress_file, is_compressed, is_encrypted};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
 use etcd_config::host_root;
@@ -170,23 +171,31 @@ impl ReaderKeys {
         ))
     }
 
-    /// Whether a snapshot file has to be decrypted. An unencrypted one is only rejected together with `--identity`.
-    pub fn needs_decryption(&self, snapshot: &Path) -> Result<bool, String> {
+    /// Whether a snapshot file has to be decrypted or decompressed. An unencrypted one is only rejected together with `--identity`.
+    pub fn needs_decoding(&self, snapshot: &Path) -> Result<bool, String> {
         let is_encrypted = is_encrypted(snapshot);
         if !is_encrypted && self.is_explicit && snapshot.is_file() {
             self.check_unencrypted(&snapshot.display())?;
         }
-        Ok(is_encrypted)
+        Ok(is_encrypted || is_compressed(snapshot))
     }
 
-    /// Returns where a snapshot file can be read as plaintext: where it is, or in `scratch`.
+    /// Returns where a snapshot file can be read in etcd's format: where it is, or in `scratch`.
     pub fn plaintext(&self, snapshot: &Path, scratch: &Path) -> Result<PathBuf, String> {
-        if !self.needs_decryption(snapshot)? {
+        if !self.needs_decoding(snapshot)? {
             return Ok(snapshot.to_owned());
         }
-        let (keyring, copy) = (self.keyring.clone()?, scratch.join("decrypted.db"));
-        let decrypted = keyring.decrypt_file(keys_in_name(snapshot), snapshot, &copy);
-        decrypted.map_err(|error| format!("{} {error}", snapshot.display()))?;
+        let (mut source, copy) = (snapshot, scratch.join("decoded.db"));
+        if is_encrypted(source) {
+            let keyring = self.keyring.clone()?;
+            let decrypted = keyring.decrypt_file(keys_in_name(snapshot), snapshot, &copy);
+            decrypted.map_err(|error| format!("{} {error}", snapshot.display()))?;
+            source = &copy;
+        }
+        if is_compressed(source) {
+            let decompressed = decompress_file(source, &copy);
+            decompressed.map_err(|error| format!("{} {error}", snapshot.display()))?;
+        }
         Ok(copy)
     }
 

@@ -56,7 +56,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
     let path = &PathBuf::from(invocation.text(0));
     database::require_file(path).map_err(Failure::error)?;
     let keys = ReaderKeys::of(invocation)?;
-    if keys.needs_decryption(path).map_err(Failure::error)? {
+    if keys.needs_decoding(path).map_err(Failure::error)? {
         let scratch = private_scratch(&std::env::temp_dir())?;
         let plaintext = keys
             .plaintext(path, scratch.path())

@@ -310,7 +310,6 @@ fn a_file_of_another_format_is_diagnosed_with_a_remedy() {
             "gz",
             "is compressed with gzip: unpack it first (`gzip -dc FILE >snapshot.db`)",
         ),
-        ("zst", "is compressed with zstd"),
         ("xz", "is compressed with xz"),
         ("empty", "is empty"),
         ("zeros", "begins with zeros"),
@@ -325,6 +324,13 @@ fn a_file_of_another_format_is_diagnosed_with_a_remedy() {
             let (code, message) = error(&directory, &format!("{command} $/{name}"));
             assert!(code == expected && message.starts_with(&head), "{message}");
         }
+    }
+    for (command, what) in [
+        ("snapshot status", "$/zst is truncated or damaged (zstd: "),
+        ("hashkv", "$/zst is compressed with zstd: unpack it first"),
+    ] {
+        let (_, message) = error(&directory, &format!("{command} $/zst"));
+        assert!(message.contains(what), "{message}");
     }
     for name in ["cut-late", "no-checksum"] {
         let path = directory.path().join(name);

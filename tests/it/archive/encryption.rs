@@ -406,3 +406,49 @@ fn a_configured_host_verifies_its_archive_and_doctor_shows_a_failure() {
         "which is missing",
     );
 }
+
+#[test]
+fn compressed_snapshots_are_read_like_others_with_and_without_encryption() {
+    if !has_age() {
+        return;
+    }
+    for ending in [".db", ".db.age"] {
+        let it = Fixture::new();
+        let (archive, identity) = (it.path("archive"), it.path("archive.key"));
+        let [_, recipient] = ["archive.key", "recovery.key"].map(|name| it.add_key(name));
+        let keys = [
+            ("ETCD_BACKUP_IDENTITY_FILE", &*identity),
+            ("ETCD_BACKUP_RECIPIENTS", &recipient),
+        ];
+        let keys = if ending == ".db" { &[][..] } else { &keys };
+        let from = format!("--from={archive}");
+        for (key, compress) in [("a", "--compress=false"), ("b", "--compress")] {
+            it.put(key);
+            let once = ["snapshot", "archive", &archive, "--once", compress];
+            it.etcdctl(keys, &once).unwrap();
+        }
+        let [plain, compressed] = &it.files(ending)[..] else {
+            panic!("{:?}", it.files(ending))
+        };
+        let mut content = fs::read(compressed).unwrap();
+        assert!(4 * content.len() < fs::read(plain).unwrap().len());
+        let file = compressed.to_str().unwrap();
+        assert_eq!(restored(keys, file, &[]).unwrap().len(), 2);
+        etcdutl(keys, &["snapshot", "status", file]).unwrap();
+        etcdutl(keys, &["backup", "verify", "--from", file]).unwrap();
+        etcdutl(keys, &["backup", "verify", &from]).unwrap();
+        assert_eq!(it.restore(keys, &[]).unwrap(), "ab");
+        it.etcdctl(&[], &["del", "b"]).unwrap();
+        let undo = ["restore", "--snapshot", file, "--prefix=b", "--yes"];
+        it.etcdctl(keys, &undo).unwrap();
+        assert!(it.etcdctl(&[], &["get", "b"]).unwrap().contains(MARKER));
+
+        *content.last_mut().unwrap() ^= 1;
+        fs::write(compressed, content).unwrap();
+        assert_fails(restored(keys, file, &[]), "truncated or damaged");
+        let verified = etcdutl(keys, &["backup", "verify", &from]);
+        assert_fails(verified, "truncated or damaged");
+        // From the older snapshot and the log.
+        assert_eq!(it.restore(keys, &[]).unwrap(), "ab");
+    }
+}

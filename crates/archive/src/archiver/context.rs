@@ -22,6 +22,7 @@ pub(super) struct ArchiverContext {
     /// Returns plaintext.
     pub(super) store: Arc<dyn Storage>,
     pub(super) encryption: Option<Encryption>,
+    pub(super) compresses_snapshots: bool,
     pub(super) outbox: Outbox,
     pub(super) health: Rc<Health>,
     /// Where snapshots are downloaded to.

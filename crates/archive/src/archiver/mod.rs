@@ -59,6 +59,7 @@ pub struct Archiver {
     /// `None`: nothing is deleted.
     pub retention: Option<Retention>,
     pub encryption: Option<Encryption>,
+    pub compresses_snapshots: bool,
 }
 
 impl Archiver {
@@ -80,6 +81,7 @@ impl Archiver {
             environment,
             store: Arc::new(Decrypting::new(self.store, keyring.unwrap_or_default())),
             encryption: self.encryption,
+            compresses_snapshots: self.compresses_snapshots,
             health,
             scratch: self.scratch,
             stop,

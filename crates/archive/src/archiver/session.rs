@@ -15,6 +15,7 @@ use super::environment::{Downloaded, Entries, FollowError};
 use super::health::Activity;
 use super::member::{SILENCE_MAX, Upstream};
 use crate::clock::{TOLERANCE_MILLISECONDS, second_after};
+use crate::compression::compress_file;
 use crate::encryption::Encryption;
 use crate::log_file::seal;
 use crate::name::{Name, SnapshotName};
@@ -262,6 +263,7 @@ impl<'a> LogSession<'a> {
         });
         let (source, scratch) = (self.upstream.source.clone(), self.context.scratch.clone());
         let encryption = self.context.encryption.clone();
+        let compresses = self.context.compresses_snapshots;
         Box::pin(async move {
             let directory = scratch_in(&scratch);
             let directory = directory.map_err(|error| {
@@ -272,6 +274,9 @@ impl<'a> LogSession<'a> {
             })?;
             let path = directory.path().join("snapshot.db");
             let (downloaded, hash) = (source.snapshot(&path).await?, source.hash().await);
+            if compresses {
+                compress(path.clone()).await?;
+            }
             let path = match encryption {
                 Some(encryption) => encrypt(encryption, path).await?,
                 None => path,
@@ -351,6 +356,11 @@ impl<'a> LogSession<'a> {
         self.closes_at = Instant::now();
         let _ = order.send(snapshot);
     }
+}
+
+async fn compress(path: PathBuf) -> Result<(), String> {
+    let compressing = tokio::task::spawn_blocking(move || compress_file(&path));
+    compressing.await.map_err(|error| error.to_string())?
 }
 
 /// Replaces a snapshot with an encrypted file, and returns its path.

@@ -1,13 +1,13 @@
 //! Encrypts and decrypts streams.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use super::keys::{IdentityFile, PrivateKey, PublicKey};
 use crate::key_id::{KeyId, KeySet, RECOVERY_KEYS_MAX};
+use crate::local_file::{begins_with, create};
 use etcd_base::go::path_error;
 
 const MAGIC: &[u8] = b"age-encryption.org/";
@@ -19,12 +19,6 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Whether a regular file begins like an age file.
 pub fn is_encrypted(path: &Path) -> bool {
     begins_with(path, MAGIC) || begins_with(path, ARMOR)
-}
-
-fn begins_with(path: &Path, magic: &[u8]) -> bool {
-    let mut head = vec![0; magic.len()];
-    let read = |mut file: File| file.read_exact(&mut head);
-    path.is_file() && File::open(path).and_then(read).is_ok() && head == magic
 }
 
 /// Why a file was not decrypted. The texts continue its name.
@@ -215,11 +209,4 @@ impl Encryption {
         let written = create(to).and_then(|output| self.encrypt(input, output));
         written.map_err(|error| path_error("write", to, &error))
     }
-}
-
-fn create(path: &Path) -> io::Result<File> {
-    // An earlier file of this name may still be open.
-    let _ = std::fs::remove_file(path);
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(0o600).open(path)
 }

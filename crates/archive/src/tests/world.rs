@@ -388,6 +388,8 @@ impl World {
             scratch: self.scratch.path().to_owned(),
             retention: Some(RETENTION),
             encryption: self.keys.encryption(process.keys),
+            // Differs between archivers, and between the runs of one.
+            compresses_snapshots: hash((at, self.last_id)).is_multiple_of(2),
         };
         let stopped = stop.clone();
         let running = async move { Box::pin(archiver.run(stopped, &host.keep)).await.unwrap() };

@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 
 use nix::sys::stat::{Mode, umask};
 
-use self::settings::BackupSettings;
+use self::settings::{BackupSettings, COMPRESS_VARIABLE};
 use super::backup_location::LOCATION_VARIABLE;
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
@@ -59,7 +59,15 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
             "--verify requires {LOCATION_VARIABLE}, and takes no directory"
         ))),
         (Some(location), false) => become_archiver(&settings, &location, is_once),
-        (None, false) => snapshots::run(&settings, is_once),
+        (None, false) => {
+            // No reason to go without a backup.
+            if settings.compresses {
+                eprint(format_args!(
+                    "etcd-backup: {COMPRESS_VARIABLE} is ignored: only snapshots in an archive ({LOCATION_VARIABLE}) are compressed"
+                ));
+            }
+            snapshots::run(&settings, is_once)
+        }
     }
 }
 
@@ -71,6 +79,7 @@ fn become_archiver(
 ) -> Result<(), Failure> {
     let mut archiver = settings.command(&settings.etcdctl);
     archiver.args(["snapshot", "archive", location]);
+    archiver.args(settings.compresses.then_some("--compress"));
     if is_once {
         // The archiver may be running, and owns the rest of the directory.
         let state = settings.directory.join("once");

@@ -20,11 +20,14 @@ const KEY_VARIABLES: [&str; 4] = [
     IDENTITY_VARIABLE,
 ];
 
+pub(super) const COMPRESS_VARIABLE: &str = "ETCD_BACKUP_COMPRESS";
+
 pub(super) struct BackupSettings {
     pub(super) directory: PathBuf,
     /// No directory was named, as a cron job would.
     pub(super) is_service: bool,
     pub(super) retention: Retention,
+    pub(super) compresses: bool,
     pub(super) etcdctl: PathBuf,
     /// Replace variables of the environment.
     overrides: BTreeMap<String, String>,
@@ -56,6 +59,7 @@ impl BackupSettings {
             directory,
             is_service,
             retention: retention()?,
+            compresses: compresses()?,
             etcdctl: variable("ETCDCTL_COMMAND", &[])
                 .as_deref()
                 .unwrap_or("etcdctl")
@@ -99,6 +103,16 @@ fn handed_over(private: &Path) -> Result<BTreeMap<String, String>, Failure> {
     Ok(copies
         .chain(connection.map(|(name, value)| (name.to_owned(), value.to_owned())))
         .collect())
+}
+
+fn compresses() -> Result<bool, Failure> {
+    variable(COMPRESS_VARIABLE, &[]).map_or(Ok(false), |text| {
+        text.parse().map_err(|_| {
+            Failure::error(format!(
+                "{COMPRESS_VARIABLE} must be true or false, not '{text}'"
+            ))
+        })
+    })
 }
 
 fn retention() -> Result<Retention, Failure> {

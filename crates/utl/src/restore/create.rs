@@ -63,7 +63,7 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
     };
     say("restoring snapshot");
     let mut path = PathBuf::from(&snapshot);
-    let (mut copy, mut _decrypted) = (None, None);
+    let (mut copy, mut _decoded) = (None, None);
     if !is_archived {
         // With a wrong file name, no restore is attempted.
         OsFile::open(&path).map_err(|error| Failure::error(path_error("open", &path, &error)))?;
@@ -73,17 +73,13 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
             .ancestors()
             .find(|it| it.is_dir())
             .unwrap_or(&scratch);
-        if options
-            .keys
-            .needs_decryption(&path)
-            .map_err(Failure::error)?
-        {
+        if options.keys.needs_decoding(&path).map_err(Failure::error)? {
             let directory = private_scratch(scratch)?;
             path = options
                 .keys
                 .plaintext(&path, directory.path())
                 .map_err(Failure::error)?;
-            _decrypted = Some(directory);
+            _decoded = Some(directory);
         }
         if options.skip_hash_check && store::is_native(&RealDisk, &path) {
             let files = stopped_member::Files::beside(&path, options.omit_damaged);
