@@ -58,7 +58,7 @@ fn database(member: &Member) -> PathBuf {
 }
 
 /// Standard output, or all output if the program fails.
-fn attempt(program: &str, arguments: &str, input: &[u8]) -> Result<String, String> {
+pub fn attempt(program: &str, arguments: &str, input: &[u8]) -> Result<String, String> {
     let mut command = Command::new(program);
     command.args(arguments.split(' ')).stdin(Stdio::piped());
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -34,6 +34,7 @@ mod restore;
 mod restore_prefix;
 mod routes;
 mod rpc;
+mod scale;
 mod secrets;
 mod setup;
 mod skip;

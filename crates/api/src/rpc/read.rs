@@ -197,6 +197,7 @@ impl Server {
         request: &impl Read,
     ) -> Result<ReadResponse, Status> {
         let caller = self.caller(context).await?;
+        let mut buffered_bytes = BUFFERED_BYTES_MAX;
         if request.work(&self.node.view().mvcc) <= WORK_INLINE_MAX {
             let short = self.begin(request, &caller, true, &|| true)?;
             let bytes_max = if is_compressed(context) {
@@ -205,6 +206,10 @@ impl Server {
                 BYTES_INLINE_MAX
             };
             let bytes = short.response.about.bytes;
+            if bytes <= bytes_max {
+                // So that many cold gets can run at once.
+                buffered_bytes = bytes as u64;
+            }
             if short.complete && bytes <= bytes_max {
                 let rest = if bytes <= UNCOUNTED_BYTES_MAX {
                     Some(short.written.into())
@@ -220,7 +225,7 @@ impl Server {
             }
         }
         // Boxed, so that short reads do not use the memory needed by long ones.
-        Box::pin(self.respond_long(context, request.clone(), caller)).await
+        Box::pin(self.respond_long(context, request.clone(), caller, buffered_bytes)).await
     }
 
     fn response(&self, about: ResponseSummary, rest: Rest) -> ReadResponse {
@@ -286,13 +291,14 @@ impl Server {
         context: &Context,
         request: R,
         caller: Caller,
+        buffered_bytes: u64,
     ) -> Result<ReadResponse, Status> {
         request.describe(&context.meter);
         let mut read = self.node.begin_range(&context.meter);
         let memory = request.memory(&self.node.view().mvcc, is_compressed(context));
         let memory = context
             .meter
-            .reserve_response(memory + BUFFERED_BYTES_MAX)
+            .reserve_response(memory + buffered_bytes)
             .await?;
         let view = self.node.view();
         read.needs(request.oldest(&view.mvcc));
