@@ -36,11 +36,10 @@ pub struct Config {
     pub log_bytes_max: u64,
     /// Minimum number of entries kept on disk after a checkpoint, whatever their size.
     pub catch_up_entries: u64,
-    /// Size of entries kept on disk after a checkpoint for members that were down. If it is 0,
-    /// members that are more than `catch_up_entries` behind get a snapshot.
+    /// Minimum size of the entries kept on disk after a checkpoint for members that were down. If it is 0, members that
+    /// are more than `catch_up_entries` behind get a snapshot.
     pub catch_up_bytes: u64,
-    /// Size of entries kept on disk after a checkpoint while an active member still needs them. It may be receiving a
-    /// snapshot and should not need another one afterwards.
+    /// Maximum size of the entries kept on disk for a member that needs them, while the free disk space is unknown.
     pub lag_bytes_max: u64,
 }
 

@@ -13,7 +13,7 @@ mod status;
 mod successor;
 mod witness;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use etcd_witness::is_witness;
 use raft_proto::eraftpb::{
@@ -33,6 +33,7 @@ use super::priorities::Preference;
 use super::reads::{self, Reads};
 use super::rejected::ProposalRejected;
 use super::restore::{self, CoreError, Restored};
+use super::retention::Retention;
 use super::succession::Succession;
 use super::suspicion::{Failover, HEAD_START_TICKS};
 use super::validate::{self, Rejected};
@@ -99,7 +100,9 @@ pub struct Core {
     campaigns: u64,
     /// Whether it gives up leadership as soon as possible.
     is_leaving: bool,
-    snapshots_asked: BTreeSet<u64>,
+    /// Members for which a snapshot is being created, and the lowest index that it can have.
+    snapshots_asked: BTreeMap<u64, u64>,
+    retention: Retention,
     /// First entries of the ranges being read from disk.
     fetching: BTreeSet<u64>,
     announced: SoftState,
@@ -174,7 +177,8 @@ impl Core {
             shared_commit: 0,
             campaigns: 0,
             is_leaving: false,
-            snapshots_asked: BTreeSet::new(),
+            snapshots_asked: BTreeMap::new(),
+            retention: Retention::default(),
             fetching: BTreeSet::new(),
             announced: SoftState {
                 term: hard_state.term,
@@ -216,6 +220,7 @@ impl Core {
             self.transfer_to_any();
         }
         self.links.tick(self.config.lag_ticks());
+        self.tick_followers();
         self.tick_succession();
         self.tick_preference();
         self.tick_failover();
@@ -301,11 +306,11 @@ impl Core {
             return Ok(());
         }
         let from = message.from;
-        if is_leader
+        let is_from_follower = is_leader
             && is_response_to_leader(kind)
             && message.term == self.node.term()
-            && self.node.is_member(from)
-        {
+            && self.node.is_member(from);
+        if is_from_follower {
             self.preference.heard(message.term, from, priority);
         }
         let is_vote = matches!(
@@ -325,6 +330,9 @@ impl Core {
                 self.snapshot_index = index;
             }
             self.find_witness();
+        }
+        if is_from_follower {
+            self.observe_follower(from);
         }
         if is_notice {
             self.node.retract_if(is_acknowledgement);
@@ -422,7 +430,8 @@ impl Core {
         self.find_witness();
         self.expire_witness_additions();
         self.shared_commit = self.node.committed();
-        self.snapshots_asked.retain(|&id| self.node.is_member(id));
+        self.snapshots_asked
+            .retain(|&id, _| self.node.is_member(id));
         let node = &mut self.node;
         if !node.is_promotable() && node.role() != Role::Follower {
             // `raft` would continue to lead and panic at the next commit because it has no progress of its own. Notify
@@ -570,11 +579,13 @@ impl Core {
         }
         output.state = self.announce();
         for id in self.node.log_mut().take_snapshots_wanted() {
-            if !is_witness(id) && self.snapshots_asked.insert(id) {
+            if !is_witness(id) && !self.snapshots_asked.contains_key(&id) {
+                self.snapshots_asked.insert(id, self.node.applied());
                 output.snapshots_wanted.push(id);
             }
         }
         self.expire_learner_addition();
+        self.node.limit_windows();
         if self.node.log_mut().take_entries_wanted() {
             output.fetches = self.fetches();
         }

@@ -225,6 +225,16 @@ impl Log {
         milestone.map_or(self.last_index(), |&(index, _)| index)
     }
 
+    /// The size of the entries after one index up to another, with the granularity of [`Self::newest`].
+    pub(super) fn bytes_between(&self, after: u64, last: u64) -> u64 {
+        let through = |index| {
+            let behind = self.milestones.partition_point(|&(at, _)| at <= index);
+            let milestone = self.milestones.get(behind.saturating_sub(1));
+            milestone.map_or(0, |&(_, bytes)| bytes)
+        };
+        through(last).saturating_sub(through(after))
+    }
+
     /// What to read from disk to serve the entry at `index`; `None` if it is in memory or gone.
     pub(super) fn fetch(&self, index: u64) -> Option<Fetch> {
         if index <= self.start || index > self.floor {
@@ -245,6 +255,11 @@ impl Log {
     /// Sets the entries read from disk, or clears them.
     pub(super) fn set_fetched(&mut self, fetched: Vec<Entry>) {
         self.fetched = fetched;
+    }
+
+    /// Acts like a request for entries that are not in memory.
+    pub(super) fn want_entries(&mut self) {
+        self.requests.get_mut().entries = true;
     }
 
     /// Whether entries that are not in memory were requested since the last call.

@@ -27,6 +27,7 @@
 //!    snapshot's. [`Core::conf_state`] may be ahead of it.
 //! 7. Read each of [`Actions::fetches`] from the log on the disk and pass the entries to [`Core::fetched`].
 //! 8. Call [`Core::checkpointed`] when a checkpoint is durable; it returns which part of the log can be deleted.
+//!    That depends on the last [`Core::report_space`].
 //! 9. Execute [`Actions::witness`], and pass its outcome to [`Core::witness_responded`].
 //!
 //! # Invariants
@@ -67,6 +68,7 @@ mod proposal;
 mod reads;
 mod rejected;
 mod restore;
+mod retention;
 mod succession;
 mod suspicion;
 mod validate;
@@ -89,4 +91,5 @@ pub use proposal::{Interest, Proposal, Proposer};
 pub use raft_proto::eraftpb;
 pub use rejected::RequestRejected;
 pub use restore::{CoreError, Restored};
+pub use retention::Space;
 pub use validate::Rejected;

@@ -66,7 +66,7 @@ pub(super) struct Node {
     overwrites: Vec<(u64, u64)>,
     /// The paused followers that got another append since the last tick.
     retried: Vec<u64>,
-    has_slow_links: bool,
+    inflight_messages_max: usize,
 }
 
 impl Node {
@@ -88,7 +88,7 @@ impl Node {
             is_writing: false,
             overwrites: Vec::new(),
             retried: Vec::new(),
-            has_slow_links: false,
+            inflight_messages_max: config.max_inflight_msgs,
         })
     }
 
@@ -367,10 +367,8 @@ impl Node {
         self.log_mut().withdraw()
     }
 
-    /// Makes a follower's progress visible within an election timeout even on a slow link, or ends that: appends are small, and a
-    /// probe is repeated without most of its entries, whose copies would fill the link.
+    /// Makes a follower's progress visible within an election timeout even on a slow link, or ends that: appends are small.
     pub(super) fn expect_slow_links(&mut self, is_expected: bool, config: &Config) {
-        self.has_slow_links = is_expected;
         self.raw.raft.max_msg_size = if is_expected {
             config.message_bytes_max.min(SLOW_LINK_APPEND_BYTES_MAX)
         } else {

@@ -63,6 +63,8 @@ pub(crate) struct DiskSpace {
     state: AtomicU8,
     blocks_writes: AtomicBool,
     unwritten_bytes: AtomicU64,
+    /// Free space on the file system of the WAL, if it reports that.
+    pub(crate) wal_free_bytes: parking_lot::Mutex<Option<u64>>,
 }
 
 impl DiskSpace {

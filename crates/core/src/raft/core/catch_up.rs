@@ -1,14 +1,22 @@
 //! Followers that are behind: which part of the log is kept for them, reading it from disk, and snapshots.
 
+use etcd_witness::is_witness;
 use raft_proto::eraftpb::{Entry, Snapshot};
 
 use super::Core;
+use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::node::Progress;
 use crate::raft::output::{Fetch, ProgressState, Role};
+use crate::raft::retention::Space;
 use etcd_base::fault::{Fault, is_planted};
 
 /// etcd trims its log at this interval.
 const UPSTREAM_ENTRIES_MIN: u64 = 100;
+/// A member is absent after this many election timeouts without a response.
+const SILENT_ELECTIONS_MAX: usize = 2;
+/// A member that acknowledges nothing for this many election timeouts makes no progress. Installing a snapshot, a
+/// restart, or applying a full backlog can each take minutes.
+const STALLED_ELECTIONS_MAX: usize = 300;
 
 impl Core {
     /// Reports whether a snapshot message to this member was delivered.
@@ -32,7 +40,47 @@ impl Core {
         let fits = metadata.index + 1 >= node.log().first_index()
             && metadata.index <= node.applied()
             && node.log().term_at(metadata.index) == Some(metadata.term);
-        node.role() == Role::Leader && fits && node.send_snapshot(to, snapshot)
+        let is_sent = node.role() == Role::Leader && fits && node.send_snapshot(to, snapshot);
+        if is_sent {
+            let follower = self.retention.followers.entry(to).or_default();
+            (follower.is_joining, follower.stalled_ticks) = (true, 0);
+        }
+        is_sent
+    }
+
+    /// Reports the sizes that limit the log kept for other members.
+    pub fn report_space(&mut self, space: Space) {
+        self.retention.space = space;
+    }
+
+    pub(super) fn tick_followers(&mut self) {
+        let (node, followers) = (&self.node, &mut self.retention.followers);
+        if node.role() != Role::Leader {
+            return followers.clear();
+        }
+        followers.retain(|id, _| node.is_member(*id));
+        for (id, progress) in node.members() {
+            let follower = followers.entry(id).or_default();
+            follower.silent_ticks += 1;
+            // The transport ends a transfer that makes no progress.
+            let is_awaited =
+                progress.state != ProgressState::Snapshot && progress.matched < node.last_index();
+            follower.stalled_ticks = (follower.stalled_ticks + 1) * usize::from(is_awaited);
+        }
+    }
+
+    /// Follows a response of this member.
+    pub(super) fn observe_follower(&mut self, id: u64) {
+        let Some(Progress { matched, .. }) = self.node.progress(id) else {
+            return;
+        };
+        let follower = self.retention.followers.entry(id).or_default();
+        follower.silent_ticks = 0;
+        if matched != std::mem::replace(&mut follower.matched, matched) {
+            follower.stalled_ticks = 0;
+            let lag = self.node.applied().saturating_sub(matched);
+            follower.is_joining &= lag > self.config.catch_up_entries;
+        }
     }
 
     /// Records a durable checkpoint at `index`. Returns the index after which other members still need the log;
@@ -44,7 +92,12 @@ impl Core {
         if self.node.members().len() > 1 {
             kept_behind = kept_behind.min(self.node.log().newest(self.config.catch_up_bytes));
         }
-        self.compact_log(kept_behind)
+        // Replaying entries is cheaper than a snapshot of the same size.
+        let absent_bytes_max = match self.config.catch_up_bytes {
+            0 => 0,
+            _ => self.retention.space.database_bytes,
+        };
+        self.compact_log(kept_behind, absent_bytes_max)
     }
 
     /// Members may judge a new learner by their current `--max-learners`, so its entry is served no longer than in etcd.
@@ -54,33 +107,58 @@ impl Core {
             .saturating_sub(self.config.catch_up_entries.max(UPSTREAM_ENTRIES_MIN))
             .min(log.learner_added);
         if expired >= log.first_index() {
-            self.compact_log(expired);
+            self.compact_log(expired, 0);
         }
     }
 
-    /// Drops the entries up to `kept_behind`, except those needed by a member that has responded since the last quorum check.
-    /// Returns the last one dropped.
-    fn compact_log(&mut self, mut kept_behind: u64) -> u64 {
-        let log = self.node.log();
-        let is_behind = |(id, progress): (u64, Progress)| {
-            let received = match progress.state {
-                _ if id == self.config.id => return None,
-                ProgressState::Snapshot => return Some(progress.pending_snapshot),
-                // Includes a snapshot that it has not acknowledged yet.
-                ProgressState::Probe => progress.next - 1,
-                ProgressState::Replicate => progress.matched,
-            };
-            let is_served = self.config.catch_up_bytes > 0 || received > progress.matched;
-            (progress.recent_active && is_served).then_some(received)
-        };
+    /// Drops the entries up to `kept_behind`, except those that other members need and the disk has room for. One that makes
+    /// no progress may need up to `absent_bytes_max`. Returns the last one dropped.
+    fn compact_log(&mut self, kept_behind: u64, absent_bytes_max: u64) -> u64 {
+        let (node, log) = (&self.node, self.node.log());
+        let log_bytes = log.bytes_between(0, log.last_index());
+        let bytes_max = self.retention.space.log_bytes_max(log_bytes);
+        let affordable = log.newest(bytes_max.unwrap_or(self.config.lag_bytes_max));
+        let mut dropped = kept_behind;
         // Only a leader updates the progress of others.
-        if let Some(lagging) = self.node.members().filter_map(is_behind).min()
-            && self.node.role() == Role::Leader
-        {
-            kept_behind = kept_behind.min(lagging.max(log.newest(self.config.lag_bytes_max)));
+        let is_follower = |id| node.role() == Role::Leader && id != node.id() && !is_witness(id);
+        for (id, progress) in node.members().filter(|(id, _)| is_follower(*id)) {
+            let (position, is_progressing) = self.position(id, progress);
+            if position >= kept_behind || position + 1 < log.first_index() {
+                continue;
+            }
+            if position >= affordable {
+                if is_progressing || position >= log.newest(absent_bytes_max) {
+                    dropped = dropped.min(position);
+                }
+            } else if is_progressing {
+                let text = format!(
+                    "{:x} has no disk space to keep the log for {id:x}, which will need a snapshot: free some space, \
+                     or make that member faster than the writes",
+                    node.id()
+                );
+                self.lines.push(LineLevel::Warning, LineKind::General, text);
+            }
         }
-        self.node.log_mut().compact(kept_behind);
-        kept_behind
+        self.node.log_mut().compact(dropped);
+        dropped
+    }
+
+    /// The index after which a member needs the log, and whether it makes progress.
+    fn position(&self, id: u64, progress: Progress) -> (u64, bool) {
+        let position = match (progress.state, self.snapshots_asked.get(&id)) {
+            (ProgressState::Snapshot, _) => return (progress.pending_snapshot, true),
+            (_, Some(&index)) => return (index, true),
+            // Includes a snapshot that it has not acknowledged yet.
+            (ProgressState::Probe, None) => progress.next - 1,
+            (ProgressState::Replicate, None) => progress.matched,
+        };
+        let follower = self.retention.followers.get(&id);
+        let follower = follower.copied().unwrap_or_default();
+        let ticks = self.config.election_ticks;
+        let is_present = follower.silent_ticks <= SILENT_ELECTIONS_MAX * ticks;
+        let is_served = follower.is_joining || is_present && self.config.catch_up_bytes > 0;
+        let is_stalled = follower.stalled_ticks > STALLED_ELECTIONS_MAX * ticks;
+        (position, is_served && !is_stalled)
     }
 
     /// Responds to `Output::fetches` with the requested entries, or the first of them; none if they are no longer on
@@ -108,6 +186,8 @@ impl Core {
             }
         }
         node.log_mut().set_fetched(Vec::new());
+        // The next read does not wait for a round trip.
+        node.log_mut().want_entries();
     }
 
     /// The ranges that followers need next and that are not in memory.
@@ -122,3 +202,6 @@ impl Core {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests;

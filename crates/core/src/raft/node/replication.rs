@@ -1,11 +1,16 @@
 //! Corrections to how a leader of the `raft` crate handles its followers' responses.
 
+use etcd_witness::is_witness;
 use raft_proto::eraftpb::{Entry, Message, MessageType};
 
 use super::{Node, Progress};
 use crate::raft::output::{ProgressState, Role};
 
+/// A probe is repeated with this much of its entries: whole copies would fill a slow link.
 const REPEATED_ENTRY_BYTES_MAX: usize = 1 << 10;
+/// Size of unacknowledged entries at which a follower is paused. `raft` only counts messages, and would overflow the
+/// transport's queue, after which it sends everything again.
+const WINDOW_BYTES: u64 = 32 << 20;
 
 impl Node {
     pub(super) fn step_corrected(&mut self, message: Message) -> ::raft::Result<()> {
@@ -13,6 +18,16 @@ impl Node {
         let Some(progress) = self.progress(message.from).filter(|_| is_current) else {
             return self.raw.step(message);
         };
+        if message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject {
+            let matched = progress.matched.max(message.index);
+            self.limit_window(
+                message.from,
+                Progress {
+                    matched,
+                    ..progress
+                },
+            );
+        }
         // `raft` only leaves this state with the next entry. Until then the follower would count as disconnected.
         let is_idle_probe =
             progress.state == ProgressState::Probe && progress.matched == self.last_index();
@@ -31,8 +46,7 @@ impl Node {
             }
             // The response to a repeated probe, whose entries were lost.
             MessageType::MsgAppendResponse
-                if self.has_slow_links
-                    && progress.state == ProgressState::Probe
+                if progress.state == ProgressState::Probe
                     && !message.reject
                     && message.index == progress.matched =>
             {
@@ -50,6 +64,56 @@ impl Node {
             }
             _ => self.raw.step(message),
         }
+    }
+
+    /// Pauses the followers whose window is full, and resumes the others.
+    pub(in crate::raft) fn limit_windows(&mut self) {
+        if self.role() == Role::Leader {
+            let is_full = |(id, it): &(u64, Progress)| self.is_window_full(*id, *it);
+            let changed = self.members().filter(|it| is_full(it) != it.1.is_paused);
+            let changed = changed.filter(|(_, it)| it.state == ProgressState::Replicate);
+            for (id, progress) in changed.collect::<Vec<_>>() {
+                self.limit_window(id, progress);
+            }
+        }
+    }
+
+    fn limit_window(&mut self, id: u64, progress: Progress) {
+        let messages_max = if self.is_window_full(id, progress) {
+            1
+        } else {
+            self.inflight_messages_max
+        };
+        self.raw.raft.adjust_max_inflight_msgs(id, messages_max);
+    }
+
+    fn is_window_full(&self, id: u64, progress: Progress) -> bool {
+        progress.state == ProgressState::Replicate
+            && self.can_append(id, progress)
+            && self
+                .log()
+                .bytes_between(progress.matched, progress.next - 1)
+                >= WINDOW_BYTES
+    }
+
+    /// Whether the member gets entries next, and not a snapshot.
+    fn can_append(&self, id: u64, progress: Progress) -> bool {
+        progress.next >= self.first_index() && !is_witness(id)
+    }
+
+    /// The response shows whether earlier appends or their responses were lost.
+    fn send_empty_append(&mut self, to: u64, progress: Progress) {
+        let index = progress.next - 1;
+        self.send([Message {
+            msg_type: MessageType::MsgAppend as i32,
+            from: self.id(),
+            to,
+            term: self.term(),
+            index,
+            log_term: self.term_at(index),
+            commit: self.committed(),
+            ..Message::default()
+        }]);
     }
 
     fn update(&mut self, id: u64, change: impl FnOnce(&mut ::raft::Progress)) {
@@ -78,17 +142,13 @@ impl Node {
         }
         if !self.retried.contains(&from) {
             self.retried.push(from);
-            let queued = self.raw.raft.msgs.len();
-            self.raw.step(response)?;
-            if self.has_slow_links && before.state == ProgressState::Probe {
-                for probe in &mut self.raw.raft.msgs[queued..] {
-                    // The first entry of a term is small, and shows the follower whether the logs have diverged.
-                    let is_small = |it: &Entry| it.data.len() <= REPEATED_ENTRY_BYTES_MAX;
-                    let kept = probe.entries.first().is_some_and(is_small);
-                    probe.entries.truncate(kept.into());
-                }
+            if before.state == ProgressState::Probe {
+                return self.repeat_probe(response, before);
             }
-            return Ok(());
+            if !self.is_window_full(from, before) {
+                return self.raw.step(response);
+            }
+            self.send_empty_append(from, before);
         }
         // The only state that a heartbeat response does not resume.
         self.update(from, |it| it.state = ProgressState::Snapshot);
@@ -98,5 +158,26 @@ impl Node {
             it.paused = before.state == ProgressState::Probe;
         });
         result
+    }
+
+    fn repeat_probe(&mut self, response: Message, before: Progress) -> ::raft::Result<()> {
+        let (from, queued) = (response.from, self.raw.raft.msgs.len());
+        self.raw.step(response)?;
+        for probe in &mut self.raw.raft.msgs[queued..] {
+            // The first entry of a term is small, and shows the follower whether the logs have diverged.
+            let mut bytes = 0;
+            let fits = |entry: &&Entry| {
+                bytes += entry.data.len();
+                bytes <= REPEATED_ENTRY_BYTES_MAX
+            };
+            let kept = probe.entries.iter().take_while(fits).count();
+            probe.entries.truncate(kept);
+        }
+        // Its entries would be read from disk, and then sent whole.
+        if self.can_append(from, before) && self.log().fetch(before.next).is_some() {
+            self.update(from, ::raft::Progress::pause);
+            self.send_empty_append(from, before);
+        }
+        Ok(())
     }
 }

@@ -169,6 +169,7 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
             let demand = now.database_bytes.map(|_| demand).unwrap_or_default();
             if now.wal_bytes.is_some() {
                 self.wal_reserve = (volume.directory.clone(), demand.reserve_bytes(unit));
+                *node.space().wal_free_bytes.lock() = Some(now.free_bytes);
             }
             if now.database_bytes.is_some() {
                 self.disk.lend_above(unit + demand.unwritten_bytes);

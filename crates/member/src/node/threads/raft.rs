@@ -29,7 +29,7 @@ use etcd_base::types::{BoxError, MemberId};
 use etcd_core::machine::Fatal;
 use etcd_core::membership::Membership;
 use etcd_core::raft::{
-    Actions, Fetch, LineKind, LineLevel, LogLine, Rejected, RequestRejected, SoftState,
+    Actions, Fetch, LineKind, LineLevel, LogLine, Rejected, RequestRejected, SoftState, Space,
     WitnessStatus,
 };
 use etcd_platform::metrics;
@@ -199,12 +199,15 @@ impl RaftStage {
                     index,
                     term,
                     conf_state,
-                } => self.wal.send(WalTask::Snapshot {
-                    index,
-                    term,
-                    conf_state,
-                    kept_behind: self.driver.core.checkpointed(index),
-                }),
+                } => {
+                    let kept_behind = self.checkpointed(index);
+                    self.wal.send(WalTask::Snapshot {
+                        index,
+                        term,
+                        conf_state,
+                        kept_behind,
+                    });
+                }
                 RaftInput::Snapshot {
                     message,
                     received,
@@ -261,6 +264,14 @@ impl RaftStage {
         Ok(true)
     }
 
+    fn checkpointed(&mut self, index: u64) -> u64 {
+        self.driver.core.report_space(Space {
+            database_bytes: self.shared.published.load().size_bytes.unsigned_abs(),
+            free_bytes: *self.shared.disk_space.wal_free_bytes.lock(),
+        });
+        self.driver.core.checkpointed(index)
+    }
+
     fn release_writes(&mut self) -> Result<(), Rejected> {
         let Some(held) = self.held_writes.take() else {
             return Ok(());
@@ -275,6 +286,12 @@ impl RaftStage {
 
     fn receive(&mut self, message: Message) -> Result<(), Rejected> {
         let from = MemberId(message.from);
+        let status = &self.shared.raft_status;
+        if message.msg_type == MessageType::MsgAppend as i32 && from.0 == status.leader() {
+            status
+                .leader_commit_index
+                .store(message.commit, Ordering::Relaxed);
+        }
         let stepped = self.driver.step(message);
         match stepped.inspect_err(|error| self.shared.host.rejected(error)) {
             Ok(()) => Ok(()),

@@ -27,6 +27,7 @@ pub(crate) struct RaftStatus {
     pub(super) led_since: AtomicU64,
     pub(super) leader_changed: watch::Sender<u64>,
     pub(super) commit_index: AtomicU64,
+    pub(super) leader_commit_index: AtomicU64,
     pub(super) snapshot_index: AtomicU64,
     pub(super) sole_leader: AtomicBool,
     pub(super) awaits_apply: AtomicBool,
@@ -79,6 +80,11 @@ impl RaftStatus {
     /// Index of the last entry known to be committed.
     pub(crate) fn commit_index(&self) -> u64 {
         self.commit_index.load(Ordering::Acquire)
+    }
+
+    /// The commit index in the latest append from a leader. This member may lack the entries.
+    pub(crate) fn leader_commit_index(&self) -> u64 {
+        self.leader_commit_index.load(Ordering::Relaxed)
     }
 
     /// Index of the latest snapshot that raft has accepted.
