@@ -4,6 +4,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -91,6 +92,9 @@ capability! {
     QueryPeers: Observe {
         fn query(&self, member: &Member, request: &Request<Bytes>) -> impl Future<Output = io::Result<Response<Bytes>>> + Send {
             self.shared.ask(member, request)
+        }
+        fn query_slow(&self, member: &Member, request: &Request<Bytes>, limit: Duration) -> impl Future<Output = io::Result<Response<Bytes>>> + Send {
+            self.shared.ask_slow(member, request, limit)
         }
         fn backups_report_of(&self, member: &Member) -> impl Future<Output = Result<MemberReport, ConnectError>> + Send {
             self.ask_for_report(member, BACKUPS_REPORT_URI)

@@ -4,7 +4,7 @@
 //! Members that are unreachable or lag behind are skipped.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -19,6 +19,9 @@ use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 use etcd_core::mvcc::KvHash;
 use etcd_platform::logging::GoDuration;
+
+/// A hash shows no progress, so another member gets this many times as long as this one took, besides the request timeout.
+const HASH_TIME_FACTOR: u32 = 4;
 
 /// Another member's response.
 #[derive(Clone, Copy, Debug)]
@@ -42,12 +45,14 @@ pub(crate) async fn check_before_serving(
         "starting initial corruption check"
     );
     let log = |reason: &str| tracing::error!(error = reason, "checkInitialHashKV failed");
+    let began = Instant::now();
     let ours = node.hash_latest().await.map_err(|error| {
         let reason = format!("{own} failed to fetch hash ({error})");
         log(&reason);
         Failure::new("start", reason)
     })?;
-    let responses = ask_all(node, &ours).await;
+    let responses = ask_all(node, &ours, began.elapsed()).await;
+    let (others, compared) = (responses.len(), comparable(&ours, &responses).count());
     let differs = |response: &PeerHash| {
         response.hash.compact_revision == ours.compact_revision && response.hash.hash != ours.hash
     };
@@ -73,10 +78,20 @@ pub(crate) async fn check_before_serving(
         log(&reason);
         return Err(Failure::rejected(format!("{reason}: {REBUILD}")));
     }
-    tracing::info!(
-        "local-member-id" = %own,
-        "initial corruption checking passed; no corruption"
-    );
+    // etcd starts as well, but reports that the check has passed.
+    if compared == 0 && others > 0 {
+        tracing::warn!(
+            "local-member-id" = %own,
+            fix = "compare the members with etcdctl endpoint hashkv --cluster",
+            "skipped the initial corruption check: no other member has returned a comparable hash"
+        );
+    } else {
+        tracing::info!(
+            "local-member-id" = %own,
+            "number-of-peers-checked" = compared,
+            "initial corruption checking passed; no corruption"
+        );
+    }
     Ok(())
 }
 
@@ -96,8 +111,9 @@ pub(crate) async fn check_periodically(
 }
 
 async fn check_all_data(node: &(impl HashData + QueryPeers + SetAlarms)) -> Result<(), NodeError> {
+    let began = Instant::now();
     let before = node.hash_latest().await?;
-    let responses = ask_all(node, &before).await;
+    let responses = ask_all(node, &before, began.elapsed()).await;
     node.read_index().await?;
     let revision = node.view().mvcc.revision();
     let after = node.hash_latest().await?;
@@ -169,7 +185,7 @@ pub(crate) async fn check_compactions(
         // The latest one that all members know is sufficient.
         for hash in hashes.into_iter().rev() {
             count += 1;
-            let responses = ask_all(&node, &hash).await;
+            let responses = ask_all(&node, &hash, Duration::ZERO).await;
             if responses.is_empty() {
                 break;
             }
@@ -218,15 +234,19 @@ enum Verdict {
     Corrupt(Vec<MemberId>),
 }
 
+/// The hashes that cover the same revisions as `ours`.
+fn comparable(ours: &KvHash, responses: &PeerHashes) -> impl Iterator<Item = (MemberId, u32)> {
+    responses.iter().filter_map(|(member, response)| {
+        let hash = response.as_ref()?.hash;
+        (hash.compact_revision == ours.compact_revision).then_some((*member, hash.hash))
+    })
+}
+
 fn judge(own: MemberId, ours: &KvHash, responses: &PeerHashes) -> Verdict {
     let mut members: BTreeMap<u32, Vec<MemberId>> = BTreeMap::from([(ours.hash, vec![own])]);
-    let comparable = responses.iter().filter_map(|(member, response)| {
-        let hash = response.as_ref()?.hash;
-        (hash.compact_revision == ours.compact_revision).then_some((member, hash.hash))
-    });
     let mut count = 0;
-    for (member, hash) in comparable {
-        members.entry(hash).or_default().push(*member);
+    for (member, hash) in comparable(ours, responses) {
+        members.entry(hash).or_default().push(member);
         count += 1;
     }
     if members.len() == 1 {
@@ -246,13 +266,14 @@ fn judge(own: MemberId, ours: &KvHash, responses: &PeerHashes) -> Verdict {
     })
 }
 
-async fn ask_all(node: &impl QueryPeers, ours: &KvHash) -> PeerHashes {
+async fn ask_all(node: &impl QueryPeers, ours: &KvHash, took: Duration) -> PeerHashes {
+    let limit = node.settings().request_timeout() + HASH_TIME_FACTOR * took;
     let revision = ours.revision;
     let membership = node.view().membership.clone();
     let own = node.identity().member_id.0;
     let others = membership.members().filter(|member| member.id != own);
     join_all(others.map(async |member| {
-        let response = ask(node, member, revision).await;
+        let response = ask(node, member, revision, limit).await;
         let response = response.inspect_err(|error| {
             tracing::warn!(
                 "local-member-id" = %node.identity().member_id,
@@ -284,14 +305,19 @@ struct HashResponse {
     compact_revision: i64,
 }
 
-async fn ask(node: &impl QueryPeers, member: &Member, revision: i64) -> Result<PeerHash, String> {
+async fn ask(
+    node: &impl QueryPeers,
+    member: &Member,
+    revision: i64,
+    limit: Duration,
+) -> Result<PeerHash, String> {
     let question = serde_json::json!({ "revision": revision }).to_string();
     let request = Request::get("/members/hashkv")
         .header("content-type", "application/json")
         .header("x-etcd-cluster-id", node.identity().cluster_id.to_string())
         .body(Bytes::from(question))
         .map_err(|error| error.to_string())?;
-    let response = node.query(member, &request).await;
+    let response = node.query_slow(member, &request, limit).await;
     let response = response.map_err(|error| error.to_string())?;
     if response.status() != StatusCode::OK {
         return Err(String::from_utf8_lossy(response.body()).trim().to_owned());
