@@ -4,6 +4,7 @@
 mod announce;
 mod backup_metrics;
 mod bootstrap;
+mod catch_up;
 mod check;
 mod disk_findings;
 mod downgrade;
@@ -186,7 +187,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     let listeners = Listeners::bind(config, places)?;
     let resumed = Box::pin(repair::resume(&repairer, &settings, &listeners));
     settings.bootstrap = tokio::select! {
-        resumed = waiting(&notifier, repair::TIMEOUT, etcd_base::disk::operations, resumed) => resumed?,
+        resumed = waiting(&notifier, repair::TIMEOUT, || repairer.progress(), resumed) => resumed?,
         () = signals.stop() => return Ok(None),
     };
     if !has_begun && settings.bootstrap.is_none() {
@@ -210,7 +211,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     let peer_options = settings.http.clone();
     let opening = Box::pin(repair::start(&repairer, settings, &listeners, &notifier));
     let mut running = tokio::select! {
-        started = waiting(&notifier, Duration::ZERO, etcd_base::disk::operations, opening) => started?,
+        started = waiting(&notifier, Duration::ZERO, || repairer.progress(), opening) => started?,
         // Neither replay nor a repair is affected by an exit in the middle.
         () = signals.stop() => return Ok(None),
     };
@@ -231,10 +232,16 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     let node = running.handle.clone();
     let serving = listeners.serve_before_ready(config, &node, token_kind.clone());
     tls_metrics::register(config, serving.tls.clone());
-    let applied = || node.status().applied_index;
+    let joined = || {
+        let snapshot = node.peers().incoming_snapshot();
+        (
+            node.status().applied_index,
+            snapshot.map(|it| it.progress()),
+        )
+    };
     let ready = running.ready();
     let is_stopped = tokio::select! {
-        ready = waiting(&notifier, QUORUM_TIMEOUT, applied, ready) => {
+        ready = waiting(&notifier, QUORUM_TIMEOUT, joined, ready) => {
             ready?;
             false
         }
@@ -250,7 +257,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         return stop(running, &serving, &notifier, config).await;
     }
     serving.serve_clients(config, &node, token_kind, audit.clone());
-    let line = status::Line::new(node.clone(), config, serving.tls.clone());
+    let mut line = status::Line::new(node.clone(), config, serving.tls.clone());
     notifier.status(&line.text().await.to_string());
     announce::contradictions(config, &node);
     tracing::info!("notifying init daemon");
@@ -293,16 +300,16 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     cause.map_or(older_version, Err)
 }
 
-/// Waits for a part of the startup and extends the service manager's timeout as long as `progress` increases, or for up
-/// to `timeout` if it does not. A startup that hangs exceeds the manager's timeout.
-async fn waiting<T>(
+/// Waits for a part of the startup and extends the service manager's timeout as long as `progress` changes, and for up
+/// to `timeout` afterwards. A startup that hangs exceeds the manager's timeout.
+async fn waiting<T, P: PartialEq>(
     notifier: &Notifier,
     timeout: Duration,
-    progress: impl Fn() -> u64,
+    progress: impl Fn() -> P,
     part: impl Future<Output = T>,
 ) -> T {
     let mut timer = tokio::time::interval(START_EXTENSION_INTERVAL);
-    let began = tokio::time::Instant::now();
+    let mut since = tokio::time::Instant::now();
     let mut seen = None;
     tokio::pin!(part);
     loop {
@@ -310,7 +317,10 @@ async fn waiting<T>(
             done = &mut part => return done,
             _ = timer.tick() => {
                 let now = Some(progress());
-                if now != seen || began.elapsed() < timeout {
+                if now != seen {
+                    since = tokio::time::Instant::now();
+                }
+                if now != seen || since.elapsed() < timeout {
                     notifier.extend_timeout(START_EXTENSION);
                 }
                 seen = now;

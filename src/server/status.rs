@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::backup_metrics;
+use super::catch_up::CatchUp;
 use super::disk_findings;
 use super::quota_metrics;
 use super::quota_warning::QuotaWarning;
@@ -43,6 +44,7 @@ pub(super) struct Line {
     expected: Expected,
     /// Fsync latencies at the start of the window.
     fsyncs_before: HistogramSnapshot,
+    catch_up: CatchUp,
 }
 
 impl Line {
@@ -58,12 +60,13 @@ impl Line {
             }),
             tls,
             expected: Expected::of(config),
+            catch_up: CatchUp::new(true),
             fsyncs_before: metrics::global().wal_fsync.snapshot(),
         }
     }
 
     /// The current status line.
-    pub(super) async fn text(&self) -> StatusText {
+    pub(super) async fn text(&mut self) -> StatusText {
         let status = self.node.status();
         let view = self.node.view();
         let role = match status.role {
@@ -96,6 +99,7 @@ impl Line {
             revision: view.mvcc.revision(),
             members: Some(members),
             peers,
+            catch_up: self.catch_up.text(&self.node),
             witness: self.node.witness().map(witness::label),
             db_bytes: Some((
                 u64::try_from(view.size_bytes).unwrap_or(0),
@@ -170,6 +174,8 @@ impl Line {
                 {
                     missing += 1;
                     format!("{name} ONE-WAY")
+                } else if let Some(transfer) = self.node.peers().outgoing_snapshot(id) {
+                    format!("{name} {transfer}")
                 } else if behind >= LAG_ENTRIES_MIN {
                     format!("{name} {behind} behind")
                 } else {
@@ -199,14 +205,14 @@ impl Line {
 
 /// Keeps the status line up to date until the member is ready. Never ends.
 pub(super) async fn keep_waiting(node: &NodeHandle, notifier: &Notifier) {
+    let mut catch_up = CatchUp::new(false);
     loop {
         let cause = tls_failure(node)
             .or_else(|| Some(witness::finding(node)?.text))
             .map(|text| format!("; {text}"));
-        notifier.status(&format!(
-            "waiting for a leader{}",
-            cause.unwrap_or_default()
-        ));
+        let activity = catch_up.text(node);
+        let activity = activity.as_deref().unwrap_or("waiting for a leader");
+        notifier.status(&format!("{activity}{}", cause.unwrap_or_default()));
         tokio::time::sleep(INTERVAL).await;
     }
 }

@@ -17,6 +17,11 @@ pub(super) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluste
 pub(super) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 /// Sent by a member that has no record of having participated in the cluster.
 pub(super) const IS_NEW: HeaderName = HeaderName::from_static("x-etcd-new-member");
+/// The size of the database in a snapshot request, or an estimate.
+pub(super) const SNAPSHOT_BYTES: HeaderName = HeaderName::from_static("x-etcd-snapshot-bytes");
+/// In the response to a probe: a number that grows while the member works on a snapshot.
+pub(super) const SNAPSHOT_PROGRESS: HeaderName =
+    HeaderName::from_static("x-etcd-snapshot-progress");
 pub(super) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
 
 /// The oldest cluster version this member is compatible with.

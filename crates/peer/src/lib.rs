@@ -38,6 +38,7 @@ mod snapshot_receiver;
 mod snapshot_sender;
 mod status;
 mod stream_kind;
+mod transfer;
 mod writer;
 
 #[cfg(feature = "test-support")]
@@ -52,3 +53,4 @@ pub use peers::Peers;
 pub use receiver::{Receiver, SnapshotBody, SnapshotRejected};
 pub use restore_id::{RESTORE_ID, has_other_data, known_restore_id, question};
 pub use restore_id::{has_same_data, header as restore_id_header};
+pub use transfer::Transfer;

@@ -1,9 +1,10 @@
 //! State shared by all peer connections of this member.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::handshake::{
@@ -12,14 +13,15 @@ use super::handshake::{
 };
 use super::receiver::Receiver;
 use super::restore_id::{self, RESTORE_ID};
+use super::transfer::Transfer;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::raft::eraftpb::{Message, MessageType};
 use etcd_platform::net::{HttpClient, HttpOptions};
 
 /// Idle connections kept per member for messages sent by POST.
 const IDLE_CONNECTIONS_MAX: usize = 4;
-/// Maximum time a member may take to store a received database.
-const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Never reached: `snapshot_sender` ends a transfer that makes no progress.
+const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 #[derive(Clone)]
 pub struct Settings {
@@ -48,6 +50,7 @@ pub(super) struct Local {
     pub(super) posts: HttpClient,
     /// For snapshots: allows the receiver more time to respond.
     pub(super) snapshots: HttpClient,
+    pub(super) incoming_snapshot: Mutex<Weak<Transfer>>,
 }
 
 impl Local {
@@ -66,6 +69,7 @@ impl Local {
             streams: client(0, pause_max),
             posts: client(IDLE_CONNECTIONS_MAX, pause_max),
             snapshots: client(0, SNAPSHOT_PAUSE_MAX),
+            incoming_snapshot: Mutex::default(),
             settings,
             receiver,
         }

@@ -16,6 +16,7 @@ use super::receiver::Receiver;
 use super::rejection::{MESSAGE_OF_REMOVED, MESSAGE_TO_OTHER, Rejection};
 use super::remote::{Remote, Urls};
 use super::stream_kind::StreamKind;
+use super::transfer::Transfer;
 use super::{post, probe, queue, reader, restore_id, snapshot_sender};
 use etcd_base::types::MemberId;
 use etcd_core::membership::Membership;
@@ -127,13 +128,14 @@ impl Peers {
         }
     }
 
-    /// Sends a snapshot with its database (a bbolt file).
+    /// Sends a snapshot with its database, a bbolt file of this many bytes.
     pub fn send_snapshot(
         &self,
         message: Message,
+        bytes: u64,
         database: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) {
-        self.post_snapshot(snapshot_sender::PATH, message, database);
+        self.post_snapshot(snapshot_sender::PATH, message, bytes, database);
     }
 
     /// Whether a member takes snapshots in the native format.
@@ -144,26 +146,38 @@ impl Peers {
         }
     }
 
-    /// Like [`Peers::send_snapshot`], in the native format.
+    /// Like [`Peers::send_snapshot`], in the native format, whose size is an estimate.
     pub fn send_native_snapshot(
         &self,
         message: Message,
+        bytes: u64,
         database: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) {
-        self.post_snapshot(snapshot_sender::NATIVE_PATH, message, database);
+        self.post_snapshot(snapshot_sender::NATIVE_PATH, message, bytes, database);
     }
 
     fn post_snapshot(
         &self,
         path: &'static str,
         message: Message,
+        bytes: u64,
         database: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) {
         let id = MemberId(message.to);
         match self.remote(id) {
-            Some(remote) => snapshot_sender::send(&remote, path, message, database),
+            Some(remote) => snapshot_sender::send(&remote, path, message, bytes, database),
             None => self.local().receiver.snapshot_sent(id, false),
         }
+    }
+
+    /// The snapshot that is being sent to a member.
+    pub fn outgoing_snapshot(&self, member: MemberId) -> Option<Arc<Transfer>> {
+        self.member(member)?.outgoing_snapshot.lock().upgrade()
+    }
+
+    /// The snapshot that this member is receiving or importing.
+    pub fn incoming_snapshot(&self) -> Option<Arc<Transfer>> {
+        self.local().incoming_snapshot.lock().upgrade()
     }
 
     /// Since when the connection to a member has worked without errors.

@@ -13,7 +13,7 @@ use super::remote::Remote;
 use etcd_base::go::GoDuration;
 use etcd_platform::metrics;
 
-const PATH: &str = "/raft/probing";
+pub(super) const PATH: &str = "/raft/probing";
 /// Shorter than the 5 s after which idle connections are closed.
 const INTERVAL: Duration = Duration::from_secs(4);
 /// Larger clock differences are logged.

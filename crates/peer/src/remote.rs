@@ -5,7 +5,7 @@
 //! POST.
 
 use std::io::ErrorKind;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -18,6 +18,7 @@ use super::queue::{Outlet, Sender};
 use super::restore_id::Data;
 use super::status::PeerStatus;
 use super::stream_kind::StreamKind;
+use super::transfer::Transfer;
 use etcd_base::types::MemberId;
 use etcd_core::raft::eraftpb::{Message, MessageType};
 use etcd_core::raft::message_name;
@@ -31,6 +32,7 @@ pub(super) struct Remote {
     pub(super) status: PeerStatus,
     /// The clock offset as of the last successful probe.
     pub(super) clock_offset: Mutex<ClockOffset>,
+    pub(super) outgoing_snapshot: Mutex<Weak<Transfer>>,
     urls: Mutex<Urls>,
     /// Whether it has the same history as this member, as far as it has reported.
     data: Mutex<Data>,
@@ -78,6 +80,7 @@ impl Remote {
             id,
             status: PeerStatus::new(local.settings.member_id, id),
             clock_offset: Mutex::default(),
+            outgoing_snapshot: Mutex::default(),
             urls: Mutex::new(urls),
             data: Mutex::new(Data::Unknown),
             appends: Outlet::default(),

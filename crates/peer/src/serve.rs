@@ -14,7 +14,7 @@ use prost::Message as _;
 use super::codec::MESSAGE_BYTES_MAX;
 use super::handshake::{
     CLUSTER_ID, CLUSTER_VERSION_MIN, IS_NEW, OLDEST_CLUSTER_VERSION, PEER_URLS, RAFT_TO,
-    SERVER_FROM, SERVER_VERSION,
+    SERVER_FROM, SERVER_VERSION, SNAPSHOT_BYTES, SNAPSHOT_PROGRESS,
 };
 use super::peers::Peers;
 use super::receiver::SnapshotBody;
@@ -38,7 +38,7 @@ impl Peers {
         let path = head.uri.path();
         let stream = path.strip_prefix("/raft/stream/");
         let method = match (path, stream) {
-            ("/raft/probing", _) => return response::ok(PLAIN_TEXT, probe::health()),
+            ("/raft/probing", _) => return self.respond_to_probe(),
             ("/raft" | snapshot_sender::PATH | snapshot_sender::NATIVE_PATH, _) => Method::POST,
             (_, Some(_)) => Method::GET,
             _ => return response::not_found(),
@@ -56,7 +56,10 @@ impl Peers {
                     let body = self.without_pauses(body);
                     let taken = match path {
                         "/raft" => self.take_message(body).await,
-                        _ => snapshot_receiver::receive(self, body).await,
+                        _ => {
+                            let bytes = text(headers, &SNAPSHOT_BYTES).parse().ok();
+                            snapshot_receiver::receive(self, body, bytes).await
+                        }
                     };
                     taken.map(|()| no_content())
                 }
@@ -71,6 +74,16 @@ impl Peers {
         if stream.is_some() {
             let version = HeaderValue::from_static(settings.server_version);
             headers.insert(SERVER_VERSION, version);
+        }
+        response
+    }
+
+    fn respond_to_probe(&self) -> HttpResponse {
+        let mut response = response::ok(PLAIN_TEXT, probe::health());
+        if let Some(transfer) = self.incoming_snapshot() {
+            response
+                .headers_mut()
+                .insert(SNAPSHOT_PROGRESS, transfer.progress().into());
         }
         response
     }

@@ -1,7 +1,6 @@
 //! Receives snapshots: a message followed by a database.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
@@ -13,13 +12,18 @@ use super::codec::{self, SNAPSHOT_MESSAGE_BYTES_MAX};
 use super::peers::Peers;
 use super::receiver::{SnapshotBody, SnapshotRejected};
 use super::rejection::{Rejection, WRONG_TYPE};
+use super::transfer::Transfer;
 use etcd_base::go::{GoDuration, HumanBytes};
 use etcd_base::types::MemberId;
 use etcd_core::raft::eraftpb::{Message, MessageType};
 use etcd_platform::metrics::{self, GaugeGuard};
 
 /// Receives a snapshot. The response is sent after raft has accepted it.
-pub(super) async fn receive(peers: &Peers, mut body: SnapshotBody) -> Result<(), Rejection> {
+pub(super) async fn receive(
+    peers: &Peers,
+    mut body: SnapshotBody,
+    expected_bytes: Option<u64>,
+) -> Result<(), Rejection> {
     let begun = Instant::now();
     let (message, first) = read_message(&mut body).await.map_err(|error| Rejection {
         status: StatusCode::BAD_REQUEST,
@@ -42,14 +46,15 @@ pub(super) async fn receive(peers: &Peers, mut body: SnapshotBody) -> Result<(),
         "receiving database snapshot"
     );
     let received = metrics.peer_received_bytes.with(&[&from]);
-    let bytes = Arc::new(AtomicU64::new(0));
-    let count = bytes.clone();
-    let database = stream::iter([Ok(first)])
-        .chain(body)
-        .inspect_ok(move |piece| {
-            received.add(piece.len() as u64);
-            count.fetch_add(piece.len() as u64, Ordering::Relaxed);
-        });
+    let transfer = Arc::new(Transfer::begin(expected_bytes));
+    let (shown, shared) = (Arc::downgrade(&transfer), local.clone());
+    // Only once it is read: a snapshot that is rejected must not hide the one in progress.
+    let first = stream::once(async move {
+        *shared.incoming_snapshot.lock() = shown;
+        Ok(first)
+    });
+    let database = transfer.count(first.chain(body));
+    let database = database.inspect_ok(move |piece| received.add(piece.len() as u64));
     let taken = local.receiver.snapshot(message, database.boxed()).await;
     if let Err(rejected) = taken {
         metrics.snapshot_receive_failures.with(&[&from]).inc();
@@ -72,7 +77,7 @@ pub(super) async fn receive(peers: &Peers, mut body: SnapshotBody) -> Result<(),
     metrics.snapshot_receive_success.with(&[&from]).inc();
     let duration = metrics.snapshot_receive.with(&[&from]);
     duration.observe_duration(begun.elapsed());
-    let bytes = bytes.load(Ordering::Relaxed);
+    let bytes = transfer.bytes();
     tracing::info!(
         "local-member-id" = %local.settings.member_id,
         "remote-snapshot-sender-id" = from,

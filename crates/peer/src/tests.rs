@@ -370,26 +370,57 @@ async fn a_probe_replaces_the_clock_offset_and_an_unreachable_member_keeps_it() 
 }
 
 #[tokio::test]
+async fn both_sides_see_the_progress_of_a_snapshot() {
+    let (mut one, two) = pair().await;
+    let (pieces, database) = mpsc::channel(1);
+    let database = tokio_stream::wrappers::ReceiverStream::new(database);
+    one.peers.send_snapshot(snapshot_at(5), 8 << 20, database);
+    let remote = one.peers.member(MemberId(2)).unwrap();
+    let url = remote.url();
+    let mut reported = None;
+    for text in ["snapshot 1M/8M ", "snapshot 2M/8M "] {
+        pieces.send(Ok(vec![1; 1 << 20].into())).await.unwrap();
+        let is_shown =
+            |it: Option<Arc<Transfer>>| it.is_some_and(|it| it.to_string().starts_with(text));
+        let arrival = async {
+            while !is_shown(two.peers.incoming_snapshot()) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, arrival).await.unwrap();
+        assert!(is_shown(one.peers.outgoing_snapshot(MemberId(2))));
+        let now = snapshot_sender::reported_progress(&remote, &url).await;
+        assert!(now > std::mem::replace(&mut reported, now));
+    }
+    drop(pieces);
+    assert_eq!(one.next().await, Heard::SnapshotSent(MemberId(2), true));
+    assert_eq!(
+        snapshot_sender::reported_progress(&remote, &url).await,
+        None
+    );
+}
+
+#[tokio::test]
 async fn a_snapshot_is_delivered_when_raft_has_it() {
     let (mut one, mut two) = pair().await;
     let piece = |_| Ok(Bytes::from(vec![1; 10_000]));
     let database = || stream::iter((0..100).map(piece));
-    one.peers.send_snapshot(snapshot_at(5), database());
+    one.peers.send_snapshot(snapshot_at(5), 0, database());
     assert_eq!(two.next().await, Heard::Snapshot(snapshot_at(5), 1_000_000));
     assert_eq!(one.next().await, Heard::SnapshotSent(MemberId(2), true));
 
-    one.peers.send_snapshot(snapshot_at(13), database());
+    one.peers.send_snapshot(snapshot_at(13), 0, database());
     assert_eq!(one.next().await, Heard::SnapshotSent(MemberId(2), false));
     let broken = database().chain(stream::iter([Err(io::ErrorKind::Other.into())]));
-    one.peers.send_snapshot(snapshot_at(6), broken);
+    one.peers.send_snapshot(snapshot_at(6), 0, broken);
     assert_eq!(one.next().await, Heard::SnapshotSent(MemberId(2), false));
 
     // Failures are reported to raft even if the member no longer exists.
     let endless = stream::pending();
-    one.peers.send_snapshot(snapshot_at(7), endless);
+    one.peers.send_snapshot(snapshot_at(7), 0, endless);
     one.peers.stop();
     assert_eq!(one.next().await, Heard::SnapshotSent(MemberId(2), false));
-    one.peers.send_snapshot(snapshot_at(8), database());
+    one.peers.send_snapshot(snapshot_at(8), 0, database());
     assert_eq!(one.next().await, Heard::SnapshotSent(MemberId(2), false));
     assert!(two.heard.try_recv().is_err(), "half a database is none");
 }

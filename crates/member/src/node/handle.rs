@@ -599,6 +599,12 @@ impl NodeHandle {
         Ok((input, response))
     }
 
+    /// The number of entries that a leader has reported as committed, and that this member has not applied.
+    pub fn entries_behind_leader(&self) -> u64 {
+        let committed = self.shared.raft_status.leader_commit_index();
+        committed.saturating_sub(self.shared.published.applied_index())
+    }
+
     pub(crate) fn is_installing_snapshot(&self) -> bool {
         self.shared.raft_status.snapshot_index() > self.shared.published.applied_index()
     }

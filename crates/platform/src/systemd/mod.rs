@@ -18,5 +18,5 @@ mod watchdog;
 
 pub use notify::Notifier;
 pub use sockets::{InheritedListener, inherited_sockets, sockets_named};
-pub use status::{Finding, StatusText, Urgency};
+pub use status::{Finding, StatusText, Urgency, human_bytes};
 pub use watchdog::{Progress, feed_watchdog};

@@ -35,6 +35,8 @@ pub struct StatusText {
     pub members: Option<(usize, usize)>,
     /// The other members and their state: `n2`, `n3 1203 behind`, `n4 DOWN`.
     pub peers: Vec<String>,
+    /// How this member catches up: `receiving snapshot 1.2G/8G 20M/s ETA 5m48s`.
+    pub catch_up: Option<String>,
     /// The state of the witness, if there is one: `witness ok`, `SINGLE COPY`.
     pub witness: Option<&'static str>,
     /// Database size and quota; a quota of 0 means none.
@@ -73,6 +75,9 @@ impl fmt::Display for StatusText {
         }
         if !self.peers.is_empty() {
             write!(f, " ({})", self.peers.join(", "))?;
+        }
+        if let Some(catch_up) = &self.catch_up {
+            write!(f, ", {catch_up}")?;
         }
         if let Some(witness) = self.witness {
             write!(f, ", {witness}")?;
@@ -132,6 +137,7 @@ mod tests {
     #[test]
     fn the_status_line_omits_unknown_parts() {
         let full = StatusText {
+            catch_up: None,
             witness: None,
             role: "leader".into(),
             term: 7,

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 use http::{Response, StatusCode};
 use http_body_util::BodyDataStream;
@@ -25,7 +27,7 @@ use etcd_base::disk::{Disk, RealDisk, ReserveDisk, create_dir_all, parent_of};
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_core::membership::{Member, member_id};
 use etcd_datadir::migration::{StoredMember, snap_file, summarize};
-use etcd_peer::{known_restore_id, question};
+use etcd_peer::{Transfer, known_restore_id, question};
 use etcd_platform::logging::{HumanBytes, message_id};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_storage::store::{
@@ -38,6 +40,7 @@ const ATTEMPTS_MAX: Duration = Duration::from_secs(20);
 const RETRY: Duration = Duration::from_secs(1);
 /// Longest pause in a response. A replacement takes several consensus rounds.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(3);
 const MEMBERS_BYTES_MAX: usize = 1 << 20;
 
@@ -82,6 +85,7 @@ pub struct Repairer {
     configured_urls: Vec<String>,
     /// Shows what is being done.
     status: Arc<dyn Fn(&str) + Send + Sync>,
+    received_bytes: Arc<AtomicU64>,
 }
 
 impl Repairer {
@@ -95,7 +99,13 @@ impl Repairer {
             settings: Arc::new(settings.clone()),
             configured_urls,
             status: Arc::new(status),
+            received_bytes: Arc::default(),
         }
+    }
+
+    /// Grows while a start or a repair makes progress. On a slow link, an import rarely writes to the disk.
+    pub fn progress(&self) -> u64 {
+        etcd_base::disk::operations() + self.received_bytes.load(Ordering::Relaxed)
     }
 
     /// Waits while a start would fail again for lack of space. Also waits while the disk is full and the cluster does not need this
@@ -361,13 +371,26 @@ impl Repairer {
             &settings.member_dir,
             settings.page_cache_bytes_max,
         );
-        let installed = read_blocking(BodyDataStream::new(response.into_body()), move |input| {
+        let transfer = Arc::new(Transfer::begin(Some(needed_bytes)));
+        let body = BodyDataStream::new(response.into_body()).inspect_ok(|piece| {
+            self.received_bytes
+                .fetch_add(piece.len() as u64, Ordering::Relaxed);
+        });
+        let installed = read_blocking(transfer.count(body), move |input| {
             let snapshot = StreamReader::open(input).map_err(failed)?;
             rebuild
                 .lock()
                 .install(snapshot, term, &importer.in_parallel(), &suffix())
         });
-        Ok((url, installed.await??))
+        tokio::pin!(installed);
+        loop {
+            match tokio::time::timeout(STATUS_INTERVAL, &mut installed).await {
+                Ok(installed) => return Ok((url, installed??)),
+                Err(_) => (self.status)(&format!(
+                    "REPAIRING: rebuilding the database from {url}: {transfer}"
+                )),
+            }
+        }
     }
 
     /// Old files are kept, so new ones need space of their own.

@@ -1,8 +1,7 @@
 //! Sends snapshots to members that need entries the log no longer has.
 //!
 //! Each member gets the state as of a checkpoint written for it, read from a view of the database while writes continue.
-//! The disk space kept for the view is limited (`frozen_views`), and so is the part of the log kept for the member
-//! (`raft::Config::lag_bytes_max`).
+//! The view (`frozen_views`) and the log after it (`raft::Space`) are kept as far as the disk has room for them.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -130,7 +129,7 @@ async fn send(node: &(impl SendSnapshots + RaftInbox), to: u64) {
             size = %HumanBytes(prepared.file_bytes),
             "sending merged snapshot"
         );
-        let node = node.clone();
+        let (node, bytes) = (node.clone(), prepared.file_bytes);
         let pieces = prepared.into_stream().inspect_err(move |_| {
             // Another leader may have all values.
             if node.corrupt_values() > 0 {
@@ -138,9 +137,9 @@ async fn send(node: &(impl SendSnapshots + RaftInbox), to: u64) {
             }
         });
         if is_native {
-            peers.send_native_snapshot(message, pieces)
+            peers.send_native_snapshot(message, bytes, pieces)
         } else {
-            peers.send_snapshot(message, pieces)
+            peers.send_snapshot(message, bytes, pieces)
         }
     }
 }
