@@ -179,13 +179,13 @@ impl Archiving {
             && has_snapshot(&self.catalog)
             && path.parent().is_some_and(|queue| queue.exists());
         let (variables, before) = (host.backup_variables()?, last_sent()?);
-        let (began, mut shown) = (Instant::now(), Instant::now());
+        let mut wait = service::StartWait::begin();
         while needs_upload && last_sent()? == before
             || !has_snapshot(&backup::catalog(&self.location, &variables, host.timeout()).await?)
         {
-            let checked = host.check_start(ARCHIVER, began, &mut shown).await;
+            let checked = host.check_start(ARCHIVER, &mut wait).await;
             checked.map_err(|error| format!("nothing has been archived there: {error}"))?;
-            tokio::time::sleep(LISTING_INTERVAL.max(began.elapsed() / 10)).await;
+            tokio::time::sleep(LISTING_INTERVAL.max(wait.began.elapsed() / 10)).await;
         }
         Ok(())
     }

@@ -55,7 +55,7 @@ pub(super) struct Common {
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value = "simple")]
     pub(super) write_out: Format,
-    /// Time limit for each wait [default: 10m for a member or the archiver to start, otherwise 1m]
+    /// Time limit for each wait [default: 10m for a member or the archiver to start, longer while the member makes progress; otherwise 1m]
     #[arg(long, global = true, value_name = "DURATION", value_parser = duration)]
     pub(super) timeout: Option<Duration>,
 }

@@ -58,6 +58,10 @@ impl Host {
         self.timeout.unwrap_or(Duration::from_secs(600))
     }
 
+    pub(super) fn has_explicit_timeout(&self) -> bool {
+        self.timeout.is_some()
+    }
+
     /// Checks the caller's privileges, and excludes other commands until this one ends.
     pub(super) fn begin(&self) -> Outcome {
         let settings = self.path(SETTINGS_FILE);

@@ -1,7 +1,6 @@
 //! `etcd cluster join`.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 use super::api::{self, Api, deadline, label};
 use super::archiving::{Archiving, ArchivingHost};
@@ -493,7 +492,7 @@ async fn add_learner(client: &Client, urls: &[String]) -> Result<(), etcd_client
 /// Waits until the leader has promoted the learner.
 async fn catch_up(host: &Host, config: &Config, own: &HostDetails) -> Outcome {
     let (api, url) = (Api::of_others(host, &host.store.state()?), peer_url(own));
-    let (began, mut shown) = (Instant::now(), Instant::now());
+    let mut wait = service::StartWait::begin();
     loop {
         let members = api.members().await?;
         let member = members.iter().find(|it| it.peer_urls.contains(&url));
@@ -513,6 +512,6 @@ async fn catch_up(host: &Host, config: &Config, own: &HostDetails) -> Outcome {
                 host.start_member().await?;
             }
         }
-        host.check_start(MEMBER, began, &mut shown).await?;
+        host.check_start(MEMBER, &mut wait).await?;
     }
 }

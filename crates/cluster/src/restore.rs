@@ -4,7 +4,6 @@
 //! comes changes no data, unless it has `--again`. ADR 51 has the rules.
 
 use std::cell::RefCell;
-use std::time::Instant;
 
 use super::api::{Api, label};
 use super::arguments::Restore;
@@ -486,9 +485,9 @@ async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outco
         members_of(&progress.cluster)?,
         own_member(config, &progress)?,
     );
-    let (began, mut shown) = (Instant::now(), Instant::now());
+    let mut wait = service::StartWait::begin();
     while members.len() > 1 && reach(&own.peer_urls).await.is_err() {
-        host.check_start(MEMBER, began, &mut shown).await?;
+        host.check_start(MEMBER, &mut wait).await?;
     }
     if members.len() == 1 || !progress.is_first && running(&members).await.len() > members.len() / 2
     {

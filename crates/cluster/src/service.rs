@@ -17,6 +17,51 @@ const POLL: Duration = Duration::from_millis(200);
 /// Interval between lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
+/// A wait for a starting unit.
+pub(super) struct StartWait {
+    pub(super) began: Instant,
+    shown: Instant,
+    /// The last start of the member that was seen before the timeout, and when it was last seen in progress.
+    start: Option<(String, Instant)>,
+}
+
+impl StartWait {
+    pub(super) fn begin() -> Self {
+        let now = Instant::now();
+        Self {
+            began: now,
+            shown: now,
+            start: None,
+        }
+    }
+
+    /// A member extends systemd's start timeout only while it makes progress. So the wait outlasts `timeout` for as long as
+    /// the same `start` continues, and by `grace` for what follows it.
+    fn is_over(
+        &mut self,
+        now: Instant,
+        start: Option<String>,
+        timeout: Duration,
+        grace: Duration,
+    ) -> bool {
+        let is_late = now - self.began > timeout;
+        if let Some(start) = start
+            && (!is_late
+                || self
+                    .start
+                    .as_ref()
+                    .is_some_and(|(known, _)| *known == start))
+        {
+            self.start = Some((start, now));
+        }
+        is_late
+            && self
+                .start
+                .as_ref()
+                .is_none_or(|(_, seen)| now - *seen > grace)
+    }
+}
+
 async fn systemctl(arguments: &[&str]) -> Outcome<String> {
     let output = Command::new("systemctl")
         .args(arguments)
@@ -124,33 +169,35 @@ impl Host {
 
     /// Waits until a unit is ready, and shows its status line meanwhile.
     pub(super) async fn wait_for(&self, unit: &str) -> Outcome {
-        let (began, mut shown) = (Instant::now(), Instant::now());
+        let mut wait = StartWait::begin();
         while !is_ready(unit).await? {
-            self.check_start(unit, began, &mut shown).await?;
+            self.check_start(unit, &mut wait).await?;
         }
         Ok(())
     }
 
     /// One round of a wait for a starting unit: fails if it has, or if the timeout has expired.
-    pub(super) async fn check_start(
-        &self,
-        unit: &str,
-        began: Instant,
-        shown: &mut Instant,
-    ) -> Outcome {
+    pub(super) async fn check_start(&self, unit: &str, wait: &mut StartWait) -> Outcome {
         let (state, status) = (
             property(unit, "ActiveState").await?,
             property(unit, "StatusText").await?,
         );
-        if state == "failed" || began.elapsed() > self.long_timeout() {
+        let start = if unit == MEMBER && state == "activating" && !self.has_explicit_timeout() {
+            Some(property(unit, "InvocationID").await?)
+        } else {
+            None
+        };
+        if state == "failed"
+            || wait.is_over(Instant::now(), start, self.long_timeout(), self.timeout())
+        {
             return Err(format!(
                 "{unit} is {state} ({status}): see journalctl -u {unit}, then repeat this command"
             )
             .into());
         }
-        if shown.elapsed() >= PROGRESS_INTERVAL {
+        if wait.shown.elapsed() >= PROGRESS_INTERVAL {
             self.report.waiting(format!("{unit} is {state}: {status}"));
-            *shown = Instant::now();
+            wait.shown = Instant::now();
         }
         tokio::time::sleep(POLL).await;
         Ok(())
@@ -186,5 +233,25 @@ impl Host {
             self.start(SOCKET).await?;
         }
         self.start(MEMBER).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_outlasts_its_timeout_only_while_the_same_start_continues() {
+        let end = |start: fn(u64) -> Option<u64>| {
+            let mut wait = StartWait::begin();
+            let [timeout, grace] = [600, 60].map(Duration::from_secs);
+            (0..10_000).find(|second| {
+                let now = wait.began + Duration::from_secs(*second);
+                wait.is_over(now, start(*second).map(|it| it.to_string()), timeout, grace)
+            })
+        };
+        assert_eq!(end(|_| None), Some(601));
+        assert_eq!(end(|second| (second <= 5000).then_some(1)), Some(5061));
+        assert_eq!(end(|second| Some(second / 7)), Some(662), "a crash loop");
     }
 }
