@@ -3,9 +3,10 @@
 //! etcd hashes every revision up to the compact revision (see `hash.rs`). The CRC of a concatenation follows from the CRCs and the
 //! lengths of its parts, so history is divided into *segments*, and a segment is only read again if it has lost a revision.
 //!
-//! Invariant: a segment's digest covers exactly the revisions that the index has in its range, and none of them is a tombstone by
+//! Invariant: a segment's CRC covers exactly the revisions that the index has in its range, and none of them is a tombstone by
 //! the time that it is used again, because a compaction removes all tombstones below it.
 
+use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
 use super::MvccError;
@@ -15,8 +16,8 @@ use super::view::View;
 use etcd_base::types::Revision;
 use etcd_storage::store::RevisionRow;
 
-/// A segment ends with the main revision at which it reaches this size.
-const SEGMENT_BYTES: u64 = if cfg!(test) { 200 } else { 32 << 10 };
+/// A segment ends with the main revision at which it reaches the size of a page, which a sweep reads anyway.
+const SEGMENT_BYTES: u64 = if cfg!(test) { 200 } else { 4 << 10 };
 /// Unchanged segments are read again in turn, which finds corruption in them: this much per compaction, or a quarter of what was
 /// written before the previous one.
 const VERIFIED_BYTES_MIN: u64 = if cfg!(test) { 500 } else { 32 << 20 };
@@ -50,16 +51,9 @@ pub struct PrunedCompaction<'a> {
 #[derive(Clone, Copy)]
 struct Segment {
     last: i64,
-    /// `None` once it has lost a revision.
-    digest: Option<Digest>,
-}
-
-#[derive(Clone, Copy)]
-struct Digest {
     crc: u32,
-    /// What a CRC is multiplied by when these bytes are appended.
-    shift: u32,
-    bytes: u32,
+    /// The length of what the CRC covers; `None` once the segment has lost a revision.
+    bytes: Option<NonZeroU32>,
 }
 
 impl CompactionHasher {
@@ -97,30 +91,26 @@ impl CompactionHasher {
         compaction: &PrunedCompaction<'_>,
         counts: &dyn Fn(&RevisionRow) -> bool,
     ) -> Result<u32, MvccError> {
-        let is_intact = |first: i64, last: i64| {
-            let removed = compaction.removed;
-            let next = removed.get(removed.partition_point(|it| it.main < first));
-            next.is_none_or(|it| it.main > last)
-        };
         let counts = |row: &RevisionRow| !row.tombstone && counts(row);
         let mut pass = Pass {
             view,
             hash: crc32c::crc32c(b"key"),
             segments: Vec::with_capacity(self.segments.len()),
-            read_bytes: 0,
+            removed: compaction.removed,
         };
         let mut verified_bytes_left = VERIFIED_BYTES_MIN.max(self.written_bytes / 4);
-        // The start of the next segment, and of those that are still to be read.
+        // The start of the segments that are still to be read.
         let (mut first, mut unread) = (0, 0);
-        for Segment { last, digest } in std::mem::take(&mut self.segments) {
-            match digest.filter(|_| is_intact(first, last)) {
-                Some(digest) if verified_bytes_left > 0 && last >= self.unverified => {
-                    verified_bytes_left = verified_bytes_left.saturating_sub(digest.bytes.into());
+        for Segment { last, crc, bytes } in std::mem::take(&mut self.segments) {
+            let is_intact = pass.is_intact(first..=last);
+            match bytes.filter(|_| is_intact).map(|it| u64::from(it.get())) {
+                Some(bytes) if verified_bytes_left > 0 && last >= self.unverified => {
+                    verified_bytes_left = verified_bytes_left.saturating_sub(bytes);
                     self.unverified = last + 1;
                 }
-                Some(digest) => {
-                    pass.read(unread..=first - 1, &counts, &|_, _| true)?;
-                    pass.push(last, digest, true);
+                Some(bytes) => {
+                    pass.read(unread..=first - 1, Some(&counts))?;
+                    pass.push(last, (crc, bytes), true);
                     unread = last + 1;
                 }
                 None => {}
@@ -130,11 +120,9 @@ impl CompactionHasher {
         if verified_bytes_left > 0 {
             self.unverified = 0;
         }
-        pass.read(unread..=compaction.previous, &counts, &|_, _| true)?;
-        pass.read_bytes = 0;
-        let written = compaction.previous + 1..=compaction.revision;
-        pass.read(written, &|_| true, &is_intact)?;
-        (self.segments, self.written_bytes) = (pass.segments, pass.read_bytes);
+        pass.read(unread..=compaction.previous, Some(&counts))?;
+        self.written_bytes = pass.read(compaction.previous + 1..=compaction.revision, None)?;
+        self.segments = pass.segments;
         Ok(pass.hash)
     }
 }
@@ -144,95 +132,100 @@ struct Pass<'a> {
     view: &'a View,
     hash: u32,
     segments: Vec<Segment>,
-    read_bytes: u64,
+    /// The removed revisions from the last range that was asked about on.
+    removed: &'a [Revision],
 }
 
 impl Pass<'_> {
-    /// Hashes the rows of some main revisions that count. `stays` says whether the index still has all that count in a range.
+    /// Whether the compaction has left a range unchanged. Ranges must ascend.
+    fn is_intact(&mut self, mains: RangeInclusive<i64>) -> bool {
+        let is_before = |it: &&Revision| it.main < *mains.start();
+        self.removed = &self.removed[self.removed.iter().take_while(is_before).count()..];
+        self.removed.first().is_none_or(|it| it.main > *mains.end())
+    }
+
+    /// Hashes the rows of some main revisions that the index has kept, or all of them. Returns their size.
     fn read(
         &mut self,
         mains: RangeInclusive<i64>,
-        counts: &dyn Fn(&RevisionRow) -> bool,
-        stays: &dyn Fn(i64, i64) -> bool,
-    ) -> Result<(), MvccError> {
-        let (mut next, end) = (*mains.start(), mains.end() + 1);
-        let (mut segment, mut bytes) = (Vec::new(), 0);
+        is_kept: Option<&dyn Fn(&RevisionRow) -> bool>,
+    ) -> Result<u64, MvccError> {
+        let (view, mut next, end) = (self.view, *mains.start(), mains.end() + 1);
+        let (mut open, mut crc, mut bytes, mut read_bytes) = (next..=next, 0, 0, 0);
+        let mut close = |open: &RangeInclusive<i64>, digest: (u32, u64)| {
+            let stays = is_kept.is_some() || self.is_intact(open.clone());
+            self.push(*open.end(), digest, stays);
+            read_bytes += digest.1;
+        };
         while next < end {
-            let rows = self.view.values.rows(next, end, ROWS)?;
+            let rows = view.values.rows(next, end, ROWS)?;
             next = rows.last().map_or(end, |row| row.revision.main + 1);
-            for row in rows.into_iter().filter(counts) {
-                let is_new_main = |last: &RevisionRow| last.revision.main < row.revision.main;
-                if bytes >= SEGMENT_BYTES && segment.last().is_some_and(is_new_main) {
-                    self.digest(&std::mem::take(&mut segment), stays)?;
-                    bytes = 0;
-                }
-                bytes += u64::from(row.record_bytes) + Revision::KEY_BYTES as u64;
-                segment.push(row);
+            let rows = rows.iter().filter(|row| is_kept.is_none_or(|it| it(row)));
+            for rows in batches(&Vec::from_iter(rows), |row| row.record_bytes) {
+                view.hashed_bytes(rows, |main, part| {
+                    if bytes >= SEGMENT_BYTES && main > *open.end() {
+                        close(&open, (crc, bytes));
+                        (open, crc, bytes) = (main..=main, 0, 0);
+                    }
+                    open = *open.start()..=main;
+                    crc = crc32c::crc32c_append(crc, part);
+                    bytes += part.len() as u64;
+                })?;
             }
         }
-        self.digest(&segment, stays)
-    }
-
-    fn digest(
-        &mut self,
-        rows: &[RevisionRow],
-        stays: &dyn Fn(i64, i64) -> bool,
-    ) -> Result<(), MvccError> {
-        let Some((first, last)) = rows.first().zip(rows.last()) else {
-            return Ok(());
-        };
-        let (mut crc, mut bytes) = (0, 0);
-        for rows in batches(&Vec::from_iter(rows), |row| row.record_bytes) {
-            self.view.hashed_bytes(rows, |part| {
-                crc = crc32c::crc32c_append(crc, part);
-                bytes += part.len() as u64;
-            })?;
+        if bytes > 0 {
+            close(&open, (crc, bytes));
         }
-        self.read_bytes += bytes;
-        let digest = Digest {
-            crc,
-            shift: shift(bytes),
-            bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
-        };
-        let (first, last) = (first.revision.main, last.revision.main);
-        self.push(last, digest, stays(first, last));
-        Ok(())
+        Ok(read_bytes)
     }
 
-    fn push(&mut self, last: i64, digest: Digest, stays: bool) {
-        self.hash = multiply(digest.shift, self.hash) ^ digest.crc;
+    fn push(&mut self, last: i64, (crc, bytes): (u32, u64), stays: bool) {
+        self.hash = shifted(self.hash, bytes) ^ crc;
+        let bytes = u32::try_from(bytes).ok().filter(|_| stays);
+        let bytes = bytes.and_then(NonZeroU32::new);
         match self.segments.last_mut() {
-            Some(before) if !stays && before.digest.is_none() => before.last = last,
-            _ => self.segments.push(Segment {
-                last,
-                digest: stays.then_some(digest),
-            }),
+            Some(before) if bytes.or(before.bytes).is_none() => before.last = last,
+            _ => self.segments.push(Segment { last, crc, bytes }),
         }
     }
 }
 
 /// The product of two polynomials modulo [`POLYNOMIAL`]. The library's `crc32c_combine` builds a matrix for every call, which takes
 /// longer than hashing a segment.
-fn multiply(one: u32, mut other: u32) -> u32 {
-    let mut product = 0;
-    for bit in (0..32).rev() {
+const fn multiply(one: u32, mut other: u32) -> u32 {
+    let (mut product, mut bit) = (0, 32);
+    while bit > 0 {
+        bit -= 1;
         product ^= other * (one >> bit & 1);
         other = (other >> 1) ^ (POLYNOMIAL * (other & 1));
     }
     product
 }
 
-/// x to the power of the number of bits in `bytes` bytes.
-fn shift(mut bytes: u64) -> u32 {
-    let (mut power, mut square) = (ONE, ONE >> 8);
-    while bytes > 0 {
-        if bytes & 1 == 1 {
-            power = multiply(power, square);
-        }
-        (square, bytes) = (multiply(square, square), bytes >> 1);
-    }
-    power
+/// What a CRC contributes to that of its data followed by this many bytes: it is multiplied by x once for each bit.
+fn shifted(crc: u32, bytes: u64) -> u32 {
+    let digits = bytes.to_le_bytes().into_iter().zip(&POWERS);
+    let factors = digits.filter(|(digit, _)| *digit > 0);
+    factors.fold(crc, |crc, (digit, powers)| {
+        multiply(crc, powers[usize::from(digit)])
+    })
 }
+
+/// The factor for each value of each byte of a length.
+static POWERS: [[u32; 256]; 8] = {
+    let (mut powers, mut base, mut at) = ([[ONE; 256]; 8], ONE >> 8, 0);
+    while at < 8 * 256 {
+        let (place, digit) = (at / 256, at % 256);
+        if digit > 0 {
+            powers[place][digit] = multiply(powers[place][digit - 1], base);
+        }
+        if digit == 255 {
+            base = multiply(powers[place][digit], base);
+        }
+        at += 1;
+    }
+    powers
+};
 
 #[cfg(test)]
 mod tests {
@@ -388,7 +381,7 @@ mod tests {
                 continue;
             };
             assert_eq!(
-                multiply(shift(bytes), 0x1234_5678) ^ 77,
+                shifted(0x1234_5678, bytes) ^ 77,
                 crc32c::crc32c_combine(0x1234_5678, 77, length)
             );
         }

@@ -179,28 +179,29 @@ impl View {
     }
 
     fn append(&self, mut hash: u32, rows: &[&RevisionRow]) -> Result<u32, MvccError> {
-        self.hashed_bytes(rows, |part| hash = crc32c::crc32c_append(hash, part))?;
+        self.hashed_bytes(rows, |_, part| hash = crc32c::crc32c_append(hash, part))?;
         Ok(hash)
     }
 
-    /// Calls `visit` with the parts of what a hash covers of some rows.
+    /// Calls `visit` with the parts of what a hash covers of some rows, each with its main revision.
     pub(super) fn hashed_bytes(
         &self,
         rows: &[&RevisionRow],
-        mut visit: impl FnMut(&[u8]),
+        mut visit: impl FnMut(i64, &[u8]),
     ) -> Result<(), MvccError> {
         let puts = rows.iter().filter(|row| !row.tombstone);
         let revisions: Vec<_> = puts.map(|row| row.revision).collect();
         let mut records = self.values.records(&revisions, false)?.into_iter();
         for row in rows {
-            visit(&row.revision.to_key());
+            let main = row.revision.main;
+            visit(main, &row.revision.to_key());
             let record: Bytes = if row.tombstone {
-                visit(b"t");
+                visit(main, b"t");
                 tombstone(&row.key)
             } else {
                 records.next().flatten().ok_or(MvccError::Stale)?
             };
-            visit(&record);
+            visit(main, &record);
         }
         Ok(())
     }

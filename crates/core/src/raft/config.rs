@@ -39,7 +39,8 @@ pub struct Config {
     /// Minimum size of the entries kept on disk after a checkpoint for members that were down. If it is 0, members that
     /// are more than `catch_up_entries` behind get a snapshot.
     pub catch_up_bytes: u64,
-    /// Maximum size of the entries kept on disk for a member that needs them, while the free disk space is unknown.
+    /// Maximum size of the entries kept on disk for a member that needs them, unless the database is large and the
+    /// disk is known to have room.
     pub lag_bytes_max: u64,
 }
 

@@ -17,6 +17,8 @@ const SILENT_ELECTIONS_MAX: usize = 2;
 /// A member that acknowledges nothing for this many election timeouts makes no progress. Installing a snapshot, a
 /// restart, or applying a full backlog can each take minutes.
 const STALLED_ELECTIONS_MAX: usize = 300;
+/// The log that is kept for a member is at most this multiple of the database, or `lag_bytes_max`.
+const LAG_DATABASES_MAX: u64 = 4;
 
 impl Core {
     /// Reports whether a snapshot message to this member was delivered.
@@ -118,12 +120,19 @@ impl Core {
         let log_bytes = log.bytes_between(0, log.last_index());
         let bytes_max = self.retention.space.log_bytes_max(log_bytes);
         let affordable = log.newest(bytes_max.unwrap_or(self.config.lag_bytes_max));
+        // A member that is this far behind is slower than the writes, and snapshots serve it better.
+        let database_bytes = self.retention.space.database_bytes;
+        let useful = log.newest(
+            self.config
+                .lag_bytes_max
+                .max(LAG_DATABASES_MAX * database_bytes),
+        );
         let mut dropped = kept_behind;
         // Only a leader updates the progress of others.
         let is_follower = |id| node.role() == Role::Leader && id != node.id() && !is_witness(id);
         for (id, progress) in node.members().filter(|(id, _)| is_follower(*id)) {
             let (position, is_progressing) = self.position(id, progress);
-            if position >= kept_behind || position + 1 < log.first_index() {
+            if position >= kept_behind || position < useful || position + 1 < log.first_index() {
                 continue;
             }
             if position >= affordable {

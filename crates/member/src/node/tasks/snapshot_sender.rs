@@ -1,7 +1,7 @@
 //! Sends snapshots to members that need entries the log no longer has.
 //!
 //! Each member gets the state as of a checkpoint written for it, read from a view of the database while writes continue.
-//! The view (`frozen_views`) and the log after it (`raft::Space`) are kept as far as the disk has room for them.
+//! The view (`checkpoint/pins.rs`) and the log after it (`raft::Space`) are kept as far as the disk has room for them.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -148,6 +148,7 @@ impl Leader {
 #[test]
 fn the_log_is_kept_for_a_slow_follower_until_it_stalls() {
     let mut leader = Leader::new(1);
+    leader.set_space(2000, 1 << 20);
     leader.write(5000);
     for index in 2..5 {
         leader.respond(2, MsgAppendResponse, index);
@@ -166,6 +167,7 @@ fn the_log_is_kept_from_the_request_for_a_snapshot_to_the_end_of_the_catch_up() 
         leader.write(10);
         assert_eq!(leader.checkpoint(), index, "while it is created");
         assert!(leader.offer(index));
+        leader.set_space(2000, 1 << 20);
         leader.write(5000);
         leader.pass(2 * STALLED_ELECTIONS_MAX, &[3]);
         assert_eq!(leader.checkpoint(), index, "while it is sent");
@@ -177,6 +179,7 @@ fn the_log_is_kept_from_the_request_for_a_snapshot_to_the_end_of_the_catch_up() 
         leader.pass(STALLED_ELECTIONS_MAX - 1, &[3]);
         assert_eq!(leader.checkpoint(), index + 5, "during the catch-up");
         leader.respond(2, MsgAppendResponse, leader.core.last_index());
+        leader.set_space(0, 1 << 20);
         leader.write(10);
         leader.pass(3, &[3]);
         assert_eq!(leader.checkpoint(), leader.core.last_index(), "afterwards");
@@ -204,6 +207,16 @@ fn a_slow_follower_cannot_fill_the_disk() {
     // Nor while it waits for the snapshot that it now needs.
     leader.write(300);
     assert_eq!((leader.checkpoint(), leader.warnings), (601, 2));
+}
+
+#[test]
+fn a_follower_that_is_behind_by_several_databases_gets_a_snapshot() {
+    let mut leader = Leader::new(1);
+    leader.write(5000);
+    leader.set_space(1300, 1 << 20);
+    assert_eq!(leader.checkpoint(), 1);
+    leader.set_space(1200, 1 << 20);
+    assert_eq!((leader.checkpoint(), leader.warnings), (5001, 0));
 }
 
 #[test]
