@@ -23,7 +23,7 @@ const EXPENSIVE_AGE_MAX: Duration = Duration::from_secs(300);
 
 /// The range of a stream's HTTP/2 flow-control window. The largest request fits into the upper end by default.
 pub const STREAM_WINDOW_BYTES_MIN: u32 = 256 << 10;
-const STREAM_WINDOW_BYTES_MAX: u32 = 2 << 20;
+const STREAM_WINDOW_BYTES_MAX: u32 = 1600 << 10;
 /// The window is this fraction of the memory budget, so that the backlog has room for as many waiting requests on any machine.
 const STREAM_WINDOW_PART: u64 = 1024;
 

@@ -21,6 +21,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 pub(super) struct StartWait {
     pub(super) began: Instant,
     shown: Instant,
+    /// The latest status line, and when it changed.
+    status: (String, Instant),
     /// The last start of the member that was seen before the timeout, and when it was last seen in progress.
     start: Option<(String, Instant)>,
 }
@@ -31,12 +33,20 @@ impl StartWait {
         Self {
             began: now,
             shown: now,
+            status: (String::new(), now),
             start: None,
         }
     }
 
-    /// A member extends systemd's start timeout only while it makes progress. So the wait outlasts `timeout` for as long as
-    /// the same `start` continues, and by `grace` for what follows it.
+    /// Whether the status line has changed within `timeout`. That of a member that catches up does.
+    fn has_progress(&mut self, now: Instant, status: &str, timeout: Duration) -> bool {
+        if self.status.0 != status {
+            self.status = (status.to_owned(), now);
+        }
+        now - self.status.1 <= timeout
+    }
+
+    /// The wait outlasts `timeout` for as long as the same `start` makes progress, and by `grace` for what follows it.
     fn is_over(
         &mut self,
         now: Instant,
@@ -182,7 +192,12 @@ impl Host {
             property(unit, "ActiveState").await?,
             property(unit, "StatusText").await?,
         );
-        let start = if unit == MEMBER && state == "activating" && !self.has_explicit_timeout() {
+        let has_progress = wait.has_progress(Instant::now(), &status, self.long_timeout());
+        let start = if unit == MEMBER
+            && state == "activating"
+            && has_progress
+            && !self.has_explicit_timeout()
+        {
             Some(property(unit, "InvocationID").await?)
         } else {
             None
@@ -239,6 +254,16 @@ impl Host {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_status_line_that_stays_the_same_is_no_progress() {
+        let mut wait = StartWait::begin();
+        let (began, minute) = (wait.began, Duration::from_secs(60));
+        let lines = [(1, "a"), (12, "b"), (22, "b"), (23, "b")];
+        let progress =
+            lines.map(|(at, line)| wait.has_progress(began + at * minute, line, 10 * minute));
+        assert_eq!(progress, [true, true, true, false]);
+    }
 
     #[test]
     fn a_wait_outlasts_its_timeout_only_while_the_same_start_continues() {

@@ -92,8 +92,8 @@ pub fn snapshot_too_slow() -> Status {
 /// A response cancelled because its client reads too slowly.
 pub fn read_too_slow() -> Status {
     Status::resource_exhausted(
-        "etcdserver: read cancelled: its revision has been compacted, and the member lacks the disk space to keep it; read \
-         faster or in pages, or free disk space",
+        "etcdserver: read cancelled: its revision has been compacted, and the member could not keep it any longer; read \
+         faster or in pages, or check the member's free disk space",
     )
 }
 

@@ -197,7 +197,7 @@ impl Server {
         request: &impl Read,
     ) -> Result<ReadResponse, Status> {
         let caller = self.caller(context).await?;
-        let mut buffered_bytes = BUFFERED_BYTES_MAX;
+        let mut memory = None;
         if request.work(&self.node.view().mvcc) <= WORK_INLINE_MAX {
             let short = self.begin(request, &caller, true, &|| true)?;
             let bytes_max = if is_compressed(context) {
@@ -207,25 +207,21 @@ impl Server {
             };
             let bytes = short.response.about.bytes;
             if bytes <= bytes_max {
-                // So that many cold gets can run at once.
-                buffered_bytes = bytes as u64;
-            }
-            if short.complete && bytes <= bytes_max {
-                let rest = if bytes <= UNCOUNTED_BYTES_MAX {
-                    Some(short.written.into())
-                } else {
-                    context
-                        .meter
-                        .try_reserve_response(bytes)
-                        .map(|memory| memory.attach_to(short.written))
+                memory = match bytes {
+                    ..=UNCOUNTED_BYTES_MAX => Some(Reservation::default()),
+                    _ => context.meter.try_reserve_response(bytes),
                 };
-                if let Some(rest) = rest {
-                    return Ok(self.response(short.response.about, Rest::Whole(rest)));
-                }
+            }
+            if let Some(memory) = memory.take_if(|_| short.complete) {
+                let rest = match bytes {
+                    ..=UNCOUNTED_BYTES_MAX => short.written.into(),
+                    _ => memory.attach_to(short.written),
+                };
+                return Ok(self.response(short.response.about, Rest::Whole(rest)));
             }
         }
         // Boxed, so that short reads do not use the memory needed by long ones.
-        Box::pin(self.respond_long(context, request.clone(), caller, buffered_bytes)).await
+        Box::pin(self.respond_long(context, request.clone(), caller, memory)).await
     }
 
     fn response(&self, about: ResponseSummary, rest: Rest) -> ReadResponse {
@@ -255,7 +251,7 @@ impl Server {
                 if inline
                     && !complete
                     && response.pairs_left() <= RECORDS_INLINE_MAX
-                    && !values.is_cold()
+                    && !self.node.defers_cold_reads()
                 {
                     complete = response.write(values, BYTES_WHOLE_MAX, false, &mut written)?;
                 }
@@ -286,20 +282,23 @@ impl Server {
         }
     }
 
+    /// A response that is short, but not in memory, already has its `memory`, so that it does not queue behind large ones.
     async fn respond_long<R: Read>(
         self: &Arc<Self>,
         context: &Context,
         request: R,
         caller: Caller,
-        buffered_bytes: u64,
+        memory: Option<Reservation>,
     ) -> Result<ReadResponse, Status> {
         request.describe(&context.meter);
         let mut read = self.node.begin_range(&context.meter);
-        let memory = request.memory(&self.node.view().mvcc, is_compressed(context));
-        let memory = context
-            .meter
-            .reserve_response(memory + buffered_bytes)
-            .await?;
+        let memory = match memory {
+            Some(memory) => memory,
+            None => {
+                let bytes = request.memory(&self.node.view().mvcc, is_compressed(context));
+                (context.meter.reserve_response(bytes + BUFFERED_BYTES_MAX)).await?
+            }
+        };
         let view = self.node.view();
         read.needs(request.oldest(&view.mvcc));
         let (server, work) = (self.clone(), request.work(&view.mvcc));
@@ -366,9 +365,13 @@ impl Server {
         meter.describe(key, range_end);
         let mut read = self.node.begin_range(meter);
         read.needs(deferred.oldest());
-        let memory = meter
-            .reserve_response(deferred.memory(is_buffered) + BUFFERED_BYTES_MAX)
-            .await?;
+        // Only cold, or slow to plan. The response that `apply` would have built is not counted either.
+        let memory = if deferred.memory(true) <= BYTES_INLINE_MAX as u64 {
+            Reservation::default()
+        } else {
+            let bytes = deferred.memory(is_buffered) + BUFFERED_BYTES_MAX;
+            meter.reserve_response(bytes).await?
+        };
         let server = self.clone();
         let begun = read.step_of(deferred.work(), move |wanted| {
             let (mut response, mut written) = (deferred.respond(wanted)?, Vec::new());

@@ -45,6 +45,8 @@ pub struct PrunedCompaction<'a> {
     pub removed: &'a [Revision],
     /// Whether that includes what earlier compactions have removed.
     pub is_merged: bool,
+    /// Called after each read of up to a few MiB.
+    pub between_reads: &'a dyn Fn(),
 }
 
 /// The main revisions after those of the preceding segment, up to `last`.
@@ -97,6 +99,7 @@ impl CompactionHasher {
             hash: crc32c::crc32c(b"key"),
             segments: Vec::with_capacity(self.segments.len()),
             removed: compaction.removed,
+            between_reads: compaction.between_reads,
         };
         let mut verified_bytes_left = VERIFIED_BYTES_MIN.max(self.written_bytes / 4);
         // The start of the segments that are still to be read.
@@ -134,6 +137,7 @@ struct Pass<'a> {
     segments: Vec<Segment>,
     /// The removed revisions from the last range that was asked about on.
     removed: &'a [Revision],
+    between_reads: &'a dyn Fn(),
 }
 
 impl Pass<'_> {
@@ -152,6 +156,7 @@ impl Pass<'_> {
     ) -> Result<u64, MvccError> {
         let (view, mut next, end) = (self.view, *mains.start(), mains.end() + 1);
         let (mut open, mut crc, mut bytes, mut read_bytes) = (next..=next, 0, 0, 0);
+        let between_reads = self.between_reads;
         let mut close = |open: &RangeInclusive<i64>, digest: (u32, u64)| {
             let stays = is_kept.is_some() || self.is_intact(open.clone());
             self.push(*open.end(), digest, stays);
@@ -171,6 +176,7 @@ impl Pass<'_> {
                     crc = crc32c::crc32c_append(crc, part);
                     bytes += part.len() as u64;
                 })?;
+                between_reads();
             }
         }
         if bytes > 0 {
@@ -296,6 +302,7 @@ mod tests {
                 previous,
                 removed: &removed,
                 is_merged: revisions.len() > 1,
+                between_reads: &|| {},
             };
             *self.disk.2.lock() = 0;
             let hash = self.hasher.hash(&self.mvcc.view(), &compaction).unwrap();

@@ -34,7 +34,7 @@ use super::reads::{self, Reads};
 use super::rejected::ProposalRejected;
 use super::restore::{self, CoreError, Restored};
 use super::retention::Retention;
-use super::succession::Succession;
+use super::succession::{CURRENT, Succession};
 use super::suspicion::{Failover, HEAD_START_TICKS};
 use super::validate::{self, Rejected};
 use etcd_base::fault::{Fault, is_planted};
@@ -306,6 +306,7 @@ impl Core {
             return Ok(());
         }
         let from = message.from;
+        let has_backpressure = message.features & CURRENT != 0;
         let is_from_follower = is_leader
             && is_response_to_leader(kind)
             && message.term == self.node.term()
@@ -332,7 +333,7 @@ impl Core {
             self.find_witness();
         }
         if is_from_follower {
-            self.observe_follower(from);
+            self.observe_follower(from, has_backpressure);
         }
         if is_notice {
             self.node.retract_if(is_acknowledgement);

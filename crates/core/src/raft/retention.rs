@@ -20,6 +20,15 @@ impl Space {
         let available = self.free_bytes?.saturating_add(log_bytes);
         Some(available - SPARE_BYTES_MAX.min(available / 4))
     }
+
+    /// The size of the log that is kept for an absent member. Replaying entries is cheaper than a snapshot of the same size, but a
+    /// defragmentation must find room for twice the data.
+    pub(super) fn absent_bytes_max(self, log_bytes: u64) -> u64 {
+        let available = self
+            .free_bytes
+            .map_or(u64::MAX, |it| it.saturating_add(log_bytes));
+        (self.database_bytes).min(available.saturating_sub(2 * self.database_bytes))
+    }
 }
 
 /// A leader's view of another member. `raft` only knows whether it has responded since the last quorum check.
@@ -32,6 +41,8 @@ pub(super) struct Follower {
     pub(super) stalled_ticks: usize,
     /// It was sent a snapshot and has not caught up since.
     pub(super) is_joining: bool,
+    /// It takes no more entries than it can apply. etcd queues them in memory without a limit.
+    pub(super) has_backpressure: bool,
 }
 
 #[derive(Default)]

@@ -46,6 +46,10 @@ pub struct HistoryRead {
 pub struct HistoryResult(HistoryRead, Result<HistoryChunk, MvccError>);
 
 impl HistoryRead {
+    pub fn stream(&self) -> StreamId {
+        StreamId(self.stream)
+    }
+
     /// Whether running it is likely to wait for the disk.
     pub fn is_cold(&self, view: &View) -> bool {
         view.values().is_cold() && !view.values().is_recent(self.from)
@@ -128,13 +132,7 @@ impl Hub {
         view: &View,
         outbox: &mut impl Outbox,
     ) -> Result<(), MvccError> {
-        let Some(stream) = self.streams.get_mut(read.stream as usize) else {
-            return Ok(());
-        };
-        stream.reading = false;
-        // Slots are reused, but the history of a range is the same for any watcher.
-        let is_wanted = stream.unsynced.contains(&(read.from, read.leader))
-            && self.watchers[read.leader as usize].range == read.range;
+        let is_wanted = self.wants(&read);
         match chunk {
             Ok(chunk) if is_wanted => self.serve(&read, &chunk, view, outbox)?,
             Err(MvccError::Store(StoreError::DamagedRecord { revision, key })) if is_wanted => {
@@ -145,8 +143,24 @@ impl Hub {
             | Err(MvccError::Compacted | MvccError::Store(StoreError::DamagedRecord { .. })) => {}
             Err(error) => return Err(error),
         }
-        self.mark_ready(read.stream);
+        self.end_catch_up(&read);
         Ok(())
+    }
+
+    /// Whether a watcher still needs a read: another one may have served it. Slots are reused, but the history of a range is the same
+    /// for any watcher.
+    pub fn wants(&self, read: &HistoryRead) -> bool {
+        let stream = self.streams.get(read.stream as usize);
+        stream.is_some_and(|it| it.unsynced.contains(&(read.from, read.leader)))
+            && self.watchers[read.leader as usize].range == read.range
+    }
+
+    /// Ends a step without the result of its read.
+    pub fn end_catch_up(&mut self, read: &HistoryRead) {
+        if let Some(stream) = self.streams.get_mut(read.stream as usize) {
+            stream.reading = false;
+            self.mark_ready(read.stream);
+        }
     }
 
     fn serve(

@@ -77,7 +77,7 @@ pub struct Events {
     pub shares: Vec<u32>,
     /// How `shares` is divided among the watchers.
     pub parts: Vec<Part>,
-    /// What `fields` still lack, by ascending field; see [`complete`].
+    /// What `fields` still lack, by ascending field; see [`complete`]. Empty if this stream needs none of it.
     pub unread: Vec<UnreadPrevious>,
 }
 

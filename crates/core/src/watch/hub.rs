@@ -330,22 +330,33 @@ impl Hub {
         self.mark_ready(id.0);
     }
 
-    /// Retracts the last deliveries of a stream, all of which must be retractable. Their watchers
-    /// catch up from history after [`Hub::drained`].
+    /// Retracts those of the last deliveries of a stream that are retractable. Their watchers catch up from history after
+    /// [`Hub::drained`], unless one of the other deliveries has ended them.
     pub fn retract(&mut self, id: StreamId, deliveries: &[Delivery]) {
         let Some(stream) = self.streams.get_mut(id.0 as usize) else {
             return;
         };
         stream.blocked = true;
-        for delivery in deliveries {
-            let Delivery::Events(events) = delivery else {
-                self.streams[id.0 as usize].owes_progress = true;
-                continue;
-            };
-            for part in &events.parts {
-                match part.events {
-                    0 => self.streams[id.0 as usize].owes_interval = true,
-                    _ => self.rewind(id, part.watch_id, part.first_revision),
+        // Their IDs may belong to new watchers by now.
+        let mut ended = BTreeSet::new();
+        for delivery in deliveries.iter().rev() {
+            match delivery {
+                Delivery::Created { .. } | Delivery::Refused { .. } => {}
+                Delivery::Canceled { watch_id, .. }
+                | Delivery::Compacted { watch_id, .. }
+                | Delivery::Damaged { watch_id, .. } => _ = ended.insert(*watch_id),
+                Delivery::Progress { .. } => self.streams[id.0 as usize].owes_progress = true,
+                Delivery::Events(events) => {
+                    for part in events
+                        .parts
+                        .iter()
+                        .filter(|it| !ended.contains(&it.watch_id))
+                    {
+                        match part.events {
+                            0 => self.streams[id.0 as usize].owes_interval = true,
+                            _ => self.rewind(id, part.watch_id, part.first_revision),
+                        }
+                    }
                 }
             }
         }
@@ -488,12 +499,17 @@ impl Hub {
         let mut streams = std::mem::take(&mut self.scratch.streams);
         for id in streams.drain(..) {
             let stream = &mut self.streams[id as usize];
+            let mut unread = Vec::new();
+            let is_unread = |field: &u32| self.scratch.unread_bytes(*field) > 0;
+            if !self.scratch.unread.is_empty() && stream.shares.iter().any(is_unread) {
+                unread.clone_from(&self.scratch.unread);
+            }
             let delivery = Delivery::Events(Events {
                 revision,
                 fields: fields.clone(),
                 shares: std::mem::take(&mut stream.shares),
                 parts: std::mem::take(&mut stream.parts),
-                unread: self.scratch.unread.clone(),
+                unread,
             });
             if stream.blocked || !outbox.try_send(StreamId(id), delivery) {
                 stream.blocked = true;

@@ -428,8 +428,8 @@ proptest! {
                 }
                 Step::Retract(stream) => {
                     let queue = queues.queues.entry(streams[stream]).or_default();
-                    let kept = queue.iter().rposition(|it| !it.is_retractable()).map_or(0, |at| at + 1);
-                    hub.retract(streams[stream], &queue.drain(kept..).collect::<Vec<_>>());
+                    hub.retract(streams[stream], queue.make_contiguous());
+                    queue.retain(|it| !it.is_retractable());
                     queues.rejected.insert(streams[stream]);
                 }
                 Step::CatchUp => hub.catch_up(&past.view(), queues).unwrap(),

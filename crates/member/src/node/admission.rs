@@ -26,6 +26,10 @@ const CHEAP_BUDGET: u64 = 512 * (ENTRY_COST + 1);
 /// The cost in flight of expensive writes: 8,192 keys or 4 MiB, which take tens of milliseconds.
 const EXPENSIVE_BUDGET: u64 = 8192;
 
+/// Above this cost in flight, writes are not keeping up, and long work rests for this multiple of each of its steps.
+const CONGESTION_COST: u64 = UNQUEUED_BUDGET / 4;
+const CONGESTION_RESTS: u32 = 2;
+
 /// The position of the queue for expensive writes.
 const EXPENSIVE: usize = 1;
 
@@ -86,6 +90,12 @@ impl Default for Admission {
 }
 
 impl Admission {
+    /// How long work such as a snapshot should rest after a step. A lower thread priority could starve it instead.
+    pub(crate) fn rest_after(&self, step: Duration) -> Duration {
+        let is_congested = self.unqueued_cost.load(Ordering::Relaxed) > CONGESTION_COST;
+        step * CONGESTION_RESTS * u32::from(is_congested)
+    }
+
     /// Admits a cheap write unless many are in flight.
     pub(crate) fn try_acquire(self: &Arc<Self>, meter: &Meter, work: u64) -> Option<Box<Permit>> {
         let add = |in_flight| {

@@ -14,7 +14,7 @@ use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use etcd_base::types::{LeaseId, Revision};
 use etcd_core::admission::KeySet;
-use etcd_core::auth::{Caller, Right};
+use etcd_core::auth::{Auth, AuthError, Caller, Right};
 use etcd_core::lease::Zones;
 use etcd_core::machine::{ApplyError, Command, KeySpaceError, Published, Response};
 use etcd_core::mvcc::{KeyRange, MvccError};
@@ -23,6 +23,9 @@ use etcd_storage::store::StoreError;
 
 /// Checking the permission for this many keys takes about as long as visiting one in the index.
 const CHECKS_PER_KEY: u64 = 16;
+/// How much a caller reads before its write is proposed, and the least that a record counts for.
+const PREFETCHED_BYTES_MAX: u64 = 4 << 20;
+const PREFETCH_BYTES_MIN: u64 = 4 << 10;
 
 impl NodeHandle {
     /// The estimated work of applying a command, in keys visited.
@@ -51,9 +54,8 @@ impl NodeHandle {
 
     /// The records of single keys for which applying a command may have to wait for the disk. Its caller reads them first, so that
     /// no other write waits. Ranges are deferred instead.
-    fn cold_records(&self, command: &Command) -> Vec<Revision> {
-        let values = &self.shared.values;
-        let mut needed = Vec::new();
+    fn cold_records(&self, caller: &Caller, command: &Command) -> Vec<Revision> {
+        let (values, mut needed) = (&self.shared.values, Vec::new());
         match command {
             Command::Put(put) if reads_previous(put) => needed.push(KeyRange::new(&put.key, &[])),
             Command::Txn(txn) if values.is_cold() => {
@@ -61,15 +63,27 @@ impl NodeHandle {
             }
             _ => {}
         }
-        if needed.is_empty() || !values.is_cold() {
+        if needed.is_empty() || !self.defers_cold_reads() {
             return Vec::new();
         }
         let view = self.shared.published.load();
+        if check_keys(&view.auth, caller, command).is_err() {
+            return Vec::new();
+        }
         let points = needed.iter().filter(|it| it.is_point());
-        let found = points.filter_map(|it| Some(view.mvcc.locate(it.start, 0).ok()??.0));
-        found
-            .filter(|it| values.remembered(*it).is_none())
-            .collect()
+        let found = points.filter_map(|it| view.mvcc.locate(it.start, 0).ok()?);
+        let mut bytes = 0;
+        let cold = found.filter(|(revision, _)| values.remembered(*revision).is_none());
+        let fitting = cold.take_while(|(_, record_bytes)| {
+            bytes += u64::from(*record_bytes).max(PREFETCH_BYTES_MIN);
+            bytes <= PREFETCHED_BYTES_MAX
+        });
+        fitting.map(|(revision, _)| revision).collect()
+    }
+
+    /// Whether reads of records that are not in memory should be left to the read pool.
+    pub fn defers_cold_reads(&self) -> bool {
+        self.shared.defers_cold_reads()
     }
 
     /// Admits a cheap write that does not have to wait.
@@ -82,7 +96,7 @@ impl NodeHandle {
     ) -> Option<Box<Permit>> {
         if meter.has_waiting_writes()
             || self.needed_apply_level(caller, command) > 0
-            || !self.cold_records(command).is_empty()
+            || !self.cold_records(caller, command).is_empty()
         {
             return None;
         }
@@ -107,7 +121,7 @@ impl NodeHandle {
         if let level @ 1.. = self.needed_apply_level(caller, command) {
             Box::pin(self.require_apply_level(level)).await?;
         }
-        let cold = self.cold_records(command);
+        let cold = self.cold_records(caller, command);
         if !cold.is_empty() {
             let values = self.shared.values.clone();
             // If the read fails, so does that of the apply thread, which knows what to do.
@@ -205,13 +219,7 @@ impl NodeHandle {
             return Ok(());
         };
         // The error names a key.
-        let any_lease = &|_| Ok(());
-        let permitted = match command {
-            Command::Put(put) => view.auth.check_put(caller, put, any_lease),
-            Command::Txn(txn) => view.auth.check_txn(caller, txn, any_lease),
-            _ => Ok(()),
-        };
-        permitted.map_err(ApplyError::Auth)?;
+        check_keys(&view.auth, caller, command).map_err(ApplyError::Auth)?;
         Err(ApplyError::Damaged(error.to_string()).into())
     }
 
@@ -262,6 +270,16 @@ impl NodeHandle {
             permitted.map_err(ApplyError::Auth)?;
         }
         guarded.map_err(|exceeded| over_quota(&permit.meter, Box::new(exceeded)))
+    }
+}
+
+/// Checks the permissions for the keys that a put or a transaction names.
+fn check_keys(auth: &Auth, caller: &Caller, command: &Command) -> Result<(), AuthError> {
+    let any_lease = &|_| Ok(());
+    match command {
+        Command::Put(put) => auth.check_put(caller, put, any_lease),
+        Command::Txn(txn) => auth.check_txn(caller, txn, any_lease),
+        _ => Ok(()),
     }
 }
 

@@ -107,6 +107,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Not while the read pool is far behind: a read in place slows its caller down, as nothing else would.
+    pub(crate) fn defers_cold_reads(&self) -> bool {
+        self.values.is_cold() && self.read_pool.has_room()
+    }
+
     /// The lowest apply level that a member is known to have.
     pub(crate) fn lowest_apply_level(&self, membership: &Membership) -> u32 {
         let levels = self.apply_levels.lock();

@@ -310,20 +310,31 @@ impl Queue {
         ))
     }
 
-    /// Removes the deliveries after the last one that cannot be retracted.
+    /// Removes the deliveries that can be retracted. Returns them among copies of the others, unless there were none.
     pub(crate) fn take_back(&self) -> Vec<Delivery> {
         let mut state = self.state.lock();
-        let last_kept = state
+        if !state
             .deliveries
             .iter()
-            .rposition(|it| !it.delivery.is_retractable());
-        let retracted = state.deliveries.split_off(last_kept.map_or(0, |at| at + 1));
-        state.bytes -= retracted.iter().map(|it| it.bytes).sum::<usize>();
-        state.retracted |= !retracted.is_empty();
+            .any(|it| it.delivery.is_retractable())
+        {
+            return Vec::new();
+        }
+        let mut all = Vec::with_capacity(state.deliveries.len());
+        for queued in std::mem::take(&mut state.deliveries) {
+            if queued.delivery.is_retractable() {
+                state.bytes -= queued.bytes;
+                all.push(queued.delivery);
+            } else {
+                all.push(queued.delivery.clone());
+                state.deliveries.push_back(queued);
+            }
+        }
+        state.retracted = true;
         wake(state.waker.take());
-        let events: usize = retracted.iter().map(|it| it.delivery.events()).sum();
+        let events: usize = all.iter().map(Delivery::events).sum();
         metrics::global().pending_events.add(-(events as i64));
-        retracted.into_iter().map(|it| it.delivery).collect()
+        all
     }
 
     /// Returns whether the hub is waiting for room.

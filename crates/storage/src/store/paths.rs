@@ -122,14 +122,21 @@ impl DatabasePaths {
 
     /// Disk space used by the database. Its size, if the operating system does not report it (as for a simulated disk).
     pub(super) fn allocated_bytes(&self) -> Result<u64, StoreError> {
-        if let Ok(metadata) = fs::metadata(&self.path) {
+        self.allocated_bytes_of(&self.path)
+    }
+
+    /// Likewise, by the successor.
+    pub(super) fn new_allocated_bytes(&self) -> Result<u64, StoreError> {
+        self.allocated_bytes_of(&self.new_path)
+    }
+
+    fn allocated_bytes_of(&self, path: &Path) -> Result<u64, StoreError> {
+        if let Ok(metadata) = fs::metadata(path) {
             return Ok(metadata.blocks() * STAT_BLOCK_BYTES);
         }
-        let size = self
-            .disk
-            .open(&self.path, Access::Read)
-            .and_then(|file| file.size());
-        size.map_err(|error| StoreError::io(&self.path, error))
+        let file = self.disk.open(path, Access::Read);
+        let size = file.and_then(|file| file.size());
+        size.map_err(|error| StoreError::io(path, error))
     }
 
     /// Opens and locks the database file, and removes an incomplete successor left by a crash.

@@ -349,6 +349,8 @@ impl Store {
             Err(error) if current.failure().is_some() => return self.shared.attempt(|| Err(error)),
             Err(error) => return Ok(Defragmented::Aborted(error)),
         };
+        // Otherwise the old file would keep its space until the next transaction.
+        drop(current);
         failpoint::hit("defragBeforeRename");
         let built = self.shared.attempt(|| finished.install())?;
         self.replace(built);
@@ -361,9 +363,12 @@ impl Store {
         Some((copied_bytes.min(self.content_bytes), self.content_bytes))
     }
 
-    /// What the current defragmentation has written, which is about the size of its file so far.
-    pub fn defragmentation_written_bytes(&self) -> u64 {
-        (self.defragmentation.as_ref()).map_or(0, Defragmentation::written_bytes)
+    /// The size of the copy that the current defragmentation has made so far.
+    pub fn defragmentation_size(&self) -> Option<Size> {
+        Some(Size {
+            in_use_bytes: self.defragmentation.as_ref()?.copied_bytes(),
+            allocated_bytes: self.paths.new_allocated_bytes().ok()?,
+        })
     }
 
     /// Ends a defragmentation and removes its copy.

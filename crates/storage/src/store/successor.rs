@@ -159,10 +159,6 @@ impl Defragmentation {
         self.successor.content_bytes
     }
 
-    pub(super) fn written_bytes(&self) -> u64 {
-        self.successor.database.disk_use().bytes_written
-    }
-
     /// Records what a checkpoint has removed. Added revisions are found at the end.
     pub(super) fn note_removed(&mut self, removed: &[Revision]) {
         let copied = removed

@@ -7,7 +7,7 @@ use super::Core;
 use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::node::Progress;
 use crate::raft::output::{Fetch, ProgressState, Role};
-use crate::raft::retention::Space;
+use crate::raft::retention::{Follower, Space};
 use etcd_base::fault::{Fault, is_planted};
 
 /// etcd trims its log at this interval.
@@ -72,12 +72,12 @@ impl Core {
     }
 
     /// Follows a response of this member.
-    pub(super) fn observe_follower(&mut self, id: u64) {
+    pub(super) fn observe_follower(&mut self, id: u64, has_backpressure: bool) {
         let Some(Progress { matched, .. }) = self.node.progress(id) else {
             return;
         };
         let follower = self.retention.followers.entry(id).or_default();
-        follower.silent_ticks = 0;
+        (follower.silent_ticks, follower.has_backpressure) = (0, has_backpressure);
         if matched != std::mem::replace(&mut follower.matched, matched) {
             follower.stalled_ticks = 0;
             let lag = self.node.applied().saturating_sub(matched);
@@ -94,10 +94,10 @@ impl Core {
         if self.node.members().len() > 1 {
             kept_behind = kept_behind.min(self.node.log().newest(self.config.catch_up_bytes));
         }
-        // Replaying entries is cheaper than a snapshot of the same size.
+        let log = self.node.log();
         let absent_bytes_max = match self.config.catch_up_bytes {
             0 => 0,
-            _ => self.retention.space.database_bytes,
+            _ => (self.retention.space).absent_bytes_max(log.bytes_between(0, log.last_index())),
         };
         self.compact_log(kept_behind, absent_bytes_max)
     }
@@ -120,40 +120,50 @@ impl Core {
         let log_bytes = log.bytes_between(0, log.last_index());
         let bytes_max = self.retention.space.log_bytes_max(log_bytes);
         let affordable = log.newest(bytes_max.unwrap_or(self.config.lag_bytes_max));
-        // A member that is this far behind is slower than the writes, and snapshots serve it better.
         let database_bytes = self.retention.space.database_bytes;
-        let useful = log.newest(
-            self.config
-                .lag_bytes_max
-                .max(LAG_DATABASES_MAX * database_bytes),
-        );
         let mut dropped = kept_behind;
         // Only a leader updates the progress of others.
         let is_follower = |id| node.role() == Role::Leader && id != node.id() && !is_witness(id);
         for (id, progress) in node.members().filter(|(id, _)| is_follower(*id)) {
-            let (position, is_progressing) = self.position(id, progress);
-            if position >= kept_behind || position < useful || position + 1 < log.first_index() {
+            let follower = self.retention.followers.get(&id);
+            let follower = follower.copied().unwrap_or_default();
+            let (position, is_progressing) = self.position(id, progress, follower);
+            if position >= kept_behind || position + 1 < log.first_index() {
                 continue;
             }
-            if position >= affordable {
-                if is_progressing || position >= log.newest(absent_bytes_max) {
+            if !is_progressing {
+                if follower.has_backpressure
+                    && position >= affordable.max(log.newest(absent_bytes_max))
+                {
                     dropped = dropped.min(position);
                 }
-            } else if is_progressing {
-                let text = format!(
-                    "{:x} has no disk space to keep the log for {id:x}, which will need a snapshot: free some space, \
-                     or make that member faster than the writes",
-                    node.id()
-                );
-                self.lines.push(LineLevel::Warning, LineKind::General, text);
+                continue;
             }
+            // A member that is further behind is slower than the writes, and snapshots serve it better.
+            let databases =
+                LAG_DATABASES_MAX * u64::from(follower.has_backpressure || follower.is_joining);
+            let useful = log.newest(self.config.lag_bytes_max.max(databases * database_bytes));
+            if position >= affordable.max(useful) {
+                dropped = dropped.min(position);
+                continue;
+            }
+            let (problem, fix) = if position < affordable {
+                ("has no disk space to keep the log", "free some space, or ")
+            } else {
+                ("keeps no more of the log", "")
+            };
+            let text = format!(
+                "{:x} {problem} for {id:x}, which will need a snapshot: {fix}make that member faster than the writes",
+                node.id()
+            );
+            self.lines.push(LineLevel::Warning, LineKind::General, text);
         }
         self.node.log_mut().compact(dropped);
         dropped
     }
 
     /// The index after which a member needs the log, and whether it makes progress.
-    fn position(&self, id: u64, progress: Progress) -> (u64, bool) {
+    fn position(&self, id: u64, progress: Progress, follower: Follower) -> (u64, bool) {
         let position = match (progress.state, self.snapshots_asked.get(&id)) {
             (ProgressState::Snapshot, _) => return (progress.pending_snapshot, true),
             (_, Some(&index)) => return (index, true),
@@ -161,8 +171,6 @@ impl Core {
             (ProgressState::Probe, None) => progress.next - 1,
             (ProgressState::Replicate, None) => progress.matched,
         };
-        let follower = self.retention.followers.get(&id);
-        let follower = follower.copied().unwrap_or_default();
         let ticks = self.config.election_ticks;
         let is_present = follower.silent_ticks <= SILENT_ELECTIONS_MAX * ticks;
         let is_served = follower.is_joining || is_present && self.config.catch_up_bytes > 0;

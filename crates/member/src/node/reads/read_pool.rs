@@ -11,13 +11,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::Stream;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use crate::node::admission::Admission;
 use crate::node::error::NodeError;
 use crate::node::reads::needs::{Need, Needs};
 use crate::node::reads::run_queue::RunQueue;
@@ -32,6 +33,10 @@ const READS_WAITING_MAX: usize = 65_536;
 const WAITING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first steps of a read take precedence over reads that have had more.
 const FIRST_STEPS: usize = 2;
+/// Number of waiting steps above which cold reads are not added to them.
+const QUEUED_STEPS_MAX: usize = 4096;
+/// After this many steps, a stream yields to writes that are not keeping up.
+const UNPACED_STEPS: usize = 32;
 /// Number of threads that take steps in place of those that wait for the disk.
 pub(crate) const SPARE_THREADS: usize = 16;
 
@@ -63,6 +68,7 @@ pub(crate) struct ReadPool {
     lanes: [Arc<RunQueue>; 2],
     clients: Mutex<HashMap<PlaceOwner, Reads>>,
     pub(crate) needs: Needs,
+    admission: Arc<Admission>,
 }
 
 /// The long reads of a client.
@@ -74,11 +80,12 @@ struct Reads {
 
 impl ReadPool {
     /// Creates a pool with `cores` threads of [`Lane::Steps`] and twice as many of [`Lane::Scans`].
-    pub(crate) fn new(cores: usize) -> Self {
+    pub(crate) fn new(cores: usize, admission: Arc<Admission>) -> Self {
         Self {
-            lanes: [usize::MAX, cores].map(|it| Arc::new(RunQueue::new(it))),
+            lanes: [cores + SPARE_THREADS / 2, cores].map(|it| Arc::new(RunQueue::new(it))),
             clients: Mutex::default(),
             needs: Needs::default(),
+            admission,
         }
     }
 
@@ -97,15 +104,18 @@ impl ReadPool {
         self.lanes.iter().for_each(|lane| lane.stop());
     }
 
-    /// Runs a short read that may wait for the disk, on the member's own behalf.
-    pub(crate) fn spawn(&self, read: impl FnOnce() + Send + 'static) {
-        let tenant = Meter::default().tenant();
-        self.lanes[Lane::Steps as usize].push(tenant, Box::new(read), true);
+    /// Runs a read that may wait for the disk, in a client's turn.
+    pub(crate) fn spawn(&self, client: &Meter, read: impl FnOnce() + Send + 'static) {
+        self.lanes[Lane::Steps as usize].push(client.tenant(), Box::new(read), true);
+    }
+
+    pub(crate) fn has_room(&self) -> bool {
+        self.lanes[Lane::Steps as usize].queued() < QUEUED_STEPS_MAX
     }
 
     #[cfg(any(test, feature = "test-support"))]
     pub(crate) fn has_steps(&self) -> bool {
-        self.lanes[Lane::Steps as usize].has_steps()
+        self.lanes[Lane::Steps as usize].queued() > 0
     }
 
     #[cfg(any(test, feature = "test-support"))]
@@ -277,11 +287,15 @@ impl LongRead {
         futures_util::stream::unfold(Some((self, first)), async |state| {
             let (read, running) = state?;
             match running.await {
-                Ok((Some(result), step)) => {
+                Ok((Some(result), step, took)) => {
+                    let rest = read.pool.admission.rest_after(took);
+                    if !rest.is_zero() && read.steps.load(Ordering::Relaxed) > UNPACED_STEPS {
+                        tokio::time::sleep(rest).await;
+                    }
                     let running = next(&read, step);
                     Some((Ok(result), Some((read, running))))
                 }
-                Ok((None, _)) => None,
+                Ok((None, ..)) => None,
                 Err(error) => Some((Err(error), None)),
             }
         })
@@ -291,8 +305,11 @@ impl LongRead {
 fn next<R: Send + 'static, F: FnMut() -> Option<R> + Send + 'static>(
     read: &LongRead,
     mut step: F,
-) -> impl Future<Output = Result<(Option<R>, F), NodeError>> + Send + use<R, F> {
-    read.step(move |_| (step(), step))
+) -> impl Future<Output = Result<(Option<R>, F, Duration), NodeError>> + Send + use<R, F> {
+    read.step(move |_| {
+        let began = Instant::now();
+        (step(), step, began.elapsed())
+    })
 }
 
 #[cfg(test)]
@@ -304,7 +321,7 @@ mod tests {
     use super::*;
 
     fn pool(threads: usize) -> Arc<ReadPool> {
-        let pool = Arc::new(ReadPool::new(1));
+        let pool = Arc::new(ReadPool::new(1, Arc::default()));
         for _ in 0..threads {
             let pool = pool.clone();
             std::thread::spawn(move || pool.run(Lane::Steps));
@@ -383,6 +400,26 @@ mod tests {
         assert!(nothing.recv().is_err(), "dropped without being called");
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_long_stream_rests_only_while_many_writes_are_in_flight() {
+        let pool = pool(0);
+        let has_rested = async || {
+            let began = tokio::time::Instant::now();
+            let mut results = Box::pin(pool.begin_range(client(0)).results(|| Some(())));
+            for _ in 0..2 * UNPACED_STEPS {
+                assert!(pool.run_step());
+                results.next().await.unwrap().unwrap();
+            }
+            drop(results);
+            pool.run_step();
+            tokio::time::Instant::now() > began
+        };
+        assert!(!has_rested().await);
+        let writes = std::iter::from_fn(|| pool.admission.try_acquire(client(1), 1));
+        let _writes = Vec::from_iter(writes);
+        assert!(has_rested().await);
+    }
+
     #[test]
     fn a_read_states_its_need_until_it_ends() {
         let pool = pool(0);
@@ -452,7 +489,10 @@ mod tests {
 
     #[tokio::test]
     async fn clients_take_turns_with_new_reads() {
-        let (pool, order) = (Arc::new(ReadPool::new(1)), Arc::new(Mutex::new(Vec::new())));
+        let (pool, order) = (
+            Arc::new(ReadPool::new(1, Arc::default())),
+            Arc::new(Mutex::new(Vec::new())),
+        );
         let mut reads = Vec::new();
         for port in [1, 1, 1, 2, 3, 2] {
             let (read, order) = (

@@ -30,18 +30,16 @@ struct State {
     turn: usize,
     /// The number of threads that work for each client.
     running: HashMap<Tenant, usize>,
+    /// The number of steps in both queues.
+    queued: usize,
     waiting_for_disk: usize,
     running_spares: usize,
     ended: bool,
 }
 
 impl State {
-    fn has_steps(&self) -> bool {
-        !self.first.order.is_empty() || !self.later.order.is_empty()
-    }
-
     fn needs_spare(&self) -> bool {
-        self.running_spares < self.waiting_for_disk
+        self.queued > 0 && self.running_spares < self.waiting_for_disk
     }
 }
 
@@ -93,13 +91,14 @@ impl RunQueue {
         } else {
             state.later.push(client, step)
         }
+        state.queued += 1;
         self.wake_spare(&state);
         drop(state);
         self.ready.notify_one();
     }
 
     fn wake_spare(&self, state: &State) {
-        if state.needs_spare() && state.has_steps() {
+        if state.needs_spare() {
             self.spare_needed.notify_one();
         }
     }
@@ -120,19 +119,25 @@ impl RunQueue {
                 if !self.run_next(&mut state) {
                     self.ready.wait(&mut state);
                 }
-            } else if state.needs_spare() && state.has_steps() {
-                state.running_spares += 1;
-                self.run_next(&mut state);
-                state.running_spares -= 1;
-            } else {
+            } else if !(state.needs_spare() && self.run_as_spare(&mut state)) {
                 self.spare_needed.wait(&mut state);
             }
         }
     }
 
-    #[cfg(any(test, feature = "test-support"))]
-    pub(super) fn has_steps(&self) -> bool {
-        self.state.lock().has_steps()
+    fn run_as_spare(&self, state: &mut MutexGuard<'_, State>) -> bool {
+        state.running_spares += 1;
+        let has_run = self.run_next(state);
+        state.running_spares -= 1;
+        // Other threads may have gone to sleep because this client had all that it may have.
+        if has_run && state.queued > 0 {
+            self.ready.notify_one();
+        }
+        has_run
+    }
+
+    pub(super) fn queued(&self) -> usize {
+        self.state.lock().queued
     }
 
     #[cfg(any(test, feature = "test-support"))]
@@ -164,6 +169,7 @@ impl RunQueue {
             return false;
         };
         *running.entry(client.clone()).or_default() += 1;
+        state.queued -= 1;
         MutexGuard::unlocked(state, step);
         state
             .running
@@ -175,7 +181,7 @@ impl RunQueue {
     /// Ends the threads and drops waiting steps.
     pub(super) fn stop(&self) {
         let mut state = self.state.lock();
-        state.ended = true;
+        (state.ended, state.queued) = (true, 0);
         let left = [take(&mut state.first), take(&mut state.later)];
         drop(state);
         self.ready.notify_all();

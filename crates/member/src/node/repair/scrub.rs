@@ -12,8 +12,10 @@ use etcd_base::types::BoxError;
 use etcd_storage::store::{Store, StoreError, TreeScrub, database_path};
 use etcd_storage::wal::CorruptSegment;
 
-/// How long a view of the database is kept: the file grows meanwhile.
+/// How long a view of a small database is kept: the file grows meanwhile.
 const VIEW_MAX: Duration = Duration::from_secs(2);
+/// Each view costs a checkpoint, so it is kept that much longer for each part of this size.
+const VIEW_SCALE_BYTES: i64 = 1 << 30;
 
 /// The pause after a step, as a multiple of its duration: in the background, and while a client waits.
 const BACKGROUND_PAUSES: u32 = 19;
@@ -64,7 +66,8 @@ pub(super) async fn database(
             Err(error) => outcome = Err(error),
             Ok(view) => {
                 let (began, mut state) = (Instant::now(), (scrub, view));
-                while matches!(outcome, Ok(false)) && began.elapsed() < VIEW_MAX {
+                let scale = 1 + node.view().size_bytes / VIEW_SCALE_BYTES;
+                while matches!(outcome, Ok(false)) && began.elapsed() < VIEW_MAX * scale as u32 {
                     (state, outcome) = Throttle(node.repairs())
                         .step(state, |(scrub, view)| scrub.step(view))
                         .await?;

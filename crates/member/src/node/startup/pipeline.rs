@@ -146,12 +146,13 @@ pub(crate) fn assemble(
     host.set_members(&opened.known_members);
     let token_ttl_milliseconds = settings.logins.token_ttl.as_millis() as u64;
     let repairs = Arc::new(Repairs::open(disk.clone(), &settings.member_dir));
+    let admission = Arc::default();
     let shared = Arc::new(Shared {
         watches: Watches(Arc::new(watch_inbox::Inbox::new(
             state.mvcc.revision(),
             limits.watch,
         ))),
-        read_pool: Arc::new(ReadPool::new(cores)),
+        read_pool: Arc::new(ReadPool::new(cores, Arc::clone(&admission))),
         request_ids: RequestIds::new(identity.member_id, unix_milliseconds),
         backups: Backups::open(&settings, &identity, clock),
         identity,
@@ -173,7 +174,7 @@ pub(crate) fn assemble(
         lease_zones: None.into(),
         apply_levels: Default::default(),
         confirmed_proofs: Default::default(),
-        admission: Arc::default(),
+        admission,
         clients: Clients::new(settings.memory_budget_bytes),
         tokens: Timed::new(clock, Tokens::new(token_ttl_milliseconds)),
         drains: drain_sender,

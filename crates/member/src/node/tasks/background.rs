@@ -25,6 +25,8 @@ const FAST_FORWARD_INTERVAL: Duration = Duration::from_millis(50);
 const FAST_FORWARD_PEERS_MIN: usize = 2;
 /// Delay while the log rejects proposals until more entries are applied.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(10);
+/// Interval at which a starting member looks whether it has received a snapshot.
+const SNAPSHOT_POLL: Duration = Duration::from_millis(50);
 /// Time for which a removed member continues to run, as in etcd.
 const DRAIN: Duration = Duration::from_secs(1);
 
@@ -39,7 +41,13 @@ pub(crate) async fn publish_attributes(node: &impl Propose) {
                 client_urls: identity.client_urls.clone(),
             }),
         });
-        match node.propose(None, publish).await {
+        let known = node.snapshot_index();
+        let published = tokio::select! {
+            published = node.propose(None, publish) => published,
+            // The entry may be in a snapshot, and then nothing responds to it.
+            () = until_snapshot_after(node, known) => continue,
+        };
+        match published {
             Ok(_) => break,
             // There are no other clients yet: entries committed before startup are still being applied.
             Err(NodeError::TooManyRequests) => tokio::time::sleep(CATCH_UP_PAUSE).await,
@@ -64,6 +72,12 @@ pub(crate) async fn publish_attributes(node: &impl Propose) {
         "publish-timeout" = %etcd_platform::logging::GoDuration::from(node.settings().request_timeout()),
         "published local member to cluster through raft"
     );
+}
+
+async fn until_snapshot_after(node: &impl Propose, index: u64) {
+    while node.snapshot_index() <= index {
+        tokio::time::sleep(SNAPSHOT_POLL).await;
+    }
 }
 
 /// Starts the first election before the timeout once enough other members are connected.

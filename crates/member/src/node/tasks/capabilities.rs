@@ -61,6 +61,7 @@ capability! {
         fn identity(&self) -> &Identity { &self.shared.identity }
         fn settings(&self) -> &Settings { &self.shared.settings }
         fn status(&self) -> Status { self.shared.status() }
+        fn snapshot_index(&self) -> u64 { self.shared.raft_status.snapshot_index() }
         fn is_leader(&self) -> bool { self.shared.raft_status.role() == Role::Leader }
         fn leader_changes(&self) -> watch::Receiver<u64> { self.shared.raft_status.leader_changes() }
         fn view(&self) -> Arc<Published> { NodeHandle::view(self) }

@@ -23,6 +23,9 @@ use etcd_platform::logging::GoDuration;
 /// A hash shows no progress, so another member gets this many times as long as this one took, besides the request timeout.
 const HASH_TIME_FACTOR: u32 = 4;
 
+/// A start must not wait for a hung member until the service manager gives up.
+const INITIAL_HASH_TIME_MAX: Duration = Duration::from_secs(60);
+
 /// Another member's response.
 #[derive(Clone, Copy, Debug)]
 struct PeerHash {
@@ -51,7 +54,7 @@ pub(crate) async fn check_before_serving(
         log(&reason);
         Failure::new("start", reason)
     })?;
-    let responses = ask_all(node, &ours, began.elapsed()).await;
+    let responses = ask_all(node, &ours, began.elapsed().min(INITIAL_HASH_TIME_MAX)).await;
     let (others, compared) = (responses.len(), comparable(&ours, &responses).count());
     let differs = |response: &PeerHash| {
         response.hash.compact_revision == ours.compact_revision && response.hash.hash != ours.hash

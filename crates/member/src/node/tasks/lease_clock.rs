@@ -145,6 +145,10 @@ mod tests {
                 ..Status::default()
             }
         }
+        fn snapshot_index(&self) -> u64 {
+            0
+        }
+
         fn is_leader(&self) -> bool {
             !self.0.lock().is_empty()
         }

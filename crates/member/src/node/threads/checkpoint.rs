@@ -210,7 +210,7 @@ impl CheckpointStage {
     /// Keeps what reads in progress would lose if history were removed up to a compaction.
     fn retain(&mut self, needs: &[Need], compacted: i64) -> Result<(), StoreError> {
         if self.pins.must_retain(needs, compacted) {
-            let at = (self.revision, self.file);
+            let at = (self.revision, self.room());
             self.pins.retain(self.store.retain()?, compacted, at);
         }
         Ok(())
@@ -222,15 +222,19 @@ impl CheckpointStage {
             return;
         }
         self.pins.release_unused(&self.shared.read_pool.needs.all());
-        if let (Ok(size), Some(free_bytes)) = (self.store.size(), self.store.free_bytes()) {
-            self.pins.release_excess(Room {
-                file: self.file,
-                free_bytes,
-                copy_bytes: self.shrink.required_bytes(size),
-                reserve_bytes: 2 * self.shared.settings.wal_segment_bytes,
-            });
-        }
+        self.pins.release_excess(self.room());
         self.store.close_replaced();
+    }
+
+    fn room(&self) -> Room {
+        let settings = &self.shared.settings;
+        Room {
+            file: self.file,
+            free_bytes: self.store.free_bytes().unwrap_or(u64::MAX),
+            copy_bytes: (self.shrink).required_bytes(self.store.size().unwrap_or_default()),
+            reserve_bytes: 2 * settings.wal_segment_bytes,
+            quota_bytes: settings.quota_bytes.map(i64::unsigned_abs),
+        }
     }
 
     /// How many revisions one transaction can remove with the free space and a small part of the reserve.
@@ -421,8 +425,7 @@ impl CheckpointStage {
 
     /// Abandons an automatic defragmentation whose beginning shows that it will not pay.
     fn reconsider_shrinking(&mut self) -> Result<(), StoreError> {
-        let (copied_bytes, _) = self.store.defragmentation_progress().unwrap_or_default();
-        let sample = (copied_bytes, self.store.defragmentation_written_bytes());
+        let sample = self.store.defragmentation_size().unwrap_or_default();
         if self.shrink.is_futile(self.store.size()?, sample)
             && let Some(automatic) = self.defragmentation.take_if(|it| !it.has_callers())
         {

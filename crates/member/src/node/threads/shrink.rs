@@ -27,7 +27,8 @@ pub(super) struct ShrinkPolicy {
     gain_bytes_min: u64,
     /// Size of a fresh file per byte of content, as of the last copy. It depends on how records fit into pages.
     overhead: f64,
-    is_overhead_known: bool,
+    /// The overhead of the beginning of the first copy since startup. It only decides whether a copy is worthwhile.
+    sampled_overhead: Option<f64>,
     not_before: Instant,
 }
 
@@ -39,7 +40,7 @@ impl ShrinkPolicy {
             wal_segment_bytes,
             gain_bytes_min,
             overhead: 1.0,
-            is_overhead_known: false,
+            sampled_overhead: None,
             not_before: now,
         }
     }
@@ -60,17 +61,18 @@ impl ShrinkPolicy {
     }
 
     fn is_worthwhile(&self, size: Size) -> bool {
-        size.allocated_bytes > 2 * self.copy_bytes(size) as u64 + self.gain_bytes_min
+        let overhead = self.overhead.max(self.sampled_overhead.unwrap_or(1.0));
+        size.allocated_bytes
+            > 2 * (size.in_use_bytes as f64 * overhead) as u64 + self.gain_bytes_min
     }
 
-    /// Learns the overhead from the first copy since startup, given its content and its size so far. Returns whether that shows
-    /// that the copy is not worthwhile.
-    pub(super) fn is_futile(&mut self, size: Size, (content, bytes): (u64, u64)) -> bool {
-        if self.is_overhead_known || content < SAMPLE_BYTES {
+    /// Whether the first copy since startup, which has the size `sample` so far, turns out not to be worthwhile.
+    pub(super) fn is_futile(&mut self, size: Size, sample: Size) -> bool {
+        if self.sampled_overhead.is_some() || sample.in_use_bytes < SAMPLE_BYTES {
             return false;
         }
-        self.is_overhead_known = true;
-        self.overhead = (bytes as f64 / content as f64).clamp(self.overhead, OVERHEAD_MAX);
+        let overhead = sample.allocated_bytes as f64 / (sample.in_use_bytes + FIXED_BYTES) as f64;
+        self.sampled_overhead = Some(overhead.min(OVERHEAD_MAX));
         !self.is_worthwhile(size)
     }
 
@@ -111,7 +113,8 @@ impl ShrinkPolicy {
     /// `size` is that of the new file.
     pub(super) fn copied(&mut self, size: Size, took: Duration, now: Instant) {
         let overhead = size.allocated_bytes as f64 / (size.in_use_bytes + FIXED_BYTES) as f64;
-        (self.overhead, self.is_overhead_known) = (overhead.clamp(1.0, OVERHEAD_MAX), true);
+        self.overhead = overhead.clamp(1.0, OVERHEAD_MAX);
+        self.sampled_overhead = Some(self.overhead);
         self.not_before = now + PAUSES * took;
     }
 
@@ -139,9 +142,15 @@ mod tests {
             allocated_bytes: 2_200 * MIB,
             in_use_bytes: 1_000 * MIB,
         };
-        assert!(policy.is_due(size, now) && !policy.is_futile(size, (MIB, 2 * MIB)));
-        assert!(policy.is_futile(size, (SAMPLE_BYTES, 2 * SAMPLE_BYTES)));
+        let sample = |in_use_bytes| Size {
+            allocated_bytes: 2 * in_use_bytes,
+            in_use_bytes,
+        };
+        let required_bytes = policy.required_bytes(size);
+        assert!(policy.is_due(size, now) && !policy.is_futile(size, sample(MIB)));
+        assert!(policy.is_futile(size, sample(SAMPLE_BYTES)));
         assert!(!policy.is_due(size, now));
+        assert_eq!(policy.required_bytes(size), required_bytes);
     }
 
     /// A member on a volume of any size, whose fresh file has any overhead, while the log allocates segments.

@@ -1,7 +1,8 @@
 //! The stage of the watch hub. It receives changes from `apply` and requests from streams, and puts deliveries into
 //! the streams' queues. While the database is cold, it leaves its reads to the read pool.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -9,14 +10,17 @@ use bytes::Bytes;
 use crate::node::shared::Shared;
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use crate::node::watch_inbox::{Completion, Input, Queue, Request};
+use etcd_accounting::Meter;
 use etcd_core::mvcc::MvccError;
-use etcd_core::watch::{Delivery, Hub, Outbox, StreamId, UnreadPrevious, complete};
+use etcd_core::watch::{Delivery, HistoryRead, Hub, Outbox, StreamId, UnreadPrevious, complete};
 use etcd_platform::metrics;
 
 /// Interval for measuring the lag of watchers.
 const LAG_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of cold reads of history at a time.
 const HISTORY_READS_MAX: usize = 8;
+/// More previous pairs than this are read in the turn of a client.
+const SHARED_READS_MAX: usize = 8;
 
 pub(crate) struct WatchStage {
     hub: Hub,
@@ -24,7 +28,9 @@ pub(crate) struct WatchStage {
     /// Empty between steps; keeps its capacity.
     inputs: Vec<Input>,
     outboxes: Outboxes,
+    /// The number of cold reads of history that are running, and those that wait for that.
     history_reads: usize,
+    waiting_reads: VecDeque<HistoryRead>,
     lag_measured: Instant,
 }
 
@@ -118,7 +124,7 @@ impl PipelineStage for WatchStage {
             }
         }
         self.hub.skip_to(revision);
-        if self.can_catch_up() {
+        if self.hub.is_behind() || !self.waiting_reads.is_empty() {
             self.catch_up().map_err(failed)?;
         }
         self.complete_events();
@@ -127,7 +133,7 @@ impl PipelineStage for WatchStage {
         if self.hub.counts().watchers == 0 {
             self.shared.watches.0.unwatch();
         }
-        Ok(if self.can_catch_up() {
+        Ok(if self.hub.is_behind() {
             Next::Now
         } else {
             Next::Input(None)
@@ -149,43 +155,69 @@ impl WatchStage {
             inputs: Vec::new(),
             outboxes: Outboxes::default(),
             history_reads: 0,
+            waiting_reads: VecDeque::new(),
             lag_measured: Instant::now(),
         }
     }
 
-    fn can_catch_up(&self) -> bool {
-        self.hub.is_behind() && self.history_reads < HISTORY_READS_MAX
-    }
-
     fn catch_up(&mut self) -> Result<(), MvccError> {
         let view = &self.shared.published.load().mvcc;
-        let Some(read) = self.hub.begin_catch_up(view, &mut self.outboxes) else {
-            return Ok(());
-        };
-        if !read.is_cold(view) {
-            return (self.hub).finish_catch_up(read.run(view), view, &mut self.outboxes);
+        if let Some(read) = self.hub.begin_catch_up(view, &mut self.outboxes) {
+            if read.is_cold(view) {
+                self.waiting_reads.push_back(read);
+            } else {
+                (self.hub).finish_catch_up(read.run(view), view, &mut self.outboxes)?;
+            }
         }
-        self.history_reads += 1;
-        let (inbox, view) = (self.shared.watches.0.clone(), view.clone());
-        self.shared
-            .read_pool
-            .spawn(move || inbox.history(read.run(&view)));
+        while self.history_reads < HISTORY_READS_MAX
+            && let Some(read) = self.waiting_reads.pop_front()
+        {
+            let Some(queue) = self
+                .outboxes
+                .get(read.stream())
+                .filter(|_| self.hub.wants(&read))
+            else {
+                self.hub.end_catch_up(&read);
+                continue;
+            };
+            self.history_reads += 1;
+            let (inbox, view) = (self.shared.watches.0.clone(), view.clone());
+            let read = move || inbox.history(read.run(&view));
+            self.shared.read_pool.spawn(&queue.meter, read);
+        }
         Ok(())
     }
 
     /// Starts to read the previous pairs that queued events lack.
     fn complete_events(&mut self) {
         for events in self.outboxes.incomplete.drain(..) {
-            let values = self.shared.values.clone();
-            self.shared.read_pool.spawn(move || {
-                match complete(&events.fields, &events.unread, &values) {
+            let (pool, values) = (&self.shared.read_pool, self.shared.values.clone());
+            // Live events may be for many clients, and must not wait behind the history of one.
+            let client = match events.queues.first() {
+                Some(queue) if events.unread.len() > SHARED_READS_MAX => queue.meter.clone(),
+                _ => Meter::default(),
+            };
+            let mut need = pool.begin_range(&client);
+            need.needs(self.shared.published.load().mvcc.compact_revision());
+            need.needs_up_to(self.hub.revision());
+            let completion = Arc::downgrade(&events.completion);
+            let queues = Vec::from_iter(events.queues.iter().map(Arc::downgrade));
+            let (fields, unread) = (events.fields, events.unread);
+            pool.spawn(&client, move || {
+                // Unless all its deliveries have been retracted or dropped.
+                let Some(completion) = completion.upgrade() else {
+                    return;
+                };
+                let queues = queues.iter().filter_map(Weak::upgrade);
+                match complete(&fields, &unread, &values) {
                     Ok(fields) => {
-                        events.completion.get_or_init(|| fields);
-                        events.queues.iter().for_each(|queue| queue.wake());
+                        completion.get_or_init(|| fields);
+                        queues.for_each(|queue| queue.wake());
                     }
                     // The database has failed, which stops the member.
-                    Err(_) => events.queues.iter().for_each(|queue| queue.close()),
+                    Err(_) => queues.for_each(|queue| queue.close()),
                 }
+                drop(need);
             });
         }
     }

@@ -17,6 +17,8 @@ struct Leader {
     /// The appends to member 2.
     sent: Vec<Message>,
     warnings: usize,
+    /// Those of the followers.
+    features: u32,
 }
 
 impl Leader {
@@ -36,6 +38,7 @@ impl Leader {
             payload: vec![0; MIB as usize].into(),
             sent: Vec::new(),
             warnings: 0,
+            features: crate::raft::succession::CURRENT,
         };
         for (kind, term) in [
             (MsgHeartbeat, 1),
@@ -90,6 +93,7 @@ impl Leader {
         let response = Message {
             from,
             index,
+            features: self.features,
             ..message(kind, TERM)
         };
         self.core.step(response).unwrap();
@@ -216,7 +220,7 @@ fn a_follower_that_is_behind_by_several_databases_gets_a_snapshot() {
     leader.set_space(1300, 1 << 20);
     assert_eq!(leader.checkpoint(), 1);
     leader.set_space(1200, 1 << 20);
-    assert_eq!((leader.checkpoint(), leader.warnings), (5001, 0));
+    assert_eq!((leader.checkpoint(), leader.warnings), (5001, 1));
 }
 
 #[test]
@@ -238,6 +242,19 @@ fn an_absent_member_gets_as_much_log_as_the_database_has() {
     assert_eq!(leader.checkpoint(), 1);
     leader.write(20);
     assert_eq!((leader.checkpoint(), leader.warnings), (111, 0));
+}
+
+#[test]
+fn no_such_log_is_kept_for_etcd_or_in_place_of_room_for_a_defragmentation() {
+    for (features, free_mib) in [(0, 1000), (crate::raft::succession::CURRENT, 190)] {
+        let mut leader = Leader::new(1);
+        leader.features = features;
+        leader.respond(2, MsgHeartbeatResponse, 0);
+        leader.set_space(100, free_mib);
+        leader.pass(3, &[3]);
+        leader.write(90);
+        assert_eq!(leader.checkpoint(), 91);
+    }
 }
 
 #[test]

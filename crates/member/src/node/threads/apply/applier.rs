@@ -167,6 +167,7 @@ impl Applier {
 
     pub(super) fn apply_batch(&mut self, entries: Committed) -> Result<(), Fatal> {
         let mut batch = Batch::default();
+        let defers_cold_reads = self.shared.defers_cold_reads();
         batch.responses.reserve(entries.len());
         for (entry, waiter) in entries {
             // Also at the proposer, so that all members apply the same request.
@@ -182,6 +183,11 @@ impl Applier {
                     .is_at_expensive_entry
                     .store(true, Ordering::Relaxed);
             }
+            self.machine.set_cold_reads(match waiter {
+                Some(_) if defers_cold_reads => ColdReads::Defer,
+                Some(_) => ColdReads::Wait,
+                None => ColdReads::Skip,
+            });
             self.apply_entry(&entry, request, waiter, &mut batch)?;
             if is_expensive {
                 self.shared
@@ -231,10 +237,6 @@ impl Applier {
         let is_physical = request
             .as_ref()
             .is_some_and(|request| is_physical(&request.command));
-        self.machine.set_cold_reads(match responder {
-            Some(_) => ColdReads::Defer,
-            None => ColdReads::Skip,
-        });
         let applied = self.machine.apply(entry, request)?;
         self.shared
             .host

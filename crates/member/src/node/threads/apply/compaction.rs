@@ -1,6 +1,7 @@
 //! The first parts of a compaction: the index is pruned in steps between batches, and then history is hashed in the background. The
 //! `checkpoint` stage sweeps the database afterwards (ADR 54).
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,9 @@ use etcd_base::types::Revision;
 use etcd_core::machine::Machine;
 use etcd_core::mvcc::{CompactionHasher, PrunedCompaction, View};
 use etcd_platform::metrics;
+
+/// How long the hash thread works before it may rest.
+const HASH_STEP: Duration = Duration::from_millis(5);
 
 /// One compaction is processed at a time. Those that are accepted meanwhile are merged.
 pub(crate) struct Compactions {
@@ -212,10 +216,18 @@ impl Hashing {
         let (responder, result) = oneshot::channel();
         // Shared, because a thread that cannot be started drops its job.
         let work = Arc::new(Mutex::new(Some((self, responder))));
-        let taken = work.clone();
+        let (taken, admission, clock) = (work.clone(), shared.admission.clone(), shared.clock);
         let job = move || {
             if let Some((hashing, responder)) = taken.lock().take() {
-                let _ = responder.send(hashing.run());
+                let rested = Cell::new(clock.now());
+                let rest = || {
+                    let took = clock.now() - rested.get();
+                    if took >= HASH_STEP {
+                        std::thread::sleep(admission.rest_after(took));
+                        rested.set(clock.now());
+                    }
+                };
+                let _ = responder.send(hashing.run(&rest));
                 // If the queue is full, the stage is awake anyway.
                 let _ = apply.try_send(ApplyInput::Wake);
             }
@@ -225,13 +237,13 @@ impl Hashing {
         {
             tracing::warn!(%error, "compaction continues without a hash");
             hashing.previous = None;
-            let _ = responder.send(hashing.run());
+            let _ = responder.send(hashing.run(&|| {}));
         }
         result
     }
 
     /// Drops the view before the caller reports the result, because the member may stop and release its database then.
-    fn run(mut self) -> (CompactionHasher, Sweep) {
+    fn run(mut self, rest: &dyn Fn()) -> (CompactionHasher, Sweep) {
         let mut removed = Vec::with_capacity(self.removed.iter().map(Vec::len).sum());
         removed.extend(self.removed.into_iter().flatten());
         removed.sort_unstable();
@@ -243,6 +255,7 @@ impl Hashing {
                     previous,
                     removed: &removed,
                     is_merged: self.is_merged,
+                    between_reads: rest,
                 };
                 self.hasher.hash(&self.view, &compaction)
             }

@@ -1,8 +1,10 @@
 //! Earlier states of the database that are kept for readers: the views of snapshots, and the records that long responses need after
 //! a compaction.
 //!
-//! No page is reused while an earlier state is pinned, so the file grows with every write. That is the only reason to end a reader:
-//! a pin is released once it has taken more space than remains, unless there is still room for the copy that shrinks the file.
+//! No page is reused while an earlier state is pinned, so the file grows with every write, and a file that has been replaced stays on
+//! the disk. Space is the only reason to end a reader. A pin is released once it has taken more than remains, unless there is still
+//! room for the copy that shrinks the file. Any client can cause a retention, so these must also leave that room, and stay within the
+//! quota.
 
 use std::sync::{Arc, Weak};
 
@@ -11,6 +13,10 @@ use crate::node::reads::needs::Need;
 use etcd_platform::logging::HumanBytes;
 use etcd_platform::net::address_text;
 use etcd_storage::store::Retained;
+
+/// What retentions may take if the quota is lower, and if there is none.
+const RETAINED_BYTES_MIN: u64 = 256 << 20;
+const RETAINED_BYTES_DEFAULT: u64 = 8 << 30;
 
 /// The database file at some time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,6 +34,14 @@ pub(super) struct Room {
     pub(super) copy_bytes: u64,
     /// The free space that the log and checkpoints require.
     pub(super) reserve_bytes: u64,
+    pub(super) quota_bytes: Option<u64>,
+}
+
+impl Room {
+    /// Whether a defragmentation has room, with this many quarters to spare.
+    fn fits_copy(&self, quarters: u64) -> bool {
+        self.free_bytes >= self.copy_bytes + self.copy_bytes / 4 * quarters
+    }
 }
 
 /// The state from before a sweep.
@@ -36,7 +50,9 @@ struct Retention<Records> {
     compacted: i64,
     /// The last main revision that it has.
     revision: i64,
-    since: FileState,
+    since: Room,
+    /// The latest size of its file.
+    file_bytes: u64,
     _records: Records,
 }
 
@@ -77,11 +93,12 @@ impl<Records> Pins<Records> {
     }
 
     /// Keeps the state at a main revision, from before history is removed up to a compaction.
-    pub(super) fn retain(&mut self, records: Records, compacted: i64, at: (i64, FileState)) {
+    pub(super) fn retain(&mut self, records: Records, compacted: i64, at: (i64, Room)) {
         self.retentions.push(Retention {
             compacted,
             revision: at.0,
             since: at.1,
+            file_bytes: at.1.file.bytes,
             _records: records,
         });
     }
@@ -116,7 +133,7 @@ impl<Records> Pins<Records> {
             let before = overgrown.unwrap_or(since);
             let is_excess = room.file.bytes > since.bytes
                 && room.file.bytes.saturating_sub(before.bytes) > room.free_bytes
-                && room.free_bytes < room.copy_bytes + room.copy_bytes / 2;
+                && !room.fits_copy(2);
             if is_excess {
                 *overgrown = Some(before);
             }
@@ -134,7 +151,21 @@ impl<Records> Pins<Records> {
                 );
             }
         }
-        for retention in self.retentions.extract_if(.., |it| is_excess(it.since)) {
+        let current = |it: &&mut Retention<_>| it.since.file.generation == room.file.generation;
+        for retention in self.retentions.iter_mut().filter(current) {
+            retention.file_bytes = room.file.bytes;
+        }
+        // The oldest has taken the most, and later ones are useless without it.
+        while let Some(oldest) = self.retentions.first() {
+            let (since, bytes) = (oldest.since, retained_bytes(&self.retentions, room.file));
+            let is_replaced = since.file.generation != room.file.generation;
+            let has_grown = oldest.file_bytes > since.file.bytes;
+            let takes_room = (is_replaced || has_grown) && since.fits_copy(0) && !room.fits_copy(1);
+            let bytes_max = room.quota_bytes.unwrap_or(RETAINED_BYTES_DEFAULT);
+            if !(is_excess(since.file) || takes_room || bytes > bytes_max.max(RETAINED_BYTES_MIN)) {
+                break;
+            }
+            let retention = self.retentions.remove(0);
             self.lost_below = self.lost_below.max(retention.compacted);
             tracing::warn!(
                 "compact-revision" = retention.compacted,
@@ -143,6 +174,17 @@ impl<Records> Pins<Records> {
             );
         }
     }
+}
+
+/// What the files have grown under retentions, and the sizes of replaced files but the last: one defragmentation ends no read.
+fn retained_bytes<Records>(retentions: &[Retention<Records>], file: FileState) -> u64 {
+    let files = retentions.chunk_by(|a, b| a.since.file.generation == b.since.file.generation);
+    let taken = files.map(|retentions| {
+        let (since, bytes) = (retentions[0].since.file, retentions[0].file_bytes);
+        let is_old = since.generation + 1 < file.generation;
+        bytes.saturating_sub(if is_old { 0 } else { since.bytes })
+    });
+    taken.sum()
 }
 
 #[cfg(test)]
@@ -160,6 +202,7 @@ mod tests {
             free_bytes,
             copy_bytes: 100,
             reserve_bytes: 10,
+            quota_bytes: Some(1),
         }
     }
 
@@ -214,7 +257,7 @@ mod tests {
                     5 if swept < durable => {
                         swept = random.random_range(swept + 1..=durable);
                         if pins.must_retain(&needs, swept) {
-                            pins.retain((), swept, (durable, FileState::default()));
+                            pins.retain((), swept, (durable, room(0, 0, 0)));
                         }
                         sweeps.push((swept, durable));
                     }
@@ -240,10 +283,35 @@ mod tests {
     }
 
     #[test]
+    fn retentions_leave_room_for_a_copy_and_stay_within_the_quota() {
+        let (limit, plenty) = (RETAINED_BYTES_MIN, u64::MAX);
+        let survives = |since: Room, later: Room| {
+            let mut pins = Pins::new();
+            pins.retain((), 5, (6, since));
+            pins.release_excess(later);
+            !pins.is_empty()
+        };
+        assert!(survives(room(0, 100, 150), room(0, 125, 125)));
+        assert!(!survives(room(0, 100, 150), room(0, 126, 124)));
+        assert!(
+            survives(room(0, 100, 99), room(0, 126, 73)),
+            "never had room"
+        );
+        assert!(!survives(room(0, 100, 150), room(1, 50, 100)), "replaced");
+        assert!(survives(room(0, 100, plenty), room(0, 100 + limit, plenty)));
+        assert!(!survives(
+            room(0, 100, plenty),
+            room(0, 101 + limit, plenty)
+        ));
+        assert!(survives(room(0, 2 * limit, plenty), room(1, 100, plenty)));
+        assert!(!survives(room(0, 2 * limit, plenty), room(2, 100, plenty)));
+    }
+
+    #[test]
     fn nothing_is_retained_again_for_a_read_that_has_lost_its_records() {
         let (oldest, newest) = (3, 9);
         let (mut pins, needs) = (Pins::new(), [Need::Records { oldest, newest }]);
-        pins.retain((), 5, (6, room(0, 100, 80).file));
+        pins.retain((), 5, (6, room(0, 100, 80)));
         assert!(pins.must_retain(&needs, 7));
         pins.release_excess(room(0, 170, 10));
         assert!(pins.is_empty() && !pins.must_retain(&needs, 7));
