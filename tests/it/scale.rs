@@ -168,7 +168,7 @@ fn cold_reads_delay_only_their_callers() {
         client.put(put("last", vec![0; 20_000])).await.unwrap();
     });
     member.terminate();
-    member.start_again();
+    member.restart();
     fs::write(&gate, "").unwrap();
     run(async {
         let mut hot = client(&member).await;

@@ -737,10 +737,7 @@ fn a_long_response_is_built_incrementally_and_survives_compaction() {
             revision,
             physical: true,
         };
-        let mut compacting =
-            Box::pin(world.call::<_, CompactionResponse>("/etcdserverpb.KV/Compact", &compact));
-        let early = tokio::time::timeout(Duration::from_millis(300), &mut compacting).await;
-        assert!(early.is_err(), "compacted under an answer");
+        let _: CompactionResponse = world.call("/etcdserverpb.KV/Compact", &compact).await;
         let mut message = BytesMut::from(&[&head[..], &first].concat()[..]);
         while let Ok(piece) = body.frame().await.unwrap().unwrap().into_data() {
             assert!(piece.len() < 40_000, "{}", piece.len());
@@ -753,7 +750,6 @@ fn a_long_response_is_built_incrementally_and_survives_compaction() {
         for (number, pair) in (10..).zip(&response.kvs) {
             assert_eq!(pair.fields().value, vec![number; 9_000]);
         }
-        compacting.await;
     });
 }
 

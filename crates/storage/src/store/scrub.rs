@@ -16,7 +16,7 @@ use super::database::Database;
 use super::loaded::bucket_rows;
 use super::paths::DatabasePaths;
 use super::schema::RevisionKey;
-use super::{Frozen, Store, StoreError};
+use super::{Frozen, StoreError};
 use etcd_base::disk::{Access, BLOCK_BYTES, DiskFile, Overlay, Unreadable, read_around};
 
 /// Amount of data that a step of a [`TreeScrub`] reads.
@@ -63,9 +63,8 @@ impl BlockScrub {
         ))
     }
 
-    /// Rewrites the blocks of the last step that are intact in the page cache but not on the disk. Returns their number. The
-    /// store is borrowed so that nothing else writes meanwhile.
-    pub fn rewrite(&self, _: &mut Store) -> Result<usize, StoreError> {
+    /// Nothing else may write meanwhile.
+    pub(super) fn rewrite_step(&self) -> Result<usize, StoreError> {
         let part = self.next_part.saturating_sub(1);
         let (stored, unreadable) = self.read(part, GROUP_BYTES, true)?;
         let (cached, missing) = self.read(part, GROUP_BYTES, false)?;

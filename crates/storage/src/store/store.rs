@@ -460,6 +460,14 @@ impl Store {
     }
 }
 
+impl BlockScrub {
+    /// Rewrites the blocks of the last step that are intact in the page cache but not on the disk. Returns their number. The
+    /// store is borrowed so that nothing else writes meanwhile.
+    pub fn rewrite(&self, _: &mut Store) -> Result<usize, StoreError> {
+        self.rewrite_step()
+    }
+}
+
 impl Imported {
     /// Makes it the first database of its directory.
     pub fn install(self) -> Result<Store, StoreError> {

@@ -221,20 +221,14 @@ fn the_ranges_of_a_write_are_read_afterwards_and_survive_a_compaction() {
         );
         let mut call = pin!(world.call::<_, TxnResponse>("/etcdserverpb.KV/Txn", &txn));
         assert!(poll!(&mut call).is_pending());
-        // The call is not polled, so only the apply thread can have told the compaction to wait.
+        // The call is not polled, so only the apply thread can have told the compaction what to retain.
         assert_eq!(world.put("later", "").await, revision + 1);
         let compaction = CompactionRequest {
             revision: revision + 1,
             physical: true,
         };
-        let mut compacted =
-            pin!(world.call::<_, CompactionResponse>("/etcdserverpb.KV/Compact", &compaction));
+        let _: CompactionResponse = world.call("/etcdserverpb.KV/Compact", &compaction).await;
         drop(held);
-        assert!(
-            timeout(Duration::from_millis(500), &mut compacted)
-                .await
-                .is_err()
-        );
         let response = call.await;
         assert_eq!(response.header.unwrap().revision, revision);
         let responses: Vec<_> = response
@@ -252,7 +246,6 @@ fn the_ranges_of_a_write_are_read_afterwards_and_survive_a_compaction() {
         };
         assert_eq!((first.count, deleted.deleted, last.count), (2000, 2000, 0));
         assert!(first.kvs == before.kvs && deleted.prev_kvs == before.kvs);
-        compacted.await;
     });
 }
 
