@@ -47,6 +47,8 @@ pub struct Status {
     pub leader: u64,
     /// Term of the last applied entry, as etcd reports it.
     pub term: u64,
+    /// The term in which this member leads; 0 if it does not.
+    pub led_term: u64,
     /// Index of the last entry known to be committed.
     pub commit_index: u64,
     /// Index of the last applied entry.
@@ -127,6 +129,7 @@ impl Shared {
             role: self.raft_status.role(),
             leader: self.raft_status.leader(),
             term: self.published.term(),
+            led_term: self.raft_status.led_term(),
             commit_index: self.raft_status.commit_index(),
             applied_index,
             checkpoint_index: self.checkpoint_status.index(),

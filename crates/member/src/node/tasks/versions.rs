@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use http::Request;
 use semver::Version;
 
+use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::lines::minor;
 use crate::node::tasks::capabilities::{Observe, Propose, QueryPeers};
 use etcd_base::pb::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
@@ -22,6 +23,8 @@ use etcd_core::membership::{FIRST_STORAGE_VERSION, Member, Membership, storage_v
 const INTERVAL: Duration = Duration::from_secs(4);
 /// Delay before a failed proposal is retried.
 const RETRY: Duration = Duration::from_millis(500);
+/// Interval at which a new leader checks whether it has applied the entries of earlier terms.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 /// The version of a new cluster while some members are unreachable.
 const FIRST: Version = Version::new(3, 0, 0);
 
@@ -30,20 +33,33 @@ pub(crate) async fn run(node: impl Propose + QueryPeers) {
     let mut leader = node.leader_changes();
     loop {
         let mut pause = INTERVAL;
-        if node.is_leader() {
+        let status = node.status();
+        let term = status.led_term;
+        if is_behind(term, status.term) {
+            pause = CATCH_UP_INTERVAL;
+        } else if term != 0 {
             let membership = node.view().membership.clone();
             let versions = versions(&node, &membership).await;
+            // The responses may have taken seconds.
+            if membership != node.view().membership {
+                continue;
+            }
             if let Some(next) = decide(&membership, versions.iter().flatten().min()) {
-                set(&node, &membership, &next).await;
+                set(&node, term, &membership, &next).await;
                 pause = RETRY;
             } else if let Some(highest) = versions.iter().flatten().max()
                 && has_downgraded(&membership, highest)
             {
-                end_downgrade(&node, &membership).await;
+                end_downgrade(&node, term, &membership).await;
             }
         }
         let _ = tokio::time::timeout(pause, leader.changed()).await;
     }
+}
+
+/// Whether a leader may have yet to apply a version that an earlier leader has set.
+fn is_behind(led_term: u64, applied_term: u64) -> bool {
+    led_term > applied_term.max(BOOTSTRAP_TERM + 1)
 }
 
 /// The next cluster version, if it has to change. `lowest` is the lowest version of all members, if all have responded.
@@ -73,19 +89,19 @@ fn has_downgraded(membership: &Membership, highest: &Version) -> bool {
             .is_ok_and(|target| (highest.major, highest.minor) <= (target.major, target.minor))
 }
 
-async fn end_downgrade(node: &impl Propose, membership: &Membership) {
+async fn end_downgrade(node: &impl Propose, term: u64, membership: &Membership) {
     let version = membership.version().unwrap_or_default();
     tracing::info!(
         "cluster-version" = version,
         "the cluster has been downgraded"
     );
     let end = Command::DowngradeInfoSet(DowngradeInfoSetRequest::default());
-    if let Err(error) = node.propose(None, end).await {
+    if let Err(error) = node.propose(Some(term), end).await {
         tracing::warn!(%error, "failed to cancel downgrade");
     }
 }
 
-async fn set(node: &impl Propose, membership: &Membership, next: &Version) {
+async fn set(node: &impl Propose, term: u64, membership: &Membership, next: &Version) {
     let next = next.to_string();
     match membership.version() {
         None => tracing::info!(
@@ -99,7 +115,7 @@ async fn set(node: &impl Propose, membership: &Membership, next: &Version) {
         ),
     }
     let set = Command::ClusterVersionSet(ClusterVersionSetRequest { ver: next.clone() });
-    match node.propose(None, set).await {
+    match node.propose(Some(term), set).await {
         Ok(_) => tracing::info!(
             "cluster-version" = minor(&next),
             "cluster version is updated"
@@ -259,5 +275,13 @@ mod tests {
             let decided = decided(Some(now), Some("3.6.0"), lowest);
             assert_eq!(decided.as_deref(), next, "{now} {lowest:?}");
         }
+    }
+
+    #[test]
+    fn a_leader_first_applies_the_entries_of_its_predecessors() {
+        assert!(is_behind(3, 1) && is_behind(3, 2) && is_behind(9, 8));
+        assert!(!is_behind(3, 3));
+        assert!(!is_behind(2, 1), "the first leader has no predecessor");
+        assert!(!is_behind(0, 5), "a follower");
     }
 }
