@@ -400,7 +400,7 @@
 # Pause before each compaction batch.
 #compaction-sleep-interval: 0
 
-# Interval between downgrade status checks (0: never). No effect: the leader that completes a downgrade runs the older upstream etcd.
+# Interval between downgrade status checks (0: never). No effect: the leader checks every 4 seconds.
 #downgrade-check-time: 5000000000 # 5s
 
 # Number of Raft entries kept after a snapshot so that slow followers can catch up. If not set, the newest 256 MiB are also kept.

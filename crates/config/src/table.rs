@@ -248,7 +248,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("max-learners", Int, "1", Features, "Maximum number of learners in the cluster."),
     opt("compaction-sleep-interval", Duration, "", Features, "Pause before each compaction batch."),
     opt("downgrade-check-time", Duration, "5s", Features, "Interval between downgrade status checks (0: never).")
-        .no_effect("the leader that completes a downgrade runs the older upstream etcd"),
+        .no_effect("the leader checks every 4 seconds"),
     opt("snapshot-catchup-entries", Uint64, "5000", Features, "Number of Raft entries kept after a snapshot so that slow followers can catch up. If not set, the newest 256 MiB are also kept."),
     //
     opt("force-new-cluster", Bool, "false", Unsafe, "Force a new single-member cluster from this member's data."),

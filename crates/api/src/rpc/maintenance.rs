@@ -186,6 +186,7 @@ impl Server {
                 self.set_downgrade(context, true, target).await?;
             }
             Ok(DowngradeAction::Cancel) => {
+                self.node.read_index().await?;
                 if self.node.view().membership.downgrade().enabled {
                     self.set_downgrade(context, false, String::new()).await?;
                 }
@@ -219,7 +220,7 @@ impl Server {
             .version()
             .and_then(|text| semver::Version::parse(text).ok());
         let cluster = cluster.ok_or_else(status::no_cluster_version)?;
-        if target.major != cluster.major || Some(target.minor) != cluster.minor.checked_sub(1) {
+        if !is_downgrade_target(&cluster, &target) {
             return Err(status::downgrade_target());
         }
         if view.membership.downgrade().enabled {
@@ -239,6 +240,13 @@ impl Server {
     }
 }
 
+/// Whether `target` is the minor version before the cluster's, and the data can be converted for it.
+fn is_downgrade_target(cluster: &semver::Version, target: &semver::Version) -> bool {
+    target.major == cluster.major
+        && Some(target.minor) == cluster.minor.checked_sub(1)
+        && (target.major, target.minor) >= (3, 5)
+}
+
 /// Formats an alarm like etcd.
 fn alarm_text(alarm: &AlarmMember) -> String {
     let kind = AlarmType::try_from(alarm.alarm);
@@ -247,4 +255,17 @@ fn alarm_text(alarm: &AlarmMember) -> String {
         |kind| kind.as_str_name().to_owned(),
     );
     format!("memberID:{} alarm:{kind}", alarm.member_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_downgrade_target;
+
+    #[test]
+    fn a_downgrade_goes_one_minor_version_down_as_far_as_3_5() {
+        let version = |minor| semver::Version::new(3, minor, 0);
+        let is_valid = |from, to| is_downgrade_target(&version(from), &version(to));
+        assert!(is_valid(7, 6) && is_valid(6, 5));
+        assert!(!is_valid(7, 5) && !is_valid(5, 4) && !is_valid(0, 0));
+    }
 }

@@ -1,5 +1,9 @@
 //! Changes of membership.
 
+use std::time::Duration;
+
+use tokio::time::timeout;
+
 use super::run;
 use etcd_base::pb::etcdserverpb::*;
 
@@ -74,5 +78,31 @@ fn the_members_of_a_cluster_of_one_change_as_in_etcd() {
         // An ID is never used again, not even within the same second.
         let again: MemberAddResponse = world.call(&call("Add"), &add("http://127.0.0.1:1")).await;
         assert_ne!(again.member.unwrap().id, id);
+    });
+}
+
+/// The member cannot know whether the others have enabled a downgrade.
+#[test]
+fn a_member_without_a_quorum_does_not_confirm_that_a_downgrade_is_cancelled() {
+    run(async |world| {
+        let add = MemberAddRequest {
+            peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
+            is_learner: false,
+            promote: false,
+        };
+        let _: MemberAddResponse = world.call("/etcdserverpb.Cluster/MemberAdd", &add).await;
+        let node = &world.running.as_ref().unwrap().handle;
+        let limit = Duration::from_millis(200);
+        while matches!(timeout(limit, node.read_index()).await, Ok(Ok(()))) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let cancel = DowngradeRequest {
+            action: downgrade_request::DowngradeAction::Cancel as i32,
+            version: String::new(),
+        };
+        let path = "/etcdserverpb.Maintenance/Downgrade";
+        let call = world.call_with::<_, DowngradeResponse>(path, &[], &cancel);
+        let code = timeout(limit, call).await.map(|(_, code, _)| code);
+        assert_ne!(code.ok().as_deref(), Some("0"));
     });
 }
