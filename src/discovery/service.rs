@@ -4,6 +4,7 @@
 //! and `members/<id>` holds `name=url,…` of each. The first members to register form the cluster. An unresponsive
 //! service is retried indefinitely.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -40,10 +41,11 @@ pub async fn join(
     };
     let joined = async {
         let client = Client::connect(client_config(service)?).await?;
+        let prefix = key_prefix(&service.token);
         let registry = Registry {
             client,
-            prefix: format!("/_etcd/registry/{}", service.token),
-            own_key: format!("/_etcd/registry/{}/members/{member}", service.token),
+            own_key: format!("{prefix}/members/{member}"),
+            prefix,
             request_timeout: service.request_timeout,
             line: &line,
         };
@@ -66,6 +68,32 @@ pub async fn join(
             Err(DiscoveryError::NotJoined(reason))
         }
     }
+}
+
+/// The prefix of a token's keys. etcd joins it like a path.
+fn key_prefix(token: &str) -> String {
+    let mut segments = vec!["_etcd", "registry"];
+    for segment in token.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => _ = segments.pop(),
+            segment => segments.push(segment),
+        }
+    }
+    format!("/{}", segments.join("/"))
+}
+
+/// Members with the same name would count as one, with an ID that neither of them has.
+fn check_names(members: &[&str]) -> Result<(), Error> {
+    let mut names = BTreeSet::new();
+    for (name, _) in members.iter().filter_map(|member| member.split_once('=')) {
+        if !names.insert(name) {
+            return Err(rejected(&format!(
+                "discovery: found duplicate name {name:?}: give each member a unique --name"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// The reason for giving up.
@@ -142,6 +170,7 @@ impl Registry<'_> {
             if registered.members.len() >= registered.size {
                 let members = registered.members.iter().take(registered.size);
                 let members: Vec<_> = members.map(|(_, _, member)| member.as_str()).collect();
+                check_names(&members)?;
                 return Ok(members.join(","));
             }
             // The watch broke.
@@ -388,6 +417,28 @@ mod tests {
         let rejected = join_as(&service(&endpoint, "two"), 1, "a=http://a:1").await;
         let text = "discovery cluster a=http://a:1,b=http://a:1 has duplicate url";
         assert_eq!(rejected.unwrap_err().to_string(), text);
+        etcd.stop();
+    }
+
+    #[test]
+    fn a_token_is_joined_like_a_path() {
+        for token in ["a/b", "/a/b", "a//b/", "./a/c/../b"] {
+            assert_eq!(key_prefix(token), "/_etcd/registry/a/b");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn members_with_the_same_name_form_no_cluster() {
+        let etcd = TestMember::new().await;
+        let service = service(&etcd.listen().await, "t");
+        etcd.write("/_etcd/registry/t/_config/size", "2").await;
+        etcd.write("/_etcd/registry/t/members/2", "a=http://b:1")
+            .await;
+        let error = join_as(&service, 1, "a=http://a:1").await.unwrap_err();
+        assert!(
+            error.to_string().contains("duplicate name \"a\""),
+            "{error}"
+        );
         etcd.stop();
     }
 }
