@@ -249,7 +249,11 @@ impl Listed {
 
 /// For people: the records found, which one is this member, and why the others are not. The error says the same, and
 /// why the member would not start.
-pub(super) async fn explain(resolver: &Resolver, query: Query<'_>) -> Result<String, String> {
+pub(super) async fn explain(
+    resolver: &Resolver,
+    query: Query<'_>,
+    is_joining: bool,
+) -> Result<String, String> {
     let lists = look_up(resolver, query).await;
     let mut text = String::new();
     for list in &lists {
@@ -266,8 +270,17 @@ pub(super) async fn explain(resolver: &Resolver, query: Query<'_>) -> Result<Str
         }
     }
     let (members, errors) = combined(&lists, query.name);
-    match with_own(&members, errors, query.name) {
-        Ok(_) => {
+    let checked = with_own(&members, errors, query.name).and_then(|cluster| {
+        let (listed, advertised) = (cluster.urls_of(query.name)?.len(), query.advertised.len());
+        if listed != advertised && !is_joining {
+            return Err(format!(
+                "the numbers of this member's records ({listed}) and peer URLs ({advertised}) differ"
+            ));
+        }
+        cluster.check_duplicates()
+    });
+    match checked {
+        Ok(()) => {
             let _ = writeln!(text, "initial cluster: {}", members.join(","));
             Ok(text)
         }
@@ -401,7 +414,7 @@ mod tests {
     async fn a_check_explains_every_record() {
         let asked = SignalRequest::by("http://10.0.0.1:2380").await;
         let server = asked.server;
-        let report = explain(&asked.resolver, asked.query("ex.test", "")).await;
+        let report = explain(&asked.resolver, asked.query("ex.test", ""), false).await;
         let expected = format!(
             "_etcd-server-ssl._tcp.ex.test
   error querying DNS SRV records for _etcd-server-ssl lookup _etcd-server-ssl._tcp.ex.test on {server}: no such host
@@ -414,7 +427,7 @@ initial cluster: n1=http://m1.ex.test:2380,0=http://m2.ex.test:2380
         );
         assert_eq!(report, Ok(expected));
         let asked = SignalRequest::by("http://10.0.0.9:2380").await;
-        let report = explain(&asked.resolver, asked.query("ex.test", "")).await;
+        let report = explain(&asked.resolver, asked.query("ex.test", ""), false).await;
         let report = report.unwrap_err();
         assert!(
             report.contains("\nerror: cannot find local etcd member \"n1\""),
@@ -424,5 +437,14 @@ initial cluster: n1=http://m1.ex.test:2380,0=http://m2.ex.test:2380
             report.contains("this member advertises http://10.0.0.9:2380"),
             "{report}"
         );
+    }
+
+    #[tokio::test]
+    async fn a_check_requires_a_record_for_each_url_of_an_initial_member() {
+        let asked = SignalRequest::by("http://10.0.0.1:2380,http://10.0.0.9:2380").await;
+        let query = asked.query("ex.test", "");
+        let report = explain(&asked.resolver, query, false).await.unwrap_err();
+        assert!(report.contains("records (1) and peer URLs (2)"), "{report}");
+        explain(&asked.resolver, query, true).await.unwrap();
     }
 }
