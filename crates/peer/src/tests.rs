@@ -674,3 +674,15 @@ async fn no_metrics_are_left_of_a_removed_member() {
     one.peers.set_members(&membership(&both, &[0x7e57]));
     assert_eq!(count(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_suit_a_member_with_a_shorter_timeout() {
+    let one = Node::on(0, 1, Duration::from_secs(60)).await;
+    one.peers.add_remote(MemberId(2), "http://127.0.0.1:1");
+    let remote = one.peers.remote(MemberId(2)).unwrap();
+    let mut body = Writer::begin(remote, StreamKind::Message);
+    for _ in 0..3 {
+        let frame = tokio::time::timeout(Duration::from_secs(5), body.frame()).await;
+        assert!(matches!(frame, Ok(Some(Ok(_)))));
+    }
+}

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http_body::{Body, Frame};
@@ -18,6 +19,8 @@ use etcd_core::raft::eraftpb::Message;
 
 /// Maximum number of queued messages, as in etcd.
 const WAITING_MAX: usize = 4096;
+/// The shortest read timeout that the other member can have. Its settings may differ from this member's.
+const READ_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// Target size of the frames passed to the connection.
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -49,7 +52,8 @@ impl Writer {
             "established TCP streaming connection with remote peer"
         );
         // Three attempts before the other side gives up.
-        let mut heartbeats = interval(remote.local.settings.http.pause_max / 3);
+        let pause_max = remote.local.settings.http.pause_max;
+        let mut heartbeats = interval(pause_max.min(READ_TIMEOUT_MIN) / 3);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             remote,
