@@ -40,6 +40,7 @@ pub(super) struct Remote {
     messages: Outlet,
     posts: Sender,
     drops: RateLimit<()>,
+    pub(super) rejections: RateLimit<()>,
     pub(super) sent_bytes: Arc<Counter>,
     pub(super) sent_failures: Arc<Counter>,
     pub(super) received_bytes: Arc<Counter>,
@@ -87,6 +88,7 @@ impl Remote {
             messages: Outlet::default(),
             posts,
             drops: RateLimit::default(),
+            rejections: RateLimit::default(),
             sent_bytes: metrics.peer_sent_bytes.with(&label),
             sent_failures: metrics.peer_sent_failures.with(&label),
             received_bytes: metrics.peer_received_bytes.with(&label),
@@ -187,6 +189,20 @@ impl Remote {
         }
     }
 
+    /// Nothing else names the cause on this side: probes succeed, and a member of another cluster sends no requests.
+    fn log_rejected(&self, cause: &str, error: &PeerError) {
+        if let Some(suppressed) = self.rejections.allow((), Instant::now()) {
+            tracing::warn!(
+                "remote-peer-id" = %self.id,
+                "local-member-id" = %self.local.settings.member_id,
+                "local-member-cluster-id" = %self.local.settings.cluster_id,
+                %error,
+                suppressed,
+                "request sent was ignored by remote peer due to {cause}"
+            );
+        }
+    }
+
     /// Reports a lost message.
     pub(super) fn lost(&self) {
         self.sent_failures.inc();
@@ -231,6 +247,10 @@ impl Remote {
     pub(super) fn failed(&self, url: &Url, failure: &PeerError) {
         match failure {
             PeerError::Removed => self.local.receiver.removed(),
+            PeerError::OtherCluster => self.log_rejected("cluster ID mismatch", failure),
+            PeerError::IncompatibleVersion => {
+                self.log_rejected("server version incompatibility", failure)
+            }
             PeerError::OtherData { has_leader } => {
                 *self.data.lock() = Data::Other;
                 if *has_leader {

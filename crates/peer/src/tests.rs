@@ -686,3 +686,13 @@ async fn heartbeats_suit_a_member_with_a_shorter_timeout() {
         assert!(matches!(frame, Ok(Some(Ok(_)))));
     }
 }
+
+#[tokio::test]
+async fn a_rejection_by_another_cluster_is_logged() {
+    let one = Node::start(1).await;
+    one.peers.add_remote(MemberId(2), "http://127.0.0.1:1");
+    let remote = one.peers.remote(MemberId(2)).unwrap();
+    let before = Instant::now();
+    remote.failed(&remote.url(), &handshake::PeerError::OtherCluster);
+    assert_eq!(remote.rejections.allow((), before), None);
+}
