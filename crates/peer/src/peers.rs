@@ -97,24 +97,20 @@ impl Peers {
                 }
             }
         }
-        let keep = |remote: &Remote, stays: bool| {
+        let keep = |remote: &Remote, is_replaced: bool| {
+            let is_removed = membership.is_removed(remote.id);
+            let stays = !is_removed && !is_replaced;
             if !stays {
                 remote.close();
             }
-            stays
-        };
-        let is_removed = |id| membership.is_removed(id);
-        let members = &mut remotes.members;
-        members.retain(|id, remote| {
-            let stays = keep(remote, !is_removed(*id));
-            if !stays {
+            if is_removed {
                 remote.forget();
             }
             stays
-        });
-        let is_known = |id| membership.member(id).is_some() || is_removed(id);
+        };
+        remotes.members.retain(|_, remote| keep(remote, false));
         let foreign_members = &mut remotes.foreign_members;
-        foreign_members.retain(|stranger| keep(stranger, !is_known(stranger.id)));
+        foreign_members.retain(|it| keep(it, membership.member(it.id).is_some()));
     }
 
     /// Sends messages without blocking. Messages that do not fit into a queue are dropped and reported.
@@ -281,7 +277,9 @@ impl Peers {
             return;
         }
         if remotes.foreign_members.len() == FOREIGN_MEMBERS_MAX {
-            remotes.foreign_members.remove(0).close();
+            let oldest = remotes.foreign_members.remove(0);
+            oldest.close();
+            oldest.forget();
         }
         tracing::info!("remote-peer-id" = %id, "added new remote peer");
         let stranger = respond(self.local().clone(), id, urls);

@@ -673,6 +673,15 @@ async fn no_metrics_are_left_of_a_removed_member() {
     assert!(count() > 5);
     one.peers.set_members(&membership(&both, &[0x7e57]));
     assert_eq!(count(), 0);
+
+    // A member that lags may learn of its addition and its removal at once.
+    let lagging = Node::start(1).await;
+    lagging
+        .peers
+        .add_remote(MemberId(0x7e57), "http://127.0.0.1:1");
+    assert!(count() > 5);
+    lagging.peers.set_members(&membership(&both, &[0x7e57]));
+    assert_eq!(count(), 0);
 }
 
 #[tokio::test(start_paused = true)]
