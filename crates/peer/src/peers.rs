@@ -1,4 +1,8 @@
 //! The other members, and the messages for them.
+//!
+//! Each ID has at most one `Remote`. A member gets streams and probes. A sender that is not in the membership only gets
+//! responses by POST, since it may be a leader that this member has yet to learn about. A member is dropped only when it is
+//! known to be removed, and after [`Peers::stop`] nothing is added.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,8 @@
 //! Streams opened by this member to receive messages.
+//!
+//! One task per member and kind of stream dials, reads until the stream ends, and dials again. Decoder state lasts for one connection,
+//! and raft repeats what was lost with it. Messages are passed on as they arrive, except for appends after a gap, which wait for
+//! up to `GAP_MAX`.
 
 use std::sync::Arc;
 use std::time::Duration;

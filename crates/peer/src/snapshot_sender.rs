@@ -1,4 +1,7 @@
 //! Sends snapshots: a message followed by a database.
+//!
+//! The response comes only after the import, so a transfer has no deadline: it fails when neither the bytes sent nor the progress in the
+//! member's probe responses grow. Raft learns the outcome exactly once, even if the task is cancelled.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Whether a member is reachable, since when, and in which directions. Strict reconfiguration checks depend on it.
+//!
+//! Any new stream or delivered message makes it active. A failure makes it inactive only while this member has no stream of its own
+//! to it. Each direction is judged by the streams opened in it, because a firewall may block only one.
 
 use std::fmt::Display;
 use std::sync::Arc;

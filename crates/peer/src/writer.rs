@@ -1,4 +1,7 @@
 //! Streams opened by other members, on which this one sends messages.
+//!
+//! A stream is a response body that drains a queue as fast as the connection takes it, and sends heartbeats while idle. Only the newest
+//! stream of each kind gets messages. Those still queued when a stream ends are reported as lost.
 
 use std::convert::Infallible;
 use std::pin::Pin;

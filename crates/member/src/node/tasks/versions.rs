@@ -1,6 +1,9 @@
 //! The cluster version: the leader keeps it at the lowest version of all members, or at the target of a downgrade in
 //! progress.
 //!
+//! A leader decides only once it has applied the entries of earlier leaders, and its proposals are bound to its term. Without a
+//! response from every member, it changes nothing but a missing version.
+//!
 //! A member can be told to report an older version than its own, to allow a rollback to that version of upstream etcd. Only
 //! then can this server lead at the end of a downgrade.
 
