@@ -4,7 +4,6 @@
 //! the server.
 
 use std::convert::Infallible;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ use http_body_util::StreamBody;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use sha1::{Digest, Sha1};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
@@ -111,17 +110,16 @@ fn has_word(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
 type Socket<S> = WebSocketStream<S>;
 
 /// Runs a session. Without a call, its path is unknown.
-pub(super) async fn run<S>(calls: &Calls, call: Option<Call>, io: S)
+pub(super) async fn run<S>(calls: &Calls, call: Option<Call>, mut io: S)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let config = configuration(calls.text_bytes_max);
-    let socket = WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await;
+    let socket = WebSocketStream::from_raw_socket(&mut io, Role::Server, Some(config)).await;
     let (mut responses, requests) = socket.split();
     let (sender, receiver) = mpsc::channel(1);
-    let mut receiving = pin!(receive(requests, sender));
     let reason = tokio::select! {
-        reason = receiving.as_mut() => match reason {
+        reason = receive(requests, sender) => match reason {
             None => return,
             reason => reason,
         },
@@ -130,9 +128,17 @@ where
             Ok(()) => None,
         },
     };
-    if responses.send(Message::Close(reason)).await.is_ok() {
-        let _ = tokio::time::timeout(CLOSE_MAX, receiving).await;
+    if responses.send(Message::Close(reason)).await.is_err() {
+        return;
     }
+    drop(responses);
+    // Unread input would reset the connection, and the client could lose the reason. It is not parsed, because it may
+    // begin within a message that is too large.
+    let discard_input = async {
+        io.shutdown().await?;
+        tokio::io::copy(&mut io, &mut tokio::io::sink()).await
+    };
+    let _ = tokio::time::timeout(CLOSE_MAX, discard_input).await;
 }
 
 pub(super) fn configuration(message_bytes_max: usize) -> WebSocketConfig {
@@ -215,4 +221,42 @@ where
 
 fn message(line: Vec<u8>) -> Result<Message, Error> {
     Ok(Message::Text(Bytes::from(line).try_into()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::json_api::call_limits::CallLimits;
+    use etcd_accounting::Connection;
+
+    #[tokio::test]
+    async fn a_message_that_is_too_large_closes_its_session_with_the_reason() {
+        let calls = Calls {
+            call: Box::new(|_, _, _| unreachable!("no request is complete")),
+            limits: CallLimits::new(1),
+            text_bytes_max: 100,
+        };
+        let call = Call {
+            method: &schema::METHODS[0],
+            connection: Connection::default(),
+            common_name: None,
+            metadata: HeaderMap::new(),
+            deadline: None,
+            reads_all: false,
+        };
+        let (near, far) = tokio::io::duplex(1024);
+        let client = async move {
+            let mut socket = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+            socket
+                .send(Message::text(" ".repeat(100_000)))
+                .await
+                .unwrap();
+            socket.next().await.unwrap().unwrap()
+        };
+        let ((), last) = tokio::join!(run(&calls, Some(call), far), client);
+        let Message::Close(Some(reason)) = last else {
+            panic!("{last:?}");
+        };
+        assert_eq!(reason.code, CloseCode::Size);
+    }
 }
