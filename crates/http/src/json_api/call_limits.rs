@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 type ClientAddress = Option<IpAddr>;
 
 pub(super) struct CallLimits {
+    /// 0 and `u32::MAX`: no limit.
     calls_max: usize,
     clients: Mutex<HashMap<ClientAddress, Arc<Semaphore>>>,
 }
@@ -34,7 +35,7 @@ impl CallLimits {
 
     /// Waits until the client has a permit.
     pub(super) async fn take(self: &Arc<Self>, client: ClientAddress) -> CallPermit {
-        if self.calls_max == u32::MAX as usize {
+        if [0, u32::MAX as usize].contains(&self.calls_max) {
             return CallPermit { taken: None };
         }
         let limits = {
@@ -72,6 +73,11 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn zero_is_no_limit() {
+        assert!(CallLimits::new(0).take(None).now_or_never().is_some());
+    }
 
     #[test]
     fn call_permits_are_shared_per_client_address() {

@@ -57,11 +57,11 @@ impl RemoteEnd {
 
 #[derive(Clone, Debug)]
 pub struct Http2Settings {
-    /// Maximum number of concurrent streams per connection.
+    /// Maximum number of concurrent streams per connection; 0: no limit.
     pub concurrent_streams_max: u32,
     /// Inactivity after which a client is pinged.
     pub keepalive_interval: Option<Duration>,
-    /// Timeout for the acknowledgement of a ping.
+    /// Timeout for the acknowledgement of a ping; zero disables pings.
     pub keepalive_timeout: Duration,
     /// Request bytes a stream may send ahead of its handler.
     pub stream_window_bytes: u32,
@@ -108,10 +108,13 @@ impl Http2Settings {
             .max_header_list_size(HEADER_LIST_BYTES_MAX)
             // gRPC clients ignore it.
             .auto_date_header(false)
-            .keep_alive_interval(self.keepalive_interval)
+            .keep_alive_interval(
+                self.keepalive_interval
+                    .filter(|_| !self.keepalive_timeout.is_zero()),
+            )
             .keep_alive_timeout(self.keepalive_timeout);
         match self.concurrent_streams_max {
-            u32::MAX => builder.max_concurrent_streams(None),
+            0 | u32::MAX => builder.max_concurrent_streams(None),
             max => builder.max_concurrent_streams(max),
         };
         builder
@@ -270,6 +273,15 @@ mod tests {
     /// Sends all frames before the server reads the first, followed by a call. Returns an error if the server closed
     /// the connection.
     async fn call_behind(frames: impl IntoIterator<Item = Vec<u8>>) -> Result<(), String> {
+        call_with(Http2Settings::default(), frames, Duration::ZERO).await
+    }
+
+    /// Like [`call_behind`]. The response takes `delay`.
+    async fn call_with(
+        settings: Http2Settings,
+        frames: impl IntoIterator<Item = Vec<u8>>,
+        delay: Duration,
+    ) -> Result<(), String> {
         const LAST: u32 = 1_000_001;
         let (mut near, far) = tokio::io::duplex(16 << 20);
         let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
@@ -278,13 +290,14 @@ mod tests {
         sent.extend(frame(HEADERS, END_HEADERS | END_STREAM, LAST, CALL));
         near.write_all(&sent).await.unwrap();
         tokio::spawn(async move {
-            let response = |request: Request<Incoming>| async move {
+            let response = move |request: Request<Incoming>| async move {
                 if request.uri().path() != "/" {
                     std::future::pending::<()>().await;
                 }
+                tokio::time::sleep(delay).await;
                 Response::new(Empty::<Bytes>::new())
             };
-            let (settings, shutdown) = (Http2Settings::default(), Shutdown::default());
+            let shutdown = Shutdown::default();
             run_http2(far, &settings, &shutdown, &RemoteEnd::default(), response).await;
         });
         loop {
@@ -296,10 +309,23 @@ mod tests {
             near.read_exact(&mut payload).await.unwrap();
             match (kind, stream) {
                 (HEADERS, LAST) => return Ok(()),
+                (RESET, LAST) => return Err("reset".to_owned()),
                 (GO_AWAY, _) => return Err(String::from_utf8_lossy(&payload[8..]).into_owned()),
                 _ => {}
             }
         }
+    }
+
+    #[tokio::test]
+    async fn zero_disables_the_stream_limit_and_pings() {
+        let settings = Http2Settings {
+            concurrent_streams_max: 0,
+            keepalive_interval: Some(Duration::from_millis(1)),
+            keepalive_timeout: Duration::ZERO,
+            ..Http2Settings::default()
+        };
+        let delay = Duration::from_millis(100);
+        assert_eq!(call_with(settings, Vec::new(), delay).await, Ok(()));
     }
 
     #[test]
