@@ -81,27 +81,28 @@ impl<B: Body<Data = Bytes> + Unpin> Requests<B> {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, Status>>> {
-        loop {
-            let message = self.take().transpose();
-            if let Some(Err(_)) = message {
-                self.text.clear();
-                self.seen = 0;
-                self.is_over = true;
-            }
-            if message.is_some() || self.is_over {
-                return Poll::Ready(message);
+        let failure = loop {
+            match self.take() {
+                Ok(None) if !self.is_over => {}
+                Ok(message) => return Poll::Ready(message.map(Ok)),
+                Err(status) => break status,
             }
             match ready!(poll_data(&mut self.body, cx)) {
-                Some(data) => self.text.extend_from_slice(&data),
+                Some(Ok(data)) => self.text.extend_from_slice(&data),
+                Some(Err(status)) => break status,
                 None => self.is_over = true,
             }
-        }
+        };
+        self.text.clear();
+        self.seen = 0;
+        self.is_over = true;
+        Poll::Ready(Some(Err(failure)))
     }
 
     /// Receives and discards everything else, so that the client sees the response.
     pub(super) async fn discard(mut self) {
         self.text = BytesMut::new();
-        while poll_fn(|cx| poll_data(&mut self.body, cx)).await.is_some() {}
+        while let Some(Ok(_)) = poll_fn(|cx| poll_data(&mut self.body, cx)).await {}
     }
 
     /// Translates the next object if it is complete.
@@ -167,19 +168,39 @@ where
     StreamBody::new(messages.map(|message| Ok(Frame::data(message)))).boxed_unsync()
 }
 
-/// The next piece of a body; `None` at its end, also if the connection is broken.
+/// The next piece of a body; `None` at its end. One that is cut off must not pass for an empty request.
 fn poll_data<B: Body<Data = Bytes> + Unpin>(
     body: &mut B,
     cx: &mut Context<'_>,
-) -> Poll<Option<Bytes>> {
+) -> Poll<Option<Result<Bytes, Status>>> {
     loop {
         match ready!(Pin::new(&mut *body).poll_frame(cx)) {
             Some(Ok(frame)) => {
                 if let Ok(data) = frame.into_data() {
-                    return Poll::Ready(Some(data));
+                    return Poll::Ready(Some(Ok(data)));
                 }
             }
-            Some(Err(_)) | None => return Poll::Ready(None),
+            Some(Err(_)) => {
+                return Poll::Ready(Some(Err(Status::invalid_argument("unexpected EOF"))));
+            }
+            None => return Poll::Ready(None),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use etcd_base::pb::schema::METHODS;
+
+    #[test]
+    fn a_body_that_is_cut_off_is_not_an_empty_request() {
+        let body = StreamBody::new(stream::iter([Err::<Frame<Bytes>, _>("reset")]));
+        let mut requests = Requests::new(body, METHODS[0].request, 100);
+        let first = requests.next().now_or_never().unwrap().unwrap();
+        assert_eq!(first.unwrap_err().message(), "unexpected EOF");
+        assert!(requests.next().now_or_never().unwrap().is_none());
     }
 }
