@@ -58,7 +58,8 @@ fn explain(text: &str, error: &serde_json::Error) -> String {
     let last = read.last().map(|(_, last)| last);
     let wanted = match (error.classify(), what) {
         (Category::Eof, _) => return "unexpected EOF".to_owned(),
-        (Category::Data, _) if what.starts_with("proto: ") => return what.to_owned(),
+        // The only error about data that serde reports itself; all others come from `wrong`.
+        (Category::Data, _) if !what.starts_with("invalid type") => return what.to_owned(),
         (Category::Data, _) => {
             let (before, token) = wrong_token(text, read_bytes);
             let place = place(before);
@@ -314,7 +315,8 @@ fn integer<T: TryFrom<i128>>(value: &str) -> Option<T> {
     let (digits, exponent) = text.split_once(['e', 'E']).unwrap_or((&text, "0"));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let digits: i128 = [whole, fraction].concat().parse().ok()?;
-    let exponent = exponent.parse::<i64>().ok()? - fraction.len() as i64;
+    let exponent: i64 = exponent.parse().ok()?;
+    let exponent = exponent.saturating_sub(fraction.len() as i64);
     if digits == 0 {
         return T::try_from(0).ok();
     }
@@ -327,7 +329,8 @@ fn integer<T: TryFrom<i128>>(value: &str) -> Option<T> {
     T::try_from(value).ok()
 }
 
-/// Appends length and content of Base64 text, in either alphabet, with all of its padding or none.
+/// Appends length and content of Base64 text, in either alphabet, with all of its padding or none. As in Go, line
+/// breaks are ignored, except that they count for the length, which decides whether there must be padding.
 fn decode_base64(text: &str, out: &mut Vec<u8>) -> Option<()> {
     const fn engine(alphabet: &Alphabet) -> GeneralPurpose {
         let config = GeneralPurposeConfig::new()
@@ -336,7 +339,15 @@ fn decode_base64(text: &str, out: &mut Vec<u8>) -> Option<()> {
         GeneralPurpose::new(alphabet, config)
     }
     static ENGINES: [GeneralPurpose; 2] = [engine(&STANDARD), engine(&URL_SAFE)];
-    if text.ends_with('=') && !text.len().is_multiple_of(4) {
+    let is_padded = text.len().is_multiple_of(4);
+    let unwrapped;
+    let text = if text.contains('\n') || text.contains('\r') {
+        unwrapped = text.replace(['\r', '\n'], "");
+        unwrapped.as_str()
+    } else {
+        text
+    };
+    if (is_padded && !text.len().is_multiple_of(4)) || (!is_padded && text.ends_with('=')) {
         return None;
     }
     let length = text.trim_end_matches('=').len() * 3 / 4;
@@ -373,6 +384,7 @@ mod tests {
             ("1e30", None),
             ("1e-1", None),
             ("1e999999999999", None),
+            ("1.0e-9223372036854775808", None),
             ("1.5", None),
             ("", None),
             (" 1", None),
@@ -384,6 +396,21 @@ mod tests {
             ("true", None),
         ] {
             assert_eq!(integer(&format!("\"{text}\"")), value, "{text}");
+        }
+    }
+
+    /// The right column is what etcd 3.7.1 makes of it.
+    #[test]
+    fn base64_may_have_line_breaks() {
+        for (text, expected) in [
+            ("Zm9v\n", Some("\x03foo")),
+            ("Zm9v\r\nYg==\r\n", Some("\x04foob")),
+            ("Zm8\n", None),
+            ("Zm8=\n", None),
+        ] {
+            let mut out = Vec::new();
+            let decoded = decode_base64(text, &mut out).map(|()| out.as_slice());
+            assert_eq!(decoded, expected.map(str::as_bytes), "{text:?}");
         }
     }
 
