@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use flate2::read::GzDecoder;
+use flate2::read::MultiGzDecoder;
 use futures_util::FutureExt;
 use http_body::Body;
 use prost::{DecodeError, Message};
@@ -161,7 +161,7 @@ where
     fn decompress(&self, message: &[u8]) -> Result<Bytes, Status> {
         let mut plain = Vec::new();
         let limit = self.bytes_max as u64 + 1;
-        GzDecoder::new(message)
+        MultiGzDecoder::new(message)
             .take(limit)
             .read_to_end(&mut plain)
             .map_err(|error| {
@@ -295,6 +295,22 @@ mod tests {
             text,
             format!("{prefix}proto: cannot parse invalid wire-format data")
         );
+    }
+
+    #[test]
+    fn all_gzip_members_of_a_message_are_read() {
+        let mut packed = Vec::new();
+        // The key, and then the value.
+        for part in put(1).encode_to_vec().chunks(3) {
+            flate2::read::GzEncoder::new(part, flate2::Compression::default())
+                .read_to_end(&mut packed)
+                .unwrap();
+        }
+        let read = messages(&framed(1, &packed), 50, true)
+            .next::<PutRequest>()
+            .now_or_never()
+            .unwrap();
+        assert_eq!(read.unwrap().unwrap(), put(1));
     }
 
     #[test]
