@@ -1,4 +1,8 @@
 //! Counters per user and connection, over a sliding window and in bounded memory.
+//!
+//! Counters only grow: the window is their difference to the totals saved when its oldest interval began. When a table is full, a
+//! new client is counted by its host, and then with all others, so no count is lost. An account stays while a call or a lease refers
+//! to it.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,7 @@
 //! The memory of waiting requests that has already arrived. Flow control cannot hold it back, so it has a limit of its own.
+//!
+//! Each share is in three sums until it is dropped: the member's, its connection's and its account's. A connection may hold a multiple
+//! of what is still free, so the largest holder is rejected first. Its minimum is granted even if the backlog is full.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -1,4 +1,9 @@
 //! The memory budget for requests, responses and watch buffers.
+//!
+//! [`Budget`] decides who gets memory and who loses it. This module adds the lock, the wake-ups and the signs of progress.
+//! * Every change is followed by a round of grants under the same lock, so no waiter is forgotten.
+//! * A [`Reservation`] owns its share, waiting or granted, and releases it when it is dropped.
+//! * Reclaimers run and released owners are dropped without the lock, because both can release further shares.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

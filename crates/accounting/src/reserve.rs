@@ -1,4 +1,9 @@
 //! How a call reserves memory for its request, its response and its events.
+//!
+//! A call that cannot get its share waits, and what it already holds counts as backlog. It is rejected if its connection has too much
+//! backlog, or has not been served for [`MEMORY_TIMEOUT`]; watch events are never rejected. Two rules prevent deadlocks:
+//! * The large writes of a connection enter the budget's queue and the write order in the same sequence.
+//! * A call moves its request out of the budget before it waits for the memory of its response.
 
 use std::sync::Arc;
 use std::time::Duration;

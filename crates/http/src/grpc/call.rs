@@ -1,4 +1,7 @@
 //! Runs a call: reads the request, runs its handler, sends the response, counts.
+//!
+//! A call is counted exactly once, as cancelled if it is dropped before its status is known. A large unary request is only received
+//! once the memory budget has admitted its announced length, and keeps that share until its handler returns.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;

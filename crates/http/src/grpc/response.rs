@@ -1,4 +1,7 @@
 //! Responses: one message or a stream of messages, followed by a status.
+//!
+//! The transport pulls: a body produces data only when hyper polls it, so flow control holds back the source. The status is the last
+//! frame, behind all data that was already written. A message whose pieces fail stays incomplete, and the status says why.
 
 use std::convert::Infallible;
 use std::io::Write;

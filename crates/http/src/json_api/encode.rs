@@ -1,4 +1,4 @@
-//! Translates encoded messages to JSON, field by field, so that a response of any size needs little memory.
+//! Translates encoded messages to JSON, field by field, so that a long list needs little memory.
 //!
 //! The messages come from this member's own services, which encode fields in the order of their numbers and the elements
 //! of a list one after the other. The text has the names of the `.proto` files, 64-bit integers as strings, bytes in

@@ -1,4 +1,7 @@
 //! Turns the JSON objects of a request body into gRPC messages.
+//!
+//! A scanner that tracks only brackets and strings finds the end of each object, and sees every byte once. The decoder then gets the
+//! whole object. Its length is limited while it arrives, and the first error ends the requests.
 
 use std::convert::Infallible;
 use std::future::poll_fn;

@@ -1,4 +1,7 @@
 //! Turns the response of a call to JSON while it is sent.
+//!
+//! Messages are translated one top-level field at a time, and more data is only pulled while no piece of text is ready. A field is
+//! buffered whole, such as a key-value pair of a range or one response of a transaction.
 
 use std::future::poll_fn;
 use std::pin::Pin;

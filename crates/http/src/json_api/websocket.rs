@@ -2,6 +2,9 @@
 //!
 //! A session runs in the task of its connection, after the upgrade from HTTP. It therefore counts as a connection and ends with
 //! the server.
+//!
+//! A session is one call. Requests are received while responses are sent, and the end of either ends both. When the server closes,
+//! it sends a close frame and discards input until the client disconnects, for at most [`CLOSE_MAX`].
 
 use std::convert::Infallible;
 use std::sync::Arc;

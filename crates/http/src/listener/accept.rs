@@ -1,4 +1,8 @@
 //! Accepts connections up to a limit until the server stops.
+//!
+//! A connection holds a slot of its [`Audience`] from before its first byte until its task ends. Without a free slot, the listener
+//! keeps one accepted connection waiting and leaves the others in the kernel's queue. Protocol detection and the TLS handshake run in
+//! the connection's task, so a silent client never blocks the listener.
 
 use std::io;
 use std::path::Path;

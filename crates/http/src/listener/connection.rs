@@ -1,4 +1,7 @@
 //! Runs HTTP/2 on an accepted connection.
+//!
+//! Input passes through `YieldingIo`, which reads in turns, and `AnyAuthority`; `Resets` watches the output. Each call runs in a task
+//! of its own. When the server stops or drains, the connection sends GOAWAY and finishes the calls that it has.
 
 use std::convert::Infallible;
 use std::future::poll_fn;

@@ -1,4 +1,7 @@
 //! Stops listeners and connections.
+//!
+//! First listeners close and connections finish their current work; after a grace period, the rest are dropped. A drain is the first
+//! step for connections alone, and can be undone: its token is a child of the one for stopping, and is replaced afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
