@@ -112,9 +112,9 @@ fn the_list_of_proxies_has_the_clusters_header_even_while_it_is_down() {
     };
     let expected = cluster_id(&member.endpoint);
     assert!(expected.is_some());
-    // Waits until the proxy is connected.
-    call(&proxy.address, "kv/range", "", r#"{"key":"YQ=="}"#);
-    assert_eq!(cluster_id(&proxy.address), expected);
+    // The proxy does not wait for a slow member.
+    let first = wait_for("header", || cluster_id(&proxy.address));
+    assert_eq!(Some(first), expected);
     member.kill();
     assert_eq!(cluster_id(&proxy.address), expected);
 }
@@ -177,10 +177,10 @@ fn watchers_behind_a_proxy_share_a_watch_and_miss_nothing() {
         let event = watcher.next().expect("an event");
         assert!(event.contains("\"value\":\"MQ==\""), "{event}");
     }
-    assert_eq!(
-        metric(&member.endpoint, "etcd_debugging_mvcc_watcher_total "),
-        "1"
-    );
+    // The member updates the gauge after it has sent the events, so it may still count a probe.
+    wait_for("single watch", || {
+        (metric(&member.endpoint, "etcd_debugging_mvcc_watcher_total ") == "1").then_some(())
+    });
     let mut early = watch(address, r#"{"key":"YQ==","start_revision":"2"}"#);
     let mut past = String::new();
     while !past.contains("\"value\":\"MQ==\"") {
@@ -190,13 +190,18 @@ fn watchers_behind_a_proxy_share_a_watch_and_miss_nothing() {
     // The watch resumes at the next revision, and no event is repeated.
     member.kill();
     member.restart();
+    // A write is not retried if it finds the broken connection. The health check gives up after a second.
+    wait_for("healthy proxy", || {
+        let request = "GET /proxy/health HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
+        let (_, health) = exchange(address, request);
+        health.contains(r#""health":"true""#).then_some(())
+    });
     put("Mg==");
     for watcher in &mut watchers {
         let event = watcher.next().expect("an event");
         assert!(event.contains("\"value\":\"Mg==\""), "{event}");
         assert_eq!(event.matches("\"kv\"").count(), 1, "{event}");
     }
-    assert!(get(address, "/proxy/health").contains(r#""health":"true""#));
     assert!(get(address, "/metrics").contains("etcd_debugging_mvcc_watcher_total"));
     assert!(get(address, "/version").contains("etcdserver"));
 }
@@ -319,11 +324,9 @@ fn shared_watches_prefer_a_member_with_a_leader_but_need_none() {
         &["--heartbeat-interval=50", "--election-timeout=500"],
     );
     minority.truncate(1);
-    let deadline = std::time::Instant::now() + connection::TIMEOUT;
-    while metric(&minority[0].endpoint, "etcd_server_has_leader ") != "0" {
-        assert!(std::time::Instant::now() < deadline, "the leader stays");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_for("loss of the leader", || {
+        (metric(&minority[0].endpoint, "etcd_server_has_leader ") == "0").then_some(())
+    });
     let alone = start("grpc-proxy", &minority[0].endpoint, &[]);
     assert!(watch(&alone.address, r#"{"key":"YQ=="}"#).any(|line| line.contains("created")));
 
@@ -333,6 +336,12 @@ fn shared_watches_prefer_a_member_with_a_leader_but_need_none() {
     call(&majority.endpoint, "kv/put", "", r#"{"key":"YQ=="}"#);
     for _ in 0..4 {
         let proxy = start("grpc-proxy", &endpoints, &[]);
+        // The proxy can only prefer a member to which it is connected.
+        wait_for("connection to the majority", || {
+            let read = r#"{"key":"YQ==","serializable":true}"#;
+            let (_, found) = call(&proxy.address, "kv/range", "", read);
+            found.contains("kvs").then_some(())
+        });
         let mut lines = watch(&proxy.address, r#"{"key":"YQ==","start_revision":"2"}"#);
         assert!(lines.any(|line| line.contains("events")));
     }
