@@ -241,6 +241,18 @@ fn users_and_codes_pass_through_a_proxy() {
 }
 
 #[test]
+fn limits_of_zero_and_an_empty_metrics_host_work_as_in_etcd() {
+    let member = Member::start(&[]);
+    let port = free_port();
+    let metrics = format!("--metrics-addr=http://:{port}");
+    let flags = ["--max-send-bytes=0", "--max-recv-bytes=0", metrics.as_str()];
+    let proxy = start("grpc-proxy", &member.endpoint, &flags);
+    let (status, body) = call(&proxy.address, "kv/put", "", r#"{"key":"YQ=="}"#);
+    assert_eq!(status, "HTTP/1.1 200 OK", "{body}");
+    assert!(get(&format!("127.0.0.1:{port}"), "/version").contains("etcdserver"));
+}
+
+#[test]
 fn a_namespace_hides_the_inspection_service() {
     let member = Member::start(&[]);
     for (flags, status) in [

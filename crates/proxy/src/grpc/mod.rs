@@ -87,12 +87,16 @@ async fn run(flags: &Flags) -> Result<Infallible, String> {
     let endpoints = endpoints(flags).await?;
     let client = connect(flags, endpoints.clone()).await?;
     let namespace = settings::namespace(flags);
-    let limit = |name| usize::try_from(flags.int(name)).unwrap_or(usize::MAX);
+    // As in etcd, a limit that is not positive stands for the client library's.
+    let limit = |name, default| match usize::try_from(flags.int(name)) {
+        Ok(0) | Err(_) => default,
+        Ok(bytes) => bytes,
+    };
     let upstream = Arc::new(Upstream {
         client: client.clone(),
         streams: Pool::new(client.clone()),
-        send_bytes_max: limit("max-send-bytes"),
-        receive_bytes_max: limit("max-recv-bytes"),
+        send_bytes_max: limit("max-send-bytes", ClientConfig::REQUEST_BYTES_MAX),
+        receive_bytes_max: limit("max-recv-bytes", ClientConfig::RESPONSE_BYTES_MAX),
     });
     let notes = flags.bytes("experimental-leasing-prefix");
     let leasing = (!notes.is_empty()).then(|| {
@@ -129,7 +133,7 @@ async fn run(flags: &Flags) -> Result<Infallible, String> {
     let logs_calls = flags.bool("experimental-enable-grpc-logging");
     let services = Services::new(kv, members, logs_calls);
     let pages = Arc::new(pages(flags, client, &endpoints)?);
-    serve(bound, listen, services, pages)?;
+    serve(bound, listen, services, pages).await?;
     tracing::info!(address = flags.text("listen-addr"), "started gRPC proxy");
     Notifier::default().ready();
     std::future::pending().await
@@ -172,7 +176,7 @@ async fn connect(flags: &Flags, endpoints: Vec<String>) -> Result<Client, String
         endpoints,
         dial_timeout: DIAL_TIMEOUT,
         keepalive_time: flags.duration("dial-keepalive-time"),
-        keepalive_timeout: flags.duration("dial-keepalive-timeout"),
+        keepalive_timeout: settings::keepalive_timeout(flags, "dial-keepalive-timeout"),
         request_bytes_max: ClientConfig::REQUEST_BYTES_MAX,
         response_bytes_max: ClientConfig::RESPONSE_BYTES_MAX,
         proxies: None,
@@ -229,7 +233,7 @@ fn pages(flags: &Flags, client: Client, endpoints: &[String]) -> Result<Pages, S
     })
 }
 
-fn serve(
+async fn serve(
     bound: etcd_http::listener::Bound,
     listen: Listen,
     services: Services,
@@ -245,9 +249,12 @@ fn serve(
         tokio::spawn(tls.clone().follow());
     }
     if let Some(url) = &listen.metrics {
-        let address = url.address()?;
+        let address = resolved(&url.address()?).await?;
         let bound = bind(&address, false).map_err(|error| error.to_string())?;
         tracing::info!(address = %url, "gRPC proxy listening for metrics");
+        if url.is_tls() && listen.tls.is_none() {
+            tracing::warn!(address = %url, "serving metrics without TLS; set --cert-file and --key-file, or --auto-tls");
+        }
         let (tls, pages) = (listen.tls.clone().filter(|_| url.is_tls()), pages.clone());
         serve_requests(
             bound,

@@ -88,7 +88,6 @@ pub(super) fn listen(flags: &Flags) -> Result<Listen, String> {
         url => Some(Url::parse(url).map_err(|reason| format!("cannot parse {url:?}: {reason}"))?),
     };
     let interval = flags.duration("grpc-keepalive-interval");
-    let timeout = flags.duration("grpc-keepalive-timeout");
     Ok(Listen {
         tls: listen_tls(flags, &address)?,
         address,
@@ -99,13 +98,18 @@ pub(super) fn listen(flags: &Flags) -> Result<Listen, String> {
             concurrent_streams_max: u32::try_from(flags.uint("max-concurrent-streams"))
                 .unwrap_or(u32::MAX),
             keepalive_interval: Some(interval).filter(|interval| !interval.is_zero()),
-            keepalive_timeout: match timeout {
-                Duration::ZERO => Duration::from_secs(20),
-                timeout => timeout,
-            },
+            keepalive_timeout: keepalive_timeout(flags, "grpc-keepalive-timeout"),
             ..Http2Settings::default()
         },
     })
+}
+
+/// As in grpc-go, 0 stands for the default.
+pub(super) fn keepalive_timeout(flags: &Flags, name: &str) -> Duration {
+    match flags.duration(name) {
+        Duration::ZERO => Duration::from_secs(20),
+        timeout => timeout,
+    }
 }
 
 fn listen_tls(flags: &Flags, address: &Address) -> Result<Option<Arc<tls::Server>>, String> {
