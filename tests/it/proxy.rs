@@ -102,21 +102,27 @@ fn metric(address: &str, name: &str) -> String {
 
 /// Cilium disconnects from a server whose response lacks the cluster's ID.
 #[test]
-fn the_list_of_proxies_has_the_clusters_header_even_while_it_is_down() {
+fn the_list_of_proxies_is_complete_and_has_the_clusters_header_even_while_it_is_down() {
     let mut member = Member::start(&[]);
-    let proxy = start("grpc-proxy", &member.endpoint, &[]);
-    let cluster_id = |address: &str| {
+    let proxies = ["a:1", "b:1"].map(|url| {
+        let url = format!("--advertise-client-url={url}");
+        let flags = ["--resolver-prefix=r", "--resolver-ttl=600", url.as_str()];
+        start("grpc-proxy", &member.endpoint, &flags)
+    });
+    let list = |address: &str| {
         let (_, body) = call(address, "cluster/member/list", "", "{}");
         let list: serde_json::Value = serde_json::from_str(&body).expect("JSON");
-        list["header"]["cluster_id"].as_str().map(str::to_owned)
+        let cluster_id = list["header"]["cluster_id"].as_str().map(str::to_owned);
+        (cluster_id, list["members"].as_array().map_or(0, Vec::len))
     };
-    let expected = cluster_id(&member.endpoint);
-    assert!(expected.is_some());
+    let expected = (list(&member.endpoint).0, proxies.len());
+    assert!(expected.0.is_some());
     // The proxy does not wait for a slow member.
-    let first = wait_for("header", || cluster_id(&proxy.address));
-    assert_eq!(Some(first), expected);
+    wait_for("complete list", || {
+        (list(&proxies[0].address) == expected).then_some(())
+    });
     member.kill();
-    assert_eq!(cluster_id(&proxy.address), expected);
+    assert_eq!(list(&proxies[0].address), expected);
 }
 
 #[test]

@@ -18,8 +18,8 @@ use etcd_client::{Client, Error, Session, prefix_end};
 
 /// Pause before a lost registration is renewed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Timeout for looking up the other proxies.
-const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for looking up the other proxies, well below the 5 s that clients allow for a member list.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for asking the cluster for a current header. Upstream's proxy responds at once, even if its cluster hangs.
 const HEADER_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -32,6 +32,8 @@ pub(super) struct Members {
     pub(super) client: Client,
     /// The header of the cluster's latest member list. Some clients check the cluster ID of every response.
     header: Mutex<Option<ResponseHeader>>,
+    /// The result of the latest successful look-up.
+    proxies: Mutex<Vec<Member>>,
 }
 
 /// A registration, in the format of etcd's naming library.
@@ -68,6 +70,7 @@ impl Members {
             host_name: host_name.to_string_lossy().into_owned(),
             client,
             header: Mutex::default(),
+            proxies: Mutex::default(),
         }
     }
 
@@ -87,7 +90,10 @@ impl Members {
         if let Ok(Ok(MemberListResponse { header, .. })) = of_cluster {
             *self.header.lock() = header;
         }
-        let mut members = members.unwrap_or_default();
+        if let Ok(members) = members {
+            *self.proxies.lock() = members;
+        }
+        let mut members = self.proxies.lock().clone();
         if members.is_empty() {
             members.push(member(self.host_name.clone(), self.advertised.clone()));
         }
