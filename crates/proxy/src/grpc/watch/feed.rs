@@ -76,6 +76,8 @@ pub(super) struct Feed {
     pub(super) floor: i64,
     /// All events before this revision have arrived.
     pub(super) next: i64,
+    /// The member's revision when it created the watch.
+    pub(super) created_at: Option<i64>,
     recent: VecDeque<Arc<Batch>>,
     recent_bytes: usize,
     /// The events of a response's first fragments.
@@ -89,6 +91,7 @@ impl Feed {
             watchers: HashSet::new(),
             floor: start_revision,
             next: start_revision,
+            created_at: None,
             recent: VecDeque::new(),
             recent_bytes: 0,
             partial: Vec::new(),

@@ -26,6 +26,8 @@ use etcd_client::text;
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Interval of [`Sharing::tick`], and the delay before a retry.
 const TICK: Duration = Duration::from_millis(50);
+/// Interval of [`Sharing::request_own_progress`].
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A member without a leader may be partitioned from the others, and would stall every watcher. So it only gets the stream
 /// after this many attempts to find a better one, and only for a while.
@@ -122,6 +124,8 @@ impl Hub {
         let mut latest = pin!(self.latest(headers).fuse());
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
+        progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 response = responses.next() => {
@@ -135,6 +139,7 @@ impl Hub {
                         self.sharing.lock().detect_rollback(latest);
                     }
                 }
+                _ = progress.tick() => self.sharing.lock().request_own_progress(),
                 _ = ticks.tick() => {
                     let mut sharing = self.sharing.lock();
                     if sharing.is_idle() {

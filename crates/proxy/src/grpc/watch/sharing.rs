@@ -79,6 +79,9 @@ struct SharedWatcher {
     /// Its `next` is where the watcher was when it joined its feed.
     filter: EventFilter,
     wants_progress: bool,
+    /// According to a progress response, it has all events before this revision. Only used to get past a compaction: old
+    /// releases of etcd also report progress for watches that are behind.
+    confirmed_next: i64,
     /// Whether the client has been told that it exists.
     is_created: bool,
     source: Source,
@@ -176,6 +179,7 @@ impl Sharing {
                 fragments: create.fragment,
             },
             wants_progress: create.progress_notify,
+            confirmed_next: 0,
             is_created: false,
             source: Source::Disconnected,
         };
@@ -334,13 +338,13 @@ impl Sharing {
             }
             return Ok(());
         }
-        let first = response
-            .header
-            .unwrap_or_default()
-            .revision
-            .saturating_add(1);
-        if let Some(live) = self.feeds.get_mut(&id).filter(|feed| feed.floor == 0) {
-            (live.floor, live.next) = (first, first);
+        let revision = response.header.unwrap_or_default().revision;
+        let first = revision.saturating_add(1);
+        if let Some(feed) = self.feeds.get_mut(&id) {
+            feed.created_at = Some(revision);
+            if feed.floor == 0 {
+                (feed.floor, feed.next) = (first, first);
+            }
         }
         let Some((stream_id, watch_id)) = asker else {
             return Ok(());
@@ -385,6 +389,9 @@ impl Sharing {
         };
         let available = response.compact_revision.max(feed.next + 1);
         for id in self.end_feed(response.watch_id) {
+            if let Some(watcher) = self.watcher_mut(id) {
+                watcher.filter.next = watcher.filter.next.max(watcher.confirmed_next);
+            }
             if self
                 .watcher(id)
                 .is_some_and(|it| it.filter.next >= available)

@@ -2,12 +2,22 @@
 //!
 //! A member ignores a progress request while any watch of the stream is behind. On the shared stream that may be another
 //! client's, so requests are repeated until they get a response.
+//!
+//! The proxy also asks for itself. It reopens its stream where a client's would have stayed open, and the watchers of a quiet
+//! key must then not be cancelled for the compaction of revisions in which they had no events.
 
 use super::{NO_WATCH_ID, SharedWatcher, Sharing, Source};
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::{ResponseHeader, WatchProgressRequest, WatchResponse};
 
+/// Stands for the proxy among the streams that ask. Their IDs start at 1.
+const PROXY: u64 = 0;
+
 impl Sharing {
+    pub(in super::super) fn request_own_progress(&mut self) {
+        self.request_progress(PROXY);
+    }
+
     pub(in super::super) fn request_progress(&mut self, stream: u64) {
         self.progress.waiting.insert(stream);
         if self.progress.asked.is_empty() {
@@ -31,7 +41,7 @@ impl Sharing {
                 .get(id)
                 .is_some_and(|it| !it.watchers.is_empty())
         };
-        progress.asked.retain(has_watchers);
+        progress.asked.retain(|id| *id == PROXY || has_watchers(id));
         if !progress.asked.is_empty() {
             (progress.last_feed, progress.is_overdue) = (self.last_upstream_id, false);
             self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
@@ -49,7 +59,9 @@ impl Sharing {
             watcher.is_created && !(is_covered && has_started(watcher, header))
         };
         for stream in std::mem::take(&mut self.progress.asked) {
-            if self.watchers_of(stream, is_behind).is_empty() {
+            if stream == PROXY {
+                self.confirm(header.revision);
+            } else if self.watchers_of(stream, is_behind).is_empty() {
                 self.respond(stream, progress(header, NO_WATCH_ID));
             } else {
                 self.progress.waiting.insert(stream);
@@ -57,6 +69,20 @@ impl Sharing {
         }
         if has_more {
             self.ask_progress();
+        }
+    }
+
+    /// Notes that the feeds have delivered everything up to a revision. The response may be older than a feed that was created at
+    /// that revision or later.
+    fn confirm(&mut self, revision: i64) {
+        let feeds = self.feeds.values();
+        let older = feeds.filter(|feed| feed.created_at.is_some_and(|at| at < revision));
+        for (stream, watch_id) in older.flat_map(|feed| &feed.watchers) {
+            if let Some(stream) = self.streams.get_mut(stream)
+                && let Some(watcher) = stream.watchers.get_mut(watch_id)
+            {
+                watcher.confirmed_next = revision.saturating_add(1);
+            }
         }
     }
 

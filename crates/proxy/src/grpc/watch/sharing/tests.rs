@@ -334,6 +334,28 @@ fn recent_events_are_not_served_after_their_compaction() {
 }
 
 #[test]
+fn a_quiet_watcher_resumes_after_a_compaction_unless_it_may_have_missed_events() {
+    for (compacted, resumes) in [(9, true), (11, false)] {
+        let mut world = World::new(1);
+        world.create(0, 0);
+        world.settle();
+        // Only other keys are written.
+        world.revision = 9;
+        for next in world.member.watches.values_mut() {
+            *next = 10;
+        }
+        world.clients[0].watchers.insert(0, 10);
+        world.sharing.request_own_progress();
+        world.settle();
+        world.sharing.disconnect();
+        (world.revision, world.compacted) = (12, compacted);
+        world.member = connect(&mut world.sharing);
+        world.settle();
+        assert_eq!(world.clients[0].watchers.get(&0), resumes.then_some(&13));
+    }
+}
+
+#[test]
 fn an_endpoint_that_assigns_its_own_watch_ids_is_not_trusted() {
     let mut world = World::new(1);
     world.create(0, 0);
