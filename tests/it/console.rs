@@ -238,6 +238,19 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.click("/service/orders/leader");
     browser.shows(lease);
     browser.picture("leases");
+    // Keys that share no prefix, and a value that only looks like a Kubernetes object.
+    etcdctl(&member, &["put", "--lease", lease, "other", "a"]);
+    put(&member, b"broken", b"k8s\0\xff");
+    browser.evaluate("location.hash = '#keys/broken'");
+    browser.shows("6b 38 73 00");
+    browser.evaluate("location.hash = '#keys/%'");
+    browser.shows("The cluster has a single member");
+    // A page that is opened in a background tab loads, too.
+    browser
+        .evaluate("Object.defineProperty(document, 'hidden', { value: true, configurable: true })");
+    browser.click("Leases");
+    browser.shows("various keys");
+    browser.evaluate("delete document.hidden");
     assert_eq!(
         browser.evaluate("document.querySelector('img')"),
         json!(null)

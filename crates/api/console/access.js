@@ -37,7 +37,7 @@ function Range({ grant: { key: from, end } }) {
 
 /** The question behind most visits, answered while one types. */
 function Explain({ users }) {
-    const [name, who] = useState(users[0].name), [key, what] = useState('');
+    const [name, who] = useState(users[0]?.name), [key, what] = useState('');
     const answer = useAnswer(async () => key && api.explain(name, toBytes(key)), [name, key]);
     const line = (right, role) => html`<p><${Icon} of=${role ? 'ok' : 'no'} /><b>${role ? 'can' : 'cannot'} ${right}</b> this key${role && ` (role ${role})`}</p>`;
     return html`<section class="explain"><h1>Check permissions</h1><p class="ask">
@@ -58,14 +58,14 @@ export function Leases() {
 
 /** What all these keys begin with, up to a slash: it says more than the number of a lease. */
 const common = keys => keys.reduce((start, key) => {
-    while (!key.startsWith(start)) start = start.slice(0, start.lastIndexOf('/', start.length - 2) + 1);
+    while (!key.startsWith(start)) start = start.slice(0, start.slice(0, -1).lastIndexOf('/') + 1);
     return start;
 });
 
 function Part({ sort, next, more }) {
     const answer = useAnswer(() => api.leases(sort, next), []);
     return show(answer, ({ rows, total, next }) => total ? html`${rows.map(({ id, keys, first, left, ttl }) => html`<details>
-            <summary><span class="name">${first.length ? shown(common(first)) : 'no keys'}</span><span>${plural(keys, 'key')}</span>
+            <summary><span class="name">${first.length ? shown(common(first)) || 'various keys' : 'no keys'}</span><span>${plural(keys, 'key')}</span>
                 <span><${Bar} parts=${[['live', left / ttl]]} label="remaining TTL" /> ${span(left)} left of ${span(ttl)}</span></summary>
             <ul>${first.map(key => html`<li><${KeyLink} name=${key} /></li>`)}</ul>
             <p class="quiet">${keys > first.length && `and ${count(keys - first.length)} more. `}Lease <${Copy} text=${id} /></p></details>`)}

@@ -14,7 +14,11 @@ const PAGES = { cluster: ['Cluster', Cluster], keys: ['Keys', Keys], space: ['Sp
 /** The address is #page/argument, so that a page or a key can be sent to a colleague. */
 const place = () => {
     const [, page, argument] = /^#?([^/]*)\/?(.*)$/.exec(location.hash);
-    return { page: PAGES[page] ? page : 'cluster', argument: decodeURIComponent(argument) };
+    try {
+        return { page: Object.hasOwn(PAGES, page) ? page : 'cluster', argument: decodeURIComponent(argument) };
+    } catch {
+        return { page: 'cluster', argument: '' };
+    }
 };
 
 function Console() {

@@ -10,13 +10,14 @@ export function useAnswer(ask, deps, every) {
         let here = true, timer;
         const run = async () => {
             clearTimeout(timer);
-            if (!document.hidden) {
+            if (!every || !document.hidden) {
                 const next = await ask().then(data => ({ data }), error => ({ error }));
                 if (!here) return;
                 set(old => ({ data: old.data, ...next }));
                 if (next.error) dispatchEvent(new CustomEvent('problem', { detail: next.error }));
                 else dispatchEvent(new Event('answered'));
             }
+            clearTimeout(timer);
             if (every) timer = setTimeout(run, every);
         };
         run();
