@@ -238,6 +238,24 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.click("/service/orders/leader");
     browser.shows(lease);
     browser.picture("leases");
+    // An edit keeps the byte order mark and the line endings.
+    put(&member, b"windows", "\u{feff}a\r\nb".as_bytes());
+    browser.evaluate("location.hash = '#keys/windows'");
+    browser.click("Edit");
+    browser.until("document.activeElement === document.querySelector('textarea')");
+    browser.evaluate("{ const field = document.activeElement; field.value += 'c'; field.dispatchEvent(new Event('input')) }");
+    browser.click("Save");
+    browser.shows("Written at revision");
+    let written = etcdctl(&member, &["get", "--print-value-only", "windows"]);
+    assert_eq!(written, "\u{feff}a\r\nbc\n");
+    // The command to copy has no word that a shell would run.
+    put(
+        &member,
+        b"pod",
+        b"k8s\0\x0a\x05\x12\x03Pod\x12\x07\x0a\x05\x0a\x03a;b",
+    );
+    browser.evaluate("location.hash = '#keys/pod'");
+    browser.shows("kubectl get pod 'a;b' -o yaml");
     // Keys that share no prefix, and a value that only looks like a Kubernetes object.
     etcdctl(&member, &["put", "--lease", lease, "other", "a"]);
     put(&member, b"broken", b"k8s\0\xff");

@@ -44,7 +44,7 @@ function Explain({ users }) {
             <label>User <select onChange=${event => who(event.target.value)}>${users.map(user => html`
                 <option value=${user.name} selected=${user.name === name}>${user.name}</option>`)}</select></label>
             <label>Key <input value=${key} spellcheck="false" onInput=${event => what(event.target.value)} /></label></p>
-        <div role="status">${show(answer, answer => answer ? html`${line('read', answer.read)}${line('write', answer.write)}`
+        <div role="status">${show(answer.error ? { ...answer, data: undefined } : answer, answer => answer ? html`${line('read', answer.read)}${line('write', answer.write)}`
             : html`<p class="quiet">Enter a key to see whether the user can read and write it, and through which role.</p>`)}</div></section>`;
 }
 

@@ -178,7 +178,9 @@ export function watchKey(key, changed) {
             for (let rest = '', part; !(part = await lines.read()).done;) {
                 const all = (rest + part.value).split('\n');
                 rest = all.pop();
-                if (all.some(line => JSON.parse(line).result?.events)) changed();
+                const results = all.map(line => JSON.parse(line).result);
+                if (results.some(result => result?.events || result?.created)) changed();
+                if (results.some(result => result?.canceled)) own.abort();      // The next attempt has the current token.
             }
         } catch { /* Lost or ended here. */ }
         if (open === own) open = null;

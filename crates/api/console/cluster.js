@@ -16,6 +16,9 @@ export function verdict({ leader, noLeaderSince, members, mayFail, findings }) {
             more: html`The cluster has lost its leader${down && ` and ${down}`}${
                 noLeaderSince && html`, <${Ago} time=${noLeaderSince} />`}. No data is lost.` };
     }
+    if (members.some(member => member.alarm === 'corrupt')) {
+        return { level: 'critical', short: 'Corruption', text: 'Corruption alarm: writes are rejected', more: 'See “Recommended actions”.' };
+    }
     if (members.some(member => member.alarm === 'nospace')) {
         return { level: 'critical', short: 'Quota exceeded', text: 'Database quota exceeded: writes are rejected', more: 'Reads and deletes still work.' };
     }
@@ -103,7 +106,7 @@ function Member({ name, url, role, downSince, version, behind, caughtUpIn, size,
         <td data-label="Replication">${behind <= LATE ? 'up to date' : html`<${Icon} of="warning" />${count(behind)} entries behind
             <small>${caughtUpIn ? `catches up in about ${span(caughtUpIn)}` : 'and falling further behind'}</small>`}</td>
         <td data-label="Database"><${Bar} parts=${[[alarm ? 'critical' : 'live', share]]} label="Quota usage" /> ${bytes(size)}${quota > 0 && `, ${Math.round(share * 100)} %`}
-            ${alarm && html` <${Icon} of="critical" />full`}</td>
+            ${alarm && html` <${Icon} of="critical" />${alarm === 'corrupt' ? 'corrupt' : 'full'}`}</td>
         <td data-label="p99 fsync">${fsync > 10 && html`<${Icon} of="warning" />`}${fsync.toFixed(fsync < 10 ? 1 : 0)} ms</td>
         <td data-label="Version">${version}</td></tr>`;
 }

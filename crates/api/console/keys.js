@@ -133,7 +133,9 @@ function Value({ value, before, mode, view, fresh, children }) {
 const Kubernetes = ({ kind, version, name, namespace }) => html`<dl><dt>Kind</dt><dd>${kind} <small>${version}</small></dd><dt>Name</dt><dd>${name}</dd>
         ${namespace && html`<dt>Namespace</dt><dd>${namespace}</dd>`}</dl>
     <p class="quiet">The remaining fields use the Kubernetes storage format. To view them:</p>
-    <p><${Copy} text=${`kubectl get ${kind.toLowerCase()} ${name}${namespace ? ` -n ${namespace}` : ''} -o yaml`} /></p>`;
+    <p><${Copy} text=${`kubectl get ${quoted(kind.toLowerCase())} ${quoted(name)}${namespace ? ` -n ${quoted(namespace)}` : ''} -o yaml`} /></p>`;
+/** One word for a shell: whoever wrote the value chose it. */
+const quoted = word => /^[\w.:@-]+$/.test(word) ? word : `'${shown(word).replaceAll("'", "'\\''")}'`;
 
 /** A destructive action, which asks for confirmation in place. Cancel gets the focus, so that pressing Enter twice is harmless. */
 function Sure({ label, question, act }) {

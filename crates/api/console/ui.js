@@ -68,7 +68,7 @@ export function Ago({ time }) {
 
 /** Bytes as text if they are UTF-8, else null. */
 export const text = value => {
-    try { return new TextDecoder('utf-8', { fatal: true }).decode(Uint8Array.from(value, c => c.charCodeAt(0))); } catch { return null; }
+    try { return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(Uint8Array.from(value, c => c.charCodeAt(0))); } catch { return null; }
 };
 export const toBytes = string => Array.from(new TextEncoder().encode(string), b => String.fromCharCode(b)).join('');
 /** A key's name for the eye: bytes that are no text, and characters that would hide or turn others, as \x… */
