@@ -1,6 +1,8 @@
 //! `--experimental-serializable-ordering`: response revisions never decrease, whichever member responds.
 //!
-//! Only serializable reads can be stale, so only they are retried.
+//! The high-water mark is the highest revision that the proxy has returned. Only serializable reads can be stale, so only they
+//! are retried until they reach the mark as it was when they were sent. The mark decreases only if a linearizable call
+//! returns a lower revision, which proves a restore.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;

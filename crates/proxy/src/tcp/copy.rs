@@ -2,6 +2,12 @@
 //!
 //! Short messages pass through a buffer, which saves a system call. Once a read fills the buffer, the following data is
 //! spliced through a pipe (zero-copy) until the sender pauses. An idle connection holds neither a buffer nor a pipe.
+//!
+//! Invariants of each direction:
+//!
+//! * Nothing is read while `rest` or the pipe holds bytes. That keeps their order, and passes on backpressure.
+//! * EOF is forwarded after the last byte.
+//! * Events are edge-triggered, so a turn ends only if another event is certain to follow, or as [`Turn::IsUnfinished`].
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};

@@ -1,4 +1,7 @@
 //! One upstream watch, and its recent events.
+//!
+//! `recent` holds every event of the topic from `floor` up to `next`, in order, and no revision is split between batches. So a
+//! watcher whose next revision is at least `floor` can join without a gap. Dropping a batch raises `floor`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! The queue of a client's stream.
+//!
+//! Sending never blocks or fails, since it happens under the lock that all clients share. The sender keeps the limit instead: it
+//! pauses the watchers of a full queue, and adds [`Delivery::Resume`] behind what the client has yet to read.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};

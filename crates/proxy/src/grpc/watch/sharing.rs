@@ -7,6 +7,13 @@
 //! The member validates every new watcher: a create request on the shared stream, the probe, is accepted or rejected as the
 //! client's would be, and returns the watcher's start revision. The probe for a topic's first watcher becomes the live feed.
 //! No feed outlives the stream, since the next stream may connect to a restored cluster.
+//!
+//! Invariants:
+//!
+//! * A watcher has one [`Source`]. It joins only a feed that covers its next revision, and leaves with the first revision that it
+//!   lacks, so it gets every event once and in order.
+//! * `pending` has the order of the create requests on the stream, in which the member responds.
+//! * A topic exists as long as it has watchers, and no feed outlives its topic.
 
 mod progress;
 #[cfg(test)]
