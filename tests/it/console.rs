@@ -238,6 +238,37 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.click("/service/orders/leader");
     browser.shows(lease);
     browser.picture("leases");
+    // An edit keeps the byte order mark and the line endings.
+    put(&member, b"windows", "\u{feff}a\r\nb".as_bytes());
+    browser.evaluate("location.hash = '#keys/windows'");
+    browser.click("Edit");
+    browser.until("document.activeElement === document.querySelector('textarea')");
+    browser.evaluate("{ const field = document.activeElement; field.value += 'c'; field.dispatchEvent(new Event('input')) }");
+    browser.click("Save");
+    browser.shows("Written at revision");
+    let written = etcdctl(&member, &["get", "--print-value-only", "windows"]);
+    assert_eq!(written, "\u{feff}a\r\nbc\n");
+    // The command to copy has no word that a shell would run.
+    put(
+        &member,
+        b"pod",
+        b"k8s\0\x0a\x05\x12\x03Pod\x12\x07\x0a\x05\x0a\x03a;b",
+    );
+    browser.evaluate("location.hash = '#keys/pod'");
+    browser.shows("kubectl get pod 'a;b' -o yaml");
+    // Keys that share no prefix, and a value that only looks like a Kubernetes object.
+    etcdctl(&member, &["put", "--lease", lease, "other", "a"]);
+    put(&member, b"broken", b"k8s\0\xff");
+    browser.evaluate("location.hash = '#keys/broken'");
+    browser.shows("6b 38 73 00");
+    browser.evaluate("location.hash = '#keys/%'");
+    browser.shows("The cluster has a single member");
+    // A page that is opened in a background tab loads, too.
+    browser
+        .evaluate("Object.defineProperty(document, 'hidden', { value: true, configurable: true })");
+    browser.click("Leases");
+    browser.shows("various keys");
+    browser.evaluate("delete document.hidden");
     assert_eq!(
         browser.evaluate("document.querySelector('img')"),
         json!(null)

@@ -1,4 +1,7 @@
 //! One upstream watch, and its recent events.
+//!
+//! `recent` holds every event of the topic from `floor` up to `next`, in order, and no revision is split between batches. So a
+//! watcher whose next revision is at least `floor` can join without a gap. Dropping a batch raises `floor`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -76,6 +79,8 @@ pub(super) struct Feed {
     pub(super) floor: i64,
     /// All events before this revision have arrived.
     pub(super) next: i64,
+    /// The member's revision when it created the watch.
+    pub(super) created_at: Option<i64>,
     recent: VecDeque<Arc<Batch>>,
     recent_bytes: usize,
     /// The events of a response's first fragments.
@@ -89,6 +94,7 @@ impl Feed {
             watchers: HashSet::new(),
             floor: start_revision,
             next: start_revision,
+            created_at: None,
             recent: VecDeque::new(),
             recent_bytes: 0,
             partial: Vec::new(),
