@@ -180,17 +180,21 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         }
         std::future::pending().await
     };
-    tokio::select! {
-        () = key_changes => {}
+    let is_complete = tokio::select! {
+        () = key_changes => true,
         archived = Box::pin(archiver.run(stop.clone(), &keep)) => archived.map_err(Failure::error)?,
-        () = reloads => {}
-    }
+        () = reloads => true,
+    };
     if is_once {
         host.outcome().map_err(Failure::error)
     } else if must_restart.get() {
         Err(Failure::silent(RESTART))
-    } else {
+    } else if is_complete {
         Ok(())
+    } else {
+        Err(Failure::error(
+            "the archiver stopped before it had uploaded every change",
+        ))
     }
 }
 

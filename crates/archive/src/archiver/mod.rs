@@ -63,9 +63,9 @@ pub struct Archiver {
 }
 
 impl Archiver {
-    /// Archives until `stop`. `keep` requests a snapshot that is exempt from retention. Only fails if the spool cannot be
-    /// read.
-    pub async fn run(mut self, stop: CancellationToken, keep: &Notify) -> Result<(), String> {
+    /// Archives until `stop`. `keep` requests a snapshot that is exempt from retention. Returns whether every file was
+    /// uploaded or stays queued. Only fails if the spool cannot be read.
+    pub async fn run(mut self, stop: CancellationToken, keep: &Notify) -> Result<bool, String> {
         let environment = self.environment;
         let health = Rc::new(Health::new(environment.clone()));
         let outbox = Outbox::open(
@@ -110,8 +110,7 @@ impl Archiver {
             () = retrying => {}
             () = keep_reporting(&context.health, &connected) => {}
         }
-        context.outbox.close().await;
-        Ok(())
+        Ok(context.outbox.close().await)
     }
 }
 

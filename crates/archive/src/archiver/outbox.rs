@@ -348,8 +348,8 @@ impl Outbox {
             .await;
     }
 
-    /// Keeps what has not been sent for the next archiver, or reports that it is lost.
-    pub(super) async fn close(&self) {
+    /// Keeps what has not been sent for the next archiver, or reports that it is lost. Returns whether nothing is lost.
+    pub(super) async fn close(&self) -> bool {
         let spooled = self.spool_all().await;
         let waiting = self.waiting.borrow();
         let is_lost = |it: &&Waiting| !self.spool.is_durable || it.content.is_some();
@@ -361,7 +361,9 @@ impl Outbox {
                 "{} and later files were not uploaded{cause}: restart the archiver soon, or they will be missing from the archive",
                 first.name
             )));
+            return false;
         }
+        true
     }
 }
 

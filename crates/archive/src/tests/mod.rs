@@ -76,6 +76,12 @@ fn times_can_be_restored_again_once_a_clock_is_corrected() {
     }
 }
 
+#[test]
+fn a_stop_fails_if_files_are_neither_uploaded_nor_queued() {
+    assert!(world::stops_without_loss(memory::StoreFault::None));
+    assert!(!world::stops_without_loss(memory::StoreFault::Full));
+}
+
 fn is_caught(fault: Fault, invariant: &str) {
     plant(Some(fault));
     let is_encrypted = fault == Fault::MissingKeyIsCorruption;

@@ -110,7 +110,7 @@ impl Environment for Host {
 struct Process {
     host: Rc<Host>,
     site: usize,
-    running: Option<(JoinHandle<()>, CancellationToken)>,
+    running: Option<(JoinHandle<bool>, CancellationToken)>,
     keys: HostKeys,
 }
 
@@ -271,7 +271,20 @@ pub(super) fn run_with_archiver_ahead(seed: u64) -> Counts {
     })
 }
 
-fn in_virtual_time(run: impl Future<Output = Counts>) -> Counts {
+/// Whether an archiver that is stopped during an outage of the store reports that nothing is lost.
+pub(super) fn stops_without_loss(spool_fault: StoreFault) -> bool {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        world.start(0);
+        sleep(Duration::from_secs(20)).await;
+        world.store.shared.lock().fault = StoreFault::Unreachable;
+        world.processes[0].host.spool.shared.lock().fault = spool_fault;
+        sleep(Duration::from_secs(20)).await;
+        world.stop_in_order(0).await
+    })
+}
+
+fn in_virtual_time<T>(run: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().unwrap();
     LocalSet::new().block_on(&runtime, run)
@@ -499,6 +512,12 @@ impl World {
                 advance(Duration::from_secs(self.random.random_range(1_800..9_000))).await
             }
         }
+    }
+
+    async fn stop_in_order(&mut self, at: usize) -> bool {
+        let (task, stop) = self.processes[at].running.take().unwrap();
+        stop.cancel();
+        task.await.unwrap()
     }
 
     async fn stop(&mut self, at: usize) {
