@@ -2,7 +2,7 @@
 //!
 //! A file appears under its name once it is complete and durable. Until then it has a temporary name that readers ignore.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -259,7 +259,8 @@ fn metadata(path: &Path) -> io::Result<Option<fs::Metadata>> {
     found.map_err(|error| named(path, &error))
 }
 
-/// Creates a temporary directory, which the next archiver removes if this one is killed.
+/// Creates a temporary directory, which the next archiver removes if this one is killed. Its owner must lock a directory that it
+/// may leave unchanged for a day.
 pub fn scratch_in(directory: &Path) -> io::Result<tempfile::TempDir> {
     remove_abandoned(directory);
     Builder::new().prefix(UNFINISHED).tempdir_in(directory)
@@ -272,11 +273,16 @@ fn remove_abandoned(directory: &Path) {
         let changed = entry.metadata().and_then(|found| found.modified());
         // A clock that went back says nothing.
         let age = changed.ok().and_then(|changed| changed.elapsed().ok());
-        if is_unfinished && age.is_some_and(|age| age > ABANDONED_AFTER) {
-            let path = entry.path();
+        let path = entry.path();
+        if is_unfinished && age.is_some_and(|age| age > ABANDONED_AFTER) && !is_locked(&path) {
             let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
         }
     }
+}
+
+fn is_locked(directory: &Path) -> bool {
+    let is_held = |file: File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    directory.is_dir() && File::open(directory).is_ok_and(is_held)
 }
 
 /// As secret as the database, and as durable as the files in it.
@@ -418,6 +424,11 @@ mod tests {
         fs::write(scratch.join("snapshot"), "x").unwrap();
         File::open(&scratch).unwrap().set_modified(old).unwrap();
         drop(again);
+        let in_use = File::open(&scratch).unwrap();
+        in_use.try_lock_shared().unwrap();
+        drop(scratch_in(directory.path()).unwrap());
+        assert!(scratch.exists());
+        in_use.unlock().unwrap();
         let _again = scratch_in(directory.path()).unwrap();
         assert!(!scratch.exists());
     }
