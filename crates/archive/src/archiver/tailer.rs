@@ -186,21 +186,23 @@ impl<'a> Tailer<'a> {
             .outbox
             .last_sent()
             .filter(|log| log.timeline == tip.timeline);
+        // Without a listing, an earlier upload is the only sign that the location works.
+        let mut has_snapshot = sent.is_some();
         if !context.health.is_failing(Activity::Sending)
             && let Ok(Ok(catalog)) = timeout(OPTIONAL_LISTING_MAX, resumption.catalog()).await
         {
             if is_overtaken(&catalog) {
                 return resumption.stored(&catalog, |id| id == tip.timeline).await;
             }
+            let timeline = catalog.timeline(tip.timeline);
+            has_snapshot = timeline.is_some_and(|it| !it.snapshots.is_empty());
             // The location is new, perhaps because a key has leaked, so it gets a new digest key.
-            if sent.is_some_and(|log| log.keys.is_some())
-                && catalog.timeline(tip.timeline).is_none()
-            {
+            if sent.is_some_and(|log| log.keys.is_some()) && timeline.is_none() {
                 return Ok(Err(Discontinuity::NoTimeline));
             }
         }
         let resumed = resumption.check(tip).await?;
-        if resumed.is_ok() {
+        if resumed.is_ok() && has_snapshot {
             context.environment.notify(ArchiverEvent::Ready);
         }
         Ok(resumed)

@@ -82,6 +82,11 @@ fn a_stop_fails_if_files_are_neither_uploaded_nor_queued() {
     assert!(!world::stops_without_loss(memory::StoreFault::Full));
 }
 
+#[test]
+fn a_restarted_archiver_is_not_ready_before_its_location_has_a_snapshot() {
+    assert_eq!(world::readiness_at_a_new_location(), [false, true]);
+}
+
 fn is_caught(fault: Fault, invariant: &str) {
     plant(Some(fault));
     let is_encrypted = fault == Fault::MissingKeyIsCorruption;

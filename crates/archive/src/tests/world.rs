@@ -55,6 +55,7 @@ struct Host {
     report: Rc<RefCell<Option<(ReportRequest, i64)>>>,
     spool: Memory,
     keep: Notify,
+    is_ready: Cell<bool>,
     is_traced: bool,
 }
 
@@ -88,6 +89,9 @@ impl Environment for Host {
     }
 
     fn notify(&self, event: ArchiverEvent<'_>) {
+        if event == ArchiverEvent::Ready {
+            self.is_ready.set(true);
+        }
         if self.is_traced
             && !matches!(
                 event,
@@ -284,6 +288,25 @@ pub(super) fn stops_without_loss(spool_fault: StoreFault) -> bool {
     })
 }
 
+/// Restarts an archiver at an empty location that is full at first. Returns whether it is ready then, and once there is room.
+pub(super) fn readiness_at_a_new_location() -> [bool; 2] {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        let host = world.processes[0].host.clone();
+        world.start(0);
+        sleep(Duration::from_secs(20)).await;
+        assert!(world.stop_in_order(0).await && host.is_ready.take());
+        world.store.shared.lock().files.clear();
+        world.store.shared.lock().fault = StoreFault::Full;
+        world.start(0);
+        sleep(Duration::from_secs(20)).await;
+        let is_ready_early = host.is_ready.get();
+        world.store.shared.lock().fault = StoreFault::None;
+        sleep(Duration::from_secs(60)).await;
+        [is_ready_early, host.is_ready.get()]
+    })
+}
+
 fn in_virtual_time<T>(run: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().unwrap();
@@ -354,6 +377,7 @@ impl World {
                 report: Rc::default(),
                 spool: Memory::default(),
                 keep: Notify::new(),
+                is_ready: Cell::new(false),
                 is_traced: self.is_traced,
             };
             self.processes.push(Process {
