@@ -186,7 +186,10 @@ fn candidates<'a>(timelines: &[&'a Timeline], target: Target) -> Vec<&'a Timelin
             let certain = covering(time);
             if certain.is_empty() {
                 // Names have whole seconds.
-                covering(time - SignedDuration::from_millis(999))
+                covering(
+                    time.checked_sub(SignedDuration::from_millis(999))
+                        .unwrap_or(time),
+                )
             } else {
                 certain
             }
@@ -280,6 +283,10 @@ mod tests {
             (
                 Target::Revision(20),
                 "several timelines have revision 20: choose with --chain=a-0-t0 (",
+            ),
+            (
+                Target::Time(jiff::Timestamp::MIN),
+                "there is no snapshot before",
             ),
             (
                 Target::Time(at(-1)),
