@@ -1,4 +1,8 @@
 //! Point-in-time recovery: replays the log after a snapshot up to a target, exactly or not at all.
+//!
+//! The replay starts at the latest intact snapshot before the target, and stops before the first change that may be after it. A result that
+//! is not provably the target has a *shortfall*, and is returned only if an earlier state was accepted. A corrupt or missing file can cause a
+//! shortfall. A needed file that cannot be fetched or lacks its key fails the recovery instead, because it may be intact.
 
 use std::path::Path;
 use std::sync::Arc;

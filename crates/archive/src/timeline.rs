@@ -1,4 +1,7 @@
 //! The files of one timeline, and the recovery points derived from their names.
+//!
+//! Log files may overlap and leave gaps. A recovery window is a snapshot and the files that adjoin it without a gap. Unusable files belong to
+//! no window, but count for the last index and the highest revision, so that damage never makes an earlier state look like the latest.
 
 use jiff::Timestamp;
 

@@ -1,4 +1,8 @@
 //! Turns entries and barriers into log files. Does no I/O and reads no clock.
+//!
+//! A barrier waits until the log has reached its index. An entry was therefore committed after the last barrier that was reached, and
+//! before the first that waits. Entries are accepted only in the order of their indexes, and each file begins at the position where the
+//! previous one ended. The revision in a name is an upper bound: each change adds one, and barriers and response headers lower it again.
 
 use std::collections::VecDeque;
 use std::time::Duration;

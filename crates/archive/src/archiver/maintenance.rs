@@ -1,4 +1,8 @@
 //! Keeps a timeline restorable: checks that the store still has it, takes snapshots, and applies retention.
+//!
+//! * A snapshot is uploaded only after the log up to its index, so nobody can continue the log with another history from before it.
+//! * The timeline counts as restorable while the log after its latest snapshot reaches the last uploaded file. Otherwise a snapshot is due.
+//! * Retention works on an audit's listing, and leaves timelines with a conflict alone.
 
 use std::time::Duration;
 

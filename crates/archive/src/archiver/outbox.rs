@@ -3,6 +3,9 @@
 //!
 //! The queue has the layout of an archive and records the last uploaded file, so a restarted archiver resumes without the
 //! store.
+//!
+//! Files are uploaded one at a time, in the order in which they were added, and leave the queue only once the store has them or their
+//! spooled copy is gone. Sending a file twice is harmless. The first upload follows a listing, so that encrypted and unencrypted files do not mix.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};

@@ -1,4 +1,8 @@
 //! Selects where an archiver resumes after connecting: in a timeline that the member's log provably continues, or in a new one.
+//!
+//! The proof is the digest of the timeline's last position, recomputed from the member's log after a barrier. A new timeline is announced
+//! with a file without entries. Of archivers that announce one together, those that can continue a rival's withdraw their own: the higher
+//! generation wins, then the lower ID. If both remain, readers compare their content.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Archives the log of one member, for as long as it stays connected and has a leader.
+//!
+//! Entries, barriers and snapshots come over one connection, so they are of one history. While a snapshot is downloaded, the session records
+//! the digest of each entry, and names the snapshot with that of its index once the log has reached it. A session that ends closes its
+//! open file, so the next one continues from its tip.
 
 use std::path::PathBuf;
 use std::time::Duration;
