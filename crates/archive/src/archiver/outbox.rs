@@ -3,6 +3,9 @@
 //!
 //! The queue has the layout of an archive and records the last uploaded file, so a restarted archiver resumes without the
 //! store.
+//!
+//! Files are uploaded one at a time, in the order in which they were added, and leave the queue only once the store has them or their
+//! spooled copy is gone. Sending a file twice is harmless. The first upload follows a listing, so that encrypted and unencrypted files do not mix.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -348,8 +351,8 @@ impl Outbox {
             .await;
     }
 
-    /// Keeps what has not been sent for the next archiver, or reports that it is lost.
-    pub(super) async fn close(&self) {
+    /// Keeps what has not been sent for the next archiver, or reports that it is lost. Returns whether nothing is lost.
+    pub(super) async fn close(&self) -> bool {
         let spooled = self.spool_all().await;
         let waiting = self.waiting.borrow();
         let is_lost = |it: &&Waiting| !self.spool.is_durable || it.content.is_some();
@@ -361,7 +364,9 @@ impl Outbox {
                 "{} and later files were not uploaded{cause}: restart the archiver soon, or they will be missing from the archive",
                 first.name
             )));
+            return false;
         }
+        true
     }
 }
 
