@@ -26,6 +26,7 @@ use etcd_storage::wal::{self, WalSnapshot};
 
 mod archived;
 mod combinations;
+mod rejections;
 mod rewrite;
 
 const SNAPSHOT: &[u8] = include_bytes!("../../storage/src/bbolt/testdata/snapshot.db.gz");

@@ -99,6 +99,10 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let member_dir = directories.member_dir().map_err(Failure::error)?;
+    // Reading the source may have taken minutes, in which another restore or a server may have created a member.
+    if !is_unfinished(&member_dir) && holds_file(&member_dir, None) {
+        return Err(Failure::error(not_empty(&directories.data_text)));
+    }
     let _mark = Unfinished::mark(disk.clone(), &member_dir).map_err(Failure::error)?;
     let restored: Result<_, BoxError> = async {
         remove_remains(&*disk, &member_dir)?;
@@ -271,18 +275,13 @@ impl Directories {
         };
         let data = clean(Path::new(&data_text));
         let member = data.join("member");
-        let is_unfinished = !Store::exists(&RealDisk, &member)
-            && matches!(
-                Unfinished::find(&RealDisk, &member),
-                Ok(Mark::Interrupted | Mark::InProgress)
-            );
-        if data.exists() && !is_unfinished && !holds_no_file(&data) {
-            let data = quote(data_text);
-            return Err(format!("data-dir {data} not empty or could not be read").into());
+        let is_unfinished = is_unfinished(&member);
+        if !is_unfinished && holds_file(&data, None) {
+            return Err(not_empty(&data_text).into());
         }
         let wal = match wal_dir.is_empty() {
             true => member.join("wal"),
-            false if Path::new(&wal_dir).exists() && !holds_no_file(Path::new(&wal_dir)) => {
+            false if holds_file(Path::new(&wal_dir), None) => {
                 let wal = quote(wal_dir);
                 let hint = if is_unfinished {
                     ": if it was created by an interrupted restore, remove it"
@@ -307,16 +306,40 @@ impl Directories {
     }
 }
 
-/// Whether there is nothing but directories, such as a file system's `lost+found`.
-fn holds_no_file(directory: &Path) -> bool {
+fn not_empty(data_dir: &str) -> String {
+    format!(
+        "data-dir {} not empty or could not be read",
+        quote(data_dir)
+    )
+}
+
+/// Whether all that a member directory contains was written by a restore that has not finished.
+fn is_unfinished(member_dir: &Path) -> bool {
+    let mark = store::database_path(member_dir);
+    // A mark is durable before anything else is written. An empty file beside others is a lost database, whose log may be intact.
+    let is_lost = mark.metadata().is_ok_and(|it| it.len() == 0)
+        && holds_file(member_dir, Some(mark.as_path()));
+    !is_lost
+        && !Store::exists(&RealDisk, member_dir)
+        && matches!(
+            Unfinished::find(&RealDisk, member_dir),
+            Ok(Mark::Interrupted | Mark::InProgress)
+        )
+}
+
+/// Whether a path is or contains more than directories, such as a file system's `lost+found`. What cannot be read counts.
+fn holds_file(directory: &Path, except: Option<&Path>) -> bool {
     let is_empty = |entry: io::Result<std::fs::DirEntry>| {
         entry.is_ok_and(|entry| {
-            entry.file_type().is_ok_and(|kind| kind.is_dir()) && holds_no_file(&entry.path())
+            let path = entry.path();
+            except == Some(path.as_path())
+                || entry.file_type().is_ok_and(|kind| kind.is_dir()) && !holds_file(&path, except)
         })
     };
-    directory
-        .read_dir()
-        .is_ok_and(|mut entries| entries.all(is_empty))
+    directory.exists()
+        && !directory
+            .read_dir()
+            .is_ok_and(|mut entries| entries.all(is_empty))
 }
 
 /// Removes what a failed attempt has created in a marked directory, except the mark.
