@@ -539,6 +539,17 @@ fn a_restore_keeps_users_and_by_default_authentication() {
         assert_eq!(auth.is_enabled(), is_enabled, "{flags}");
         assert!(auth.users().next().is_some());
     }
+    call(
+        &directory,
+        &format!("{restore} $/go --format=go --disable-auth"),
+    )
+    .unwrap();
+    let file = open(&directory.path().join("go/member/snap/db"));
+    let bucket = file.find_bucket(Bucket::Auth.name()).unwrap().unwrap();
+    let mut rows = file.rows_from(&bucket, b"authEnabled");
+    let (key, value) = rows.next().unwrap().unwrap();
+    assert_eq!(key, b"authEnabled");
+    assert_eq!(value, [0]);
 }
 
 #[test]

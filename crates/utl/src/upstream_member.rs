@@ -20,9 +20,11 @@ pub(super) fn write(
     file: &File,
     new_cluster: &NewCluster,
     bumped: Option<Revision>,
+    auth: Option<BucketWrite>,
     snap_dir: &Path,
 ) -> Result<StagedFile, BoxError> {
-    let (_, rows) = new_cluster.membership()?;
+    let (_, mut rows) = new_cluster.membership()?;
+    rows.extend(auth);
     let edited = edited(file, new_cluster, rows, bumped)?;
     Ok(write_beside(&edited, &snap_dir.join("db"))?)
 }
@@ -30,13 +32,13 @@ pub(super) fn write(
 fn edited<'a>(
     file: &'a File,
     new_cluster: &NewCluster,
-    members: Vec<BucketWrite>,
+    rows: Vec<BucketWrite>,
     bumped: Option<Revision>,
 ) -> Result<Edited<'a>, BoxError> {
     let mut edited = Edited::new(file)?;
     edited.empty(Bucket::Members);
     edited.empty(Bucket::MembersRemoved);
-    members.into_iter().for_each(|row| edited.write(row));
+    rows.into_iter().for_each(|row| edited.write(row));
     let meta = |key: &'static str, value: Vec<u8>| BucketWrite {
         bucket: Bucket::Meta,
         key: Bytes::from_static(key.as_bytes()),

@@ -157,7 +157,7 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
             Content::Snapshot(file) => {
                 remove_scratch()?;
                 if is_upstream {
-                    let restore_id = restore_id::of(&file, bumped.revision, false)?;
+                    let restore_id = restore_id::of(&file, bumped.revision, options.disable_auth)?;
                     member.write_for_upstream(&file, restore_id, &disk)
                 } else {
                     member.write(&file, || verify(&Shown::nothing()), &disk)
@@ -414,7 +414,7 @@ impl NewMember<'_> {
     fn adopt(&self, replay: Replay, disk: &Arc<dyn Disk>) -> Result<(), BoxError> {
         let (mut database, unchanged) = replay.finish()?;
         let state = database.frozen()?;
-        let restore_id = self.replayed_id(&state, unchanged.as_ref(), self.disable_auth)?;
+        let restore_id = self.replayed_id(&state, unchanged.as_ref())?;
         let mut then = self.bootstrap()?;
         let mut old = Vec::new();
         for bucket in MEMBERS {
@@ -449,15 +449,10 @@ impl NewMember<'_> {
     }
 
     /// The restore ID of a replayed state. Without later entries, it equals that of the snapshot file.
-    fn replayed_id(
-        &self,
-        state: &Frozen,
-        unchanged: Option<&File>,
-        disable_auth: bool,
-    ) -> Result<RestoreId, BoxError> {
+    fn replayed_id(&self, state: &Frozen, unchanged: Option<&File>) -> Result<RestoreId, BoxError> {
         match unchanged {
-            Some(snapshot) => restore_id::of(snapshot, self.bumped.revision, disable_auth),
-            None => restore_id::of_state(state, self.bumped.revision, disable_auth),
+            Some(snapshot) => restore_id::of(snapshot, self.bumped.revision, self.disable_auth),
+            None => restore_id::of_state(state, self.bumped.revision, self.disable_auth),
         }
     }
 
@@ -465,7 +460,7 @@ impl NewMember<'_> {
     fn snapshot_of(&self, replay: Replay, scratch: &Path) -> Result<(RestoreId, File), BoxError> {
         let (database, unchanged) = replay.finish()?;
         let state = database.frozen()?;
-        let restore_id = self.replayed_id(&state, unchanged.as_ref(), false)?;
+        let restore_id = self.replayed_id(&state, unchanged.as_ref())?;
         Ok((restore_id, as_snapshot(&state, scratch)?))
     }
 
@@ -477,8 +472,18 @@ impl NewMember<'_> {
         disk: &Arc<dyn Disk>,
     ) -> Result<(), BoxError> {
         let snap_dir = self.member_dir.join("snap");
-        let database =
-            upstream_member::write(file, self.new_cluster, self.bumped.revision, &snap_dir)?;
+        let auth = if self.disable_auth {
+            auth_disabled(file)?
+        } else {
+            None
+        };
+        let database = upstream_member::write(
+            file,
+            self.new_cluster,
+            self.bumped.revision,
+            auth,
+            &snap_dir,
+        )?;
         self.write_log(disk, restore_id)?;
         Ok(database.install()?)
     }

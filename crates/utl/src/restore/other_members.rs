@@ -15,7 +15,12 @@ const SHARED: [&str; 5] = [
     "wal-dir",
     "format",
 ];
-const SHARED_SWITCHES: [&str; 3] = ["skip-hash-check", "disable-auth", "allow-unencrypted"];
+const SHARED_SWITCHES: [&str; 4] = [
+    "skip-hash-check",
+    "omit-damaged",
+    "disable-auth",
+    "allow-unencrypted",
+];
 
 impl RestorePoint {
     /// As arguments of `etcdutl snapshot restore` or `etcd cluster restore`.
