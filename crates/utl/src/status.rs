@@ -10,7 +10,7 @@ use serde_json::json;
 use etcd_base::disk::RealDisk;
 use etcd_base::go::HumanBytes;
 use etcd_base::pb::KeyValueFields;
-use etcd_base::types::Revision;
+use etcd_base::types::{BoxError, Revision};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
 use etcd_ctl::GlobalFlags;
@@ -86,23 +86,24 @@ fn advise_rewrite(path: &Path, plaintext: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails unless a file is an intact snapshot.
+/// Fails unless a file is an intact snapshot, with the checksum that a restore requires.
 pub fn check_snapshot(path: &Path) -> Result<(), Failure> {
     database::require_file(path).map_err(Failure::error)?;
-    verified_status(path).map(drop)
+    verified_status(path)?;
+    diagnosis::check(path, true).map_err(Failure::error)
 }
 
 pub(super) fn verified_status(path: &Path) -> Result<SnapshotStatus, Failure> {
     diagnosis::check(path, false)
         .map_err(|wrong| Failure::error(format!("invalid database: {wrong}")))?;
-    status_of_path(path).map_err(|error| Failure::error(error_text(&error)))
+    status_of_path(path).map_err(|error| Failure::error(error_text(error)))
 }
 
 /// The status of a snapshot or bbolt database, after verifying every page and, if there is one, the checksum.
 ///
 /// etcd does not verify the checksum here. This command is used to verify backups, so one that cannot be restored must
 /// not pass.
-pub(super) fn status_of_path(path: &Path) -> Result<SnapshotStatus, BboltError> {
+pub(super) fn status_of_path(path: &Path) -> Result<SnapshotStatus, BoxError> {
     let file = File::open(&RealDisk, path)?;
     let status = status_of_file(&file)?;
     file.verify_sha256()?;
@@ -110,23 +111,21 @@ pub(super) fn status_of_path(path: &Path) -> Result<SnapshotStatus, BboltError> 
 }
 
 /// The status of a bbolt file, after verifying every page.
-pub(super) fn status_of_file(file: &File) -> Result<SnapshotStatus, BboltError> {
+pub(super) fn status_of_file(file: &File) -> Result<SnapshotStatus, BoxError> {
     status(
         &Edited::new(file)?,
         file.high_water_pages() * file.page_bytes(),
     )
 }
 
-fn error_text(error: &BboltError) -> String {
-    match error {
-        BboltError::NotADatabase { .. } | BboltError::Io { .. } => error.to_string(),
-        corruption => {
-            format!("snapshot file integrity check failed. 1 errors found.\n{corruption}")
-        }
+fn error_text(error: BoxError) -> String {
+    match error.downcast_ref::<BboltError>() {
+        Some(BboltError::NotADatabase { .. } | BboltError::Io { .. }) => error.to_string(),
+        _ => format!("snapshot file integrity check failed. 1 errors found.\n{error}"),
     }
 }
 
-fn status<S: Rows>(source: &S, bytes: u64) -> Result<SnapshotStatus, S::Error> {
+fn status<S: Rows<Error: Send + Sync>>(source: &S, bytes: u64) -> Result<SnapshotStatus, BoxError> {
     let mut status = SnapshotStatus {
         bytes,
         ..SnapshotStatus::default()
@@ -134,37 +133,44 @@ fn status<S: Rows>(source: &S, bytes: u64) -> Result<SnapshotStatus, S::Error> {
     let mut alive = HashSet::new();
     for bucket in source.buckets() {
         status.hash = crc32c::crc32c_append(status.hash, bucket.as_bytes());
-        let visited: io::Result<()> = source.rows(bucket, &mut |key, value| {
+        source.rows(bucket, &mut |key, value| {
             status.hash = crc32c::crc32c_append(status.hash, key);
             status.hash = crc32c::crc32c_append(status.hash, value);
             match bucket {
-                KEY_BUCKET => count(key, value, &mut status, &mut alive),
+                KEY_BUCKET => count(key, value, &mut status, &mut alive)?,
                 "meta" if key == b"storageVersion" => {
                     status.version = String::from_utf8_lossy(value).into_owned();
                 }
                 _ => {}
             }
             Ok(())
-        })?;
-        debug_assert!(visited.is_ok());
+        })??;
     }
     status.keys = alive.len();
     Ok(status)
 }
 
-fn count(key: &[u8], record: &[u8], status: &mut SnapshotStatus, alive: &mut HashSet<Vec<u8>>) {
-    let Some((revision, tombstone)) = Revision::from_key(key) else {
-        return;
+fn count(
+    key: &[u8],
+    record: &[u8],
+    status: &mut SnapshotStatus,
+    alive: &mut HashSet<Vec<u8>>,
+) -> io::Result<()> {
+    let corrupt = |what: &str| {
+        let key = key.escape_ascii();
+        io::Error::other(format!("{what}, key: \"{key}\": use another snapshot"))
     };
+    let (revision, tombstone) =
+        Revision::from_key(key).ok_or_else(|| corrupt("cannot parse revision"))?;
     status.revision = revision.main;
-    let key = KeyValueFields::decode(record)
-        .map(|pair| pair.key)
-        .unwrap_or_default();
+    let pair = KeyValueFields::decode(record).map_err(|_| corrupt("cannot unmarshal value"))?;
+    let key = pair.key;
     if tombstone {
         alive.remove(key.as_ref());
     } else if !alive.contains(key.as_ref()) {
         alive.insert(key.to_vec());
     }
+    Ok(())
 }
 
 impl Printable for SnapshotStatus {

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use super::{SNAPSHOT, call, directory_with, error, unpack};
+use super::{SNAPSHOT, call, directory_with, error, open, unpack};
+use crate::edited::{Edited, write_file};
+use etcd_base::types::Revision;
 
 #[test]
 fn a_restore_does_not_take_an_empty_database_for_its_mark() {
@@ -18,4 +20,29 @@ fn a_restore_does_not_take_an_empty_database_for_its_mark() {
     // By itself, it is a mark whose content a power failure has lost.
     fs::remove_file(member.join("wal/0.wal")).unwrap();
     call(&directory, line).unwrap();
+}
+
+#[test]
+fn a_database_with_a_corrupt_record_has_no_status() {
+    let directory = directory_with("snap.db", &unpack(SNAPSHOT));
+    let file = open(&directory.path().join("snap.db"));
+    let revision = Revision::new(99, 0).to_key();
+    for (key, reason) in [
+        (&revision[..], "cannot unmarshal value"),
+        (&b"junk"[..], "cannot parse revision"),
+    ] {
+        let mut edited = Edited::new(&file).unwrap();
+        edited.write_revision(key, b"\x0a\x7f");
+        write_file(&edited, &directory.path().join("db")).unwrap();
+        let (code, message) = error(&directory, "snapshot status $/db");
+        assert!(code == 1 && message.contains(reason), "{message}");
+    }
+}
+
+#[test]
+fn a_snapshot_that_is_cut_in_its_checksum_fails_verification() {
+    let whole = unpack(SNAPSHOT);
+    let directory = directory_with("cut.db", &whole[..whole.len() - 3]);
+    let (_, message) = error(&directory, "backup verify --from $/cut.db");
+    assert!(message.contains("has no trailing checksum"), "{message}");
 }
