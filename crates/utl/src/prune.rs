@@ -43,11 +43,16 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
 pub(super) fn prune(latest: &Path, retention: Retention) -> Result<String, Failure> {
     let latest = std::path::absolute(latest)?;
     let directory = latest.parent().unwrap_or(&latest);
-    let (times, names): (Vec<_>, Vec<_>) = snapshots(directory)?.into_iter().unzip();
-    let (retained, mut removed) = (retention.retained(&times), 0);
-    for (index, name) in names.iter().enumerate() {
+    let (times, names): (Vec<Timestamp>, Vec<String>) = snapshots(directory)?.into_iter().unzip();
+    // Later names are from a clock that was ahead. They would take the place of real ones, so they neither count nor are deleted.
+    let position = names.iter().position(|it| directory.join(it) == latest);
+    let past = position.map_or(names.len(), |it| {
+        times.partition_point(|time| *time <= times[it])
+    });
+    let (retained, mut removed) = (retention.retained(&times[..past]), 0);
+    for (index, name) in names[..past].iter().enumerate() {
         let path = directory.join(name);
-        // The latest has just been verified, so it stays whatever the limits and the clock say.
+        // The latest has just been verified, so it stays whatever the limits say.
         if !retained.contains(&index) && path != latest {
             std::fs::remove_file(&path)
                 .map_err(|error| Failure::error(path_error("remove", &path, &error)))?;

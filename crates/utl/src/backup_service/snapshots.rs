@@ -172,7 +172,7 @@ fn previous(directory: &Path, is_encrypting: bool) -> Result<Option<String>, Fai
             "no key is configured: set ETCD_BACKUP_IDENTITY_FILE, or move the encrypted snapshots away",
         )
     };
-    let (unreadable, mut names) = (failed("open", directory), Vec::new());
+    let (unreadable, mut names) = (failed("open", directory), Vec::<String>::new());
     for entry in directory.read_dir().map_err(&unreadable)? {
         let entry = entry.map_err(&unreadable)?;
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -183,6 +183,9 @@ fn previous(directory: &Path, is_encrypting: bool) -> Result<Option<String>, Fai
             names.push(name);
         }
     }
+    // A name from a clock that was ahead would stay the latest, and every new snapshot would be compared with it.
+    let now = current_prefix();
+    names.retain(|it| it.ends_with(other) || *it < now || it.starts_with(&now));
     let latest = |ending: &str| {
         names
             .iter()
@@ -199,10 +202,14 @@ fn previous(directory: &Path, is_encrypting: bool) -> Result<Option<String>, Fai
     }
 }
 
+fn current_prefix() -> String {
+    Timestamp::now().strftime("etcd-%Y%m%dT%H%M%SZ").to_string()
+}
+
 /// Names have whole seconds, so this waits for one that the previous snapshot does not have.
 fn name_prefix(previous: Option<&str>) -> String {
     loop {
-        let prefix = Timestamp::now().strftime("etcd-%Y%m%dT%H%M%SZ").to_string();
+        let prefix = current_prefix();
         if previous.is_none_or(|it| !it.starts_with(&prefix)) {
             return prefix;
         }
@@ -332,5 +339,36 @@ fn report(settings: &BackupSettings, keys: Option<KeySet>) {
             "etcd-backup: note: the snapshot is saved, but its age was not reported to the members (upstream etcd and earlier \
              releases do not export it)",
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etcd_archive::Retention;
+
+    #[test]
+    fn snapshots_from_the_future_displace_no_others() {
+        let directory = tempfile::tempdir().unwrap();
+        let names = [
+            "etcd-20200101T000000Z-rev1.db",
+            "etcd-20200101T010000Z-rev2.db",
+            "etcd-20200101T020000Z-rev3.db",
+            "etcd-29990101T000000Z-rev8.db",
+            "etcd-29990101T010000Z-rev9.db",
+        ];
+        let paths = names.map(|name| directory.path().join(name));
+        for path in &paths {
+            fs::write(path, "").unwrap();
+        }
+        let found = previous(directory.path(), false).unwrap();
+        assert_eq!(found.as_deref(), Some(names[2]));
+        let retention = Retention {
+            hours: 2,
+            days: 0,
+            weeks: 0,
+        };
+        prune(&paths[2], retention).unwrap();
+        assert_eq!(paths.map(|it| it.exists()), [false, true, true, true, true]);
     }
 }
