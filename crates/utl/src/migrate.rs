@@ -209,14 +209,18 @@ fn plan(
         ));
     }
     // The changes of each step are defined by the newer of its two versions.
+    // Any longer plan has an unknown version among its first steps.
+    let steps_max = NEWEST_MINOR as usize;
     let steps: Vec<(u64, u64)> = if current.minor < target.minor {
         (current.minor + 1..=target.minor)
             .map(|minor| (minor, minor))
+            .take(steps_max)
             .collect()
     } else {
         (target.minor..current.minor)
             .rev()
             .map(|minor| (minor, minor + 1))
+            .take(steps_max)
             .collect()
     };
     let version = |minor| Version::new(current.major, minor, 0);
@@ -286,6 +290,7 @@ mod tests {
         assert_eq!(way(5, 7, Some(7)), Ok(vec![6, 7]));
         let unsupported = "cannot create migration plan: version \"3.8.0\" is not supported";
         assert_eq!(way(7, 8, None), Err(unsupported.to_owned()));
+        assert_eq!(way(7, 1 << 62, None), Err(unsupported.to_owned()));
         assert_eq!(way(8, 7, None), Err(unsupported.to_owned()));
         assert!(way(7, 6, Some(6)).is_ok());
         assert_eq!(

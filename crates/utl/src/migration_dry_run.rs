@@ -8,6 +8,7 @@ use etcd_base::disk::RealDisk;
 use etcd_base::types::MemberId;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
+use etcd_ctl::print::{emit, say};
 use etcd_datadir::migration::{self, Found, UpstreamMember};
 use etcd_storage::store::Store;
 
@@ -16,8 +17,9 @@ pub(super) fn report(invocation: &Invocation) -> Result<(), Failure> {
     let (member_dir, wal_dir) = directories(invocation);
     if Store::exists(&RealDisk, &member_dir) {
         let data_dir = data_dir.display();
-        println!("{data_dir} is already in the native format: there is nothing to migrate.");
-        return Ok(());
+        return say(format!(
+            "{data_dir} is already in the native format: there is nothing to migrate."
+        ));
     }
     let found = migration::read(&RealDisk, &member_dir, &wal_dir).map_err(Failure::error)?;
     match found {
@@ -25,10 +27,10 @@ pub(super) fn report(invocation: &Invocation) -> Result<(), Failure> {
             let reason = format!("no etcd data found in {}", data_dir.display());
             return Err(Failure::error(reason));
         }
-        Found::Unused => println!(
+        Found::Unused => say(format!(
             "The database in {} has no content yet: this server would start from the WAL alone.",
             data_dir.display()
-        ),
+        ))?,
         Found::Member(member) => {
             let may_drop = invocation.flags.bool("drop-v2-keys");
             member.check_snapshot(false).map_err(Failure::error)?;
@@ -36,11 +38,10 @@ pub(super) fn report(invocation: &Invocation) -> Result<(), Failure> {
             member
                 .check_space(&RealDisk, &member_dir)
                 .map_err(Failure::error)?;
-            print!("{}", text(&member, &data_dir));
+            emit(&text(&member, &data_dir))?;
         }
     }
-    println!("Nothing was changed.");
-    Ok(())
+    say("Nothing was changed.")
 }
 
 /// The member directory and that of the log.
