@@ -17,7 +17,7 @@ use etcd_archive::{
     at_millisecond, local, read,
 };
 use etcd_base::go::escape_controls;
-use etcd_base::pb::etcdserverpb::{RequestOp, request_op};
+use etcd_base::pb::etcdserverpb::{PutRequest, RequestOp, request_op};
 use etcd_base::types::BoxError;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
@@ -242,7 +242,8 @@ impl History {
 
     fn read_member(&mut self, wal_dir: &Path) -> Result<(), BoxError> {
         let member = MemberLog::read(wal_dir)?;
-        let scratch = tempfile::tempdir()?;
+        let scratch = private_scratch(&std::env::temp_dir());
+        let scratch = scratch.map_err(|failure| failure.message.unwrap_or_default())?;
         let mut replay = if member.starts_at_bootstrap {
             Some(Replay::begin_empty(&scratch.path().join("state"))?)
         } else {
@@ -324,7 +325,7 @@ impl History {
         };
         let mut asked = Vec::new();
         match &request.command {
-            SignalRequest::Put(put) => self.put(&put.key, put.lease, "put", &mut asked),
+            SignalRequest::Put(put) => self.put(put, "put", &mut asked),
             SignalRequest::DeleteRange(delete) => {
                 self.delete(&delete.key, &delete.range_end, "delete", &mut asked);
             }
@@ -358,7 +359,7 @@ impl History {
         for operation in operations {
             match &operation.request {
                 Some(request_op::Request::RequestPut(put)) => {
-                    self.put(&put.key, put.lease, PUT, asked);
+                    self.put(put, PUT, asked);
                 }
                 Some(request_op::Request::RequestDeleteRange(delete)) => {
                     self.delete(&delete.key, &delete.range_end, DELETE, asked);
@@ -372,9 +373,11 @@ impl History {
         }
     }
 
-    fn put(&mut self, key: &Bytes, lease: i64, what: &str, asked: &mut Vec<(Bytes, String)>) {
+    fn put(&mut self, put: &PutRequest, what: &str, asked: &mut Vec<(Bytes, String)>) {
+        let key = &put.key;
         if self.overlaps(key, &[]) {
-            match lease {
+            match put.lease {
+                _ if put.ignore_lease => None,
                 0 => self.leased.remove(key),
                 lease => self.leased.insert(key.clone(), lease),
             };
@@ -469,7 +472,7 @@ impl Printable for History {
 mod tests {
     use super::*;
     use etcd_base::pb::etcdserverpb::{
-        DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RequestHeader, TxnRequest,
+        DeleteRangeRequest, LeaseRevokeRequest, RequestHeader, TxnRequest,
     };
     use etcd_base::pb::raftpb::Entry;
 
@@ -555,12 +558,16 @@ mod tests {
             SignalRequest::Put(put("a/2", 7)),
             SignalRequest::Put(put("a/3", 7)),
             SignalRequest::Put(put("a/2", 0)),
+            SignalRequest::Put(PutRequest {
+                ignore_lease: true,
+                ..put("a/1", 0)
+            }),
             SignalRequest::DeleteRange(delete("a/3", "a/4")),
             revoke(),
             revoke(),
         ]);
         assert_eq!(
-            found[5..],
+            found[6..],
             ["-|-|alice|delete, as lease 7 ended|a/1".to_owned()]
         );
     }
