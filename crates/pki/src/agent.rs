@@ -59,12 +59,24 @@ impl<M: LocalMember> Agent<M> {
     }
 
     /// Renews the certificates that are due. Needs no other host.
+    ///
+    /// The registered peer address stays: a clone is recognized by the agent that responds there.
     pub fn renew(&self) -> Result<(), Error> {
+        self.refresh(false)
+    }
+
+    fn refresh(&self, may_move: bool) -> Result<(), Error> {
         for file in self.store.refresh(now())? {
             tracing::info!(file, "renewed a PKI file");
         }
         self.store.update(now(), |state| {
-            state.describe(|details| self.member.describe(details));
+            state.describe(|details| {
+                let registered = details.peer_address.clone();
+                self.member.describe(details);
+                if !may_move {
+                    details.peer_address = registered;
+                }
+            });
             Ok(())
         })
     }
@@ -86,7 +98,7 @@ impl<M: LocalMember> Agent<M> {
         }
     }
 
-    async fn round(&self, root: &Path) -> BTreeMap<String, String> {
+    pub(crate) async fn round(&self, root: &Path) -> BTreeMap<String, String> {
         let own = |problem: String| ("this host".to_owned(), problem);
         // Its changes would overwrite the original's record.
         if let Ok(state) = self.store.state()
@@ -97,6 +109,7 @@ impl<M: LocalMember> Agent<M> {
             )]
             .into();
         }
+        let renewed = self.refresh(true);
         let mut problems = self.synchronize_all(None).await;
         let saved = self.store.state().and_then(|state| {
             let is_accepted = problems.len() + 1 < state.registry.current_hosts().count()
@@ -107,19 +120,14 @@ impl<M: LocalMember> Agent<M> {
                 Ok(())
             }
         });
-        problems.extend(
-            self.renew()
-                .and(saved)
-                .err()
-                .map(|error| own(error.to_string())),
-        );
-        problems
+        problems.extend(renewed.and(saved).err().map(|error| own(error.to_string())));
+        problems.into_iter().collect()
     }
 
-    /// Returns the errors by member name.
-    async fn synchronize_all(&self, except: Option<&str>) -> BTreeMap<String, String> {
+    /// Returns the member name and the error of each host that failed. A host and its replacement may have the same name.
+    async fn synchronize_all(&self, except: Option<&str>) -> Vec<(String, String)> {
         let Ok(state) = self.store.state() else {
-            return BTreeMap::new();
+            return Vec::new();
         };
         let hosts = state.registry.current_hosts();
         let others =

@@ -359,3 +359,54 @@ async fn imported_cas_must_be_usable_and_separate() {
     fs::write(&root_file, root.pem()).unwrap();
     assert!(host.is_verified_by(&root_file));
 }
+
+/// A member whose configuration has this peer address.
+struct MemberAt(String);
+
+impl LocalMember for MemberAt {
+    fn describe(&self, details: &mut HostDetails) {
+        details.peer_address.clone_from(&self.0);
+    }
+
+    async fn overview(&self) -> Result<Overview, String> {
+        Ok(Overview::default())
+    }
+}
+
+#[tokio::test]
+async fn a_clone_that_starts_with_another_address_is_recognized() {
+    let original = TestHost::initial_member(&generated(now()), now()).await;
+    let clone = TestHost::new("clone").await;
+    clone.store.adopt(&original.store.state().unwrap()).unwrap();
+    let member = MemberAt(clone.details.peer_address.clone());
+    let agent = Agent::new(clone.store.clone(), member);
+    agent.renew().unwrap();
+    let problems = Box::pin(agent.round(clone.directory.path())).await;
+    assert!(problems["this host"].contains("clone"), "{problems:?}");
+    let state = clone.store.state().unwrap();
+    assert_eq!(state.own().unwrap().details, original.details);
+}
+
+#[tokio::test]
+async fn an_identity_is_not_saved_unless_another_host_accepts_it() {
+    let host = TestHost::initial_member(&generated(now()), now()).await;
+    let other = TestHost::new("other").await;
+    for id in ["replaced", "replacement"] {
+        let record = Host {
+            version: 0,
+            details: other.details.clone(),
+            removed: false,
+        };
+        host.change(|state| state.registry.hosts.insert(id.to_owned(), record));
+    }
+    // Otherwise the agent that listens there would count as the original.
+    host.change(|state| {
+        state.describe(|it| it.peer_address.clone_from(&other.details.peer_address))
+    });
+    let root = host.directory.path();
+    fs::create_dir_all(root.join("var/lib")).unwrap();
+    let agent = Agent::new(host.store.clone(), NoMember);
+    let problems = Box::pin(agent.round(root)).await;
+    assert!(problems.contains_key("other"), "{problems:?}");
+    assert!(HostIdentity::load(root).unwrap().is_none());
+}
