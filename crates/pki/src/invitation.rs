@@ -45,12 +45,15 @@ impl Token {
         // UTF-16 has a NUL in every ASCII character.
         let is_noise = |c: char| c.is_whitespace() || matches!(c, '\0' | '"' | '\'');
         let text = text.replace(is_noise, "");
-        let (_, encoded) = text.split_once(PREFIX).ok_or_else(|| {
-            Error::Invalid(format!(
+        if !text.contains(PREFIX) {
+            return Err(Error::Invalid(format!(
                 "this is not a join token, which starts with {PREFIX}: create one with etcd cluster invite on a member"
-            ))
-        })?;
-        Self::decode(encoded).ok_or_else(|| {
+            )));
+        }
+        // The prefix also occurs in host names, as in a shell's prompt.
+        let mut starts = text.match_indices(PREFIX);
+        let token = starts.find_map(|(at, _)| Self::decode(&text[at + PREFIX.len()..]));
+        token.ok_or_else(|| {
             Error::invalid(
                 "the token is mistyped or incomplete (its checksum does not match): copy it again",
             )

@@ -212,6 +212,7 @@ async fn a_token_survives_reformatting_and_typos_are_detected() {
     let saved = [
         format!("\u{feff}{text}\r\n"),
         format!("  etcd cluster join '{text}'\n"),
+        format!("root@etcd1-prod:~# etcd cluster join {text}"),
         format!("{head}\n  {tail}"),
         wide,
     ];
