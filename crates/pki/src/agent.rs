@@ -1,4 +1,10 @@
 //! The agent: renews this host's certificates, replicates the registry, and responds to other hosts.
+//!
+//! Each round checks for a clone, renews, and then synchronizes with every other host. Invariants:
+//!
+//! - A host that is recognized as a clone starts no synchronization, and keeps the registered peer address.
+//! - Keys only go to a host that has redeemed a token, or is in the registry and not removed.
+//! - Until a caller is authorized, at most `REQUEST_BYTES_MAX` of its bytes are buffered.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,8 @@
 //! Join tokens: their text form, their creation and their redemption.
+//!
+//! A token lets each side verify the other: its fingerprint identifies the cluster, and its secret the invited host. The registry
+//! has only the secret's hash. Only the issuer redeems a token, so uses are counted exactly without consensus. A use is recorded
+//! by host key, which makes a repetition free.
 
 use std::collections::BTreeSet;
 use std::fmt;

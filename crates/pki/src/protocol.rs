@@ -1,4 +1,7 @@
 //! The messages between hosts, and a new host's side of enrollment. A connection carries one request.
+//!
+//! A new host first sends `Check`, which changes nothing, and then `Enroll`. It sends its ticket only to an agent that the
+//! token's CA has certified, and saves its host key before `Enroll`, so that it can repeat the request if the response is lost.
 
 use std::time::Instant;
 

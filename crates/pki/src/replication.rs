@@ -1,4 +1,8 @@
 //! Exchanges the registry and the CA keys with another host.
+//!
+//! The caller sends its bundle; the other host merges and stores it, and responds with the result, which the caller merges in
+//! turn. Merging is idempotent and commutative, so an exchange may be interrupted, repeated or run beside others. Each side
+//! sends its bundle only to a host that its own registry lists and has not removed.
 
 use crate::channel::Channel;
 use crate::protocol::{Request, Response, call, unexpected};

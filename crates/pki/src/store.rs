@@ -1,4 +1,7 @@
 //! A host's PKI directory. Commands and the agent change it one at a time, under a file lock.
+//!
+//! The host key and the state file in `private` are the source of all other files. A change replaces the state file atomically,
+//! and then derives the others. If that fails or is interrupted, the change holds, and the next refresh completes it.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -2,6 +2,9 @@
 //!
 //! The database is only a checkpoint, so the log is replayed on it. As with `--force-new-cluster`, every entry counts as
 //! committed: the commit index in the log lags behind what was acknowledged.
+//!
+//! Corruption, or a log that lacks entries, is an error. With `--omit-damaged`, a copy of what is readable is used instead, and
+//! each omission is logged. The replay then ends before the first entry whose outcome depends on lost data.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,8 @@
 //! Writes the data directory.
+//!
+//! The order is: check the directory and the source, mark the directory, stage the database, write the log, and give the database
+//! its name. Only that last step makes it a member. Files are deleted only while the mark is locked, and a directory is marked
+//! only if it has no files, or those of an unfinished restore.
 
 use std::fs::File as OsFile;
 use std::io;
