@@ -1,4 +1,8 @@
 //! Join tokens: their text form, their creation and their redemption.
+//!
+//! A token lets each side verify the other: its fingerprint identifies the cluster, and its secret the invited host. The registry
+//! has only the secret's hash. Only the issuer redeems a token, so uses are counted exactly without consensus. A use is recorded
+//! by host key, which makes a repetition free.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -45,12 +49,15 @@ impl Token {
         // UTF-16 has a NUL in every ASCII character.
         let is_noise = |c: char| c.is_whitespace() || matches!(c, '\0' | '"' | '\'');
         let text = text.replace(is_noise, "");
-        let (_, encoded) = text.split_once(PREFIX).ok_or_else(|| {
-            Error::Invalid(format!(
+        if !text.contains(PREFIX) {
+            return Err(Error::Invalid(format!(
                 "this is not a join token, which starts with {PREFIX}: create one with etcd cluster invite on a member"
-            ))
-        })?;
-        Self::decode(encoded).ok_or_else(|| {
+            )));
+        }
+        // The prefix also occurs in host names, as in a shell's prompt.
+        let mut starts = text.match_indices(PREFIX);
+        let token = starts.find_map(|(at, _)| Self::decode(&text[at + PREFIX.len()..]));
+        token.ok_or_else(|| {
             Error::invalid(
                 "the token is mistyped or incomplete (its checksum does not match): copy it again",
             )

@@ -1,4 +1,8 @@
 //! Writes the data directory.
+//!
+//! The order is: check the directory and the source, mark the directory, stage the database, write the log, and give the database
+//! its name. Only that last step makes it a member. Files are deleted only while the mark is locked, and a directory is marked
+//! only if it has no files, or those of an unfinished restore.
 
 use std::fs::File as OsFile;
 use std::io;
@@ -99,6 +103,10 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let member_dir = directories.member_dir().map_err(Failure::error)?;
+    // Reading the source may have taken minutes, in which another restore or a server may have created a member.
+    if !is_unfinished(&member_dir) && holds_file(&member_dir, None) {
+        return Err(Failure::error(not_empty(&directories.data_text)));
+    }
     let _mark = Unfinished::mark(disk.clone(), &member_dir).map_err(Failure::error)?;
     let restored: Result<_, BoxError> = async {
         remove_remains(&*disk, &member_dir)?;
@@ -153,7 +161,7 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
             Content::Snapshot(file) => {
                 remove_scratch()?;
                 if is_upstream {
-                    let restore_id = restore_id::of(&file, bumped.revision, false)?;
+                    let restore_id = restore_id::of(&file, bumped.revision, options.disable_auth)?;
                     member.write_for_upstream(&file, restore_id, &disk)
                 } else {
                     member.write(&file, || verify(&Shown::nothing()), &disk)
@@ -271,18 +279,13 @@ impl Directories {
         };
         let data = clean(Path::new(&data_text));
         let member = data.join("member");
-        let is_unfinished = !Store::exists(&RealDisk, &member)
-            && matches!(
-                Unfinished::find(&RealDisk, &member),
-                Ok(Mark::Interrupted | Mark::InProgress)
-            );
-        if data.exists() && !is_unfinished && !holds_no_file(&data) {
-            let data = quote(data_text);
-            return Err(format!("data-dir {data} not empty or could not be read").into());
+        let is_unfinished = is_unfinished(&member);
+        if !is_unfinished && holds_file(&data, None) {
+            return Err(not_empty(&data_text).into());
         }
         let wal = match wal_dir.is_empty() {
             true => member.join("wal"),
-            false if Path::new(&wal_dir).exists() && !holds_no_file(Path::new(&wal_dir)) => {
+            false if holds_file(Path::new(&wal_dir), None) => {
                 let wal = quote(wal_dir);
                 let hint = if is_unfinished {
                     ": if it was created by an interrupted restore, remove it"
@@ -307,16 +310,40 @@ impl Directories {
     }
 }
 
-/// Whether there is nothing but directories, such as a file system's `lost+found`.
-fn holds_no_file(directory: &Path) -> bool {
+fn not_empty(data_dir: &str) -> String {
+    format!(
+        "data-dir {} not empty or could not be read",
+        quote(data_dir)
+    )
+}
+
+/// Whether all that a member directory contains was written by a restore that has not finished.
+fn is_unfinished(member_dir: &Path) -> bool {
+    let mark = store::database_path(member_dir);
+    // A mark is durable before anything else is written. An empty file beside others is a lost database, whose log may be intact.
+    let is_lost = mark.metadata().is_ok_and(|it| it.len() == 0)
+        && holds_file(member_dir, Some(mark.as_path()));
+    !is_lost
+        && !Store::exists(&RealDisk, member_dir)
+        && matches!(
+            Unfinished::find(&RealDisk, member_dir),
+            Ok(Mark::Interrupted | Mark::InProgress)
+        )
+}
+
+/// Whether a path is or contains more than directories, such as a file system's `lost+found`. What cannot be read counts.
+fn holds_file(directory: &Path, except: Option<&Path>) -> bool {
     let is_empty = |entry: io::Result<std::fs::DirEntry>| {
         entry.is_ok_and(|entry| {
-            entry.file_type().is_ok_and(|kind| kind.is_dir()) && holds_no_file(&entry.path())
+            let path = entry.path();
+            except == Some(path.as_path())
+                || entry.file_type().is_ok_and(|kind| kind.is_dir()) && !holds_file(&path, except)
         })
     };
-    directory
-        .read_dir()
-        .is_ok_and(|mut entries| entries.all(is_empty))
+    directory.exists()
+        && !directory
+            .read_dir()
+            .is_ok_and(|mut entries| entries.all(is_empty))
 }
 
 /// Removes what a failed attempt has created in a marked directory, except the mark.
@@ -391,7 +418,7 @@ impl NewMember<'_> {
     fn adopt(&self, replay: Replay, disk: &Arc<dyn Disk>) -> Result<(), BoxError> {
         let (mut database, unchanged) = replay.finish()?;
         let state = database.frozen()?;
-        let restore_id = self.replayed_id(&state, unchanged.as_ref(), self.disable_auth)?;
+        let restore_id = self.replayed_id(&state, unchanged.as_ref())?;
         let mut then = self.bootstrap()?;
         let mut old = Vec::new();
         for bucket in MEMBERS {
@@ -426,15 +453,10 @@ impl NewMember<'_> {
     }
 
     /// The restore ID of a replayed state. Without later entries, it equals that of the snapshot file.
-    fn replayed_id(
-        &self,
-        state: &Frozen,
-        unchanged: Option<&File>,
-        disable_auth: bool,
-    ) -> Result<RestoreId, BoxError> {
+    fn replayed_id(&self, state: &Frozen, unchanged: Option<&File>) -> Result<RestoreId, BoxError> {
         match unchanged {
-            Some(snapshot) => restore_id::of(snapshot, self.bumped.revision, disable_auth),
-            None => restore_id::of_state(state, self.bumped.revision, disable_auth),
+            Some(snapshot) => restore_id::of(snapshot, self.bumped.revision, self.disable_auth),
+            None => restore_id::of_state(state, self.bumped.revision, self.disable_auth),
         }
     }
 
@@ -442,7 +464,7 @@ impl NewMember<'_> {
     fn snapshot_of(&self, replay: Replay, scratch: &Path) -> Result<(RestoreId, File), BoxError> {
         let (database, unchanged) = replay.finish()?;
         let state = database.frozen()?;
-        let restore_id = self.replayed_id(&state, unchanged.as_ref(), false)?;
+        let restore_id = self.replayed_id(&state, unchanged.as_ref())?;
         Ok((restore_id, as_snapshot(&state, scratch)?))
     }
 
@@ -454,8 +476,18 @@ impl NewMember<'_> {
         disk: &Arc<dyn Disk>,
     ) -> Result<(), BoxError> {
         let snap_dir = self.member_dir.join("snap");
-        let database =
-            upstream_member::write(file, self.new_cluster, self.bumped.revision, &snap_dir)?;
+        let auth = if self.disable_auth {
+            auth_disabled(file)?
+        } else {
+            None
+        };
+        let database = upstream_member::write(
+            file,
+            self.new_cluster,
+            self.bumped.revision,
+            auth,
+            &snap_dir,
+        )?;
         self.write_log(disk, restore_id)?;
         Ok(database.install()?)
     }
