@@ -290,7 +290,7 @@ pub struct Rpc {
     pub concurrent_streams_max: u32,
     /// Inactivity after which a client is pinged; zero: never.
     pub keepalive_interval: Duration,
-    /// Timeout for a client's response to a ping; zero: no limit.
+    /// Timeout for a client's response to a ping. If it is zero, so is the interval.
     pub keepalive_timeout: Duration,
     /// Slower calls are logged.
     pub warning_unary_duration: Duration,

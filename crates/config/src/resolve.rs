@@ -26,6 +26,9 @@ const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 const V2_DROPPING: [&str; 3] = ["write-only-skip-check", "write-only-drop-data", "gone"];
 /// Minimum of `--raft-read-timeout` and `--raft-write-timeout`.
 const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(5);
+/// etcd's minimums of `--grpc-keepalive-interval` and `--watch-progress-notify-interval`.
+const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Derives values after reading flags and variables; files have their own rules.
 pub(super) fn derive_from_flags(settings: &mut Settings, notes: &mut Vec<Line>) {
@@ -392,12 +395,21 @@ fn discovery_service(s: &Settings) -> DiscoveryService {
 }
 
 fn rpc(s: &Settings) -> Rpc {
+    let interval = s.duration("grpc-keepalive-interval");
+    let timeout = s.duration("grpc-keepalive-timeout");
     Rpc {
         txn_ops_max: s.uint("max-txn-ops"),
         request_bytes_max: s.uint("max-request-bytes"),
-        concurrent_streams_max: u32::try_from(s.uint("max-concurrent-streams")).unwrap_or(u32::MAX),
-        keepalive_interval: s.duration("grpc-keepalive-interval"),
-        keepalive_timeout: s.duration("grpc-keepalive-timeout"),
+        concurrent_streams_max: match u32::try_from(s.uint("max-concurrent-streams")) {
+            Ok(0) | Err(_) => u32::MAX,
+            Ok(count) => count,
+        },
+        keepalive_interval: if interval.is_zero() || timeout.is_zero() {
+            Duration::ZERO
+        } else {
+            interval.max(KEEPALIVE_INTERVAL_MIN)
+        },
+        keepalive_timeout: timeout,
         warning_unary_duration: or_duration(
             s.duration("warning-unary-request-duration"),
             Duration::from_millis(300),
@@ -406,7 +418,8 @@ fn rpc(s: &Settings) -> Rpc {
         watch_progress_interval: or_duration(
             s.duration("watch-progress-notify-interval"),
             Duration::from_secs(600),
-        ),
+        )
+        .max(WATCH_PROGRESS_INTERVAL_MIN),
     }
 }
 
@@ -537,5 +550,29 @@ mod tests {
             periodic("x"),
             Err("error parsing CompactionRetention: time: invalid duration \"x\"".into())
         );
+    }
+
+    #[test]
+    fn zero_and_tiny_limits_mean_what_they_do_in_etcd() {
+        let rpc = |flag: &str| crate::tests::config_of(&[flag]).rpc;
+        assert_eq!(
+            rpc("--max-concurrent-streams=0").concurrent_streams_max,
+            u32::MAX
+        );
+        assert_eq!(rpc("--max-concurrent-streams=7").concurrent_streams_max, 7);
+        for (flag, seconds) in [
+            ("--grpc-keepalive-timeout=0", 0),
+            ("--grpc-keepalive-interval=0", 0),
+            ("--grpc-keepalive-interval=60ns", 1),
+            ("--grpc-keepalive-interval=7s", 7),
+        ] {
+            assert_eq!(
+                rpc(flag).keepalive_interval,
+                Duration::from_secs(seconds),
+                "{flag}"
+            );
+        }
+        let progress = rpc("--watch-progress-notify-interval=5ns").watch_progress_interval;
+        assert_eq!(progress, WATCH_PROGRESS_INTERVAL_MIN);
     }
 }
