@@ -104,6 +104,12 @@ pub(super) fn read(
         ..file.reject(FileError::Yaml(error.to_string()), None)
     })?;
     file.keys = KeyIndex::new(text);
+    if yaml::has_more_documents(text) {
+        let line = Line::warn("only the first YAML document of the configuration file is read");
+        let line = line.display("path", path.display());
+        file.notes
+            .push(line.with("fix", "remove the --- between the settings"));
+    }
     match root {
         YamlNode::Null => Ok(()),
         YamlNode::Map(entries) => file.section("", entries),
@@ -192,9 +198,10 @@ impl File<'_> {
             }
             node => value_of(at, path, &self.keys.resolve(path, node.clone()), &so_far)
                 .or_else(|error| match self.keys.find(path) {
-                    // Earlier releases accepted `{password: 0123}` as a string, which etcd does not.
-                    Some(key) if !key.is_inline => value_of(at, path, &node, &so_far),
-                    _ => Err(error),
+                    Some(key) if key.is_inline => Err(error),
+                    // Earlier releases accepted `{password: 0123}` as a string, which etcd does not. Behind an alias, it
+                    // is not known whether there are quotes.
+                    _ => value_of(at, path, &node, &so_far),
                 })
                 .map_err(|error| self.reject(error, Some(path)))?,
         };
@@ -335,7 +342,7 @@ fn from_text(kind: Kind, path: &str, text: &str, so_far: &Value) -> Result<Value
 fn signed(node: &YamlNode) -> Option<i64> {
     match node {
         YamlNode::Int(number) => Some(*number),
-        YamlNode::Float(number) if number.fract() == 0.0 && number.abs() < 1e15 => {
+        YamlNode::Float(number) if number.fract() == 0.0 && number.abs() < i64::MAX as f64 => {
             Some(*number as i64)
         }
         _ => None,
@@ -403,6 +410,40 @@ mod tests {
         );
         let rejection = rejection.unwrap_err();
         rejection.error.to_string()
+    }
+
+    /// The value of an option, and the number of warnings.
+    fn value(text: &str, name: &'static str) -> (String, usize) {
+        let (mut settings, mut notes) = (Settings::defaults(), Vec::new());
+        read(Path::new("c"), text.as_bytes(), &mut settings, &mut notes).unwrap();
+        (settings.get(name).value.to_string(), notes.len())
+    }
+
+    #[test]
+    fn aliases_merges_and_documents_are_read_as_by_etcd() {
+        let tls = "client-transport-security: &tls\n  client-cert-auth: yes\n  cert-file: '010'\n";
+        let alias = format!("{tls}peer-transport-security: *tls\n");
+        let merge = format!("{tls}peer-transport-security:\n  <<: *tls\n");
+        let changed = format!("{merge}  cert-file: p\n");
+        let replaced = "<<: {socket-options: {reuse-port: true}}\nsocket-options: {}\n";
+        for (text, name, expected, warnings) in [
+            (alias.as_str(), "peer-client-cert-auth", "true", 0),
+            (merge.as_str(), "peer-client-cert-auth", "true", 0),
+            (merge.as_str(), "peer-cert-file", "010", 0),
+            (changed.as_str(), "peer-cert-file", "p", 0),
+            (replaced, "socket-reuse-port", "false", 0),
+            ("name: a\n<<: [{name: b}, {name: c}]\n", "name", "b", 0),
+            ("---\nname: a\n---\n", "name", "a", 0),
+            ("pre-vote: no\n---\npre-vote: 'x'\n", "pre-vote", "false", 1),
+            (
+                "quota-backend-bytes: 1.0e+15",
+                "quota-backend-bytes",
+                "1000000000000000",
+                0,
+            ),
+        ] {
+            assert_eq!(value(text, name), (expected.to_owned(), warnings), "{text}");
+        }
     }
 
     /// The expected texts are etcd 3.7.1's output for the same files.

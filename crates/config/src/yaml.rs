@@ -6,7 +6,7 @@
 use serde::de::{
     Deserialize, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use super::yaml_events::{YamlEvent, events};
@@ -103,6 +103,9 @@ impl KeyIndex {
                 YamlEvent::MappingStart { .. } | YamlEvent::SequenceStart => ("", false),
                 YamlEvent::End => {
                     levels.pop();
+                    if levels.is_empty() {
+                        break; // Only the first document counts.
+                    }
                     continue;
                 }
             };
@@ -147,11 +150,11 @@ impl KeyIndex {
             .rfind(|key| key.path.eq_ignore_ascii_case(path))
     }
 
-    /// Interprets `node` at `path` by YAML 1.1's rules unless it is quoted.
+    /// Interprets `node` at `path` by YAML 1.1's rules unless it is known to be quoted.
     pub(super) fn resolve(&self, path: &str, node: YamlNode) -> YamlNode {
         match self.find(path) {
-            Some(key) if key.is_plain => node.into_plain(),
-            _ => node,
+            Some(key) if !key.is_plain => node,
+            _ => node.into_plain(),
         }
     }
 }
@@ -197,11 +200,20 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, YamlError> {
         })
 }
 
+/// Whether a text that [`parse`] has accepted has further documents that are not empty.
+pub(super) fn has_more_documents(text: &str) -> bool {
+    serde_norway::Deserializer::from_str(text)
+        .skip(1)
+        .any(|document| !matches!(YamlNode::deserialize(document), Ok(YamlNode::Null)))
+}
+
+/// Parses the first document.
 pub(super) fn parse(text: &str) -> Result<YamlNode, YamlError> {
-    if text.trim().is_empty() {
+    let first = serde_norway::Deserializer::from_str(text).next();
+    let Some(first) = first.filter(|_| !text.trim().is_empty()) else {
         return Ok(YamlNode::Null);
-    }
-    serde_norway::from_str(text).map_err(|error| {
+    };
+    YamlNode::deserialize(first).map_err(|error| {
         let message = error.to_string();
         let reason = message
             .split(" at line ")
@@ -283,11 +295,37 @@ impl<'de> Visitor<'de> for NodeVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<YamlNode, A::Error> {
-        let mut map = Vec::new();
+        let mut map: Vec<(String, YamlNode)> = Vec::new();
+        let mut merged_keys = HashSet::new();
         while let Some((key, value)) = entries.next_entry::<YamlNode, YamlNode>()? {
-            map.push((key_text(key), value));
+            let key = key_text(key);
+            let is_merge = key == "<<" && matches!(value, YamlNode::Map(_) | YamlNode::List(_));
+            let added = if is_merge {
+                merged(value)
+            } else {
+                vec![(key, value)]
+            };
+            for (key, value) in added {
+                if is_merge {
+                    merged_keys.insert(key.clone());
+                }
+                // As in etcd, and unlike in the specification, a merge also replaces the keys above it.
+                if merged_keys.contains(&key) {
+                    map.retain(|(known, _)| *known != key);
+                }
+                map.push((key, value));
+            }
         }
         Ok(YamlNode::Map(map))
+    }
+}
+
+/// The entries that a merge key (`<<`) adds. Those of the first mapping in a list come last, so that they win.
+fn merged(node: YamlNode) -> Vec<(String, YamlNode)> {
+    match node {
+        YamlNode::Map(entries) => entries,
+        YamlNode::List(items) => items.into_iter().rev().flat_map(merged).collect(),
+        _ => Vec::new(),
     }
 }
 
