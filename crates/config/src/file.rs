@@ -292,7 +292,9 @@ fn value_of(at: usize, path: &str, node: &YamlNode, so_far: &Value) -> Result<Va
             Some(Value::Text(number.to_string()))
         }
         // `off` without quotes.
-        (_, YamlNode::Bool(false)) if option.name == "proxy" => Some(Value::Text("off".to_owned())),
+        (_, YamlNode::Bool(false)) if matches!(option.name, "proxy" | "auto-repair") => {
+            Some(Value::Text("off".to_owned()))
+        }
         (Kind::Bool, _) => None,
         (kind, YamlNode::Text(text)) => return from_text(kind, path, text, so_far),
         _ => None,
@@ -304,7 +306,7 @@ fn value_of(at: usize, path: &str, node: &YamlNode, so_far: &Value) -> Result<Va
 fn from_text(kind: Kind, path: &str, text: &str, so_far: &Value) -> Result<Value, FileError> {
     let keep_when_empty = matches!(
         kind,
-        Kind::UrlSet | Kind::Origins | Kind::TextSet | Kind::Gates
+        Kind::UrlSet | Kind::Origins | Kind::TextSet | Kind::Gates | Kind::Choice(_)
     );
     if text.is_empty() && keep_when_empty {
         return Ok(so_far.clone());
@@ -325,10 +327,7 @@ fn from_text(kind: Kind, path: &str, text: &str, so_far: &Value) -> Result<Value
                 FileError::Value(format!("new UniqueURLs should never fail: {reason}"))
             })
         }
-        // Validation rejects unknown choices; the stage of the v2 store is overridden anyway.
-        Kind::Choice(words) if text.is_empty() => Ok(Value::Text(
-            words.first().copied().unwrap_or_default().to_owned(),
-        )),
+        // Validation reports unknown choices; the stage of the v2 store is overridden anyway.
         Kind::Choice(_) | Kind::Text => Ok(Value::Text(text.to_owned())),
         Kind::Stages(_) => Ok(Value::Texts(vec![text.to_owned()])),
         Kind::Gates => FeatureGates::default()

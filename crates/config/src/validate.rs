@@ -7,6 +7,7 @@ use super::gates::GATES;
 use super::settings::Settings;
 use super::support::Support;
 use super::table::OPTIONS;
+use super::value::Kind;
 use etcd_base::go::quote;
 use etcd_member::node::MEMORY_BUDGET_BYTES_MIN;
 use etcd_platform::logging::{self, GoDuration, Line, OptionsError};
@@ -386,6 +387,12 @@ pub(super) fn not_served(s: &Settings) -> Vec<Line> {
         };
         if let (Support::NoEffect(reason), None) = (option.support, option.deprecation) {
             lines.push(line("option has no effect").with("reason", reason));
+        }
+        if let Kind::Choice(words) = option.kind
+            && !words.contains(&row.value.to_string().as_str())
+        {
+            let fix = format!("write {}", words.join(" or "));
+            lines.push(line("option has an unknown value; using the default").with("fix", fix));
         }
         if option.name.starts_with("distributed-tracing-") && !s.bool("enable-distributed-tracing")
         {
