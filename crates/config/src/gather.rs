@@ -71,8 +71,8 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
         };
     }
     let mut settings = Settings::defaults();
-    // These timeouts have no key in the file, so the flags apply.
-    for name in ["raft-read-timeout", "raft-write-timeout"] {
+    // These have no key in the file, so the flags apply.
+    for name in ["config-file", "raft-read-timeout", "raft-write-timeout"] {
         let flag = flags.get(name);
         if let (true, Some(at)) = (flag.is_set, table::position(name)) {
             settings.set(at, flag.value.clone(), flag.origin.clone());

@@ -90,3 +90,21 @@ fn with_unit<T>(
     sources.environment_files = unit.environment_files(&sources);
     then(unit, sources)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_configuration_file_given_by_flag_is_noticed() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::write(root.path().join("c.yml"), "name: a").unwrap();
+        let uses_file = |settings: &str| {
+            let service = ServiceConfig::read(root.path(), Some(settings.as_bytes()));
+            service.unwrap().uses_config_file()
+        };
+        assert!(uses_file("DAEMON_ARGS=--config-file=/c.yml"));
+        assert!(uses_file("ETCD_CONFIG_FILE=/c.yml"));
+        assert!(!uses_file("ETCD_NAME=a"));
+    }
+}
