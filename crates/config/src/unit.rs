@@ -44,6 +44,8 @@ pub struct Unit {
     pub logs_directories: Vec<PathBuf>,
     /// Variables set by the unit itself.
     variables: Vec<(String, String)>,
+    /// `UnsetEnvironment=`: names, or whole assignments.
+    unset: Vec<String>,
     /// Environment files, and whether each may be missing.
     files: Vec<(PathBuf, bool)>,
     /// The program and its arguments, with variables.
@@ -142,6 +144,8 @@ impl Unit {
                         }
                     }
                 }
+                "UnsetEnvironment" if value.is_empty() => self.unset.clear(),
+                "UnsetEnvironment" => self.unset.extend(words()),
                 "EnvironmentFile" if value.is_empty() => self.files.clear(),
                 "EnvironmentFile" => {
                     let (is_optional, path) = match value.strip_prefix('-') {
@@ -160,9 +164,7 @@ impl Unit {
                 "AmbientCapabilities" if value.is_empty() => self.ambient_set_binds = None,
                 "AmbientCapabilities" => merge_capabilities(&mut self.ambient_set_binds, value),
                 "CapabilityBoundingSet" => merge_capabilities(&mut self.bounding_set_binds, value),
-                "ProtectHome" => {
-                    self.hides_homes = !matches!(value, "no" | "false" | "0" | "read-only")
-                }
+                "ProtectHome" => self.hides_homes = is_enabled(value) && value != "read-only",
                 "ProtectSystem" => self.is_read_only = value == "strict",
                 "ReadWritePaths" | "LogsDirectory" | "RuntimeDirectory" | "CacheDirectory" => {
                     if key == "LogsDirectory" {
@@ -275,19 +277,25 @@ impl Unit {
                 }
             }
         }
+        variables.retain(|(name, value)| {
+            !self.unset.contains(name) && !self.unset.contains(&format!("{name}={value}"))
+        });
         Ok(variables)
     }
 
     /// The arguments after the program name, as in the service; `None` if another program starts etcd.
     pub(super) fn flags(&self, variables: &[(String, String)]) -> Option<Vec<String>> {
         let (program, arguments) = self.command.split_first()?;
-        let program = program.trim_start_matches(['-', '@', ':', '+', '!']);
-        let is_etcd = Path::new(program)
+        let path = program.trim_start_matches(['-', '@', ':', '+', '!']);
+        // After `@`, the first argument is the name of the process.
+        let has_name = program[..program.len() - path.len()].contains('@');
+        let is_etcd = Path::new(path)
             .file_name()
             .is_some_and(|name| name == "etcd");
         is_etcd.then(|| {
             arguments
                 .iter()
+                .skip(usize::from(has_name))
                 .flat_map(|word| expand_variables(word, variables))
                 .collect()
         })
@@ -347,7 +355,7 @@ fn set(variables: &mut Vec<(String, String)>, name: &str, value: &str) {
 struct Names {
     /// The file of the unit, and that of its template.
     files: Vec<String>,
-    specifiers: [(char, String); 12],
+    specifiers: [(char, String); 13],
 }
 
 impl Names {
@@ -367,6 +375,7 @@ impl Names {
             ('I', instance),
             ('H', host),
             ('l', short_host),
+            ('E', "/etc"),
             ('S', "/var/lib"),
             ('C', "/var/cache"),
             ('L', "/var/log"),
@@ -427,7 +436,10 @@ fn matching(path: &Path, sources: &Sources<'_>) -> Vec<PathBuf> {
     }
     let directory = path.parent().unwrap_or(path);
     let mut names = (sources.list_directory)(directory);
-    names.retain(|name| matches(&pattern, name));
+    // A wildcard does not match the dot of a hidden file.
+    names.retain(|name| {
+        name.starts_with('.') == pattern.starts_with('.') && matches(&pattern, name)
+    });
     names.sort();
     names.into_iter().map(|name| directory.join(name)).collect()
 }
@@ -451,7 +463,7 @@ fn matches(pattern: &str, name: &str) -> bool {
 fn joined_lines(text: &str) -> Vec<String> {
     let mut joined = Vec::new();
     let mut open = String::new();
-    for line in text.lines().map(str::trim) {
+    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
         if line.starts_with(['#', ';']) {
             continue;
         }
@@ -525,4 +537,24 @@ fn expand_variables(word: &str, variables: &[(String, String)]) -> Vec<String> {
         };
     }
     vec![expanded + rest]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn protect_home_takes_every_boolean() {
+        for (value, hides) in [
+            ("off", false),
+            ("read-only", false),
+            ("on", true),
+            ("tmpfs", true),
+        ] {
+            let mut unit = Unit::default();
+            let text = format!("[Service]\nProtectHome={value}");
+            unit.read(&text, &Names::of("etcd.service", ""));
+            assert_eq!(unit.hides(Path::new("/home/a")), hides, "{value}");
+        }
+    }
 }
