@@ -261,6 +261,30 @@ fn the_unit_status_names_unprotected_urls() {
 }
 
 #[test]
+fn settings_that_do_not_do_what_they_say_cause_a_warning() {
+    let outcome = |flags: &str| {
+        let words = ["etcd"].into_iter().chain(flags.split(' '));
+        described(Surroundings::default().with(words.map(str::to_owned).collect(), start))
+    };
+    for (flags, warning) in [
+        (
+            "--auto-tls --trusted-ca-file=ca",
+            "--trusted-ca-file is ignored",
+        ),
+        (
+            "--peer-auto-tls --peer-trusted-ca-file=ca",
+            "instead of peer-auto-tls",
+        ),
+        ("--peer-client-cert-file=c", "unless both are set"),
+        ("--data-dir=caf\u{fffd}", "data-dir is not UTF-8"),
+    ] {
+        assert!(outcome(flags).contains(warning), "{flags}");
+    }
+    let unset = outcome("--auto-compaction-mode=revision --auto-compaction-retention=");
+    assert!(!unset.contains("is a duration"), "{unset}");
+}
+
+#[test]
 fn version_has_four_lines() {
     let text = version_text();
     assert_eq!(text.lines().next(), Some("etcd Version: 3.7.1"));

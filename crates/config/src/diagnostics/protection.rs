@@ -13,7 +13,7 @@ struct Side {
     schemes: &'static str,
     client_cert_auth: &'static str,
     /// Options that only matter if certificates are verified.
-    restrictions: [&'static str; 3],
+    restrictions: [&'static str; 4],
     auto_tls: &'static str,
     fix: &'static str,
 }
@@ -26,6 +26,7 @@ const CLIENT: Side = Side {
         "client-cert-allowed-cn",
         "client-cert-allowed-hostname",
         "client-crl-file",
+        "trusted-ca-file",
     ],
     auto_tls: "auto-tls",
     fix: "write https:// in listen-client-urls and advertise-client-urls",
@@ -39,6 +40,7 @@ const PEER: Side = Side {
         "peer-cert-allowed-cn",
         "peer-cert-allowed-hostname",
         "peer-crl-file",
+        "peer-trusted-ca-file",
     ],
     auto_tls: "peer-auto-tls",
     fix: "write https:// in listen-peer-urls, and change the registered peer URLs with etcdctl member update",
@@ -100,6 +102,12 @@ pub(crate) fn warnings(config: &Config) -> Vec<Line> {
         &config.client_tls,
         &config.settings,
     ));
+    let peer = &config.peer_tls;
+    if peer.client_cert_file.is_some() != peer.client_key_file.is_some() {
+        let text =
+            "--peer-client-cert-file and --peer-client-key-file are ignored unless both are set";
+        lines.push(Line::warn(text).with("fix", "set both or none"));
+    }
     lines
 }
 
@@ -166,5 +174,10 @@ fn without_effect(side: &Side, tls: &Tls, settings: &Settings) -> Option<Line> {
     let mut restrictions = side.restrictions.into_iter();
     let given = restrictions.find(|name| !settings.is_default(name))?;
     let text = format!("--{given} is ignored: client certificates are not required");
-    Some(Line::warn(text).with("fix", format!("set {} and a CA", side.client_cert_auth)))
+    let fix = if tls.auto_tls && tls.cert_file.is_none() {
+        format!("use CA-signed certificates instead of {}", side.auto_tls)
+    } else {
+        format!("set {} and a CA", side.client_cert_auth)
+    };
+    Some(Line::warn(text).with("fix", fix))
 }

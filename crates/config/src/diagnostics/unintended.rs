@@ -186,7 +186,7 @@ fn odd_retention(settings: &Settings) -> Option<Line> {
     let retention = settings.text("auto-compaction-retention");
     let number = retention.parse::<u64>();
     let (text, fix) = match (settings.text("auto-compaction-mode"), number) {
-        ("revision", Err(_)) => (
+        ("revision", Err(_)) if !retention.is_empty() => (
             format!(
                 "auto-compaction-retention={retention} is a duration, which the mode \"revision\" reads as a huge number of \
                  revisions: nothing is ever compacted"
@@ -227,6 +227,13 @@ fn suspicious_value(option: &Opt, value: &str, origin: &Origin) -> Option<(Strin
                 "save it to a file, and specify the path".to_owned(),
             )
         });
+    }
+    if value.contains(char::REPLACEMENT_CHARACTER) {
+        let text = format!("the value of {name} is not UTF-8, and is read as {value:?}");
+        return Some((
+            text,
+            "write it in UTF-8, and rename a file that it names".to_owned(),
+        ));
     }
     if let Some(intended) = intended(value) {
         let text = format!("the value of {name} contains a stray character: {value:?}");
