@@ -1,4 +1,7 @@
 //! Changes variables in an `EnvironmentFile`, and keeps everything else byte for byte.
+//!
+//! An edit works on lines, but a value may span several. So the result is parsed again, and returned only if systemd would
+//! read exactly the intended variables from it.
 
 use std::collections::BTreeMap;
 

@@ -3,7 +3,7 @@
 //! envy collects the variables as text; Go's rules for values and etcd's for precedence are applied here. Setting both
 //! a flag and its variable is fatal even if they agree, as in etcd.
 //!
-//! `ETCD_DEFAULT_NAME` replaces the default of `--name`, and so on forevery option. A unit uses it for what flags and
+//! `ETCD_DEFAULT_NAME` replaces the default of `--name`, and so on for every option. A unit uses it for what flags and
 //! variables may still change.
 
 use std::collections::{HashMap, HashSet};

@@ -1,4 +1,7 @@
 //! The effective values and their origins.
+//!
+//! There is one row for each option of the table, at the same index, and its value always has the option's type. The getters
+//! therefore panic only on a wrong name or type in the code, never on input. A derived value does not count as set.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -2,6 +2,9 @@
 //!
 //! The files are read rather than `systemctl show` asked, because that needs a running systemd, shows what it read at the
 //! last reload, and keeps the arguments' variables as they are. See ADR 24.
+//!
+//! The order is systemd's: the unit file, then its drop-ins by file name. Environment files override `Environment=`, and
+//! `UnsetEnvironment=` applies last. Only `[Service]` is read, and unknown specifiers stay as they are.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,10 @@
-//! YAML as etcd reads it: YAML 1.1 scalars, and the last of duplicate keys wins.
+//! YAML as etcd reads it: the first document, with YAML 1.1's scalars and merge keys.
 //!
 //! serde_norway implements YAML 1.2, in which `yes` is a string and `1_000` is not a number, and reports neither lines
 //! nor quotes. [`KeyIndex`] gets both from the parser's events.
+//!
+//! * The tree has aliases and merges expanded. The index does not, so keys that come from them have no line or quoting.
+//! * Duplicate keys stay in the order of the file, and are applied in it: the last value wins, but repeated sections add up.
 
 use serde::de::{
     Deserialize, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess, VariantAccess, Visitor,
