@@ -111,7 +111,7 @@ mod tests {
                 let key = format!("/jobs/done/{number}");
                 let put = put(&key, &"x".repeat(100_000));
                 node.propose(Caller::Anonymous, put).await.unwrap();
-                node.freeze(None).await.unwrap();
+                node.storage.freeze(None).await.unwrap();
                 tokio::time::sleep(std::time::Duration::from_millis(200)).await;
                 quota_warning.look(&node).await;
                 found.push(quota_warning.finding().is_some());

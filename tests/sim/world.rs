@@ -534,7 +534,7 @@ impl World {
         let is_told = |watcher: &Watcher| watcher.next > state.mvcc.revision();
         if state.applied_index != self.status(leader).last_index
             || !self.watchers.values().all(is_told)
-            || led.pipeline.node.leases().next().is_some()
+            || led.pipeline.node.leases.by_expiry().next().is_some()
         {
             return false;
         }
@@ -578,7 +578,7 @@ impl World {
                 status.persisted,
                 state.applied_index,
                 state.mvcc.revision(),
-                up.pipeline.node.leases().count(),
+                up.pipeline.node.leases.by_expiry().count(),
             ));
         }
         let waiting = self.clients.iter().filter(|(_, client)| {

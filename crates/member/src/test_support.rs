@@ -96,12 +96,7 @@ pub fn put(key: &str, value: &str) -> Command {
 /// Returns a function that takes the very expensive writes out of a forwarded proposal, and proposes them in turn.
 pub fn divert_forwarded(node: &NodeHandle) -> impl Fn(&mut Message) + use<> {
     let (diversion, diverted) = crate::node::diversion(node.identity().member_id);
-    let admission = node.shared.admission.clone();
-    tokio::spawn(crate::node::propose_diverted(
-        node.clone(),
-        admission,
-        diverted,
-    ));
+    tokio::spawn(crate::node::propose_diverted(node.shared.clone(), diverted));
     let published = node.shared.published.clone();
     move |message| diversion.start(diversion.divert(message, &published))
 }

@@ -97,7 +97,7 @@ impl World {
             FaultKind::Defragment => {
                 let node = self.up(victim).unwrap().pipeline.node.clone();
                 self.call(victim, async move {
-                    Completion::Defragmented(node.defragment().await.is_ok())
+                    Completion::Defragmented(node.storage.defragment().await.is_ok())
                 });
             }
             FaultKind::TearRecord => self.propose_large_entry(victim),

@@ -125,7 +125,7 @@ impl World {
         let Some(up) = self.up(id) else { return };
         let node = up.pipeline.node.clone();
         let made = async move {
-            match node.freeze(None).await {
+            match node.storage.freeze(None).await {
                 Ok(view) => view.get().map(|it| snapshot_of(&it, is_native)).transpose(),
                 Err(NodeError::TooManyRequests | NodeError::Stopped) => Ok(None),
                 Err(error) => Err(error.into()),

@@ -39,7 +39,8 @@ impl Server {
         self.check_quota(&grant).await?;
         let granted: LeaseGrantResponse = self.propose(context, grant).await?;
         self.node
-            .claim_leases(&context.meter, &[LeaseId(granted.id)]);
+            .leases
+            .claim(&context.meter, &[LeaseId(granted.id)]);
         Ok(granted)
     }
 
@@ -68,9 +69,12 @@ impl Server {
         let caller = self.caller(context).await?;
         if request.keys {
             let lease = Some(LeaseId(request.id));
-            self.node.check_leases(&caller, Access::Read, lease).await?;
+            self.node
+                .leases
+                .check_permissions(&caller, Access::Read, lease)
+                .await?;
         }
-        let left = self.node.lease_left(LeaseId(request.id), request.keys);
+        let left = self.node.leases.left(LeaseId(request.id), request.keys);
         let left = left.await?.unwrap_or(LeaseLeft {
             seconds: -1,
             ..LeaseLeft::default()
@@ -90,11 +94,14 @@ impl Server {
         _: LeaseLeasesRequest,
     ) -> Result<LeasesResponsePieces, Status> {
         let caller = self.caller(context).await?;
-        self.node.check_leases(&caller, Access::Read, None).await?;
+        self.node
+            .leases
+            .check_permissions(&caller, Access::Read, None)
+            .await?;
         let read = self.node.begin_read(&context.meter).await?;
         let node = self.node.clone();
         let leases = read.step(move |_| {
-            let leases = node.leases().map(|id| LeaseStatus { id: id.0 });
+            let leases = node.leases.by_expiry().map(|id| LeaseStatus { id: id.0 });
             let response = LeaseLeasesResponse {
                 header: None,
                 leases: leases.collect(),
@@ -152,9 +159,9 @@ impl Server {
         // Take the header first: its revision must not be one at which a lease was already gone.
         let header = self.header();
         let mut responses = Vec::with_capacity(leases.len() + 1);
-        match self.node.keep_alive(&leases).await {
+        match self.node.leases.keep_alive(&leases).await {
             Ok(ttls) => {
-                self.node.claim_leases(&credentials.meter, &leases);
+                self.node.leases.claim(&credentials.meter, &leases);
                 let renewed = leases.iter().zip(ttls);
                 responses.extend(
                     renewed
@@ -186,7 +193,10 @@ impl Server {
             // Users and tokens may have changed since the last message. Boxed for the same reason as in `node::leases`.
             let checked = async {
                 let caller = self.identify(credentials, Right::User).await?;
-                let checked = self.node.check_leases(&caller, Access::Write, Some(lease));
+                let checked =
+                    self.node
+                        .leases
+                        .check_permissions(&caller, Access::Write, Some(lease));
                 Ok::<_, Status>(checked.await?)
             };
             let request = LeaseKeepAliveRequest { id: lease.0 };

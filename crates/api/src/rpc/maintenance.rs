@@ -80,7 +80,7 @@ impl Server {
             if node.status().leader != 0 {
                 let _ = node.read_index().await;
             }
-            let result = node.defragment().await;
+            let result = node.storage.defragment().await;
             drop(not_serving);
             match &result {
                 Ok(()) => tracing::info!("finished defragment"),
@@ -114,7 +114,7 @@ impl Server {
         self.caller(context).await?;
         let began = Instant::now();
         let read = self.node.begin_read(&context.meter).await?;
-        let view = self.node.freeze(context.remote).await?;
+        let view = self.node.storage.freeze(context.remote).await?;
         let header = self.header();
         let _open = GaugeGuard::begin(&metrics::global().open_read_transactions);
         let mut hashing = Hashing::default();
@@ -138,7 +138,11 @@ impl Server {
     ) -> Result<HashKvResponse, Status> {
         self.caller(context).await?;
         let began = Instant::now();
-        let hash = self.node.hash_kv(&context.meter, request.revision).await?;
+        let hash = self
+            .node
+            .storage
+            .hash_kv(&context.meter, request.revision)
+            .await?;
         metrics::global()
             .hash_revision
             .observe_duration(began.elapsed());

@@ -31,7 +31,7 @@ impl Server {
         self.check_stream(context, true)?;
         self.caller(context).await?;
         let read = self.node.begin_streamed_read(&context.meter).await?;
-        let view = self.node.freeze(context.remote).await?;
+        let view = self.node.storage.freeze(context.remote).await?;
         let mut sending = Sending {
             view,
             snapshot: Snapshot::default(),

@@ -182,7 +182,9 @@ impl NodeHandle {
             Ok(guarded) => guarded.map(|exceeded| (permit.meter.clone(), exceeded)),
             Err(error) => return Either::Left(std::future::ready(Err(error))),
         };
-        let applied = self.propose_with(None, Some(permit), caller, command);
+        let applied = self
+            .proposals
+            .propose_with(None, Some(permit), caller, command);
         Either::Right(applied.map_err(|error| match (error, guarded) {
             (
                 NodeError::Apply(ApplyError::Mvcc(KeySpaceError::FutureRevision)),

@@ -82,7 +82,11 @@ impl NodeHandle {
             return;
         };
         let until = Instant::now() + HOLD_MAX;
-        if self.send(RaftInput::HoldWrites { leaving, until }).is_err() {
+        if self
+            .proposals
+            .send(RaftInput::HoldWrites { leaving, until })
+            .is_err()
+        {
             return;
         }
         tracing::info!(
@@ -93,7 +97,7 @@ impl NodeHandle {
         let handle = self.clone();
         tokio::spawn(async move {
             let _ = timeout(HOLD_MAX, handle.until_gone(&member)).await;
-            let _ = handle.send(RaftInput::ReleaseWrites);
+            let _ = handle.proposals.send(RaftInput::ReleaseWrites);
             tracing::info!("leaving-member-id" = %leaving, "resumed writes");
         });
     }

@@ -1,5 +1,6 @@
-//! Lease operations that depend on the leader's clock. Other members forward them to the leader.
+//! [`Leases`]: the operations that depend on the leader's clock. Other members forward them to the leader.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -8,8 +9,10 @@ use prost::Message;
 use tokio::sync::oneshot;
 
 use crate::node::error::NodeError;
-use crate::node::handle::NodeHandle;
 use crate::node::messages::Renewal;
+use crate::node::proposals::Proposals;
+use crate::node::shared::Shared;
+use crate::node::storage::Storage;
 use crate::node::tasks::member_requests::protobuf_request;
 use crate::node::tasks::renewals::LEASES_PER_CALLER_MAX;
 use crate::node::threads::raft::status::Role;
@@ -20,11 +23,13 @@ use etcd_base::pb::etcdserverpb::{
 };
 use etcd_base::pb::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use etcd_base::types::LeaseId;
-use etcd_core::auth::Caller;
+use etcd_core::auth::{Access, AuthError, Caller, Right};
 use etcd_core::lease::{Expiry, Lease, checkpoint_request};
-use etcd_core::machine::{Command, Response};
+use etcd_core::machine::{ApplyError, Command, Response};
 use etcd_platform::metrics;
 
+/// Leases whose keys are checked in one step; writes wait meanwhile.
+const LEASES_PER_STEP_MAX: usize = 1_000;
 /// Interval for checking whether an expired lease has been revoked.
 const REVOCATION_POLL: Duration = Duration::from_millis(50);
 /// Interval for checking whether the first entry of the term has been applied.
@@ -45,7 +50,58 @@ pub struct LeaseLeft {
     pub keys: Vec<Bytes>,
 }
 
-impl NodeHandle {
+pub struct Leases {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) proposals: Proposals,
+    storage: Arc<Storage>,
+}
+
+impl Leases {
+    pub(crate) fn new(proposals: Proposals, storage: Arc<Storage>) -> Self {
+        Self {
+            shared: proposals.shared.clone(),
+            proposals,
+            storage,
+        }
+    }
+
+    /// Checks the caller's permissions for the keys attached to a lease or, without one, to all leases.
+    pub async fn check_permissions(
+        &self,
+        caller: &Caller,
+        access: Access,
+        lease: Option<LeaseId>,
+    ) -> Result<(), NodeError> {
+        if self
+            .shared
+            .view()
+            .auth
+            .check_right(caller, Right::Root)
+            .is_ok()
+        {
+            return Ok(());
+        }
+        if let Some(lease) = lease {
+            let zones = self.shared.lease_zones.read();
+            let checked = zones
+                .as_ref()
+                .map_or(Ok(()), |zones| zones.check(caller, access, lease));
+            return Ok(checked.map_err(ApplyError::Auth)?);
+        }
+        let mut next = Some(LeaseId(i64::MIN));
+        while let Some(first) = next {
+            let caller = caller.clone();
+            let step = self.storage.ask(move |machine| -> Result<_, AuthError> {
+                let mut leases = machine.leases().iter_from(first);
+                let some = leases.by_ref().take(LEASES_PER_STEP_MAX);
+                machine.check_leases(&caller, access, some.map(|(_, lease)| lease))?;
+                Ok(leases.next().map(|(id, _)| id))
+            });
+            next = step.await?.map_err(ApplyError::Auth)?;
+        }
+        Ok(())
+    }
+
     /// Renews leases. Returns their TTLs in seconds; 0 for those that do not exist or have expired.
     ///
     /// Rare waits are boxed: every keep-alive of a stream moves this future, and there may be 50,000 at once.
@@ -115,7 +171,7 @@ impl NodeHandle {
     }
 
     /// On the leader: renews the leases of many callers. So that none delays another, this waits only for a quorum. The
-    /// TTL is 0 for leases that need [`NodeHandle::keep_alive`]: those that are unknown, expired or have a checkpoint.
+    /// TTL is 0 for leases that need [`Self::keep_alive`]: those that are unknown, expired or have a checkpoint.
     pub async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
         let status = &self.shared.raft_status;
         let led_term = status.led_term();
@@ -158,9 +214,9 @@ impl NodeHandle {
     async fn prove_leadership(&self, needs_state: bool) -> Result<(), NodeError> {
         let proof = async {
             if needs_state {
-                self.read_index().await
+                self.proposals.read_index().await
             } else {
-                self.confirm_leader().await
+                self.proposals.confirm_leader().await
             }
         };
         self.in_time_for_failover(proof).await
@@ -169,7 +225,7 @@ impl NodeHandle {
     /// Otherwise the next leader would restart these leases from their checkpoints.
     async fn clear_checkpoints(&self, term: u64, leases: &[LeaseId]) -> Result<(), NodeError> {
         let cleared: Vec<_> = leases.iter().map(|lease| (*lease, 0)).collect();
-        let applied = self.propose_lease_checkpoint(term, &cleared);
+        let applied = self.propose_checkpoint(term, &cleared);
         self.in_time_for_failover(applied).await.map(drop)
     }
 
@@ -188,14 +244,13 @@ impl NodeHandle {
     }
 
     /// Records the remaining seconds of leases in the log; 0: the full TTL. Only the leader of `term` may.
-    pub(crate) fn propose_lease_checkpoint(
+    pub(crate) fn propose_checkpoint(
         &self,
         term: u64,
         remaining: &[(LeaseId, i64)],
     ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
-        self.propose_in(
+        self.proposals.propose(
             Some(term),
-            Caller::Member,
             Command::LeaseCheckpoint(checkpoint_request(remaining)),
         )
     }
@@ -263,7 +318,7 @@ impl NodeHandle {
     }
 
     /// The remaining time of a lease; `None` if it does not exist.
-    pub async fn lease_left(
+    pub async fn left(
         &self,
         lease: LeaseId,
         with_keys: bool,
@@ -276,7 +331,7 @@ impl NodeHandle {
             let has_lease_clock = self.shared.published.term() == led_term;
             // A quorum confirms only what was read before it: after a pause, a successor may have renewed the lease.
             let left = self.time_to_live(lease).filter(|_| has_lease_clock);
-            self.read_index().await?;
+            self.proposals.read_index().await?;
             if self.shared.raft_status.led_term() != led_term {
                 continue;
             }
@@ -290,7 +345,7 @@ impl NodeHandle {
             }
         };
         let keys = if with_keys {
-            self.lease(lease).await?.map(|lease| lease.keys)
+            self.get(lease).await?.map(|lease| lease.keys)
         } else {
             None
         };
@@ -341,12 +396,12 @@ impl NodeHandle {
     }
 
     /// Counts leases as those of the client that has granted or renewed them.
-    pub fn claim_leases(&self, client: &Meter, leases: &[LeaseId]) {
+    pub fn claim(&self, client: &Meter, leases: &[LeaseId]) {
         client.claim_leases(leases, |lease| self.time_to_live(lease).is_some());
     }
 
     /// All leases, the next to expire first. This takes a while for a million leases.
-    pub fn leases(&self) -> impl Iterator<Item = LeaseId> {
+    pub fn by_expiry(&self) -> impl Iterator<Item = LeaseId> {
         // Keep-alives need the lock, so sort after releasing it.
         let mut leases = self.shared.leases.with(|leases, _| leases.deadlines());
         leases.sort_unstable();
@@ -354,8 +409,9 @@ impl NodeHandle {
     }
 
     /// A lease with its keys, as applied.
-    pub async fn lease(&self, lease: LeaseId) -> Result<Option<Lease>, NodeError> {
-        self.ask(move |machine| machine.leases().get(lease).cloned())
+    pub async fn get(&self, lease: LeaseId) -> Result<Option<Lease>, NodeError> {
+        self.storage
+            .ask(move |machine| machine.leases().get(lease).cloned())
             .await
     }
 }

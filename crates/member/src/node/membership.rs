@@ -89,7 +89,7 @@ impl NodeHandle {
     async fn propose_change(&self, change: &ConfigurationChange) -> Result<(), NodeError> {
         let id = self.next_request_id();
         let (responder, response) = oneshot::channel();
-        self.send(RaftInput::ChangeMembers(Proposal {
+        self.proposals.send(RaftInput::ChangeMembers(Proposal {
             id,
             data: change.encode_with_limit(id, Some(self.shared.settings.learners_max)),
             waiter: Box::new(Waiter {
@@ -107,7 +107,7 @@ impl NodeHandle {
     /// The state of raft; on the leader with the progress of all members.
     pub async fn replication(&self) -> Result<raft::CoreStatus, NodeError> {
         let (responder, response) = oneshot::channel();
-        self.send(RaftInput::Status(responder))?;
+        self.proposals.send(RaftInput::Status(responder))?;
         response.await.map_err(|_| NodeError::Stopped)
     }
 

@@ -29,6 +29,7 @@ mod passwords;
 mod proof;
 mod proposal_meter;
 mod proposal_trace;
+mod proposals;
 mod queue;
 mod reads;
 mod repair;
@@ -41,6 +42,7 @@ mod shared;
 #[cfg(any(test, feature = "test-support"))]
 pub mod simulation;
 mod startup;
+mod storage;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -63,7 +65,7 @@ pub use etcd_accounting::{
 };
 pub use etcd_witness::REVOKED_TOKEN;
 pub use handle::NodeHandle;
-pub use leases::LeaseLeft;
+pub use leases::{LeaseLeft, Leases};
 pub use proof::{PROOF_PATH, ProofKey, has_proof};
 pub use reads::frozen_view::FrozenView;
 pub use reads::read_pool::LongRead;
@@ -82,6 +84,7 @@ pub use startup::foreign_data::reject_foreign_data;
 pub use startup::open::{has_begun, open};
 pub use startup::start::{Running, start};
 pub use startup::state::Received;
+pub use storage::Storage;
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) use tasks::forwarded::{diversion, run as propose_diverted};
 pub use tasks::renewals::LIVE_LEASES_PATH;

@@ -8,6 +8,7 @@ use http::{Request, StatusCode, Uri};
 use prost::Message;
 
 use crate::node::handle::NodeHandle;
+use crate::node::shared::Shared;
 use crate::node::threads::raft::status::Role;
 use etcd_base::pb::etcdserverpb::{DowngradeInfo, ResponseHeader, StatusResponse};
 use etcd_base::pb::inspectpb::MemberReport;
@@ -106,7 +107,7 @@ impl NodeHandle {
             let report = if member.id == own {
                 Ok(self.report())
             } else {
-                tokio::time::timeout(timeout, self.ask_for_report(member, REPORT_PATH))
+                tokio::time::timeout(timeout, self.shared.ask_for_report(member, REPORT_PATH))
                     .await
                     .unwrap_or_else(|_| Err(ConnectError::no_response()))
             };
@@ -114,7 +115,9 @@ impl NodeHandle {
         });
         join_all(asking).await
     }
+}
 
+impl Shared {
     pub(super) async fn ask_for_report(
         &self,
         member: &Member,
@@ -122,7 +125,7 @@ impl NodeHandle {
     ) -> Result<MemberReport, ConnectError> {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = Uri::from_static(uri);
-        let response = self.shared.ask(member, &request).await?;
+        let response = self.ask(member, &request).await?;
         match response.status() {
             StatusCode::OK => MemberReport::decode(response.into_body())
                 .map_err(|error| ConnectError::other(error.to_string())),

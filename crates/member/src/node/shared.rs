@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::Guard;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -32,7 +33,7 @@ use etcd_accounting::Clients;
 use etcd_base::types::MemberId;
 use etcd_core::auth::Tokens;
 use etcd_core::lease::{Expiry, Zones};
-use etcd_core::machine::APPLY_LEVEL;
+use etcd_core::machine::{APPLY_LEVEL, Published};
 use etcd_core::membership::Membership;
 use etcd_core::raft::WitnessRequest;
 use etcd_peer::Peers;
@@ -109,6 +110,19 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// The state as of the last applied entry.
+    pub(crate) fn view(&self) -> Arc<Published> {
+        Guard::into_inner(self.published.load())
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.raft_status.role() == Role::Leader
+    }
+
+    pub(crate) fn is_connected(&self, id: MemberId) -> bool {
+        self.peers.connected_since(id).is_some()
+    }
+
     /// Not while the read pool is far behind: a read in place slows its caller down, as nothing else would.
     pub(crate) fn defers_cold_reads(&self) -> bool {
         self.values.is_cold() && self.read_pool.has_room()

@@ -343,7 +343,7 @@ impl Pipeline {
         let sent = if waits {
             Ok(self.notices.send(input))
         } else {
-            self.node.send(input)
+            self.node.proposals.send(input)
         };
         async move {
             sent?;
@@ -374,13 +374,13 @@ impl Pipeline {
     ) -> Result<impl Future<Output = bool> + use<>, BoxError> {
         let mut response = None;
         let needed = is_needed(self.node.status(), &message).ok();
-        if needed == Some(true) && !self.node.is_installing_snapshot() {
+        if needed == Some(true) && !self.node.storage.is_installing_snapshot() {
             let (input, rejected) = if body.starts_with(&STREAM_MAGIC) {
                 let stream = StreamReader::open(Cursor::new(body))?;
-                self.node.import_snapshot(message, stream.into())?
+                self.node.storage.import_snapshot(message, stream.into())?
             } else {
                 let file = bbolt::File::from_bytes("snapshot", body)?;
-                self.node.import_snapshot(message, (&file).into())?
+                self.node.storage.import_snapshot(message, (&file).into())?
             };
             self.notices.send(input);
             response = Some(rejected);
@@ -434,7 +434,7 @@ impl Pipeline {
 }
 
 /// The policy for full disks, on a single volume that the caller measures.
-pub struct Space(SpaceKeeper<NodeHandle>);
+pub struct Space(SpaceKeeper);
 
 impl Space {
     pub fn at_start(disk: Arc<dyn Disk>, settings: &Settings, now: Measurement) -> StartSpace {
@@ -442,7 +442,7 @@ impl Space {
     }
 
     pub fn new(pipeline: &Pipeline, disk: ReserveDisk) -> Self {
-        Self(SpaceKeeper::new(pipeline.node.clone(), disk))
+        Self(SpaceKeeper::new(pipeline.node.storage.clone(), disk))
     }
 
     pub fn check(&mut self, measure: impl Fn() -> Measurement) -> SpaceActions {

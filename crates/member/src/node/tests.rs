@@ -83,14 +83,19 @@ fn the_lease_clock_waits_for_its_revocations() {
         let granted = futures_util::future::join_all(grants).await;
         assert!(granted.iter().all(Result::is_ok));
         // Merged renewals leave out what would wait for the log.
-        let checkpoint = node.propose_lease_checkpoint(node.status().term, &[(LeaseId(2), 30)]);
+        let checkpoint = node
+            .leases
+            .propose_checkpoint(node.status().term, &[(LeaseId(2), 30)]);
         checkpoint.await.unwrap();
-        let ttls = node.keep_live_alive(&[1, 2, 2001].map(LeaseId)).await;
+        let ttls = node
+            .leases
+            .keep_live_alive(&[1, 2, 2001].map(LeaseId))
+            .await;
         assert_eq!(ttls.unwrap(), [60, 0, 0]);
-        super::tasks::lease_clock::revoke(node, node.status().term, &leases).await;
-        assert_eq!(node.leases().count(), 0);
+        super::tasks::lease_clock::revoke(&node.leases, node.status().term, &leases).await;
+        assert_eq!(node.leases.by_expiry().count(), 0);
         // The barrier that follows a timeout.
-        let barrier = node.propose_lease_checkpoint(node.status().term, &[]);
+        let barrier = node.leases.propose_checkpoint(node.status().term, &[]);
         barrier.await.unwrap();
         tokio::task::spawn_blocking(move || running.stop())
             .await
@@ -186,8 +191,8 @@ fn a_stop_at_any_moment_releases_all_callers() {
                     loop {
                         let over = match caller % 4 {
                             0 => is_over(&node.read_index().await),
-                            1 => is_over(&node.freeze(None).await.map(|_| ())),
-                            2 => is_over(&node.lease(LeaseId(1)).await.map(|_| ())),
+                            1 => is_over(&node.storage.freeze(None).await.map(|_| ())),
+                            2 => is_over(&node.leases.get(LeaseId(1)).await.map(|_| ())),
                             _ => is_over(
                                 &node
                                     .propose(Caller::Anonymous, put("key", "value"))
@@ -257,7 +262,7 @@ fn leases_expire_and_rejections_reach_the_caller() {
             .await
             .unwrap();
         assert_eq!(value(&running, "leased").await.as_deref(), Some("x"));
-        let renewal = running.handle.keep_alive(&[LeaseId(9)]);
+        let renewal = running.handle.leases.keep_alive(&[LeaseId(9)]);
         assert!(
             size_of_val(&renewal) <= 256,
             "each keep-alive moves so many bytes: {}",
@@ -267,8 +272,16 @@ fn leases_expire_and_rejections_reach_the_caller() {
         while value(&running, "leased").await.is_some() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        assert_eq!(running.handle.time_to_live(LeaseId(9)), None);
-        assert_eq!(running.handle.keep_alive(&[LeaseId(9)]).await.unwrap(), [0]);
+        assert_eq!(running.handle.leases.time_to_live(LeaseId(9)), None);
+        assert_eq!(
+            running
+                .handle
+                .leases
+                .keep_alive(&[LeaseId(9)])
+                .await
+                .unwrap(),
+            [0]
+        );
         tokio::task::spawn_blocking(move || running.stop())
             .await
             .unwrap();
@@ -307,7 +320,7 @@ fn a_physical_compaction_responds_after_history_is_removed() {
         assert!(began.elapsed() >= pause, "{:?}", began.elapsed());
         let view = running.handle.view();
         assert_eq!(view.mvcc.compact_revision(), 51);
-        assert!(running.handle.compaction_hash(51).is_some());
+        assert!(running.handle.storage.compaction_hash(51).is_some());
         assert_eq!(value(&running, "k").await.as_deref(), Some("49"));
         tokio::task::spawn_blocking(move || running.stop())
             .await
@@ -353,7 +366,7 @@ fn concurrent_compactions_get_the_same_hashes_as_sequential_ones() {
             for compaction in asked {
                 compaction.await.unwrap().unwrap();
             }
-            let hashes = revisions.map(|revision| running.handle.compaction_hash(revision));
+            let hashes = revisions.map(|revision| running.handle.storage.compaction_hash(revision));
             tokio::task::spawn_blocking(move || running.stop())
                 .await
                 .unwrap();
@@ -401,7 +414,7 @@ fn a_snapshot_record_is_written_after_a_byte_limit() {
                     .await
                     .unwrap();
             }
-            running.handle.freeze(None).await.unwrap();
+            running.handle.storage.freeze(None).await.unwrap();
             // The record is written before anything that follows the checkpoint.
             running
                 .handle
@@ -454,7 +467,7 @@ fn snapshots_have_files_at_the_same_entries_as_in_etcd() {
                 let done = running.handle.propose(Caller::Anonymous, put("key", "x"));
                 done.await.unwrap();
             }
-            running.handle.freeze(None).await.unwrap();
+            running.handle.storage.freeze(None).await.unwrap();
             assert_eq!(indexes(), expected);
         }
         tokio::task::spawn_blocking(move || running.stop())
@@ -487,7 +500,7 @@ fn startup_defragments_above_the_threshold() {
                     .unwrap();
             }
             if keys > 0 {
-                running.handle.freeze(None).await.unwrap();
+                running.handle.storage.freeze(None).await.unwrap();
                 let compaction = CompactionRequest {
                     revision: running.handle.view().mvcc.revision(),
                     physical: true,
@@ -597,7 +610,7 @@ fn a_lease_that_ends_while_its_batch_waits_for_a_revocation_is_not_confirmed() {
             leases.granted(batch[0], 600, 0, now);
             leases.granted(batch[1], 0, 0, now);
         });
-        let mut renewal = Box::pin(node.keep_alive(&batch));
+        let mut renewal = Box::pin(node.leases.keep_alive(&batch));
         assert!(futures_util::poll!(&mut renewal).is_pending());
         node.shared
             .leases

@@ -37,14 +37,18 @@ impl Server {
         } else {
             // Only the leader knows about renewals. Elsewhere, those come first that need most of them.
             all.sort_by_cached_key(|lease| {
-                let left = self.node.time_to_live(lease.id).filter(|_| self.leads());
+                let left = self
+                    .node
+                    .leases
+                    .time_to_live(lease.id)
+                    .filter(|_| self.leads());
                 (left.map_or(lease.ttl_seconds, |(left, _)| left), lease.id)
             })
         }
         let skip = usize::try_from(request.skip).unwrap_or(usize::MAX);
         let page = all.iter().skip(skip).take(LEASES);
         let leases = page.map(async |listed| {
-            let left = self.node.lease_left(listed.id, true).await.ok()??;
+            let left = self.node.leases.left(listed.id, true).await.ok()??;
             let mut first_keys = left.keys;
             first_keys.sort_unstable();
             first_keys.truncate(KEYS_MAX);
@@ -67,7 +71,7 @@ impl Server {
         let (mut all, mut next) = (Vec::new(), Some(LeaseId(i64::MIN)));
         while let Some(first) = next {
             let caller = caller.clone();
-            let step = self.node.ask(move |machine| {
+            let step = self.node.storage.ask(move |machine| {
                 let mut leases = machine.leases().iter_from(first);
                 let some: Vec<_> = leases.by_ref().take(STEP_LEASES).collect();
                 let next = leases.next().map(|(id, _)| id);

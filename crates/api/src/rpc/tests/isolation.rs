@@ -25,7 +25,11 @@ const HANG: Duration = Duration::from_secs(30);
 pub(super) async fn hold_apply_thread(world: &TestMember) -> mpsc::Sender<()> {
     let node = world.running.as_ref().unwrap().handle.clone();
     let ((release, released), (held, is_held)) = (mpsc::channel(), tokio::sync::oneshot::channel());
-    tokio::spawn(async move { node.ask(move |_| (held.send(()), released.recv())).await });
+    tokio::spawn(async move {
+        node.storage
+            .ask(move |_| (held.send(()), released.recv()))
+            .await
+    });
     is_held.await.unwrap();
     release
 }

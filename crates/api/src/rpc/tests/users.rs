@@ -262,6 +262,7 @@ fn leases_expire_regardless_of_permissions_and_require_write_access() {
             .services
             .server
             .node
+            .leases
             .time_to_live(etcd_base::types::LeaseId(6))
             .is_some()
         {

@@ -1,5 +1,6 @@
 //! Repairs while the member runs, and stops it for those that need a restart.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -8,11 +9,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::node::error::{Diagnosis, Failure, NodeError};
 use crate::node::handle::NodeHandle;
+use crate::node::proposals::Proposals;
 use crate::node::repair::scrub;
 use crate::node::repair::state::{RepairKind, RepairState, Repairs, now, suffix};
 use crate::node::repair::unreadable::UnreadableBlocks;
 use crate::node::settings::AutoRepair;
-use crate::node::tasks::capabilities::{DiskState, MaintainStorage, Observe, Propose, QueryPeers};
+use crate::node::shared::Shared;
+use crate::node::storage::Storage;
 use etcd_base::pb::etcdserverpb::AlarmRequest;
 use etcd_base::pb::inspectpb::ScrubResponse;
 use etcd_base::types::BoxError;
@@ -35,10 +38,11 @@ const RETIRE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Ends when it has stopped the member.
 pub(crate) async fn run(
-    node: impl MaintainStorage + Propose + QueryPeers,
+    storage: Arc<Storage>,
+    proposals: Proposals,
     failures: mpsc::UnboundedSender<Failure>,
 ) {
-    let repairs = node.repairs();
+    let repairs = &storage.shared.repairs;
     let (mut retry_at, mut pause) = (Instant::now(), RETRY_MIN);
     let mut unreadable = UnreadableBlocks::None;
     loop {
@@ -47,7 +51,7 @@ pub(crate) async fn run(
             repairs.changed.notified(),
         )
         .await;
-        if let Some(corruption) = fatal_corruption(node.reader(), repairs, None) {
+        if let Some(corruption) = fatal_corruption(&storage.shared.reader, repairs, None) {
             return drop(failures.send(Failure::new("database", corruption)));
         }
         let current = repairs.unreadable_blocks.lock().at(Instant::now());
@@ -57,26 +61,29 @@ pub(crate) async fn run(
         }
         let is_due = Instant::now() >= retry_at;
         // Errors mean that the member is stopping or overloaded.
-        let _ = repair_values(&node, is_due).await;
-        let has_log_corruption = repairs.state().log_corruption.is_some() && is_enabled(&node);
+        let _ = repair_values(&storage, is_due).await;
+        let has_log_corruption =
+            repairs.state().log_corruption.is_some() && is_enabled(&storage.shared);
         if is_due && (repairs.is_log_suspect.swap(false, Ordering::Relaxed) || has_log_corruption) {
             // A running scrub checks the log as well.
             match repairs.scrubbing.try_lock() {
-                Ok(_scrubbing) => drop(awaited(&node, repair_log(&node)).await),
+                Ok(_scrubbing) => {
+                    drop(awaited(&storage.shared, repair_log(&storage, &proposals)).await)
+                }
                 Err(_) => repairs.is_log_suspect.store(true, Ordering::Relaxed),
             }
         }
         if is_due && unreadable == UnreadableBlocks::NeedsScrub {
             // It logs its failure. A task of its own, so that this one still notices fatal corruption.
             if repairs.scrubbing.try_lock().is_ok() {
-                let node = node.clone();
-                tokio::spawn(async move { drop(Box::pin(scrub(&node)).await) });
+                let (storage, proposals) = (storage.clone(), proposals.clone());
+                tokio::spawn(async move { drop(Box::pin(scrub(&storage, &proposals)).await) });
             }
         }
-        if is_due && let Some(failure) = stop_for_rebuild(&node).await {
+        if is_due && let Some(failure) = stop_for_rebuild(&storage.shared).await {
             return drop(failures.send(failure));
         }
-        save(&node).await;
+        save(&storage.shared).await;
         let state = repairs.state();
         let is_corrupt = state.has_corrupt_values
             || state.database_corruption.is_some()
@@ -92,16 +99,16 @@ pub(crate) async fn run(
 }
 
 /// Runs scrubs at their higher rate until `work` ends.
-async fn awaited<R>(node: &impl DiskState, work: impl Future<Output = R>) -> R {
-    let waiting = &node.repairs().waiting;
+async fn awaited<R>(shared: &Shared, work: impl Future<Output = R>) -> R {
+    let waiting = &shared.repairs.waiting;
     waiting.fetch_add(1, Ordering::Relaxed);
     let result = work.await;
     waiting.fetch_sub(1, Ordering::Relaxed);
     result
 }
 
-fn is_enabled(node: &impl Observe) -> bool {
-    node.settings().auto_repair >= AutoRepair::Data
+fn is_enabled(shared: &Shared) -> bool {
+    shared.settings.auto_repair >= AutoRepair::Data
 }
 
 /// If the database is unusable because of corruption, or a thread has failed with `error` because of that, requests a rebuild
@@ -135,10 +142,10 @@ pub(crate) fn fatal_corruption(
 }
 
 /// Writes the copies of corrupt values. `retry`: first looks for those that are missing.
-async fn repair_values(node: &impl MaintainStorage, retry: bool) -> Result<(), NodeError> {
-    let (repairs, corruption) = (node.repairs(), node.corruption());
-    if retry && is_enabled(node) && corruption.count() > 0 {
-        let (values, corruption) = (node.values().clone(), corruption.clone());
+async fn repair_values(storage: &Storage, retry: bool) -> Result<(), NodeError> {
+    let (repairs, corruption) = (&storage.shared.repairs, &storage.shared.corruption);
+    if retry && is_enabled(&storage.shared) && corruption.count() > 0 {
+        let (values, corruption) = (storage.shared.values.clone(), corruption.clone());
         let (done, ended) = oneshot::channel::<()>();
         // Not on a thread of the runtime, which would not wait for slow members.
         let _ = std::thread::Builder::new()
@@ -156,7 +163,7 @@ async fn repair_values(node: &impl MaintainStorage, retry: bool) -> Result<(), N
         let _ = ended.await;
     }
     if corruption.has_copies() {
-        node.with_store(|_| {}).await?;
+        storage.with_store(|_| {}).await?;
     }
     for (revision, key) in corruption.take_repaired() {
         let details = format!(
@@ -177,10 +184,10 @@ async fn repair_values(node: &impl MaintainStorage, retry: bool) -> Result<(), N
 
 /// Verifies the log, and retires corrupt segments: a running member has in memory what it needs of them. Returns the number of
 /// bytes verified.
-async fn repair_log(node: &(impl MaintainStorage + Propose)) -> Result<u64, BoxError> {
-    let repairs = node.repairs();
+async fn repair_log(storage: &Storage, proposals: &Proposals) -> Result<u64, BoxError> {
+    let repairs = &storage.shared.repairs;
     loop {
-        let (bytes, corrupt) = scrub::log(node).await?;
+        let (bytes, corrupt) = scrub::log(storage).await?;
         let reason = corrupt.as_ref().map(|corrupt| corrupt.reason.clone());
         let is_new = repairs.state().log_corruption != reason;
         repairs.update(|state| state.log_corruption = reason);
@@ -194,9 +201,9 @@ async fn repair_log(node: &(impl MaintainStorage + Propose)) -> Result<u64, BoxE
                 "the write-ahead log is damaged"
             );
             // Also without repairs, so that archivers can read what follows.
-            node.with_wal(Wal::rotate).await?;
+            storage.with_wal(Wal::rotate).await?;
         }
-        if !is_enabled(node) || !retire(node, &corrupt).await? {
+        if !is_enabled(&storage.shared) || !retire(storage, proposals, &corrupt).await? {
             return Ok(bytes);
         }
         repairs.repaired(
@@ -208,20 +215,21 @@ async fn repair_log(node: &(impl MaintainStorage + Propose)) -> Result<u64, BoxE
 
 /// Makes the segments before the current one unnecessary, and retires them up to the corrupt one. Needs a quorum.
 async fn retire(
-    node: &(impl MaintainStorage + Propose),
+    storage: &Storage,
+    proposals: &Proposals,
     corrupt: &CorruptSegment,
 ) -> Result<bool, NodeError> {
     // Any entry will do: the snapshot record must be for one in the current segment.
     let entry = Command::Alarm(AlarmRequest::default());
-    if node.propose(None, entry).await.is_err() {
+    if proposals.propose(None, entry).await.is_err() {
         return Ok(false);
     }
-    let index = node.status().applied_index;
-    node.request_snapshot_record()?;
+    let index = storage.shared.status().applied_index;
+    storage.request_snapshot_record()?;
     for _ in 0..RETIRE_ATTEMPTS {
         sleep(RETIRE_INTERVAL).await;
         let corrupt = corrupt.clone();
-        let retired = node.with_wal(move |wal| {
+        let retired = storage.with_wal(move |wal| {
             if wal.snapshot_index() >= index {
                 wal.retire(Some((&corrupt, &suffix()))).map(Some)
             } else {
@@ -236,12 +244,12 @@ async fn retire(
 }
 
 /// Stops a member whose database is corrupt but still usable, if the cluster can spare it and can help.
-async fn stop_for_rebuild(node: &(impl DiskState + QueryPeers)) -> Option<Failure> {
-    let (repairs, state) = (node.repairs().clone(), node.repairs().state());
+async fn stop_for_rebuild(shared: &Shared) -> Option<Failure> {
+    let (repairs, state) = (shared.repairs.clone(), shared.repairs.state());
     let reason = state
         .database_corruption
         .clone()
-        .filter(|_| is_enabled(node))?;
+        .filter(|_| is_enabled(shared))?;
     let has_tried = state
         .stopped_at
         .is_some_and(|at| now().abs_diff(at) < FAILURE_PAUSE.as_secs());
@@ -251,8 +259,8 @@ async fn stop_for_rebuild(node: &(impl DiskState + QueryPeers)) -> Option<Failur
     if repairs.unreadable_blocks.lock().may_be_temporary() {
         return None;
     }
-    let (client, membership) = (node.repair_client(), node.view().membership.clone());
-    let is_connected = |id| node.is_connected(id);
+    let (client, membership) = (shared.repair_client(), shared.view().membership.clone());
+    let is_connected = |id| shared.is_connected(id);
     let others = client.others_have_quorum(&membership, is_connected, |it| {
         !it.is_corrupt && !it.is_full
     });
@@ -260,7 +268,7 @@ async fn stop_for_rebuild(node: &(impl DiskState + QueryPeers)) -> Option<Failur
         return None;
     }
     repairs.update(|state| state.stopped_at = Some(now()));
-    save(node).await;
+    save(shared).await;
     let text = format!(
         "{}; restarting to rebuild the database from another member",
         reason.cause
@@ -273,18 +281,22 @@ async fn stop_for_rebuild(node: &(impl DiskState + QueryPeers)) -> Option<Failur
     Some(Failure::orderly(text))
 }
 
-async fn save(node: &impl DiskState) {
-    let repairs = node.repairs().clone();
+async fn save(shared: &Shared) {
+    let repairs = shared.repairs.clone();
     if repairs.needs_saving() {
         let _ = tokio::task::spawn_blocking(move || repairs.save()).await;
     }
 }
 
 /// Never ends.
-pub(crate) async fn scrub_periodically(node: impl MaintainStorage + Propose, interval: Duration) {
-    let state = node.repairs().state();
+pub(crate) async fn scrub_periodically(
+    storage: Arc<Storage>,
+    proposals: Proposals,
+    interval: Duration,
+) {
+    let state = storage.shared.repairs.state();
     // Members that start together should not scrub together.
-    let share = (node.identity().member_id.0 % 1000) as f64 / 1000.0;
+    let share = (storage.shared.identity.member_id.0 % 1000) as f64 / 1000.0;
     let first = interval.min(FAILURE_PAUSE).mul_f64(0.1 + 0.9 * share);
     let age = state
         .scrubbed_at
@@ -296,20 +308,21 @@ pub(crate) async fn scrub_periodically(node: impl MaintainStorage + Propose, int
     };
     loop {
         sleep(pause).await;
-        pause = match scrub(&node).await {
+        pause = match scrub(&storage, &proposals).await {
             Ok(_) => interval,
             Err(_) => interval.min(FAILURE_PAUSE),
         };
     }
 }
 
-async fn scrub(node: &(impl MaintainStorage + Propose)) -> Result<ScrubResponse, BoxError> {
-    let repairs = node.repairs();
+async fn scrub(storage: &Storage, proposals: &Proposals) -> Result<ScrubResponse, BoxError> {
+    let shared = &storage.shared;
+    let repairs = &shared.repairs;
     let _scrubbing = repairs.scrubbing.lock().await;
     let (began, repairs_before) = (Instant::now(), repairs.count.load(Ordering::Relaxed));
     let scrubbed = async {
-        let wal_bytes = repair_log(node).await?;
-        let (database_bytes, corruption) = scrub::database(node).await?;
+        let wal_bytes = repair_log(storage, proposals).await?;
+        let (database_bytes, corruption) = scrub::database(storage).await?;
         if let Some(error) = &corruption {
             tracing::error!(
                 message_id = message_id::DISK_CORRUPT,
@@ -318,16 +331,16 @@ async fn scrub(node: &(impl MaintainStorage + Propose)) -> Result<ScrubResponse,
             );
         }
         repairs.scrubbed(corruption);
-        repair_values(node, true).await?;
+        repair_values(storage, true).await?;
         Ok::<_, BoxError>((database_bytes, wal_bytes))
     };
     let scrubbed = scrubbed.await;
     let (database_bytes, wal_bytes) =
         scrubbed.inspect_err(|error| tracing::warn!(%error, "failed to scrub"))?;
-    save(node).await;
+    save(shared).await;
     repairs.changed.notify_one();
     let state = repairs.state();
-    let values = node.corruption().records().into_iter();
+    let values = shared.corruption.records().into_iter();
     let values =
         values.map(|(revision, key)| StoreError::DamagedRecord { revision, key }.to_string());
     let response = ScrubResponse {
@@ -358,9 +371,12 @@ async fn scrub(node: &(impl MaintainStorage + Propose)) -> Result<ScrubResponse,
 impl NodeHandle {
     /// Verifies the database and the log, after a scrub that is running, and repairs what it can. The response has no header.
     pub async fn scrub(&self) -> Result<ScrubResponse, BoxError> {
-        let node = self.clone();
+        let (storage, proposals) = (self.storage.clone(), self.proposals.clone());
         // A task of its own does not stop in the middle of a repair if the client gives up.
-        tokio::spawn(async move { awaited(&node, Box::pin(scrub(&node))).await }).await?
+        tokio::spawn(async move {
+            awaited(&storage.shared, Box::pin(scrub(&storage, &proposals))).await
+        })
+        .await?
     }
 
     /// Known corruption and past repairs.

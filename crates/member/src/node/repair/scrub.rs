@@ -1,12 +1,13 @@
 //! Reads all of the database and the log, at a limited share of one thread's time.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::node::error::Diagnosis;
 use crate::node::repair::state::{RepairKind, Repairs};
 use crate::node::settings::AutoRepair;
-use crate::node::tasks::capabilities::MaintainStorage;
+use crate::node::storage::Storage;
 use etcd_base::disk::RealDisk;
 use etcd_base::types::BoxError;
 use etcd_storage::store::{Store, StoreError, TreeScrub, database_path};
@@ -46,29 +47,27 @@ impl Throttle<'_> {
 }
 
 /// Returns the number of bytes verified, and any corruption outside of values.
-pub(super) async fn database(
-    node: &impl MaintainStorage,
-) -> Result<(u64, Option<Diagnosis>), BoxError> {
-    let member_dir = node.settings().member_dir.clone();
+pub(super) async fn database(storage: &Storage) -> Result<(u64, Option<Diagnosis>), BoxError> {
+    let member_dir = storage.shared.settings.member_dir.clone();
     // Without its directory, a file system may have been unmounted.
     let is_deleted =
         move || member_dir.join("snap").is_dir() && !Store::exists(&RealDisk, &member_dir);
     if tokio::task::spawn_blocking(is_deleted).await? {
-        let path = database_path(&node.settings().member_dir);
+        let path = database_path(&storage.shared.settings.member_dir);
         let cause = format!("{} has been deleted", path.display());
         return Ok((0, Some(Diagnosis::new(cause.clone(), cause))));
     }
-    let corrupt_block = blocks(node).await?;
+    let corrupt_block = blocks(storage).await?;
     let (mut scrub, mut failures) = (TreeScrub::default(), 0);
     loop {
         let mut outcome = Ok(false);
-        match node.with_store(|store| store.scrub_view()).await? {
+        match storage.with_store(|store| store.scrub_view()).await? {
             Err(error) => outcome = Err(error),
             Ok(view) => {
                 let (began, mut state) = (Instant::now(), (scrub, view));
-                let scale = 1 + node.view().size_bytes / VIEW_SCALE_BYTES;
+                let scale = 1 + storage.shared.view().size_bytes / VIEW_SCALE_BYTES;
                 while matches!(outcome, Ok(false)) && began.elapsed() < VIEW_MAX * scale as u32 {
-                    (state, outcome) = Throttle(node.repairs())
+                    (state, outcome) = Throttle(&storage.shared.repairs)
                         .step(state, |(scrub, view)| scrub.step(view))
                         .await?;
                     failures *= u32::from(outcome.is_err());
@@ -98,41 +97,40 @@ fn without_data(error: StoreError) -> Diagnosis {
 }
 
 /// Returns the corruption that remains.
-async fn blocks(node: &impl MaintainStorage) -> Result<Option<StoreError>, BoxError> {
-    let mut scrub = node.with_store(|store| store.scrub_blocks()).await??;
+async fn blocks(storage: &Storage) -> Result<Option<StoreError>, BoxError> {
+    let shared = &storage.shared;
+    let mut scrub = storage.with_store(|store| store.scrub_blocks()).await??;
     loop {
         let (is_suspect, rewritten);
-        (scrub, is_suspect) = Throttle(node.repairs())
+        (scrub, is_suspect) = Throttle(&shared.repairs)
             .step(scrub, |scrub| scrub.step())
             .await?;
         match is_suspect? {
             None => {
-                let mut unreadable = node.repairs().unreadable_blocks.lock();
+                let mut unreadable = shared.repairs.unreadable_blocks.lock();
                 unreadable.scrubbed(scrub.has_unreadable_blocks(), Instant::now());
                 return Ok(scrub.corruption());
             }
-            Some(true) if node.settings().auto_repair >= AutoRepair::Data => {}
+            Some(true) if shared.settings.auto_repair >= AutoRepair::Data => {}
             Some(_) => continue,
         }
-        (rewritten, scrub) = node
+        (rewritten, scrub) = storage
             .with_store(|store| (scrub.rewrite(store), scrub))
             .await?;
         if let count @ 1.. = rewritten? {
             let details = format!("rewrote {count} blocks of the database from the page cache");
-            node.repairs().repaired(RepairKind::Block, &details);
+            shared.repairs.repaired(RepairKind::Block, &details);
         }
     }
 }
 
 /// Returns the number of bytes verified, and the first corrupt segment.
-pub(super) async fn log(
-    node: &impl MaintainStorage,
-) -> Result<(u64, Option<CorruptSegment>), BoxError> {
+pub(super) async fn log(storage: &Storage) -> Result<(u64, Option<CorruptSegment>), BoxError> {
     let mut suspected = None;
     loop {
-        let (mut scrub, mut corrupt) = (node.with_wal(|wal| Ok(wal.scrub())).await??, Ok(None));
+        let (mut scrub, mut corrupt) = (storage.with_wal(|wal| Ok(wal.scrub())).await??, Ok(None));
         while !scrub.is_finished() && corrupt.is_ok() {
-            (scrub, corrupt) = Throttle(node.repairs())
+            (scrub, corrupt) = Throttle(&storage.shared.repairs)
                 .step(scrub, |scrub| scrub.step())
                 .await?;
         }

@@ -79,7 +79,7 @@ impl NodeHandle {
     }
 
     async fn database(&self) -> Result<HttpResponse, BoxError> {
-        let prepared = snapshot_sender::prepare(self, true).await?;
+        let prepared = snapshot_sender::prepare(&self.storage, true).await?;
         // Afterwards, so that it is at least the term in which the snapshot was committed.
         let term = self.replication().await?.term;
         let body = StreamBody::new(prepared.into_stream().map_ok(Frame::data));
@@ -132,7 +132,8 @@ impl NodeHandle {
         // They would outlast their member.
         let alarms = self.view().alarms.list(AlarmType::None as i32);
         for alarm in alarms.iter().filter(|alarm| alarm.member_id == old.0) {
-            self.set_alarm(AlarmAction::Deactivate, alarm.alarm(), old)
+            self.proposals
+                .set_alarm(AlarmAction::Deactivate, alarm.alarm(), old)
                 .await;
         }
         let members: Vec<_> = self.view().membership.members().cloned().collect();

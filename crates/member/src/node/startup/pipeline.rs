@@ -22,6 +22,7 @@ use crate::node::settings::{Identity, Settings};
 use crate::node::shared::Shared;
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::open::Opened;
+use crate::node::storage::Storage;
 use crate::node::tasks::forwarded;
 use crate::node::tasks::inbox::Inbox;
 use crate::node::tasks::renewals::RENEWALS_WAITING_MAX;
@@ -232,7 +233,7 @@ pub(crate) fn assemble(
         witness_health,
     };
     Ok((
-        NodeHandle::new(shared, apply_sender, wal_sender),
+        NodeHandle::new(Storage::new(shared, apply_sender, wal_sender)),
         stages,
         channels,
     ))

@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -18,17 +19,20 @@ use crate::node::repair::online;
 use crate::node::repair::values::{IS_APPLYING, ValueFetcher};
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
-use crate::node::startup::pipeline::{Surroundings, assemble, rejoin_advice};
+use crate::node::startup::pipeline::{Stages, Surroundings, assemble, rejoin_advice};
 use crate::node::startup::{first_run, open};
 use crate::node::tasks::{
     background, backup_reports, compaction, corruption, forwarded, full_disk, lease_clock,
-    promotion, renewals, snapshot_receiver, snapshot_sender, space, versions,
+    promotion, renewals, snapshot_receiver, snapshot_sender, space, versions, witness_setting,
 };
 use crate::node::threads::stage::run;
 use crate::node::{apply_level, witness};
 use etcd_base::disk::{Disk, RealDisk, ReserveDisk};
 use etcd_base::types::BoxError;
 use etcd_core::raft::Rejected;
+
+/// What a thread needs to report its failure.
+type Reporter = (mpsc::UnboundedSender<Failure>, Weak<Shared>, StartSpace);
 
 pub struct Running {
     pub handle: NodeHandle,
@@ -71,74 +75,41 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     shared.corruption.set_handler(Arc::new(fetcher));
     let (failure_sender, removed) = (channels.inbox.failures.clone(), &channels.inbox.removed);
     let reporter = (failure_sender.clone(), Arc::downgrade(shared), space);
-    let retry = shared.limits.retry;
-    let mut threads = vec![
-        spawn("raft", &reporter, move || run(stages.raft, retry))?,
-        spawn("wal", &reporter, move || run(stages.wal, retry))?,
-        spawn("apply", &reporter, move || {
-            IS_APPLYING.set(true);
-            run(stages.apply, retry)
-        })?,
-        spawn("checkpoint", &reporter, move || {
-            run(stages.checkpoint, retry)
-        })?,
-        spawn("watch", &reporter, move || run(stages.watch, retry))?,
-        spawn("fetch", &reporter, move || run(stages.fetch, retry))?,
-    ];
-    for _ in 0..cores {
-        for (name, lane) in [
-            ("read", Lane::Steps),
-            ("scan", Lane::Scans),
-            ("scan", Lane::Scans),
-        ] {
-            let read_pool = shared.read_pool.clone();
-            threads.push(spawn(name, &reporter, move || Ok(read_pool.run(lane)))?);
-        }
-    }
-    for _ in 0..SPARE_THREADS {
-        let read_pool = shared.read_pool.clone();
-        threads.push(spawn("read", &reporter, move || Ok(read_pool.run_spare()))?);
-    }
+    let threads = spawn_threads(stages, shared, cores, &reporter)?;
+    let (proposals, storage) = (|| node.proposals.clone(), || node.storage.clone());
     let mut tasks: Vec<BoxFuture<'static, ()>> = vec![
         Box::pin(channels.responses.deliver()),
         Box::pin(background::follow_effects(
-            node.clone(),
-            node.clients().clone(),
+            proposals(),
             channels.effects,
             removed.clone(),
         )),
-        Box::pin(snapshot_sender::run(
-            node.clone(),
-            channels.snapshots_wanted,
-        )),
+        Box::pin(snapshot_sender::run(storage(), channels.snapshots_wanted)),
         Box::pin(snapshot_receiver::run(
-            node.clone(),
+            storage(),
             channels.snapshots_incoming,
         )),
-        Box::pin(node.shared.clients.clone().run()),
-        Box::pin(forwarded::run(
-            node.clone(),
-            node.shared.admission.clone(),
-            channels.diverted,
-        )),
-        Box::pin(lease_clock::run(node.clone())),
-        Box::pin(renewals::run(node.clone(), channels.renewals)),
-        Box::pin(versions::run(node.clone())),
+        Box::pin(shared.clients.clone().run()),
+        Box::pin(forwarded::run(shared.clone(), channels.diverted)),
+        Box::pin(lease_clock::run(node.leases.clone())),
+        Box::pin(renewals::run(shared.clone(), channels.renewals)),
+        Box::pin(versions::run(proposals())),
         Box::pin(apply_level::learn(node.clone())),
         Box::pin(promotion::run(node.clone())),
         Box::pin(witness::task::run(
-            node.clone(),
+            shared.clone(),
             channels.witness_health,
             channels.witness_requests,
         )),
-        Box::pin(backup_reports::run(node.clone())),
-        Box::pin(space::run(node.clone())),
+        Box::pin(backup_reports::run(shared.clone())),
+        Box::pin(space::run(proposals())),
         Box::pin(full_disk::run(
-            node.clone(),
+            storage(),
+            proposals(),
             reserve_disk,
             failure_sender.clone(),
         )),
-        Box::pin(online::run(node.clone(), failure_sender)),
+        Box::pin(online::run(storage(), proposals(), failure_sender)),
     ];
     tasks.extend(chosen_tasks(&node));
     Ok(Running {
@@ -151,40 +122,66 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     })
 }
 
+/// In the order in which they stop.
+fn spawn_threads(
+    stages: Stages,
+    shared: &Shared,
+    cores: usize,
+    reporter: &Reporter,
+) -> Result<Vec<JoinHandle<()>>, Failure> {
+    let retry = shared.limits.retry;
+    let mut threads = vec![
+        spawn("raft", reporter, move || run(stages.raft, retry))?,
+        spawn("wal", reporter, move || run(stages.wal, retry))?,
+        spawn("apply", reporter, move || {
+            IS_APPLYING.set(true);
+            run(stages.apply, retry)
+        })?,
+        spawn("checkpoint", reporter, move || {
+            run(stages.checkpoint, retry)
+        })?,
+        spawn("watch", reporter, move || run(stages.watch, retry))?,
+        spawn("fetch", reporter, move || run(stages.fetch, retry))?,
+    ];
+    for _ in 0..cores {
+        for (name, lane) in [
+            ("read", Lane::Steps),
+            ("scan", Lane::Scans),
+            ("scan", Lane::Scans),
+        ] {
+            let read_pool = shared.read_pool.clone();
+            threads.push(spawn(name, reporter, move || Ok(read_pool.run(lane)))?);
+        }
+    }
+    for _ in 0..SPARE_THREADS {
+        let read_pool = shared.read_pool.clone();
+        threads.push(spawn("read", reporter, move || Ok(read_pool.run_spare()))?);
+    }
+    Ok(threads)
+}
+
 /// Background tasks that only some settings ask for.
 fn chosen_tasks(node: &NodeHandle) -> Vec<BoxFuture<'static, ()>> {
-    let shared = &node.shared;
-    let mut tasks: Vec<BoxFuture<'static, ()>> = Vec::new();
-    if shared.settings.hurries_first_election {
-        tasks.push(Box::pin(background::fast_forward_first_election(
-            node.clone(),
-        )));
-    }
-    if let Some(interval) = shared.settings.scrub_interval {
-        tasks.push(Box::pin(online::scrub_periodically(node.clone(), interval)));
-    }
-    if let Some(location) = shared.settings.witness.location.clone() {
-        tasks.push(Box::pin(crate::node::tasks::witness_setting::run(
-            node.clone(),
-            location,
-        )));
-    }
-    let checks = shared.settings.corruption_checks;
-    if let Some(interval) = checks.periodic {
-        let checking = corruption::check_periodically(node.clone(), interval);
-        tasks.push(Box::pin(checking));
-    }
-    if let Some(interval) = checks.compactions {
-        let checking = corruption::check_compactions(node.clone(), interval);
-        tasks.push(Box::pin(checking));
-    }
-    if let Some(mode) = shared.settings.auto_compaction {
-        tasks.push(Box::pin(compaction::compact_automatically(
-            node.clone(),
-            mode,
-        )));
-    }
-    tasks
+    let settings = &node.shared.settings;
+    let (proposals, storage) = (|| node.proposals.clone(), || node.storage.clone());
+    let checks = settings.corruption_checks;
+    let tasks = [
+        (settings.hurries_first_election)
+            .then(|| background::fast_forward_first_election(node.shared.clone()).boxed()),
+        (settings.scrub_interval)
+            .map(|interval| online::scrub_periodically(storage(), proposals(), interval).boxed()),
+        (settings.witness.location.clone())
+            .map(|location| witness_setting::run(node.clone(), location).boxed()),
+        (checks.periodic).map(|interval| {
+            corruption::check_periodically(storage(), proposals(), interval).boxed()
+        }),
+        (checks.compactions).map(|interval| {
+            corruption::check_compactions(storage(), proposals(), interval).boxed()
+        }),
+        (settings.auto_compaction)
+            .map(|mode| compaction::compact_automatically(proposals(), mode).boxed()),
+    ];
+    tasks.into_iter().flatten().collect()
 }
 
 impl Running {
@@ -202,9 +199,9 @@ impl Running {
         async move {
             let settings = &node.shared.settings;
             if settings.corruption_checks.initial && settings.bootstrap.is_none() {
-                corruption::check_before_serving(&node).await?;
+                corruption::check_before_serving(&node.storage).await?;
             }
-            background::publish_attributes(&node).await;
+            background::publish_attributes(&node.proposals).await;
             Ok(())
         }
     }
@@ -236,7 +233,7 @@ impl Running {
 
 fn spawn(
     name: &'static str,
-    reporter: &(mpsc::UnboundedSender<Failure>, Weak<Shared>, StartSpace),
+    reporter: &Reporter,
     run: impl FnOnce() -> Result<(), BoxError> + Send + 'static,
 ) -> Result<JoinHandle<()>, Failure> {
     let (failures, shared, space) = reporter.clone();

@@ -223,7 +223,7 @@ mod tests {
         // Both formats in turn.
         static IS_NATIVE: AtomicBool = AtomicBool::new(false);
         let is_native = IS_NATIVE.fetch_not(Ordering::Relaxed);
-        let prepared = snapshot_sender::prepare(&leader.handle, is_native);
+        let prepared = snapshot_sender::prepare(&leader.handle.storage, is_native);
         let prepared = prepared.await.unwrap();
         let shared = &follower.handle.shared;
         let (from, to) = (
@@ -248,7 +248,7 @@ mod tests {
         follower: &Running,
         (message, database): (Message, SnapshotBody),
     ) -> Result<(), SnapshotRejected> {
-        snapshot_receiver::receive(&follower.handle, message, database).await
+        snapshot_receiver::receive(&follower.handle.storage, message, database).await
     }
 
     /// Sends the state of one member to another, and waits until it is installed.
@@ -379,10 +379,10 @@ mod tests {
             rejects_bad_snapshots(&leader, &follower).await;
             send(&leader, &follower).await;
             let old = follower.handle.view();
-            let old_frozen = follower.handle.freeze(None).await.unwrap();
+            let old_frozen = follower.handle.storage.freeze(None).await.unwrap();
             let old_hash = old_frozen.get().unwrap().hash().unwrap();
             assert_eq!(value(&old.mvcc, "key").unwrap().as_deref(), Some("1"));
-            assert_eq!(follower.handle.leases().collect::<Vec<_>>(), [LeaseId(7)]);
+            assert_eq!(follower.handle.leases.by_expiry().collect::<Vec<_>>(), [LeaseId(7)]);
             assert_eq!(old.membership.members().count(), 2);
 
             // Watchers receive the events between two snapshots.

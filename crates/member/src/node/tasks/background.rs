@@ -7,10 +7,10 @@ use tokio::sync::{mpsc, watch};
 
 use crate::node::error::NodeError;
 use crate::node::messages::RaftInput;
+use crate::node::proposals::Proposals;
+use crate::node::shared::Shared;
 use crate::node::startup::lines;
-use crate::node::tasks::capabilities::{Propose, RaftInbox, SetAlarms};
 use crate::node::tasks::versions;
-use etcd_accounting::Clients;
 use etcd_base::pb::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use etcd_base::types::MemberId;
 use etcd_core::machine::{Command, Effect};
@@ -31,8 +31,9 @@ const SNAPSHOT_POLL: Duration = Duration::from_millis(50);
 const DRAIN: Duration = Duration::from_secs(1);
 
 /// Publishes name and client URLs through the log. Returns when that is applied and the member is ready.
-pub(crate) async fn publish_attributes(node: &impl Propose) {
-    let identity = node.identity();
+pub(crate) async fn publish_attributes(proposals: &Proposals) {
+    let shared = &proposals.shared;
+    let identity = &shared.identity;
     loop {
         let publish = Command::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
             member_id: identity.member_id.0,
@@ -41,11 +42,11 @@ pub(crate) async fn publish_attributes(node: &impl Propose) {
                 client_urls: identity.client_urls.clone(),
             }),
         });
-        let known = node.snapshot_index();
+        let known = shared.raft_status.snapshot_index();
         let published = tokio::select! {
-            published = node.propose(None, publish) => published,
+            published = proposals.propose(None, publish) => published,
             // The entry may be in a snapshot, and then nothing responds to it.
-            () = until_snapshot_after(node, known) => continue,
+            () = until_snapshot_after(shared, known) => continue,
         };
         match published {
             Ok(_) => break,
@@ -69,36 +70,36 @@ pub(crate) async fn publish_attributes(node: &impl Propose) {
             identity.client_urls.join(" ")
         ),
         "cluster-id" = %identity.cluster_id,
-        "publish-timeout" = %etcd_platform::logging::GoDuration::from(node.settings().request_timeout()),
+        "publish-timeout" = %etcd_platform::logging::GoDuration::from(shared.settings.request_timeout()),
         "published local member to cluster through raft"
     );
 }
 
-async fn until_snapshot_after(node: &impl Propose, index: u64) {
-    while node.snapshot_index() <= index {
+async fn until_snapshot_after(shared: &Shared, index: u64) {
+    while shared.raft_status.snapshot_index() <= index {
         tokio::time::sleep(SNAPSHOT_POLL).await;
     }
 }
 
 /// Starts the first election before the timeout once enough other members are connected.
-pub(crate) async fn fast_forward_first_election(node: impl RaftInbox) {
-    let own = node.identity().member_id.0;
+pub(crate) async fn fast_forward_first_election(shared: Arc<Shared>) {
+    let own = shared.identity.member_id.0;
     let polls = FAST_FORWARD_WINDOW.as_millis() / FAST_FORWARD_INTERVAL.as_millis();
     for _ in 0..polls {
         tokio::time::sleep(FAST_FORWARD_INTERVAL).await;
-        let membership = node.view().membership.clone();
-        let is_there = |id| node.is_connected(MemberId(id));
+        let membership = shared.view().membership.clone();
+        let is_there = |id| shared.is_connected(MemberId(id));
         let others = membership.members().filter(|member| member.id != own);
         if others.filter(|member| is_there(member.id)).count() >= FAST_FORWARD_PEERS_MIN {
-            let ticks = node.settings().election_ticks();
+            let ticks = shared.settings.election_ticks();
             tracing::info!(
-                "local-member-id" = %node.identity().member_id,
+                "local-member-id" = %shared.identity.member_id,
                 "forward-ticks" = ticks.saturating_sub(2),
                 "election-ticks" = ticks,
                 "active-remote-members" = FAST_FORWARD_PEERS_MIN,
                 "initialized peer connections; fast-forwarding election ticks"
             );
-            let _ = node.raft().try_send(RaftInput::FastForwardElection);
+            let _ = shared.raft.try_send(RaftInput::FastForwardElection);
             return;
         }
     }
@@ -106,19 +107,18 @@ pub(crate) async fn fast_forward_first_election(node: impl RaftInbox) {
 
 /// Handles effects that require a proposal by this member.
 pub(crate) async fn follow_effects(
-    node: impl SetAlarms,
-    clients: Arc<Clients>,
+    proposals: Proposals,
     mut effects: mpsc::UnboundedReceiver<Effect>,
     removed: watch::Sender<bool>,
 ) {
     while let Some(effect) = effects.recv().await {
         match effect {
-            Effect::QuotaExceeded => node.raise_no_space().await,
-            Effect::LeaseRevoked(lease) => clients.lease_revoked(lease),
+            Effect::QuotaExceeded => proposals.raise_no_space().await,
+            Effect::LeaseRevoked(lease) => proposals.shared.clients.lease_revoked(lease),
             Effect::ConfigurationDecided(change) => {
-                lines::configuration(node.identity(), &change);
-                let own = node.identity().member_id;
-                if node.view().membership.is_removed(own) {
+                lines::configuration(&proposals.shared.identity, &change);
+                let own = proposals.shared.identity.member_id;
+                if proposals.shared.view().membership.is_removed(own) {
                     // Until then it helps the other members to commit the change.
                     let removed = removed.clone();
                     tokio::spawn(async move {
@@ -128,7 +128,7 @@ pub(crate) async fn follow_effects(
                 }
             }
             Effect::ClusterVersionChanged { former } => {
-                versions::announce(&node, former.as_deref());
+                versions::announce(&proposals.shared, former.as_deref());
             }
             _ => {}
         }

@@ -1,5 +1,6 @@
 //! Accepts the reports of archivers, and polls the other members for those that they have accepted.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -7,7 +8,8 @@ use jiff::Timestamp;
 
 use crate::node::backups::{BackupTable, RejectedReport};
 use crate::node::handle::NodeHandle;
-use crate::node::tasks::capabilities::{BackupReports, QueryPeers};
+use crate::node::reports::BACKUPS_REPORT_URI;
+use crate::node::shared::Shared;
 use etcd_base::pb::archivepb::ReportRequest;
 use etcd_base::types::MemberId;
 
@@ -25,7 +27,7 @@ impl NodeHandle {
     pub async fn report_backup(&self, report: &ReportRequest) -> Result<(), RejectedReport> {
         if report.forget {
             // Only what is known here can be forgotten.
-            poll(self).await;
+            poll(&self.shared).await;
         }
         let now = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
         let own = self.identity().member_id;
@@ -35,31 +37,33 @@ impl NodeHandle {
     }
 }
 
-pub(crate) async fn run(node: impl QueryPeers + BackupReports) {
+pub(crate) async fn run(shared: Arc<Shared>) {
     let polling = async {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            poll(&node).await;
+            poll(&shared).await;
         }
     };
     tokio::select! {
         () = polling => {}
-        () = node.backup_reports().keep_saved() => {}
+        () = shared.backups.keep_saved() => {}
     }
 }
 
-async fn poll(node: &(impl QueryPeers + BackupReports)) {
-    let membership = node.view().membership.clone();
+async fn poll(shared: &Shared) {
+    let membership = shared.view().membership.clone();
     // A connected member belongs to this cluster and has the same restore ID.
     let connected = membership
         .members()
-        .filter(|member| node.is_connected(MemberId(member.id)));
+        .filter(|member| shared.is_connected(MemberId(member.id)));
     let polls = connected.map(async |member| {
-        let asking = tokio::time::timeout(POLL_TIMEOUT, node.backups_report_of(member));
+        let asking = tokio::time::timeout(
+            POLL_TIMEOUT,
+            shared.ask_for_report(member, BACKUPS_REPORT_URI),
+        );
         // The transport logs members that are unreachable.
         if let Ok(Ok(report)) = asking.await {
-            node.backup_reports()
-                .change(|table| table.merge(report.backups));
+            shared.backups.change(|table| table.merge(report.backups));
         }
     });
     join_all(polls).await;

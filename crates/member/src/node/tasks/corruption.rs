@@ -4,6 +4,7 @@
 //! Members that are unreachable or lag behind are skipped.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -11,7 +12,10 @@ use futures_util::future::join_all;
 use http::{Request, StatusCode};
 
 use crate::node::error::{Failure, NodeError};
-use crate::node::tasks::capabilities::{HashData, QueryPeers, SetAlarms};
+use crate::node::proposals::Proposals;
+use crate::node::shared::Shared;
+use crate::node::storage::Storage;
+use etcd_accounting::Meter;
 use etcd_base::disk::REBUILD;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
@@ -38,23 +42,25 @@ struct PeerHash {
 type PeerHashes = Vec<(MemberId, Option<PeerHash>)>;
 
 /// Compares this member's data with the other members'. If it differs, this member must not serve.
-pub(crate) async fn check_before_serving(
-    node: &(impl HashData + QueryPeers),
-) -> Result<(), Failure> {
-    let own = node.identity().member_id;
+pub(crate) async fn check_before_serving(storage: &Storage) -> Result<(), Failure> {
+    let shared = &storage.shared;
+    let own = shared.identity.member_id;
     tracing::info!(
         "local-member-id" = %own,
-        timeout = %GoDuration::from(node.settings().request_timeout()),
+        timeout = %GoDuration::from(shared.settings.request_timeout()),
         "starting initial corruption check"
     );
     let log = |reason: &str| tracing::error!(error = reason, "checkInitialHashKV failed");
     let began = Instant::now();
-    let ours = node.hash_latest().await.map_err(|error| {
-        let reason = format!("{own} failed to fetch hash ({error})");
-        log(&reason);
-        Failure::new("start", reason)
-    })?;
-    let responses = ask_all(node, &ours, began.elapsed().min(INITIAL_HASH_TIME_MAX)).await;
+    let ours = storage
+        .hash_kv(&Meter::default(), 0)
+        .await
+        .map_err(|error| {
+            let reason = format!("{own} failed to fetch hash ({error})");
+            log(&reason);
+            Failure::new("start", reason)
+        })?;
+    let responses = ask_all(shared, &ours, began.elapsed().min(INITIAL_HASH_TIME_MAX)).await;
     let (others, compared) = (responses.len(), comparable(&ours, &responses).count());
     let differs = |response: &PeerHash| {
         response.hash.compact_revision == ours.compact_revision && response.hash.hash != ours.hash
@@ -100,30 +106,33 @@ pub(crate) async fn check_before_serving(
 
 /// Compares all data periodically while this member leads. Never ends.
 pub(crate) async fn check_periodically(
-    node: impl HashData + QueryPeers + SetAlarms,
+    storage: Arc<Storage>,
+    proposals: Proposals,
     interval: Duration,
 ) {
     loop {
         tokio::time::sleep(interval).await;
-        if node.is_leader()
-            && let Err(error) = check_all_data(&node).await
+        if storage.shared.is_leader()
+            && let Err(error) = check_all_data(&storage, &proposals).await
         {
             tracing::warn!(%error, "failed to check hash kv");
         }
     }
 }
 
-async fn check_all_data(node: &(impl HashData + QueryPeers + SetAlarms)) -> Result<(), NodeError> {
+async fn check_all_data(storage: &Storage, proposals: &Proposals) -> Result<(), NodeError> {
+    let shared = &storage.shared;
     let began = Instant::now();
-    let before = node.hash_latest().await?;
-    let responses = ask_all(node, &before, began.elapsed()).await;
-    node.read_index().await?;
-    let revision = node.view().mvcc.revision();
-    let after = node.hash_latest().await?;
-    let own = node.identity().member_id;
+    let before = storage.hash_kv(&Meter::default(), 0).await?;
+    let responses = ask_all(shared, &before, began.elapsed()).await;
+    proposals.read_index().await?;
+    let revision = shared.view().mvcc.revision();
+    let after = storage.hash_kv(&Meter::default(), 0).await?;
+    let own = shared.identity.member_id;
     if let Some((member, reason)) = suspect(own, (before, after), revision, &responses) {
         tracing::warn!("member-id" = %member, reason, "found data inconsistency between members");
-        node.set_alarm(AlarmAction::Activate, AlarmType::Corrupt, member)
+        proposals
+            .set_alarm(AlarmAction::Activate, AlarmType::Corrupt, member)
             .await;
     }
     let checked = responses
@@ -170,16 +179,22 @@ fn suspect(
 
 /// Compares the members' compaction hashes periodically while this member leads. Never ends.
 pub(crate) async fn check_compactions(
-    node: impl HashData + QueryPeers + SetAlarms,
+    storage: Arc<Storage>,
+    proposals: Proposals,
     interval: Duration,
 ) {
+    let shared = &storage.shared;
     let mut checked = 0;
     loop {
         tokio::time::sleep(interval).await;
-        if !node.is_leader() {
+        if !shared.is_leader() {
             continue;
         }
-        let mut hashes = node.compaction_hashes();
+        let mut hashes = shared
+            .published
+            .compaction_hashes()
+            .iter()
+            .collect::<Vec<_>>();
         hashes.retain(|hash| hash.revision > checked);
         if hashes.is_empty() {
             continue;
@@ -188,11 +203,11 @@ pub(crate) async fn check_compactions(
         // The latest one that all members know is sufficient.
         for hash in hashes.into_iter().rev() {
             count += 1;
-            let responses = ask_all(&node, &hash, Duration::ZERO).await;
+            let responses = ask_all(shared, &hash, Duration::ZERO).await;
             if responses.is_empty() {
                 break;
             }
-            match judge(node.identity().member_id, &hash, &responses) {
+            match judge(shared.identity.member_id, &hash, &responses) {
                 Verdict::Incomplete => continue,
                 Verdict::Equal => {
                     checked = hash.revision;
@@ -212,7 +227,8 @@ pub(crate) async fn check_compactions(
                             "member-id" = %member,
                             "Detected compaction hash mismatch"
                         );
-                        node.set_alarm(AlarmAction::Activate, AlarmType::Corrupt, member)
+                        proposals
+                            .set_alarm(AlarmAction::Activate, AlarmType::Corrupt, member)
                             .await;
                     }
                 }
@@ -269,17 +285,17 @@ fn judge(own: MemberId, ours: &KvHash, responses: &PeerHashes) -> Verdict {
     })
 }
 
-async fn ask_all(node: &impl QueryPeers, ours: &KvHash, took: Duration) -> PeerHashes {
-    let limit = node.settings().request_timeout() + HASH_TIME_FACTOR * took;
+async fn ask_all(shared: &Shared, ours: &KvHash, took: Duration) -> PeerHashes {
+    let limit = shared.settings.request_timeout() + HASH_TIME_FACTOR * took;
     let revision = ours.revision;
-    let membership = node.view().membership.clone();
-    let own = node.identity().member_id.0;
+    let membership = shared.view().membership.clone();
+    let own = shared.identity.member_id.0;
     let others = membership.members().filter(|member| member.id != own);
     join_all(others.map(async |member| {
-        let response = ask(node, member, revision, limit).await;
+        let response = ask(shared, member, revision, limit).await;
         let response = response.inspect_err(|error| {
             tracing::warn!(
-                "local-member-id" = %node.identity().member_id,
+                "local-member-id" = %shared.identity.member_id,
                 "requested-revision" = revision,
                 "remote-peer-id" = %MemberId(member.id),
                 error,
@@ -309,7 +325,7 @@ struct HashResponse {
 }
 
 async fn ask(
-    node: &impl QueryPeers,
+    shared: &Shared,
     member: &Member,
     revision: i64,
     limit: Duration,
@@ -317,10 +333,10 @@ async fn ask(
     let question = serde_json::json!({ "revision": revision }).to_string();
     let request = Request::get("/members/hashkv")
         .header("content-type", "application/json")
-        .header("x-etcd-cluster-id", node.identity().cluster_id.to_string())
+        .header("x-etcd-cluster-id", shared.identity.cluster_id.to_string())
         .body(Bytes::from(question))
         .map_err(|error| error.to_string())?;
-    let response = node.query_slow(member, &request, limit).await;
+    let response = shared.ask_slow(member, &request, limit).await;
     let response = response.map_err(|error| error.to_string())?;
     if response.status() != StatusCode::OK {
         return Err(String::from_utf8_lossy(response.body()).trim().to_owned());

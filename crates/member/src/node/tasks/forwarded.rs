@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::node::admission::{Admission, SLOW_WORK_MIN};
 use crate::node::messages::{RaftInput, Waiter};
 use crate::node::request_id::is_from;
-use crate::node::tasks::capabilities::RaftInbox;
+use crate::node::shared::Shared;
 use crate::node::threads::apply::status::ApplyStatus;
 use etcd_accounting::{Meter, OrderedWrite, Tenant, WriteOrders};
 use etcd_base::pb::raftpb::{Entry, Message, MessageType};
@@ -117,22 +117,19 @@ impl Diversion {
 }
 
 /// Proposes diverted writes in turn with this member's own. Runs until the member stops.
-pub(crate) async fn run(
-    node: impl RaftInbox,
-    admission: Arc<Admission>,
-    mut writes: mpsc::UnboundedReceiver<Write>,
-) {
+pub(crate) async fn run(shared: Arc<Shared>, mut writes: mpsc::UnboundedReceiver<Write>) {
     let writes = futures_util::stream::poll_fn(|cx| writes.poll_recv(cx));
     writes
-        .for_each_concurrent(None, |write| propose(&node, &admission, write))
+        .for_each_concurrent(None, |write| propose(&shared, write))
         .await;
 }
 
 /// The member that forwarded the write finds it in the log by its ID. If it is dropped here, that member repeats it in
 /// the next term, or its caller times out.
-async fn propose(node: &impl RaftInbox, admission: &Arc<Admission>, write: Write) {
+async fn propose(shared: &Shared, write: Write) {
+    let admission = &shared.admission;
     let mut message = write.message;
-    let deadline = Instant::now() + node.settings().request_timeout();
+    let deadline = Instant::now() + shared.settings.request_timeout();
     if timeout_at(deadline, write.ordered.unblocked())
         .await
         .is_err()
@@ -140,7 +137,7 @@ async fn propose(node: &impl RaftInbox, admission: &Arc<Admission>, write: Write
         return;
     }
     let Some((id, work)) = write.slow else {
-        let _ = node.raft().try_send(RaftInput::Message(Box::new(message)));
+        let _ = shared.raft.try_send(RaftInput::Message(Box::new(message)));
         return;
     };
     let (meter, left) = (
@@ -158,7 +155,7 @@ async fn propose(node: &impl RaftInbox, admission: &Arc<Admission>, write: Write
         permit: Some(permit),
         is_forwarded: true,
     });
-    let _ = node.raft().try_send(RaftInput::Propose(Proposal {
+    let _ = shared.raft.try_send(RaftInput::Propose(Proposal {
         id,
         data: entry.data,
         waiter,

@@ -5,6 +5,7 @@
 //! NOSPACE alarm, which `space` disarms.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot::error::TryRecvError;
@@ -12,9 +13,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::node::disk_space::{Demand, Measurement, SpacePolicy, SpaceState, Verdict, Volume};
 use crate::node::error::Failure;
-use crate::node::tasks::capabilities::{
-    DiskState, MaintainStorage, Observe, QueryPeers, SetAlarms,
-};
+use crate::node::proposals::Proposals;
+use crate::node::shared::Shared;
+use crate::node::storage::Storage;
 use etcd_base::disk::ReserveDisk;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
@@ -28,31 +29,33 @@ const FAST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Ends when it has stopped the member.
 pub(crate) async fn run(
-    node: impl MaintainStorage + QueryPeers + SetAlarms,
+    storage: Arc<Storage>,
+    proposals: Proposals,
     disk: ReserveDisk,
     failures: mpsc::UnboundedSender<Failure>,
 ) {
-    let settings = node.settings();
-    let mut keeper = SpaceKeeper::new(node.clone(), disk);
+    let settings = &storage.shared.settings;
+    let mut keeper = SpaceKeeper::new(storage.clone(), disk);
     loop {
         let check = move || (keeper.check(Volume::measure), keeper);
         let Ok((checked, returned)) = tokio::task::spawn_blocking(check).await else {
             return;
         };
         keeper = returned;
-        let is_needed = checked.stops_growth && is_needed(&node).await;
-        node.space().set_blocks_writes(is_needed);
+        let is_needed = checked.stops_growth && is_needed(&storage.shared).await;
+        storage.shared.disk_space.set_blocks_writes(is_needed);
         if is_needed {
-            raise_alarm(&node).await;
+            raise_alarm(&proposals).await;
         } else if checked.stops_member {
             // A leader that runs etcd would never disarm it.
-            let own = node.identity().member_id;
-            if has_own_alarm(&node) {
-                node.set_alarm(AlarmAction::Deactivate, AlarmType::Nospace, own)
+            let own = storage.shared.identity.member_id;
+            if has_own_alarm(&storage.shared) {
+                proposals
+                    .set_alarm(AlarmAction::Deactivate, AlarmType::Nospace, own)
                     .await;
             }
-            let repairs = node.repairs().clone();
-            repairs.update(|state| state.has_disk_alarm = has_own_alarm(&node));
+            let repairs = storage.shared.repairs.clone();
+            repairs.update(|state| state.has_disk_alarm = has_own_alarm(&storage.shared));
             let _ = tokio::task::spawn_blocking(move || repairs.save()).await;
             let text = format!(
                 "no space left on the file system of {}: this member stops until there is, or until the others need it",
@@ -81,8 +84,8 @@ pub struct SpaceActions {
 }
 
 /// The part of the task that waits for nobody, which the simulation runs too.
-pub(crate) struct SpaceKeeper<Node> {
-    node: Node,
+pub(crate) struct SpaceKeeper {
+    storage: Arc<Storage>,
     disk: ReserveDisk,
     volumes: Vec<(Volume, SpacePolicy)>,
     /// Until a checkpoint has passed this entry, the reserve may be meant for entries that are still to be replayed.
@@ -98,14 +101,15 @@ pub(crate) struct SpaceKeeper<Node> {
     lent_at_index: Option<u64>,
 }
 
-impl<Node: MaintainStorage> SpaceKeeper<Node> {
-    pub(crate) fn new(node: Node, disk: ReserveDisk) -> Self {
-        let was_stopped = node.repairs().state().has_disk_alarm;
-        let volumes = Volume::of_member(node.settings()).into_iter();
+impl SpaceKeeper {
+    pub(crate) fn new(storage: Arc<Storage>, disk: ReserveDisk) -> Self {
+        let shared = &storage.shared;
+        let was_stopped = shared.repairs.state().has_disk_alarm;
+        let volumes = Volume::of_member(&shared.settings).into_iter();
         Self {
             volumes: (volumes.map(|it| (it, SpacePolicy::new(was_stopped)))).collect(),
-            replayed_index: node.status().commit_index,
-            node,
+            replayed_index: shared.status().commit_index,
+            storage,
             disk,
             wal_reserve: Default::default(),
             has_small_segments: false,
@@ -125,14 +129,14 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
         let Some((verdict, free_bytes)) = self.judge(measure) else {
             return SpaceActions::default();
         };
-        let space = self.node.space();
+        let space = &self.storage.shared.disk_space;
         report(space.state(), verdict.state, free_bytes);
         space.set_state(verdict.state);
         if !is_wal_busy {
             self.adjust_wal(verdict);
         }
         let has_no_more = verdict.wal_excess_bytes == 0 || self.is_wal_minimal;
-        let applied_index = Some(self.node.status().applied_index);
+        let applied_index = Some(self.storage.shared.status().applied_index);
         if self.disk.take_has_lent() {
             self.lent_at_index = applied_index;
         }
@@ -142,7 +146,7 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
             stops_growth,
             stops_member: stops_growth
                 && (verdict.is_urgent || verdict.state.is_exhausted && has_no_more),
-            is_near: free_bytes < FAST_SEGMENTS * self.node.settings().wal_segment_bytes,
+            is_near: free_bytes < FAST_SEGMENTS * self.storage.shared.settings.wal_segment_bytes,
         }
     }
 
@@ -151,25 +155,25 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
         &mut self,
         measure: impl Fn(&Volume) -> Option<Measurement>,
     ) -> Option<(Verdict, u64)> {
-        let node = &self.node;
-        let view = node.view();
+        let shared = &self.storage.shared;
+        let view = shared.view();
         // In this order, a deletion is counted at least once.
         let demand = Demand {
             content_bytes: view.size_bytes.unsigned_abs(),
             tombstone_bytes: view.tombstone_bytes,
-            checkpoint_index: node.status().checkpoint_index,
-            unwritten_bytes: node.space().unwritten_bytes(),
-            has_alarm: has_own_alarm(node),
+            checkpoint_index: shared.status().checkpoint_index,
+            unwritten_bytes: shared.disk_space.unwritten_bytes(),
+            has_alarm: has_own_alarm(shared),
         };
         drop(view);
         let has_replayed = demand.checkpoint_index > self.replayed_index;
         let judged = self.volumes.iter_mut().filter_map(|(volume, policy)| {
             let mut now = measure(volume)?;
-            let unit = now.unit(node.settings().wal_segment_bytes);
+            let unit = now.unit(shared.settings.wal_segment_bytes);
             let demand = now.database_bytes.map(|_| demand).unwrap_or_default();
             if now.wal_bytes.is_some() {
                 self.wal_reserve = (volume.directory.clone(), demand.reserve_bytes(unit));
-                *node.space().wal_free_bytes.lock() = Some(now.free_bytes);
+                *shared.disk_space.wal_free_bytes.lock() = Some(now.free_bytes);
             }
             if now.database_bytes.is_some() {
                 self.disk.lend_above(unit + demand.unwritten_bytes);
@@ -191,10 +195,11 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
         match self.shortening.as_mut().map(oneshot::Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return true,
             Some(Ok((freed_bytes, awaited))) => {
-                let is_due = awaited.is_some_and(|it| it <= self.node.status().applied_index);
+                let is_due =
+                    awaited.is_some_and(|it| it <= self.storage.shared.status().applied_index);
                 if is_due {
                     // If the queue is full, the next request leads here again.
-                    let _ = self.node.request_snapshot_record();
+                    let _ = self.storage.request_snapshot_record();
                 }
                 self.is_wal_minimal = freed_bytes == 0 && !is_due;
             }
@@ -211,8 +216,8 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
         // The next check tries again.
         let reclaim = move |freed_bytes| drop(disk.reclaim(&directory, freed_bytes, size_max));
         if is_tight != self.has_small_segments {
-            let bytes = self.node.settings().wal_segment_bytes;
-            let sent = self.node.send_to_wal(move |wal| {
+            let bytes = self.storage.shared.settings.wal_segment_bytes;
+            let sent = self.storage.send_to_wal(move |wal| {
                 wal.set_segment_bytes(if is_tight { bytes / 16 } else { bytes });
                 if is_tight {
                     wal.rotate()?;
@@ -223,7 +228,7 @@ impl<Node: MaintainStorage> SpaceKeeper<Node> {
             self.has_small_segments ^= sent.is_ok();
             self.shortening = sent.ok();
         } else if excess_bytes > 0 {
-            let sent = self.node.send_to_wal(move |wal| {
+            let sent = self.storage.send_to_wal(move |wal| {
                 let shortened = wal.shorten(excess_bytes)?;
                 reclaim(shortened.0);
                 Ok(shortened)
@@ -252,31 +257,33 @@ fn report(before: SpaceState, state: SpaceState, free_bytes: u64) {
 }
 
 /// Whether the cluster has no quorum of members with free space.
-async fn is_needed(node: &impl QueryPeers) -> bool {
-    let (client, membership) = (node.repair_client(), node.view().membership.clone());
-    let is_connected = |id| node.is_connected(id);
+async fn is_needed(shared: &Shared) -> bool {
+    let (client, membership) = (shared.repair_client(), shared.view().membership.clone());
+    let is_connected = |id| shared.is_connected(id);
     let others = client.others_have_quorum(&membership, is_connected, |it| !it.is_full);
     !others.await.0
 }
 
-fn has_own_alarm(node: &impl Observe) -> bool {
-    let alarms = node.view().alarms.list(AlarmType::Nospace as i32);
-    let own = node.identity().member_id;
+fn has_own_alarm(shared: &Shared) -> bool {
+    let alarms = shared.view().alarms.list(AlarmType::Nospace as i32);
+    let own = shared.identity.member_id;
     alarms.iter().any(|it| it.member_id == own.0)
 }
 
-async fn raise_alarm(node: &(impl SetAlarms + DiskState)) {
-    let (own, view) = (node.identity().member_id, node.view());
+async fn raise_alarm(proposals: &Proposals) {
+    let shared = &proposals.shared;
+    let (own, view) = (shared.identity.member_id, shared.view());
     let is_voter = view.membership.voters().any(|voter| voter.id == own.0);
     drop(view);
-    if is_voter && !has_own_alarm(node) && node.status().leader != 0 {
+    if is_voter && !has_own_alarm(shared) && shared.status().leader != 0 {
         tracing::warn!(
             message_id = message_id::DISK_FULL,
             "no quorum of members has free disk space; raising alarm"
         );
-        node.set_alarm(AlarmAction::Activate, AlarmType::Nospace, own)
+        proposals
+            .set_alarm(AlarmAction::Activate, AlarmType::Nospace, own)
             .await;
-        let repairs = node.repairs();
+        let repairs = &shared.repairs;
         repairs.update(|state| state.has_disk_alarm = true);
     }
 }

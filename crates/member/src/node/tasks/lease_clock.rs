@@ -1,15 +1,16 @@
 //! The leader's lease clock: proposes revocations of expired leases, and checkpoints of remaining times.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
 use crate::node::error::NodeError;
-use crate::node::tasks::capabilities::{LeaseDeadlines, Propose};
+use crate::node::leases::Leases;
 use etcd_base::pb::etcdserverpb::LeaseRevokeRequest;
 use etcd_base::types::LeaseId;
 use etcd_core::lease::checkpoint_request;
-use etcd_core::machine::Command;
+use etcd_core::machine::{Command, Response};
 use etcd_platform::metrics;
 
 /// Interval for checking expired leases.
@@ -20,25 +21,28 @@ const REVOKE_RETRY_MILLISECONDS: u64 = 3000;
 const CHECKPOINTS_PER_ENTRY_MAX: usize = 1000;
 
 /// Runs until the member stops.
-pub(crate) async fn run(node: impl Propose + LeaseDeadlines) {
+pub(crate) async fn run(leases: Arc<Leases>) {
+    let shared = &leases.shared;
     let mut timer = tokio::time::interval(INTERVAL);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let checkpoint_interval = node.settings().lease_checkpoint_interval;
+    let checkpoint_interval = shared.settings.lease_checkpoint_interval;
     let mut next_checkpoint = tokio::time::Instant::now();
     loop {
         timer.tick().await;
         // Read first, so that the expired leases found below are proposed in this term or not at all.
-        let term = node.status().term;
+        let term = shared.status().term;
         // Until a new term's first entry is applied, the deadlines may be those of an earlier one.
-        if node.led_term() > term {
+        if shared.raft_status.led_term() > term {
             continue;
         }
-        let revoked = node.deadlines().with(|leases, now| {
+        let revoked = shared.leases.with(|deadlines, now| {
             // Checked with the lock held, because the apply thread starts the clock at the beginning of a term.
-            let expired = leases.tick(now, node.is_leader(), REVOKE_RETRY_MILLISECONDS);
+            let expired = deadlines.tick(now, shared.is_leader(), REVOKE_RETRY_MILLISECONDS);
             metrics::global().lease_expired.add(expired.len() as u64);
             // Also proposed with the lock held, so that no later lease has taken one of the IDs.
-            leases.is_leading().then(|| revoke(&node, term, &expired))
+            deadlines
+                .is_leading()
+                .then(|| revoke(&leases, term, &expired))
         });
         let Some(revoked) = revoked else {
             continue;
@@ -47,7 +51,7 @@ pub(crate) async fn run(node: impl Propose + LeaseDeadlines) {
         if let Some(interval) = checkpoint_interval {
             if tokio::time::Instant::now() >= next_checkpoint {
                 next_checkpoint = tokio::time::Instant::now() + interval;
-                checkpoint(&node, term, interval).await;
+                checkpoint(&leases, term, interval).await;
             }
         }
     }
@@ -58,15 +62,29 @@ pub(crate) async fn run(node: impl Propose + LeaseDeadlines) {
 /// repeated revocation could follow the first one in the log, and hit a later lease with the same ID.
 ///
 /// Only the leader of `term` may propose this: under the next leader, the lease may have been renewed.
-pub(crate) fn revoke<'a, N: Propose>(
-    node: &'a N,
+pub(crate) fn revoke<'a>(
+    leases: &'a Leases,
     term: u64,
-    leases: &[LeaseId],
-) -> impl Future<Output = ()> + use<'a, N> {
-    let revocations = join_all(leases.iter().map(|lease| {
-        let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: lease.0 });
-        node.propose(Some(term), revoke)
-    }));
+    expired: &[LeaseId],
+) -> impl Future<Output = ()> + use<'a> {
+    let propose = move |command| leases.proposals.propose(Some(term), command);
+    let leads = move || leases.shared.is_leader() && leases.shared.status().term == term;
+    revoke_with(propose, leads, expired)
+}
+
+fn revoke_with<P, L, F>(
+    propose: P,
+    leads: L,
+    expired: &[LeaseId],
+) -> impl Future<Output = ()> + use<P, L, F>
+where
+    P: Fn(Command) -> F,
+    L: Fn() -> bool,
+    F: Future<Output = Result<Response, NodeError>>,
+{
+    let revoke =
+        |lease: &LeaseId| propose(Command::LeaseRevoke(LeaseRevokeRequest { id: lease.0 }));
+    let revocations = join_all(expired.iter().map(revoke));
     let is_applied = |outcome: &_| matches!(outcome, Ok(_) | Err(NodeError::Apply(_)));
     async move {
         let is_known = |it: &_| is_applied(it) || matches!(it, Err(NodeError::TooManyRequests));
@@ -74,9 +92,9 @@ pub(crate) fn revoke<'a, N: Propose>(
             return;
         }
         // An entry that changes nothing is applied after all that were proposed before it.
-        while node.is_leader() && node.status().term == term {
+        while leads() {
             let barrier = Command::LeaseCheckpoint(checkpoint_request(&[]));
-            if is_applied(&node.propose(Some(term), barrier).await) {
+            if is_applied(&propose(barrier).await) {
                 return;
             }
             tokio::time::sleep(INTERVAL).await;
@@ -84,20 +102,12 @@ pub(crate) fn revoke<'a, N: Propose>(
     }
 }
 
-async fn checkpoint(node: &(impl Propose + LeaseDeadlines), term: u64, interval: Duration) {
-    let leases = node.deadlines();
-    let proposed: Vec<_> = leases.with(|leases, now| {
-        let remaining = leases.begin_checkpoint(now, interval.as_secs() as i64);
+async fn checkpoint(leases: &Leases, term: u64, interval: Duration) {
+    let deadlines = &leases.shared.leases;
+    let proposed: Vec<_> = deadlines.with(|deadlines, now| {
+        let remaining = deadlines.begin_checkpoint(now, interval.as_secs() as i64);
         // Proposed with the lock held, so that the entry with which a renewal clears a checkpoint comes later.
-        let propose = |some: &[_]| {
-            (
-                some.to_vec(),
-                node.propose(
-                    Some(term),
-                    Command::LeaseCheckpoint(checkpoint_request(some)),
-                ),
-            )
-        };
+        let propose = |some: &[_]| (some.to_vec(), leases.propose_checkpoint(term, some));
         remaining
             .chunks(CHECKPOINTS_PER_ENTRY_MAX)
             .map(propose)
@@ -108,70 +118,21 @@ async fn checkpoint(node: &(impl Propose + LeaseDeadlines), term: u64, interval:
             NodeError::TooManyRequests | NodeError::RequestTooLarge | NodeError::LeaderChanged,
         ) = outcome.await
         {
-            leases.with(|leases, _| some.iter().for_each(|(id, _)| leases.end_checkpoint(*id)));
+            deadlines.with(|deadlines, _| {
+                some.iter()
+                    .for_each(|(id, _)| deadlines.end_checkpoint(*id))
+            });
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use parking_lot::Mutex;
-    use tokio::sync::watch;
 
     use super::*;
-    use crate::node::settings::{Identity, Settings};
-    use crate::node::shared::Status;
-    use crate::node::tasks::capabilities::Observe;
-    use etcd_base::types::MemberId;
     use etcd_core::lease::LeaseError;
-    use etcd_core::machine::{ApplyError, Published, Response};
-
-    /// Leads term 1 for as long as it has outcomes for proposals, last first.
-    #[derive(Clone)]
-    struct Leader(Arc<Mutex<Vec<NodeError>>>);
-
-    impl Observe for Leader {
-        fn identity(&self) -> &Identity {
-            unreachable!()
-        }
-        fn settings(&self) -> &Settings {
-            unreachable!()
-        }
-        fn status(&self) -> Status {
-            Status {
-                term: 1,
-                ..Status::default()
-            }
-        }
-        fn snapshot_index(&self) -> u64 {
-            0
-        }
-
-        fn is_leader(&self) -> bool {
-            !self.0.lock().is_empty()
-        }
-        fn leader_changes(&self) -> watch::Receiver<u64> {
-            unreachable!()
-        }
-        fn view(&self) -> Arc<Published> {
-            unreachable!()
-        }
-        fn is_connected(&self, _: MemberId) -> bool {
-            unreachable!()
-        }
-    }
-
-    impl Propose for Leader {
-        fn propose(
-            &self,
-            _: Option<u64>,
-            _: Command,
-        ) -> impl Future<Output = Result<Response, NodeError>> + Send {
-            std::future::ready(Err(self.0.lock().pop().unwrap()))
-        }
-    }
+    use etcd_core::machine::ApplyError;
 
     #[tokio::test(start_paused = true)]
     async fn a_round_lasts_while_its_revocations_may_still_be_applied() {
@@ -189,9 +150,11 @@ mod tests {
         ] {
             let left = outcomes.len() - proposals;
             outcomes.reverse();
-            let leader = Leader(Arc::new(Mutex::new(outcomes)));
-            revoke(&leader, 1, &[LeaseId(1)]).await;
-            assert_eq!(leader.0.lock().len(), left);
+            // This member leads for as long as there are outcomes.
+            let outcomes = Mutex::new(outcomes);
+            let propose = |_| std::future::ready(Err(outcomes.lock().pop().unwrap()));
+            revoke_with(propose, || !outcomes.lock().is_empty(), &[LeaseId(1)]).await;
+            assert_eq!(outcomes.lock().len(), left);
         }
     }
 }

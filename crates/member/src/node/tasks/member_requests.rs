@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use crate::node::error::NodeError;
 use crate::node::proof::ProofKey;
+use crate::node::repair::protocol::RepairClient;
 use crate::node::shared::Shared;
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
@@ -22,6 +23,16 @@ const RESPONSE_BYTES_MAX: usize = 512 << 20;
 const RETRY: Duration = Duration::from_millis(50);
 
 impl Shared {
+    pub(crate) fn repair_client(&self) -> RepairClient {
+        let identity = &self.identity;
+        let ids = (identity.cluster_id, identity.member_id);
+        let mut client = RepairClient::new(self.http.clone(), ids, identity.restore_id);
+        let witness = self.raft_status.witness();
+        client.has_eligible_partner =
+            self.is_leader() && witness.is_some_and(|it| !it.is_single_copy);
+        client
+    }
+
     /// Sends a request to a member, trying its URLs in turn until one responds.
     pub(crate) async fn ask(
         &self,

@@ -2,7 +2,6 @@
 
 pub(crate) mod background;
 pub(crate) mod backup_reports;
-pub(crate) mod capabilities;
 pub(crate) mod compaction;
 pub(crate) mod corruption;
 pub(crate) mod forwarded;

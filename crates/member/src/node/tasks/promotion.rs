@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::node::tasks::capabilities::{Observe, Promote};
+use crate::node::handle::NodeHandle;
+use crate::node::shared::Shared;
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 
@@ -14,7 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const ASKING_INTERVALS: u32 = 4;
 
 /// Never ends.
-pub(crate) async fn run(node: impl Promote) {
+pub(crate) async fn run(node: NodeHandle) {
     // For how many intervals each learner has been running.
     let mut waited: BTreeMap<u64, u32> = BTreeMap::new();
     loop {
@@ -26,10 +27,10 @@ pub(crate) async fn run(node: impl Promote) {
         let before = std::mem::take(&mut waited);
         for member in learners {
             let id = MemberId(member.id);
-            let is_promoted = if node.is_leader() {
+            let is_promoted = if node.shared.is_leader() {
                 // Otherwise it is not ready, or the others are not.
                 node.promote_if_ready(id).await.is_ok()
-            } else if is_running(&node, member) {
+            } else if is_running(&node.shared, member) {
                 let intervals = before.get(&member.id).map_or(1, |count| count + 1);
                 waited.insert(member.id, intervals);
                 intervals.is_multiple_of(ASKING_INTERVALS)
@@ -48,17 +49,17 @@ pub(crate) async fn run(node: impl Promote) {
     }
 }
 
-fn is_running(node: &impl Observe, learner: &Member) -> bool {
+fn is_running(shared: &Shared, learner: &Member) -> bool {
     let id = MemberId(learner.id);
-    let is_connected = id == node.identity().member_id || node.is_connected(id);
-    is_connected && !learner.client_urls.is_empty() && node.status().leader != 0
+    let is_connected = id == shared.identity.member_id || shared.is_connected(id);
+    is_connected && !learner.client_urls.is_empty() && shared.status().leader != 0
 }
 
 /// A leader that runs upstream etcd promotes no learner by itself. With authentication, it only does so for a client with the
 /// role root.
-async fn ask_leader(node: &impl Promote, learner: &Member, is_first: bool) -> bool {
+async fn ask_leader(node: &NodeHandle, learner: &Member, is_first: bool) -> bool {
     let id = MemberId(learner.id);
-    let asked = node.request_promotion(id).await;
+    let asked = node.promote_learner(id, None).await;
     if is_first
         && node.is_auth_enabled()
         && let Err(error) = &asked

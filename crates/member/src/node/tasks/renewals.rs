@@ -2,6 +2,7 @@
 //!
 //! A batch gets one attempt. Its callers retry for themselves, so nothing is retried for one who has gone.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -13,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::node::messages::Renewal;
-use crate::node::tasks::capabilities::QueryPeers;
+use crate::node::shared::Shared;
 use crate::node::tasks::member_requests::{protobuf_request, while_leading};
 use etcd_base::pb::Renewals;
 use etcd_base::types::MemberId;
@@ -31,32 +32,32 @@ const LEASES_PER_BATCH_MAX: usize = 1000;
 const BATCH_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// Runs until the member stops.
-pub(crate) async fn run(node: impl QueryPeers, renewals: mpsc::Receiver<Renewal>) {
+pub(crate) async fn run(shared: Arc<Shared>, renewals: mpsc::Receiver<Renewal>) {
     let unsupported = Mutex::new(None);
-    merge(renewals, |leases| ask_leader(&node, &unsupported, leases)).await;
+    merge(renewals, |leases| ask_leader(&shared, &unsupported, leases)).await;
 }
 
 /// `unsupported` has the last leader and term that lacked the path: upstream etcd, or an earlier release.
 async fn ask_leader(
-    node: &impl QueryPeers,
+    shared: &Shared,
     unsupported: &Mutex<Option<(u64, u64)>>,
     leases: Vec<i64>,
 ) -> Option<Vec<i64>> {
-    let status = node.status();
+    let status = shared.status();
     let leadership = Some((status.leader, status.term));
     if *unsupported.lock() == leadership {
         return None;
     }
-    let membership = node.view().membership.clone();
+    let membership = shared.view().membership.clone();
     let leader = membership.member(MemberId(status.leader))?;
     let ttls = Vec::new();
     let request = protobuf_request(LIVE_LEASES_PATH, &Renewals { leases, ttls });
     let asking = while_leading(
         leader.id,
-        node.leader_changes(),
-        node.query(leader, &request),
+        shared.raft_status.leader_changes(),
+        shared.ask(leader, &request),
     );
-    let response = tokio::time::timeout(node.settings().election_timeout, asking).await;
+    let response = tokio::time::timeout(shared.settings.election_timeout, asking).await;
     let response = response.ok()??.ok()?;
     match response.status() {
         StatusCode::OK => Some(Renewals::decode(response.into_body()).ok()?.ttls),

@@ -5,6 +5,7 @@
 
 use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Buf, Bytes};
@@ -13,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
 
 use crate::node::shared::Status;
-use crate::node::tasks::capabilities::InstallSnapshots;
+use crate::node::storage::Storage;
 use etcd_base::disk::{Access, Disk, RealDisk, open_file};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::BoxError;
@@ -36,9 +37,9 @@ pub(crate) struct Incoming {
 }
 
 /// Receives one snapshot after the other.
-pub(crate) async fn run(node: impl InstallSnapshots, mut incoming: mpsc::Receiver<Incoming>) {
+pub(crate) async fn run(storage: Arc<Storage>, mut incoming: mpsc::Receiver<Incoming>) {
     while let Some(snapshot) = incoming.recv().await {
-        let taken = receive(&node, snapshot.message, snapshot.database).await;
+        let taken = receive(&storage, snapshot.message, snapshot.database).await;
         let _ = snapshot.responder.send(taken);
     }
 }
@@ -52,25 +53,25 @@ pub(crate) fn is_needed(status: Status, message: &Message) -> Result<bool, Snaps
 }
 
 pub(crate) async fn receive(
-    node: &impl InstallSnapshots,
+    storage: &Arc<Storage>,
     message: Message,
     database: SnapshotBody,
 ) -> Result<(), SnapshotRejected> {
-    if !is_needed(node.status(), &message)? {
+    if !is_needed(storage.shared.status(), &message)? {
         // The leader learns from the next append how far this member is.
         return Ok(());
     }
-    let path = node.settings().member_dir.join("snap").join(FILE);
-    let node = node.clone();
+    let path = storage.shared.settings.member_dir.join("snap").join(FILE);
+    let storage = storage.clone();
     let taken = read_blocking(database, move |mut input| {
         let began = Instant::now();
         let mut magic = [0; STREAM_MAGIC.len()];
         input.read_exact(&mut magic)?;
         let input = Read::chain(io::Cursor::new(magic), input);
         if magic == STREAM_MAGIC {
-            node.install(message, StreamReader::open(input)?.into())?
+            storage.take_snapshot(message, StreamReader::open(input)?.into())?
         } else {
-            node.install(message, (&save(&path, input)?).into())?
+            storage.take_snapshot(message, (&save(&path, input)?).into())?
         }
         let saved = &metrics::global().snap_db_save;
         saved.observe_duration(began.elapsed());

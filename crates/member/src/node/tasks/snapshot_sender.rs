@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 use crate::node::messages::RaftInput;
 use crate::node::reads::frozen_view::FrozenView;
-use crate::node::reads::read_pool::LongRead;
-use crate::node::tasks::capabilities::{RaftInbox, SendSnapshots};
+use crate::node::reads::read_pool::{LongRead, ReadKind};
+use crate::node::storage::Storage;
 use etcd_accounting::{ClientAddress, Connection, Meter};
 use etcd_base::go::GoDuration;
 use etcd_base::pb::raftpb::{Snapshot, SnapshotMetadata};
@@ -79,10 +79,7 @@ pub(crate) struct Prepared {
 }
 
 /// Serves the members for which raft wants a snapshot.
-pub(crate) async fn run(
-    node: impl SendSnapshots + RaftInbox,
-    mut wanted: mpsc::UnboundedReceiver<u64>,
-) {
+pub(crate) async fn run(storage: Arc<Storage>, mut wanted: mpsc::UnboundedReceiver<u64>) {
     let mut backoffs: HashMap<u64, Backoff> = HashMap::new();
     while let Some(to) = wanted.recv().await {
         let now = Instant::now();
@@ -96,18 +93,18 @@ pub(crate) async fn run(
                 "a member cannot accept the snapshots that it needs; see its log for the cause"
             );
         }
-        let node = node.clone();
+        let storage = storage.clone();
         tokio::spawn(async move {
             tokio::time::sleep_until(begin).await;
-            send(&node, to).await;
+            send(&storage, to).await;
         });
     }
 }
 
-async fn send(node: &(impl SendSnapshots + RaftInbox), to: u64) {
-    let peers = node.peers();
+async fn send(storage: &Arc<Storage>, to: u64) {
+    let peers = &storage.shared.peers;
     let is_native = peers.accepts_native_snapshots(MemberId(to)).await;
-    let prepared = prepare(node, is_native).await.inspect_err(|error| {
+    let prepared = prepare(storage, is_native).await.inspect_err(|error| {
         tracing::warn!(to = %MemberId(to), %error, "failed to create a snapshot for a member");
     });
     let prepared = prepared.ok();
@@ -118,22 +115,25 @@ async fn send(node: &(impl SendSnapshots + RaftInbox), to: u64) {
         message,
     };
     // Waits for room in the inbox: raft does not ask again before it has a response.
-    let raft = node.raft().clone();
+    let raft = storage.shared.raft.clone();
     let offered = tokio::task::spawn_blocking(move || raft.send(offer)).await;
     // There is no message if the member does not need the snapshot any more.
     if let (Ok(Ok(())), Ok(message), Some(prepared)) = (offered, response.await, prepared) {
         tracing::info!(
-            from = %node.identity().member_id,
+            from = %storage.shared.identity.member_id,
             to = %MemberId(to),
             bytes = prepared.file_bytes,
             size = %HumanBytes(prepared.file_bytes),
             "sending merged snapshot"
         );
-        let (node, bytes) = (node.clone(), prepared.file_bytes);
+        let (storage, bytes) = (storage.clone(), prepared.file_bytes);
         let pieces = prepared.into_stream().inspect_err(move |_| {
             // Another leader may have all values.
-            if node.corrupt_values() > 0 {
-                let _ = node.raft().try_send(RaftInput::RequestLeadershipTransfer);
+            if storage.shared.corruption.count() > 0 {
+                let _ = storage
+                    .shared
+                    .raft
+                    .try_send(RaftInput::RequestLeadershipTransfer);
             }
         });
         if is_native {
@@ -144,26 +144,24 @@ async fn send(node: &(impl SendSnapshots + RaftInbox), to: u64) {
     }
 }
 
-pub(crate) async fn prepare(
-    node: &impl SendSnapshots,
-    is_native: bool,
-) -> Result<Prepared, BoxError> {
+pub(crate) async fn prepare(storage: &Arc<Storage>, is_native: bool) -> Result<Prepared, BoxError> {
+    let shared = &storage.shared;
     let meter = Meter::new(
-        node.clients(),
+        &shared.clients,
         "SendSnapshot",
         true,
         Connection::new(MEMBERS),
         Some("(peers)".into()),
     );
-    let read = node.begin_read(&meter).await?;
-    let view = node.freeze(MEMBERS).await?;
+    let read = shared.read_pool.begin(&meter, ReadKind::Call).await?;
+    let view = storage.freeze(MEMBERS).await?;
     let frozen = view.get().ok_or("the view was released")?;
     let snapshot = read.step(move |_| describe(&frozen)).await??;
     if is_native {
         return Ok(Prepared {
             snapshot,
             writer: Writer::Native(StreamWriter::default()),
-            file_bytes: node.view().size_bytes.unsigned_abs(),
+            file_bytes: shared.view().size_bytes.unsigned_abs(),
             view,
             read,
         });

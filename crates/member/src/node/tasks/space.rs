@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use crate::node::tasks::capabilities::{DiskState, Observe, Propose, SetAlarms};
+use crate::node::proposals::Proposals;
+use crate::node::shared::Shared;
 use crate::node::tasks::compaction::compact;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
@@ -21,12 +22,13 @@ const EARLY_INTERVALS: i64 = 10;
 const HISTORY_PERCENT_MIN: i64 = 1;
 
 /// Never ends.
-pub(crate) async fn run(node: impl Propose + SetAlarms + DiskState) {
-    let quota_bytes = node.settings().quota_bytes.unwrap_or(i64::MAX);
+pub(crate) async fn run(proposals: Proposals) {
+    let shared = &proposals.shared;
+    let quota_bytes = shared.settings.quota_bytes.unwrap_or(i64::MAX);
     let mut earlier_bytes = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let view = node.view();
+        let view = shared.view();
         let size_bytes = view.size_bytes;
         let fill = Fill {
             quota_bytes,
@@ -41,18 +43,18 @@ pub(crate) async fn run(node: impl Propose + SetAlarms + DiskState) {
                 .is_some(),
         };
         drop(view);
-        if fill.needs_compaction() && compact_early(&node, fill).await {
+        if fill.needs_compaction() && compact_early(&proposals, fill).await {
             // Writers may refill within one interval what this has freed.
             earlier_bytes = Some(size_bytes - fill.history_bytes / 2);
         }
         // Without a quota, an alarm that no full disk has caused is the operator's.
-        let (has_quota, repairs) = (quota_bytes < i64::MAX, node.repairs());
-        if !fill.has_alarm && !node.space().blocks_writes() {
+        let (has_quota, repairs) = (quota_bytes < i64::MAX, &shared.repairs);
+        if !fill.has_alarm && !shared.disk_space.blocks_writes() {
             repairs.update(|state| state.has_disk_alarm = false);
         } else if size_bytes < fill.percent(ROOM_PERCENT)
             && (has_quota || repairs.state().has_disk_alarm)
         {
-            end_alarms(&node, quota_bytes).await;
+            end_alarms(&proposals, quota_bytes).await;
         }
     }
 }
@@ -91,12 +93,15 @@ impl Fill {
 
 /// Removes the older half of the history's bytes. Only where history is compacted automatically: elsewhere clients may need it.
 /// Returns whether it is gone.
-async fn compact_early(node: &impl Propose, fill: Fill) -> bool {
-    let settings = node.settings();
-    if settings.auto_compaction.is_none() || !settings.compacts_early || !node.is_leader() {
+async fn compact_early(proposals: &Proposals, fill: Fill) -> bool {
+    let settings = &proposals.shared.settings;
+    if settings.auto_compaction.is_none()
+        || !settings.compacts_early
+        || !proposals.shared.is_leader()
+    {
         return false;
     }
-    let view = node.view().mvcc.clone();
+    let view = proposals.shared.view().mvcc.clone();
     let found = tokio::task::spawn_blocking(move || view.revision_freeing_half()).await;
     let Ok(Some(revision)) = found else {
         return false;
@@ -109,21 +114,23 @@ async fn compact_early(node: &impl Propose, fill: Fill) -> bool {
         fix = "raise --quota-backend-bytes or lower --auto-compaction-retention; --auto-compaction-early=false turns this off",
         "compacting history earlier than configured because the database is approaching its quota"
     );
-    compact(node, revision, true).await
+    compact(proposals, revision, true).await
 }
 
-async fn end_alarms(node: &(impl SetAlarms + DiskState), quota_bytes: i64) {
-    let view = node.view();
+async fn end_alarms(proposals: &Proposals, quota_bytes: i64) {
+    let shared = &proposals.shared;
+    let view = shared.view();
     for alarm in view.alarms.list(AlarmType::Nospace as i32) {
         let member = MemberId(alarm.member_id);
-        if is_judged_here(node, member) && !node.space().blocks_writes() {
+        if is_judged_here(shared, member) && !shared.disk_space.blocks_writes() {
             tracing::info!(
                 "member-id" = %member,
                 "current-db-size-bytes" = view.size_bytes,
                 "quota-size-bytes" = quota_bytes,
                 "the database is below its quota again; disarming alarm"
             );
-            node.set_alarm(AlarmAction::Deactivate, AlarmType::Nospace, member)
+            proposals
+                .set_alarm(AlarmAction::Deactivate, AlarmType::Nospace, member)
                 .await;
         }
     }
@@ -131,8 +138,8 @@ async fn end_alarms(node: &(impl SetAlarms + DiskState), quota_bytes: i64) {
 
 /// Whether this member decides about an alarm. Each decides about its own: quotas may differ, and upstream etcd's file does not
 /// shrink. The leader decides for unreachable members, which raise the alarm again if necessary.
-fn is_judged_here(node: &impl Observe, member: MemberId) -> bool {
-    member == node.identity().member_id || node.is_leader() && !node.is_connected(member)
+fn is_judged_here(shared: &Shared, member: MemberId) -> bool {
+    member == shared.identity.member_id || shared.is_leader() && !shared.is_connected(member)
 }
 
 #[cfg(test)]

@@ -15,9 +15,10 @@ use futures_util::future::join_all;
 use http::Request;
 use semver::Version;
 
+use crate::node::proposals::Proposals;
+use crate::node::shared::Shared;
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::lines::minor;
-use crate::node::tasks::capabilities::{Observe, Propose, QueryPeers};
 use etcd_base::pb::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use etcd_core::machine::Command;
 use etcd_core::membership::{FIRST_STORAGE_VERSION, Member, Membership, storage_version};
@@ -32,28 +33,29 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 const FIRST: Version = Version::new(3, 0, 0);
 
 /// Never ends.
-pub(crate) async fn run(node: impl Propose + QueryPeers) {
-    let mut leader = node.leader_changes();
+pub(crate) async fn run(proposals: Proposals) {
+    let shared = &proposals.shared;
+    let mut leader = shared.raft_status.leader_changes();
     loop {
         let mut pause = INTERVAL;
-        let status = node.status();
+        let status = shared.status();
         let term = status.led_term;
         if is_behind(term, status.term) {
             pause = CATCH_UP_INTERVAL;
         } else if term != 0 {
-            let membership = node.view().membership.clone();
-            let versions = versions(&node, &membership).await;
+            let membership = shared.view().membership.clone();
+            let versions = versions(shared, &membership).await;
             // The responses may have taken seconds.
-            if membership != node.view().membership {
+            if membership != shared.view().membership {
                 continue;
             }
             if let Some(next) = decide(&membership, versions.iter().flatten().min()) {
-                set(&node, term, &membership, &next).await;
+                set(&proposals, term, &membership, &next).await;
                 pause = RETRY;
             } else if let Some(highest) = versions.iter().flatten().max()
                 && has_downgraded(&membership, highest)
             {
-                end_downgrade(&node, term, &membership).await;
+                end_downgrade(&proposals, term, &membership).await;
             }
         }
         let _ = tokio::time::timeout(pause, leader.changed()).await;
@@ -92,19 +94,19 @@ fn has_downgraded(membership: &Membership, highest: &Version) -> bool {
             .is_ok_and(|target| (highest.major, highest.minor) <= (target.major, target.minor))
 }
 
-async fn end_downgrade(node: &impl Propose, term: u64, membership: &Membership) {
+async fn end_downgrade(proposals: &Proposals, term: u64, membership: &Membership) {
     let version = membership.version().unwrap_or_default();
     tracing::info!(
         "cluster-version" = version,
         "the cluster has been downgraded"
     );
     let end = Command::DowngradeInfoSet(DowngradeInfoSetRequest::default());
-    if let Err(error) = node.propose(Some(term), end).await {
+    if let Err(error) = proposals.propose(Some(term), end).await {
         tracing::warn!(%error, "failed to cancel downgrade");
     }
 }
 
-async fn set(node: &impl Propose, term: u64, membership: &Membership, next: &Version) {
+async fn set(proposals: &Proposals, term: u64, membership: &Membership, next: &Version) {
     let next = next.to_string();
     match membership.version() {
         None => tracing::info!(
@@ -118,7 +120,7 @@ async fn set(node: &impl Propose, term: u64, membership: &Membership, next: &Ver
         ),
     }
     let set = Command::ClusterVersionSet(ClusterVersionSetRequest { ver: next.clone() });
-    match node.propose(Some(term), set).await {
+    match proposals.propose(Some(term), set).await {
         Ok(_) => tracing::info!(
             "cluster-version" = minor(&next),
             "cluster version is updated"
@@ -128,11 +130,11 @@ async fn set(node: &impl Propose, term: u64, membership: &Membership, next: &Ver
 }
 
 /// The versions of all members, if all respond.
-async fn versions(node: &impl QueryPeers, membership: &Membership) -> Option<Vec<Version>> {
-    let own = node.identity().member_id.0;
+async fn versions(shared: &Shared, membership: &Membership) -> Option<Vec<Version>> {
+    let own = shared.identity.member_id.0;
     let others = membership.members().filter(|member| member.id != own);
-    let asked = join_all(others.map(|member| version_of(node, member))).await;
-    let own = Version::parse(node.settings().server_version).ok();
+    let asked = join_all(others.map(|member| version_of(shared, member))).await;
+    let own = Version::parse(shared.settings.server_version).ok();
     asked.into_iter().chain([own]).collect()
 }
 
@@ -141,10 +143,10 @@ struct Versions {
     etcdserver: String,
 }
 
-async fn version_of(node: &impl QueryPeers, member: &Member) -> Option<Version> {
+async fn version_of(shared: &Shared, member: &Member) -> Option<Version> {
     let mut request = Request::new(Bytes::new());
     *request.uri_mut() = http::Uri::from_static("/version");
-    let response = node.query(member, &request).await;
+    let response = shared.ask(member, &request).await;
     let version = response.and_then(|result| {
         let versions: Versions = serde_json::from_slice(result.body())?;
         Version::parse(&versions.etcdserver).map_err(io::Error::other)
@@ -160,12 +162,12 @@ async fn version_of(node: &impl QueryPeers, member: &Member) -> Option<Version> 
 }
 
 /// Logs that the cluster version has changed from `former`, as every etcd member does.
-pub(crate) fn announce(node: &impl Observe, former: Option<&str>) {
-    let membership = node.view().membership.clone();
+pub(crate) fn announce(shared: &Shared, former: Option<&str>) {
+    let membership = shared.view().membership.clone();
     let Some(version) = membership.version() else {
         return;
     };
-    let identity = node.identity();
+    let identity = &shared.identity;
     match former {
         None => tracing::info!(
             "cluster-id" = %identity.cluster_id,
@@ -202,7 +204,7 @@ pub(crate) fn announce(node: &impl Observe, former: Option<&str>) {
     if membership.downgrade().enabled {
         tracing::info!(
             "target-version" = version,
-            "server-version" = node.settings().server_version,
+            "server-version" = shared.settings.server_version,
             fix = "stop this etcd, and start the target version on its data directory",
             "The server is ready to downgrade"
         );

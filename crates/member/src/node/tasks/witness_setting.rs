@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::node::tasks::capabilities::AddWitness;
+use crate::node::handle::NodeHandle;
 
 /// How often the leader tries to add the witness of its settings.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -10,14 +10,14 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_secs(30);
 
 /// Adds it whenever this member leads two voters without one. Never ends.
-pub(crate) async fn run(node: impl AddWitness, url: String) {
+pub(crate) async fn run(node: NodeHandle, url: String) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let membership = node.view().membership.clone();
         let is_there = membership
             .witness()
             .is_some_and(|it| it.peer_urls == [url.trim_end_matches('/')]);
-        if node.is_leader()
+        if node.shared.is_leader()
             && !is_there
             && membership.voters().count() > 1
             && let Err(error) = node.add_witness(&url).await

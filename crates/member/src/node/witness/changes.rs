@@ -74,11 +74,6 @@ impl NodeHandle {
         self.witness().is_some_and(|it| it.health == Some(Ok(())))
     }
 
-    /// Whether this member leads, and the witness would vote for the other one.
-    pub(crate) fn has_eligible_partner(&self) -> bool {
-        self.status().role == Role::Leader && self.witness().is_some_and(|it| !it.is_single_copy)
-    }
-
     pub async fn command_witness(&self, command: WitnessCommand) -> Result<String, BoxError> {
         match command {
             WitnessCommand::Add(url) => self.add_witness(&url).await?,
@@ -105,7 +100,7 @@ impl NodeHandle {
     /// The last step before this member stops. Lets the other one start without it, if that has every committed entry.
     pub async fn release_witness(&self) {
         let blocks = || (self.shared.raft_status.witness()).is_some_and(|it| it.blocks_partner);
-        if self.witness().is_none() || self.send(RaftInput::ReleaseWitness).is_err() {
+        if self.witness().is_none() || self.proposals.send(RaftInput::ReleaseWitness).is_err() {
             return;
         }
         // A rate limit may delay the swap by a second, and it may have to read first.

@@ -10,7 +10,7 @@ use super::claim::{CLAIM_INTERVAL, Claim};
 use super::object::{REVOKED, WitnessObject};
 use crate::node::messages::RaftInput;
 use crate::node::queue::SendError;
-use crate::node::tasks::capabilities::RaftInbox;
+use crate::node::shared::Shared;
 use crate::node::witness_health::{ClaimError, WitnessHealth};
 use etcd_base::types::MemberId;
 use etcd_core::raft::WitnessRequest;
@@ -24,15 +24,15 @@ const SWAP_RETEST: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(5);
 
 pub(crate) async fn run(
-    node: impl RaftInbox,
+    shared: Arc<Shared>,
     health: watch::Sender<WitnessHealth>,
     mut requests: mpsc::UnboundedReceiver<WitnessRequest>,
 ) {
     let mut next = requests.recv().await;
     while let Some(first) = next {
         let id = first.witness;
-        let Some(url) = location_of(&node, id).await else {
-            respond(&node, id, StoreResponse::Unknown).await;
+        let Some(url) = location_of(&shared, id).await else {
+            respond(&shared, id, StoreResponse::Unknown).await;
             next = requests.recv().await;
             continue;
         };
@@ -40,18 +40,18 @@ pub(crate) async fn run(
             id,
             ..WitnessHealth::default()
         });
-        let object = WitnessObject::new(node.settings(), node.identity(), id, &url);
+        let object = WitnessObject::new(&shared.settings, &shared.identity, id, &url);
         next = tokio::select! {
-            other = serve(&node, object.clone(), &health, first, &mut requests) => other,
-            () = keep_claim(&node, &object, &health) => requests.recv().await,
+            other = serve(&shared, object.clone(), &health, first, &mut requests) => other,
+            () = keep_claim(&shared, &object, &health) => requests.recv().await,
         };
     }
 }
 
 /// Raft learns of a witness just before it is published. `None`: it has been removed.
-async fn location_of(node: &impl RaftInbox, id: u64) -> Option<String> {
+async fn location_of(shared: &Shared, id: u64) -> Option<String> {
     loop {
-        let membership = node.view().membership.clone();
+        let membership = shared.view().membership.clone();
         match membership.witness() {
             Some(witness) if witness.id == id => return witness.peer_urls.first().cloned(),
             _ if membership.is_removed(MemberId(id)) => return None,
@@ -62,7 +62,7 @@ async fn location_of(node: &impl RaftInbox, id: u64) -> Option<String> {
 
 /// Returns the first request for another witness.
 async fn serve(
-    node: &impl RaftInbox,
+    shared: &Shared,
     mut object: WitnessObject,
     health: &watch::Sender<WitnessHealth>,
     first: WitnessRequest,
@@ -71,7 +71,7 @@ async fn serve(
     let mut next = first;
     while next.witness == first.witness {
         let response = execute(&mut object, health, next.request).await;
-        respond(node, next.witness, response).await;
+        respond(shared, next.witness, response).await;
         next = requests.recv().await?;
     }
     Some(next)
@@ -128,14 +128,14 @@ async fn execute_once(
 
 /// Returns when the witness has been removed.
 async fn keep_claim(
-    node: &impl RaftInbox,
+    shared: &Shared,
     object: &WitnessObject,
     health: &watch::Sender<WitnessHealth>,
 ) {
     let id = health.borrow().id;
     let renewing = async {
         loop {
-            match renew(node, object, health).await {
+            match renew(shared, object, health).await {
                 Ok(serial) => {
                     sleep(CLAIM_RETRY).await;
                     let mut changes = health.subscribe();
@@ -147,7 +147,7 @@ async fn keep_claim(
         }
     };
     let removal = async {
-        while node
+        while shared
             .view()
             .membership
             .witness()
@@ -164,12 +164,12 @@ async fn keep_claim(
 
 /// Returns the serial number in the new token, or the delay until the next attempt.
 async fn renew(
-    node: &impl RaftInbox,
+    shared: &Shared,
     object: &WitnessObject,
     health: &watch::Sender<WitnessHealth>,
 ) -> Result<u64, Duration> {
-    let (own, membership) = (node.identity().member_id, node.view().membership.clone());
-    let claim_of = |member| Claim::new(node.settings(), member, object);
+    let (own, membership) = (shared.identity.member_id, shared.view().membership.clone());
+    let claim_of = |member| Claim::new(&shared.settings, member, object);
     let others = membership
         .voters()
         .map(|it| MemberId(it.id))
@@ -218,8 +218,8 @@ fn update(health: &watch::Sender<WitnessHealth>, change: impl FnOnce(&mut Witnes
     });
 }
 
-async fn respond(node: &impl RaftInbox, id: u64, response: StoreResponse) {
-    while let Err(SendError::Full(_)) = node.raft().try_send(RaftInput::Witness(id, response)) {
+async fn respond(shared: &Shared, id: u64, response: StoreResponse) {
+    while let Err(SendError::Full(_)) = shared.raft.try_send(RaftInput::Witness(id, response)) {
         sleep(PAUSE).await;
     }
 }

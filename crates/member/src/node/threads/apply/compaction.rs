@@ -332,7 +332,7 @@ mod tests {
         runtime().block_on(async {
             // The defragmentation does not wait for pauses.
             let running = compacting(directory.path(), Duration::from_secs(3600)).await;
-            running.handle.defragment().await.unwrap();
+            running.handle.storage.defragment().await.unwrap();
             let size_bytes = running.handle.view().size_bytes;
             assert!(size_bytes < 10 * VALUE_BYTES as i64, "{size_bytes}");
             stop(running).await;
@@ -360,7 +360,7 @@ mod tests {
             for number in 0..3000 {
                 write(&format!("large{number}"), &"x".repeat(VALUE_BYTES)).await;
             }
-            node.defragment().await.unwrap();
+            node.storage.defragment().await.unwrap();
             assert!(has_secret());
             let encrypt = async {
                 write("secret", "ciphertext").await;
@@ -369,11 +369,11 @@ mod tests {
                     physical: false,
                 });
                 node.propose(Caller::Anonymous, compaction).await.unwrap();
-                node.defragment().await.unwrap();
+                node.storage.defragment().await.unwrap();
                 assert!(!has_secret());
             };
             // An earlier defragmentation is still in progress.
-            tokio::join!(node.defragment(), encrypt).0.unwrap();
+            tokio::join!(node.storage.defragment(), encrypt).0.unwrap();
             assert_eq!(node.defragmentation_progress(), None);
             stop(running).await;
         });
@@ -388,7 +388,8 @@ mod tests {
             let (node, first) = (&running.handle, Revision::new(2, 0));
             let mut read = node.begin_read(&Meter::default()).await.unwrap();
             read.needs(first.main);
-            let defragmented = tokio::time::timeout(Duration::from_secs(30), node.defragment());
+            let defragmented =
+                tokio::time::timeout(Duration::from_secs(30), node.storage.defragment());
             defragmented.await.unwrap().unwrap();
             let has_record = || node.values().records(&[first], false).unwrap()[0].is_some();
             assert!(has_record());
@@ -408,7 +409,7 @@ mod tests {
             let (node, kept) = (&running.handle, Revision::new(PUTS + 1, 0));
             let mut read = node.begin_range(&Meter::default());
             read.needs(kept.main);
-            let view = node.freeze(None).await.unwrap();
+            let view = node.storage.freeze(None).await.unwrap();
             for _ in 0..3 {
                 node.propose(Caller::Anonymous, put("k", "")).await.unwrap();
                 let compaction = Command::Compaction(CompactionRequest {
@@ -435,7 +436,7 @@ mod tests {
             let rejected = compact(&running, true).await;
             let compacted = ApplyError::Mvcc(KeySpaceError::Compacted);
             assert!(matches!(rejected, Err(NodeError::Apply(error)) if error == compacted));
-            assert!(running.handle.compaction_hash(PUTS + 1).is_some());
+            assert!(running.handle.storage.compaction_hash(PUTS + 1).is_some());
             stop(running).await;
         });
     }
