@@ -366,27 +366,34 @@ impl Server {
         let mut read = self.node.begin_range(meter);
         read.needs(deferred.oldest());
         // Only cold, or slow to plan. The response that `apply` would have built is not counted either.
-        let memory = if deferred.memory(true) <= BYTES_INLINE_MAX as u64 {
-            Reservation::default()
-        } else {
-            let bytes = deferred.memory(is_buffered) + BUFFERED_BYTES_MAX;
-            meter.reserve_response(bytes).await?
-        };
-        let server = self.clone();
-        let begun = read.step_of(deferred.work(), move |wanted| {
-            let (mut response, mut written) = (deferred.respond(wanted)?, Vec::new());
-            let complete = response.write(server.node.values(), bytes_max, false, &mut written)?;
-            Ok((
-                StartedResponse {
+        let mut is_counted = deferred.memory(true) > BYTES_INLINE_MAX as u64;
+        loop {
+            let mut memory = Reservation::default();
+            if is_counted {
+                let bytes = deferred.memory(is_buffered) + BUFFERED_BYTES_MAX;
+                memory = meter.reserve_response(bytes).await?;
+            }
+            let (server, deferred) = (self.clone(), deferred.clone());
+            let begun = read.step_of(deferred.work(), move |wanted| {
+                let (mut response, mut written) = (deferred.respond(wanted)?, Vec::new());
+                // The estimate assumes records of the mean size.
+                if !is_counted && response.about.bytes > BYTES_INLINE_MAX {
+                    return Ok(None);
+                }
+                let complete =
+                    response.write(server.node.values(), bytes_max, false, &mut written)?;
+                let begun = StartedResponse {
                     response,
                     written,
                     complete,
-                },
-                memory,
-            ))
-        });
-        let (begun, memory) = begun.await?.map_err(overtaken)?;
-        Ok((read, begun, memory))
+                };
+                Ok(Some((begun, memory)))
+            });
+            match begun.await?.map_err(overtaken)? {
+                Some((begun, memory)) => return Ok((read, begun, memory)),
+                None => is_counted = true,
+            }
+        }
     }
 
     /// Builds a streamed response. `explain` is applied to an error in the middle of the response.
@@ -400,7 +407,10 @@ impl Server {
     ) -> Result<ReadResponse, Status> {
         let about = begun.response.about.clone();
         read.needs_up_to(about.revision);
-        let rest = if is_compressed(context) {
+        // An encoder takes far more memory than a short response, which the framing compresses without a wait.
+        let rest = if is_compressed(context)
+            && !(begun.complete && about.bytes <= COMPRESSED_INLINE_MAX)
+        {
             let message = self.compressed(read, begun).await?;
             memory.shrink_to(message.capacity() as u64);
             Rest::Compressed(memory.attach_to(message))

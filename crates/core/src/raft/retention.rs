@@ -21,13 +21,18 @@ impl Space {
         Some(available - SPARE_BYTES_MAX.min(available / 4))
     }
 
-    /// The size of the log that is kept for an absent member. Replaying entries is cheaper than a snapshot of the same size, but a
-    /// defragmentation must find room for twice the data.
+    /// The size of the log that is kept for an absent member. Replaying entries is cheaper than a snapshot of the same size.
     pub(super) fn absent_bytes_max(self, log_bytes: u64) -> u64 {
+        self.database_bytes
+            .min(self.beside_defragmentation(log_bytes))
+    }
+
+    /// The size of a log that leaves room for twice the data.
+    pub(super) fn beside_defragmentation(self, log_bytes: u64) -> u64 {
         let available = self
             .free_bytes
             .map_or(u64::MAX, |it| it.saturating_add(log_bytes));
-        (self.database_bytes).min(available.saturating_sub(2 * self.database_bytes))
+        available.saturating_sub(2 * self.database_bytes)
     }
 }
 

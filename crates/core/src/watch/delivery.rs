@@ -91,11 +91,10 @@ pub struct UnreadPrevious {
 
 /// Reads the previous pairs that some fields lack, and adds them, except those that are compacted or corrupt.
 pub fn complete(
-    fields: &[Bytes],
+    fields: &mut [Bytes],
     unread: &[UnreadPrevious],
     values: &Values,
-) -> Result<Arc<[Bytes]>, StoreError> {
-    let mut fields = fields.to_vec();
+) -> Result<(), StoreError> {
     for unread in unread {
         let previous = match values.records(&[unread.revision], false) {
             Err(StoreError::DamagedRecord { .. }) => None,
@@ -106,7 +105,7 @@ pub fn complete(
             *field = with_previous(field, &previous);
         }
     }
-    Ok(fields.into())
+    Ok(())
 }
 
 fn with_previous(field: &[u8], previous: &[u8]) -> Bytes {

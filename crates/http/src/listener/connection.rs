@@ -83,9 +83,9 @@ impl Default for Http2Settings {
 
 // Overrides of library defaults; docs/reference/limits.md lists all of them.
 
-/// The window of a connection in those of streams: large enough that streams with slow handlers do not stall the
+/// Request bytes a connection may send ahead of its handlers: large enough that streams with slow handlers do not stall the
 /// others. h2 also allows half of it for the overhead of small frames and closes the connection beyond that.
-const CONNECTION_WINDOW_STREAMS: u32 = 1024;
+const CONNECTION_WINDOW_BYTES: u32 = 256 << 20;
 /// Maximum number of calls cancelled before they were accepted; h2 closes the connection beyond that. A single turn of
 /// reading cannot bring that many, and after each turn all calls are accepted.
 const CANCELLED_UNSEEN_MAX: usize = 100_000;
@@ -102,7 +102,7 @@ impl Http2Settings {
         let mut builder = http2::Builder::new(CallExecutor);
         builder
             .timer(TokioTimer::new())
-            .initial_connection_window_size(CONNECTION_WINDOW_STREAMS * self.stream_window_bytes)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .initial_stream_window_size(self.stream_window_bytes)
             .max_pending_accept_reset_streams(CANCELLED_UNSEEN_MAX)
             // The count covers the whole life of a connection, and connections are meant to live long.

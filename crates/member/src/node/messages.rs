@@ -18,7 +18,7 @@ use etcd_core::membership::Membership;
 use etcd_core::mvcc::KvHash;
 use etcd_core::raft::{CoreStatus, Driver, Fetch, Interest, Proposal, Proposer, Write};
 use etcd_datadir::state::State;
-use etcd_storage::store::{Checkpoint, Store};
+use etcd_storage::store::{Checkpoint, ScrubView, Store, StoreError};
 use etcd_storage::wal::{Wal, WalError};
 
 /// Keep-alives that a follower may merge with others.
@@ -226,6 +226,8 @@ pub(crate) enum AfterCheckpoint {
         ClientAddress,
         oneshot::Sender<Result<Arc<FrozenView>, NodeError>>,
     ),
+    /// Take a view for a scrub.
+    Scrub(oneshot::Sender<Result<Arc<FrozenView<ScrubView>>, StoreError>>),
     Sweep(Box<Sweep>),
     /// Replace the database by a copy without its unused space, after the sweeps so far.
     Defragment(DefragmentResponder),

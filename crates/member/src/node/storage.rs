@@ -15,7 +15,7 @@ use etcd_accounting::{ClientAddress, Meter};
 use etcd_base::pb::raftpb::Message;
 use etcd_core::machine::Machine;
 use etcd_core::mvcc::{KvHash, MvccError};
-use etcd_storage::store::{ImportSource, Store};
+use etcd_storage::store::{ImportSource, ScrubView, Store, StoreError};
 use etcd_storage::wal::{Wal, WalError};
 
 pub struct Storage {
@@ -88,6 +88,15 @@ impl Storage {
             client, responder,
         )))?;
         response.await.unwrap_or(Err(NodeError::Stopped))
+    }
+
+    /// A view of the latest checkpoint that reads the disk itself. It is revoked before the file grows much.
+    pub(crate) async fn scrub_view(
+        &self,
+    ) -> Result<Result<Arc<FrozenView<ScrubView>>, StoreError>, NodeError> {
+        let (responder, response) = oneshot::channel();
+        self.send_apply(ApplyInput::Checkpoint(AfterCheckpoint::Scrub(responder)))?;
+        response.await.map_err(|_| NodeError::Stopped)
     }
 
     /// Runs on the checkpoint thread, once everything applied so far is durable.

@@ -245,6 +245,8 @@ struct QueueState {
     /// Reserved for the next delivery that needs memory.
     credit: Option<Reservation>,
     waker: Option<Waker>,
+    /// Whether the stream has sent all that it has taken, and waits for more.
+    is_idle: bool,
     /// Whether a delivery was rejected, so that the hub is waiting for room.
     rejected: bool,
     /// Whether the hub is waiting because deliveries were taken back.
@@ -276,7 +278,8 @@ impl Queue {
     pub(crate) fn take(&self, taken: &mut VecDeque<Delivery>, cx: &mut Context<'_>) -> Poll<Taken> {
         let mut state = self.state.lock();
         state.taken_memory.clear();
-        if !state.deliveries.front().is_some_and(Queued::is_complete) {
+        state.is_idle = !state.deliveries.front().is_some_and(Queued::is_complete);
+        if state.is_idle {
             let is_empty = state.deliveries.is_empty();
             if state.closed {
                 return Poll::Ready(Taken::End);
@@ -313,15 +316,13 @@ impl Queue {
     /// Removes the deliveries that can be retracted. Returns them among copies of the others, unless there were none.
     pub(crate) fn take_back(&self) -> Vec<Delivery> {
         let mut state = self.state.lock();
-        if !state
-            .deliveries
-            .iter()
-            .any(|it| it.delivery.is_retractable())
-        {
+        // An idle stream waits for the disk, and would never get an event if that read were started again.
+        let awaited = usize::from(state.is_idle).min(state.deliveries.len());
+        if !(state.deliveries.range(awaited..)).any(|it| it.delivery.is_retractable()) {
             return Vec::new();
         }
         let mut all = Vec::with_capacity(state.deliveries.len());
-        for queued in std::mem::take(&mut state.deliveries) {
+        for queued in state.deliveries.split_off(awaited) {
             if queued.delivery.is_retractable() {
                 state.bytes -= queued.bytes;
                 all.push(queued.delivery);
@@ -439,6 +440,30 @@ fn wake(waker: Option<Waker>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_retraction_leaves_the_delivery_that_an_idle_stream_waits_for() {
+        let limits = WatchLimits {
+            revisions: 1,
+            deliveries: 9,
+        };
+        let inbox = Arc::new(Inbox::new(1, limits));
+        for (is_idle, retracted) in [(true, 1), (false, 2)] {
+            let stream = Queue::new(Meter::default(), &inbox);
+            for revision in [1, 2] {
+                let completion = Some(Completion::default());
+                assert!(stream.try_push(Delivery::Progress { revision }, completion));
+            }
+            if is_idle {
+                let taken = stream.take(
+                    &mut VecDeque::new(),
+                    &mut Context::from_waker(Waker::noop()),
+                );
+                assert!(taken.is_pending());
+            }
+            assert_eq!(stream.take_back().len(), retracted);
+        }
+    }
 
     #[test]
     fn a_request_after_a_publication_has_its_revision() {

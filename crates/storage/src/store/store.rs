@@ -448,6 +448,11 @@ impl Store {
         })
     }
 
+    /// Whether a replaced database is still open.
+    pub fn has_replaced(&self) -> bool {
+        !self.replaced.is_empty()
+    }
+
     /// Closes replaced databases that are no longer read, which releases their disk space.
     pub fn close_replaced(&mut self) {
         self.replaced

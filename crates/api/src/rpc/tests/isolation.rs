@@ -254,6 +254,32 @@ fn the_ranges_of_a_write_are_read_afterwards_and_survive_a_compaction() {
 }
 
 #[test]
+fn a_large_response_to_a_write_is_counted_although_most_records_are_small() {
+    run(async |world| {
+        world.put("k", &"x".repeat(400_000)).await;
+        for number in 0..9 {
+            world.put(&format!("k{number}"), "").await;
+        }
+        let put = PutRequest {
+            key: "other".into(),
+            ..PutRequest::default()
+        };
+        let first = RangeRequest {
+            limit: 1,
+            ..prefix("k", "l")
+        };
+        let ops = [Request::RequestPut(put), Request::RequestRange(first)];
+        let txn = TxnRequest {
+            success: ops.map(|op| RequestOp { request: Some(op) }).into(),
+            ..TxnRequest::default()
+        };
+        let node = &world.running.as_ref().unwrap().handle;
+        let _unread = world.send(asked("/etcdserverpb.KV/Txn", &txn)).await;
+        assert!(node.clients().memory_usage().used_bytes >= 100_000);
+    });
+}
+
+#[test]
 fn unread_responses_and_events_stay_within_the_budget_and_resume() {
     run(async |world| {
         world.fill().await;

@@ -120,7 +120,7 @@ impl Core {
         let log_bytes = log.bytes_between(0, log.last_index());
         let bytes_max = self.retention.space.log_bytes_max(log_bytes);
         let affordable = log.newest(bytes_max.unwrap_or(self.config.lag_bytes_max));
-        let database_bytes = self.retention.space.database_bytes;
+        let space = self.retention.space;
         let mut dropped = kept_behind;
         // Only a leader updates the progress of others.
         let is_follower = |id| node.role() == Role::Leader && id != node.id() && !is_witness(id);
@@ -140,9 +140,12 @@ impl Core {
                 continue;
             }
             // A member that is further behind is slower than the writes, and snapshots serve it better.
-            let databases =
-                LAG_DATABASES_MAX * u64::from(follower.has_backpressure || follower.is_joining);
-            let useful = log.newest(self.config.lag_bytes_max.max(databases * database_bytes));
+            let mut lag_bytes = LAG_DATABASES_MAX * space.database_bytes;
+            if !follower.is_joining {
+                lag_bytes = lag_bytes.min(space.beside_defragmentation(log_bytes))
+                    * u64::from(follower.has_backpressure);
+            }
+            let useful = log.newest(self.config.lag_bytes_max.max(lag_bytes));
             if position >= affordable.max(useful) {
                 dropped = dropped.min(position);
                 continue;

@@ -22,7 +22,7 @@ use crate::node::admission::Admission;
 use crate::node::error::NodeError;
 use crate::node::reads::needs::{Need, Needs};
 use crate::node::reads::run_queue::RunQueue;
-use etcd_accounting::{CALL_BYTES, Connection, Limit, Meter};
+use etcd_accounting::{CALL_BYTES, Connection, Limit, Meter, Tenant};
 
 /// Maximum number of concurrent long reads per client and [`ReadKind`], because a snapshot that is not received can keep 2 MiB
 /// in memory.
@@ -109,6 +109,15 @@ impl ReadPool {
         self.lanes[Lane::Steps as usize].push(client.tenant(), Box::new(read), true);
     }
 
+    /// Repeats a step in a client's turns, behind new reads, until it returns false.
+    pub(crate) fn spawn_steps(&self, client: &Meter, step: impl FnMut() -> bool + Send + 'static) {
+        repeat(
+            self.lanes[Lane::Steps as usize].clone(),
+            client.tenant(),
+            step,
+        );
+    }
+
     pub(crate) fn has_room(&self) -> bool {
         self.lanes[Lane::Steps as usize].queued() < QUEUED_STEPS_MAX
     }
@@ -174,6 +183,16 @@ impl ReadPool {
         read.place = Some((place.map_err(|_| NodeError::Stopped)?, counted));
         Ok(read)
     }
+}
+
+fn repeat(queue: Arc<RunQueue>, client: Tenant, mut step: impl FnMut() -> bool + Send + 'static) {
+    let (again, same) = (queue.clone(), client.clone());
+    let run = move || {
+        if step() {
+            repeat(again, same, step);
+        }
+    };
+    queue.push(client, Box::new(run), false);
 }
 
 /// A long read, from start to end.

@@ -61,18 +61,20 @@ pub(super) async fn database(storage: &Storage) -> Result<(u64, Option<Diagnosis
     let (mut scrub, mut failures) = (TreeScrub::default(), 0);
     loop {
         let mut outcome = Ok(false);
-        match storage.with_store(|store| store.scrub_view()).await? {
+        match storage.scrub_view().await? {
             Err(error) => outcome = Err(error),
             Ok(view) => {
-                let (began, mut state) = (Instant::now(), (scrub, view));
                 let scale = 1 + storage.shared.view().size_bytes / VIEW_SCALE_BYTES;
-                while matches!(outcome, Ok(false)) && began.elapsed() < VIEW_MAX * scale as u32 {
-                    (state, outcome) = Throttle(&storage.shared.repairs)
-                        .step(state, |(scrub, view)| scrub.step(view))
+                let deadline = Instant::now() + VIEW_MAX * scale as u32;
+                while matches!(outcome, Ok(false))
+                    && Instant::now() < deadline
+                    && let Some(view) = view.get()
+                {
+                    (scrub, outcome) = Throttle(&storage.shared.repairs)
+                        .step(scrub, move |scrub| scrub.step(&view))
                         .await?;
                     failures *= u32::from(outcome.is_err());
                 }
-                scrub = state.0;
             }
         }
         match outcome {

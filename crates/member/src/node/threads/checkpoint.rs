@@ -77,6 +77,7 @@ impl PipelineStage for CheckpointStage {
             return Ok(Next::Retry);
         }
         self.release_pins();
+        self.store.close_replaced();
         let input = self.inputs.take();
         let has_input = input.is_some();
         match input {
@@ -100,8 +101,8 @@ impl PipelineStage for CheckpointStage {
         if has_input || self.defragmentation.is_some() {
             return Ok(Next::Now);
         }
-        let next_release =
-            (!self.pins.is_empty()).then(|| self.shared.clock.now() + READERS_INTERVAL);
+        let has_readers = !self.pins.is_empty() || self.store.has_replaced();
+        let next_release = has_readers.then(|| self.shared.clock.now() + READERS_INTERVAL);
         Ok(Next::Input(
             next_sweep.into_iter().chain(next_release).min(),
         ))
@@ -223,7 +224,6 @@ impl CheckpointStage {
         }
         self.pins.release_unused(&self.shared.read_pool.needs.all());
         self.pins.release_excess(self.room());
-        self.store.close_replaced();
     }
 
     fn room(&self) -> Room {
@@ -311,6 +311,11 @@ impl CheckpointStage {
                 let view = self.store.frozen().map(|it| FrozenView::new(it, client));
                 let view = view.inspect(|view| self.pins.hold(view, self.file));
                 let _ = responder.send(view.map_err(NodeError::from));
+            }
+            AfterCheckpoint::Scrub(responder) => {
+                let view = self.store.scrub_view().map(|it| FrozenView::new(it, None));
+                let _ =
+                    responder.send(view.inspect(|view| self.pins.hold_for_scrub(view, self.file)));
             }
             AfterCheckpoint::Sweep(sweep) => self.sweeps.push(*sweep, self.shared.clock.now()),
             AfterCheckpoint::Mark => {}

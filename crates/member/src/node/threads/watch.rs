@@ -19,8 +19,8 @@ use etcd_platform::metrics;
 const LAG_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of cold reads of history at a time.
 const HISTORY_READS_MAX: usize = 8;
-/// More previous pairs than this are read in the turn of a client.
-const SHARED_READS_MAX: usize = 8;
+/// Previous pairs read in one step. If a delivery needs more, they are read in the turns of a client.
+const STEP_READS_MAX: usize = 8;
 
 pub(crate) struct WatchStage {
     hub: Hub,
@@ -192,33 +192,39 @@ impl WatchStage {
     fn complete_events(&mut self) {
         for events in self.outboxes.incomplete.drain(..) {
             let (pool, values) = (&self.shared.read_pool, self.shared.values.clone());
-            // Live events may be for many clients, and must not wait behind the history of one.
-            let client = match events.queues.first() {
-                Some(queue) if events.unread.len() > SHARED_READS_MAX => queue.meter.clone(),
-                _ => Meter::default(),
-            };
-            let mut need = pool.begin_range(&client);
+            let mut need = pool.begin_range(&Meter::default());
             need.needs(self.shared.published.load().mvcc.compact_revision());
             need.needs_up_to(self.hub.revision());
             let completion = Arc::downgrade(&events.completion);
             let queues = Vec::from_iter(events.queues.iter().map(Arc::downgrade));
-            let (fields, unread) = (events.fields, events.unread);
-            pool.spawn(&client, move || {
+            let is_short = events.unread.len() <= STEP_READS_MAX;
+            let (mut fields, mut unread) = (events.fields.to_vec(), events.unread);
+            let mut step = move || {
+                let _until_the_end = &need;
                 // Unless all its deliveries have been retracted or dropped.
                 let Some(completion) = completion.upgrade() else {
-                    return;
+                    return false;
                 };
+                let some = unread.drain(..unread.len().min(STEP_READS_MAX));
+                let completed = complete(&mut fields, some.as_slice(), &values);
+                drop(some);
                 let queues = queues.iter().filter_map(Weak::upgrade);
-                match complete(&fields, &unread, &values) {
-                    Ok(fields) => {
-                        completion.get_or_init(|| fields);
+                match completed {
+                    Ok(()) if !unread.is_empty() => return true,
+                    Ok(()) => {
+                        completion.get_or_init(|| std::mem::take(&mut fields).into());
                         queues.for_each(|queue| queue.wake());
                     }
                     // The database has failed, which stops the member.
                     Err(_) => queues.for_each(|queue| queue.close()),
                 }
-                drop(need);
-            });
+                false
+            };
+            match events.queues.first() {
+                Some(queue) if !is_short => pool.spawn_steps(&queue.meter, step),
+                // Live events may be for many clients, and must not wait behind the history of one.
+                _ => pool.spawn(&Meter::default(), move || _ = step()),
+            }
         }
     }
 

@@ -224,6 +224,16 @@ fn a_follower_that_is_behind_by_several_databases_gets_a_snapshot() {
 }
 
 #[test]
+fn a_long_log_for_a_slow_follower_leaves_room_for_a_defragmentation() {
+    let mut leader = Leader::new(1);
+    leader.write(5000);
+    leader.set_space(10_000, 20_100);
+    assert_eq!(leader.checkpoint(), 1);
+    leader.set_space(10_000, 19_900);
+    assert_eq!((leader.checkpoint(), leader.warnings), (5001, 1));
+}
+
+#[test]
 fn the_log_has_a_fixed_limit_if_the_free_space_is_unknown() {
     let mut leader = Leader::new(1);
     leader.core.report_space(Space::default());

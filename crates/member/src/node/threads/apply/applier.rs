@@ -138,14 +138,17 @@ impl Applier {
             outputs,
             shared,
         };
-        this.publish(Vec::new())?;
         if let Some(revision) = state.unfinished_compaction {
             tracing::info!(
                 "scheduled-compact-revision" = revision,
                 "resume scheduled compaction"
             );
             this.compactions.schedule(revision, None, &mut this.machine);
+            // Clients may have reused its share of the quota already, so the history must not count again.
+            while !this.compactions.prune(&mut this.machine) {}
+            this.machine.refresh_size();
         }
+        this.publish(Vec::new())?;
         Ok(this)
     }
 

@@ -429,6 +429,24 @@ mod tests {
     }
 
     #[test]
+    fn the_history_of_an_interrupted_compaction_does_not_count_after_a_restart() {
+        let (directory, pause) = (tempfile::tempdir().unwrap(), Duration::from_secs(3600));
+        runtime().block_on(async {
+            stop(compacting(directory.path(), pause).await).await;
+            let running = start(Settings {
+                compaction_pause: pause,
+                ..settings(directory.path())
+            });
+            let mut running = running.unwrap();
+            running.spawn_tasks();
+            running.ready().await.unwrap();
+            let size_bytes = running.handle.view().size_bytes;
+            assert!(size_bytes < 10 * VALUE_BYTES as i64, "{size_bytes}");
+            stop(running).await;
+        });
+    }
+
+    #[test]
     fn a_repeated_physical_compaction_is_rejected_once_the_first_has_ended() {
         let directory = tempfile::tempdir().unwrap();
         runtime().block_on(async {

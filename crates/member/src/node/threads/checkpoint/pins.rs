@@ -4,7 +4,7 @@
 //! No page is reused while an earlier state is pinned, so the file grows with every write, and a file that has been replaced stays on
 //! the disk. Space is the only reason to end a reader. A pin is released once it has taken more than remains, unless there is still
 //! room for the copy that shrinks the file. Any client can cause a retention, so these must also leave that room, and stay within the
-//! quota.
+//! quota. A scrub continues in a new view, so it loses its own much earlier.
 
 use std::sync::{Arc, Weak};
 
@@ -12,11 +12,13 @@ use crate::node::reads::frozen_view::FrozenView;
 use crate::node::reads::needs::Need;
 use etcd_platform::logging::HumanBytes;
 use etcd_platform::net::address_text;
-use etcd_storage::store::Retained;
+use etcd_storage::store::{Retained, ScrubView};
 
 /// What retentions may take if the quota is lower, and if there is none.
 const RETAINED_BYTES_MIN: u64 = 256 << 20;
 const RETAINED_BYTES_DEFAULT: u64 = 8 << 30;
+/// A scrub may cause the file to grow by this fraction of the free space.
+const SCRUB_GROWTH_PART: u64 = 16;
 
 /// The database file at some time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,6 +60,7 @@ struct Retention<Records> {
 
 pub(super) struct Pins<Records = Arc<Retained>> {
     views: Vec<(Weak<FrozenView>, FileState)>,
+    scrubs: Vec<(Weak<FrozenView<ScrubView>>, FileState)>,
     /// Oldest first.
     retentions: Vec<Retention<Records>>,
     /// Reads of states before this main revision have lost records, so nothing is retained for them.
@@ -70,6 +73,7 @@ impl<Records> Pins<Records> {
     pub(super) fn new() -> Self {
         Self {
             views: Vec::new(),
+            scrubs: Vec::new(),
             retentions: Vec::new(),
             lost_below: i64::MIN,
             overgrown: None,
@@ -77,11 +81,15 @@ impl<Records> Pins<Records> {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.views.is_empty() && self.retentions.is_empty()
+        self.views.is_empty() && self.scrubs.is_empty() && self.retentions.is_empty()
     }
 
     pub(super) fn hold(&mut self, view: &Arc<FrozenView>, file: FileState) {
         self.views.push((Arc::downgrade(view), file));
+    }
+
+    pub(super) fn hold_for_scrub(&mut self, view: &Arc<FrozenView<ScrubView>>, file: FileState) {
+        self.scrubs.push((Arc::downgrade(view), file));
     }
 
     /// Whether a read would lose records if history were removed up to a compaction.
@@ -113,6 +121,7 @@ impl<Records> Pins<Records> {
     /// Releases what nobody needs any more.
     pub(super) fn release_unused(&mut self, needs: &[Need]) {
         self.views.retain(|(view, _)| view.strong_count() > 0);
+        self.scrubs.retain(|(view, _)| view.strong_count() > 0);
         let mut spans = Vec::from_iter(self.spans(needs));
         self.retentions.retain(|it| {
             let is_needed = spans.iter().any(|(oldest, _)| *oldest < it.compacted);
@@ -123,6 +132,14 @@ impl<Records> Pins<Records> {
 
     /// Releases what the disk has no room for.
     pub(super) fn release_excess(&mut self, room: Room) {
+        let is_costly = |since: &FileState| {
+            since.generation != room.file.generation
+                || room.file.bytes.saturating_sub(since.bytes) > room.free_bytes / SCRUB_GROWTH_PART
+        };
+        let costly = self.scrubs.extract_if(.., |(_, since)| is_costly(since));
+        costly
+            .filter_map(|(view, _)| view.upgrade())
+            .for_each(|view| view.revoke());
         let overgrown = &mut self.overgrown;
         overgrown.take_if(|it| it.generation != room.file.generation);
         let mut is_excess = |since: FileState| {
@@ -162,15 +179,19 @@ impl<Records> Pins<Records> {
             let has_grown = oldest.file_bytes > since.file.bytes;
             let takes_room = (is_replaced || has_grown) && since.fits_copy(0) && !room.fits_copy(1);
             let bytes_max = room.quota_bytes.unwrap_or(RETAINED_BYTES_DEFAULT);
-            if !(is_excess(since.file) || takes_room || bytes > bytes_max.max(RETAINED_BYTES_MIN)) {
+            let cause = if is_excess(since.file) || takes_room {
+                "the disk lacks the space to keep it"
+            } else if bytes > bytes_max.max(RETAINED_BYTES_MIN) {
+                "keeping it has taken more space than the storage quota"
+            } else {
                 break;
-            }
+            };
             let retention = self.retentions.remove(0);
             self.lost_below = self.lost_below.max(retention.compacted);
             tracing::warn!(
                 "compact-revision" = retention.compacted,
                 "free-space" = %free,
-                "released compacted history that slow reads still need: the disk lacks the space to keep it"
+                "released compacted history that slow reads still need: {cause}"
             );
         }
     }
@@ -228,6 +249,26 @@ mod tests {
         assert!(!survives(room(0, 141, 39), room(0, 142, 38)), "again");
         assert!(survives(room(0, 141, 39), room(1, 20, 19)), "replaced");
         assert!(!survives(room(1, 20, 29), room(2, 20, 9)));
+    }
+
+    #[test]
+    fn a_scrub_loses_its_view_before_the_file_takes_much_of_the_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::create(Arc::new(RealDisk), directory.path(), PAGE_CACHE_BYTES).unwrap();
+        for (later, survives) in [
+            (room(0, 100, 0), true),
+            (room(0, 110, 160), true),
+            (room(0, 111, 160), false),
+            (room(1, 100, 9000), false),
+        ] {
+            let (mut pins, view) = (
+                Pins::<()>::new(),
+                FrozenView::new(store.scrub_view().unwrap(), None),
+            );
+            pins.hold_for_scrub(&view, room(0, 100, 0).file);
+            pins.release_excess(later);
+            assert_eq!(view.get().is_some(), survives, "{later:?}");
+        }
     }
 
     /// Reads begin, are planned and end, while compactions are swept from a database that lags behind.

@@ -22,8 +22,8 @@ const BATCH_REVISIONS: usize = 256;
 #[derive(Default)]
 pub(super) struct Sweeps {
     queue: VecDeque<Queued>,
-    /// The end of the last step, and its duration.
-    last_step: Option<(Instant, Duration)>,
+    /// The end of the last step, and its duration; none for the start.
+    last_step: Option<(Instant, Option<Duration>)>,
 }
 
 struct Queued {
@@ -49,7 +49,7 @@ impl Sweeps {
 
     pub(super) fn push(&mut self, sweep: Sweep, now: Instant) {
         if self.is_empty() {
-            self.last_step = Some((now, Duration::ZERO));
+            self.last_step = Some((now, None));
         }
         self.queue.push_back(Queued {
             sweep,
@@ -76,9 +76,10 @@ impl Sweeps {
     pub(super) fn next_step(&self, pause: Duration) -> Option<Instant> {
         let (ended, took) = self.last_step.filter(|_| !self.is_empty())?;
         let then = || self.queue.iter().flat_map(|it| &it.then);
-        if then().any(|then| matches!(then, AfterCheckpoint::Defragment(_))) {
+        let is_defragmenting = then().any(|then| matches!(then, AfterCheckpoint::Defragment(_)));
+        let Some(took) = took.filter(|_| !is_defragmenting) else {
             return Some(ended);
-        }
+        };
         // Half of the time is left to clients, unless somebody waits or sweeps accumulate.
         let is_urgent = self.queue.len() > 1 || then().next().is_some();
         Some(ended + if is_urgent { pause } else { pause.max(took) })
@@ -128,7 +129,7 @@ impl Sweeps {
         (began, now): (Instant, Instant),
         size_bytes: i64,
     ) -> Vec<AfterCheckpoint> {
-        self.last_step = Some((now, now - began));
+        self.last_step = Some((now, Some(now - began)));
         let removed = swept.removed.len() as u64;
         metrics::global().compaction_keys.add(removed);
         let completed = self.queue.drain(..swept.completed);
