@@ -4,6 +4,7 @@ mod cycles;
 mod lookups;
 mod map;
 mod names;
+mod wings;
 
 use std::fs;
 use std::path::{Path, PathBuf};

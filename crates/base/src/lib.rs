@@ -10,4 +10,5 @@ pub mod keys;
 pub mod locks;
 pub mod pb;
 pub mod secrets;
+pub mod settings;
 pub mod types;

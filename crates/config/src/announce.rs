@@ -12,7 +12,7 @@ use super::resolve::{auto_compaction, quota_bytes, snapshot_count};
 use super::settings::Settings;
 use super::table::{OPTIONS, position};
 use super::value::Value;
-use etcd_member::node::AutoCompaction;
+use etcd_base::settings::AutoCompaction;
 use etcd_platform::logging::{FieldValue, GoDuration, Line};
 use etcd_platform::net::Url;
 

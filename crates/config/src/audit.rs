@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use super::settings::Settings;
-use etcd_api::rpc::AuditFilter;
 use etcd_base::go::quote;
+use etcd_base::settings::AuditFilter;
 use etcd_platform::logging::AuditOutput;
 
 #[derive(Clone, Debug)]

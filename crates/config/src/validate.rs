@@ -9,7 +9,7 @@ use super::support::Support;
 use super::table::OPTIONS;
 use super::value::Kind;
 use etcd_base::go::quote;
-use etcd_member::node::MEMORY_BUDGET_BYTES_MIN;
+use etcd_base::settings::MEMORY_BUDGET_BYTES_MIN;
 use etcd_platform::logging::{self, GoDuration, Line, OptionsError};
 use etcd_platform::net::url;
 use etcd_platform::traces;

@@ -8,6 +8,7 @@
 pub mod admission;
 pub mod alarm;
 pub mod auth;
+pub mod backups;
 pub mod lease;
 pub mod machine;
 pub mod membership;

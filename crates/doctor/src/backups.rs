@@ -7,7 +7,7 @@ use super::finding::{Finding, Severity};
 use etcd_base::go::GoDuration;
 use etcd_base::pb::inspectpb::Backup;
 use etcd_core::auth::ENCRYPTION_ROLE;
-use etcd_member::node::BackupTable;
+use etcd_core::backups::BackupTable;
 
 /// Limits for the age of a recovery point, as in `packaging/monitoring/etcd.rules.yml`.
 const CONTINUOUS_MILLISECONDS_MAX: u64 = 2 * 60 * 1000;

@@ -10,9 +10,9 @@
 use crate::initial_cluster::InitialCluster;
 use crate::model::Config;
 use crate::problem::{Problem, ProblemKind};
+use etcd_base::settings::Identity;
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership, cluster_id, member_id};
-use etcd_member::node::Identity;
 use etcd_platform::systemd::Urgency;
 
 /// The token of clusters that were given none.

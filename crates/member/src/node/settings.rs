@@ -5,46 +5,9 @@ use std::time::Duration;
 
 use crate::node::startup::bootstrap::Bootstrap;
 use crate::node::witness_store::WitnessSettings;
-use etcd_base::types::{ClusterId, MemberId, Origin, RestoreId};
+pub use etcd_base::settings::{AutoCompaction, AutoRepair, Identity, MEMORY_BUDGET_BYTES_MIN};
 use etcd_platform::net::HttpOptions;
 use etcd_storage::wal;
-
-/// With a smaller memory budget, ordinary requests would have to take turns.
-pub const MEMORY_BUDGET_BYTES_MIN: u64 = 16 << 20;
-
-/// The identity of this member.
-#[derive(Clone, Debug)]
-pub struct Identity {
-    pub member_id: MemberId,
-    pub cluster_id: ClusterId,
-    /// The snapshot from which the cluster was restored, if the log knows.
-    pub restore_id: Option<RestoreId>,
-    /// The point in an archive from which this member was restored.
-    pub origin: Option<Origin>,
-    pub name: String,
-    /// Advertised client URLs.
-    pub client_urls: Vec<String>,
-}
-
-/// Automatic compaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AutoCompaction {
-    /// Retain the history of this period.
-    Periodic(Duration),
-    /// Keep this many revisions.
-    Revisions(i64),
-}
-
-/// Which corruption a member repairs by itself. Each level includes the one before.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum AutoRepair {
-    Off,
-    /// Repairs that keep the member's ID.
-    #[default]
-    Data,
-    /// Also a corrupt WAL: the member rejoins under a new ID.
-    Member,
-}
 
 /// The node's settings.
 #[derive(Clone)]

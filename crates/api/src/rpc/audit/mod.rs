@@ -10,6 +10,7 @@ use tonic::{Code, Status};
 
 use super::status;
 use etcd_base::keys::{ALL_KEYS, prefix_end};
+pub use etcd_base::settings::AuditFilter;
 use etcd_core::auth::{Auth, AuthError};
 use etcd_member::node::Meter;
 use etcd_platform::logging::AuditSink;
@@ -17,51 +18,35 @@ use record::Ending;
 pub(super) use subject::{Audited, Outcome};
 use subject::{Class, KeyAccess, Subject};
 
-/// Which calls are recorded.
-#[derive(Clone, Debug, Default)]
-pub struct AuditFilter {
-    /// Changes of users, roles, quotas, members and alarms; maintenance; snapshots.
-    pub admin: bool,
-    /// Any call that fails authentication or authorization.
-    pub denied: bool,
-    pub logins: bool,
-    pub writes: bool,
-    pub reads: bool,
-    /// Unless empty, reads and writes are only recorded if they may touch one of these prefixes.
-    pub prefixes: Vec<Bytes>,
-}
-
-impl AuditFilter {
-    fn selects(&self, subject: &Subject) -> bool {
-        let touches = |access: &KeyAccess, prefix: &Bytes| match &access.range_end[..] {
-            [] => access.key.starts_with(prefix),
-            range_end => {
-                let end = prefix_end(prefix);
-                (range_end == ALL_KEYS || *range_end > **prefix)
-                    && (end == ALL_KEYS || access.key < end)
-            }
-        };
-        let covers = |access: &KeyAccess| {
-            self.prefixes.is_empty() || self.prefixes.iter().any(|prefix| touches(access, prefix))
-        };
-        let is_in_scope = |counts: fn(&KeyAccess) -> bool| {
-            self.prefixes.is_empty()
-                || subject.may_touch_any_key
-                || subject.accesses.iter().any(|it| counts(it) && covers(it))
-        };
-        let has_read = || {
-            subject
-                .accesses
-                .iter()
-                .any(|it| it.has_run && it.is_read && covers(it))
-        };
-        match subject.class {
-            Class::Admin => self.admin,
-            Class::Login => self.logins,
-            Class::Write => self.writes && is_in_scope(|_| true) || self.reads && has_read(),
-            Class::Read => self.reads && is_in_scope(|access| access.has_run),
-            Class::Routine => false,
+fn is_selected(filter: &AuditFilter, subject: &Subject) -> bool {
+    let touches = |access: &KeyAccess, prefix: &Bytes| match &access.range_end[..] {
+        [] => access.key.starts_with(prefix),
+        range_end => {
+            let end = prefix_end(prefix);
+            (range_end == ALL_KEYS || *range_end > **prefix)
+                && (end == ALL_KEYS || access.key < end)
         }
+    };
+    let covers = |access: &KeyAccess| {
+        filter.prefixes.is_empty() || filter.prefixes.iter().any(|prefix| touches(access, prefix))
+    };
+    let is_in_scope = |counts: fn(&KeyAccess) -> bool| {
+        filter.prefixes.is_empty()
+            || subject.may_touch_any_key
+            || subject.accesses.iter().any(|it| counts(it) && covers(it))
+    };
+    let has_read = || {
+        subject
+            .accesses
+            .iter()
+            .any(|it| it.has_run && it.is_read && covers(it))
+    };
+    match subject.class {
+        Class::Admin => filter.admin,
+        Class::Login => filter.logins,
+        Class::Write => filter.writes && is_in_scope(|_| true) || filter.reads && has_read(),
+        Class::Read => filter.reads && is_in_scope(|access| access.has_run),
+        Class::Routine => false,
     }
 }
 
@@ -129,7 +114,7 @@ impl Auditing<'_> {
 
     fn record(&self, ending: &Ending<'_>, is_denial: bool) {
         let Audit { filter, sink } = self.audit;
-        if is_denial && filter.denied || filter.selects(&self.subject) {
+        if is_denial && filter.denied || is_selected(filter, &self.subject) {
             let has_priority = self.subject.class == Class::Admin && !is_denial;
             sink.record(
                 &record::line(self.meter, &self.subject, ending),

@@ -7,9 +7,9 @@ use std::path::Path;
 use jiff::Timestamp;
 use prost::Message;
 
-use super::table::BackupTable;
 use etcd_base::disk::{Access, Disk, replace_file};
 use etcd_base::pb::inspectpb::BackupsResponse;
+use etcd_core::backups::BackupTable;
 
 /// The file's name in the member's directory.
 pub(super) const NAME: &str = "backup-reports";

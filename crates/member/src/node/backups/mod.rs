@@ -1,13 +1,12 @@
 //! Backup health: what archivers have reported to any member of the cluster.
 //!
-//! An archiver reports to one member. Members poll each other and keep the latest report of each archiver (`table`), so a
+//! An archiver reports to one member. Members poll each other and keep the latest report of each archiver ([`BackupTable`]), so a
 //! member that is new or was down learns of an archiver that died long ago. Each keeps a copy in a file (`file`).
 //!
 //! Deliberately absent: the raft log and the key space, where reports would fill the archive that they are about, and which
 //! members of etcd share.
 
 mod file;
-mod table;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::node::clock::{Clock, Timed};
 use crate::node::settings::{Identity, Settings};
 use etcd_base::disk::RealDisk;
-pub use table::{BackupTable, RejectedReport};
+pub use etcd_core::backups::{BackupTable, RejectedReport};
 
 /// Routine reports are saved at most this often, and a failed save is retried after it.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);

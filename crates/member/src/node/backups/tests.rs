@@ -7,11 +7,11 @@ use jiff::{SignedDuration, Timestamp};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::table::{ENTRIES_MAX, ERROR_BYTES_MAX, TOLERANCE_MILLISECONDS};
 use super::{BackupTable, RejectedReport, file};
 use etcd_base::disk::RealDisk;
 use etcd_base::pb::archivepb::{BackupDetails, ReportRequest};
 use etcd_base::types::MemberId;
+use etcd_core::backups::{ENTRIES_MAX, ERROR_BYTES_MAX, TOLERANCE_MILLISECONDS};
 
 const HOUR: u64 = 3_600_000;
 

@@ -11,12 +11,12 @@ use etcd_base::secrets::without_secrets;
 use etcd_base::types::MemberId;
 
 /// Entries kept, including tombstones. Those with the oldest reports are dropped.
-pub(super) const ENTRIES_MAX: usize = 32;
+pub const ENTRIES_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 255;
 /// Longer errors and locations are truncated.
-pub(super) const ERROR_BYTES_MAX: usize = 1024;
+pub const ERROR_BYTES_MAX: usize = 1024;
 /// Ages that differ by less are taken to be the same: they have been in transit.
-pub(super) const TOLERANCE_MILLISECONDS: u64 = 5_000;
+pub const TOLERANCE_MILLISECONDS: u64 = 5_000;
 /// The name of the archiver that is expected after a restore.
 const UNKNOWN: &str = "unknown";
 
@@ -129,7 +129,7 @@ impl BackupTable {
     }
 
     /// Lets time pass.
-    pub(super) fn age(&mut self, milliseconds: u64) {
+    pub fn age(&mut self, milliseconds: u64) {
         for backup in &mut self.0 {
             let ages = [
                 Some(&mut backup.report_age_milliseconds),
@@ -147,7 +147,7 @@ impl BackupTable {
     }
 
     /// Counts a continuous backup without a recovery point, until any continuous archiver reports or it is forgotten.
-    pub(super) fn expect_archiver(&mut self) {
+    pub fn expect_archiver(&mut self) {
         self.merge([Backup {
             archiver: UNKNOWN.to_owned(),
             ..Backup::default()
@@ -155,7 +155,7 @@ impl BackupTable {
     }
 
     /// Accepts a report at `member`, whose wall clock says `unix_milliseconds`.
-    pub(crate) fn accept(
+    pub fn accept(
         &mut self,
         report: &ReportRequest,
         member: MemberId,
@@ -224,13 +224,13 @@ impl BackupTable {
         unix_milliseconds.max(latest.saturating_add(1))
     }
 
-    pub(super) fn has_same_reports(&self, other: &Self) -> bool {
+    pub fn has_same_reports(&self, other: &Self) -> bool {
         self.0.iter().map(version).eq(other.0.iter().map(version))
     }
 
     /// Whether continuous archivers have only made progress since `earlier`, which has been aged to the same time. Losing
     /// such an update makes a backup look somewhat older, never better.
-    pub(super) fn is_routine_update_of(&self, earlier: &Self) -> bool {
+    pub fn is_routine_update_of(&self, earlier: &Self) -> bool {
         let is_progress = |now: Option<u64>, before: Option<u64>| match (now, before) {
             (Some(now), Some(before)) => now.saturating_sub(before) <= TOLERANCE_MILLISECONDS,
             _ => now == before,
