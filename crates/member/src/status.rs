@@ -97,11 +97,11 @@ pub fn read_too_slow() -> Status {
     )
 }
 
-impl From<RejectedReport> for Status {
-    fn from(error: RejectedReport) -> Self {
-        match error {
-            RejectedReport::InvalidName => Self::invalid_argument(error.to_string()),
-            RejectedReport::UnknownArchiver => Self::not_found(error.to_string()),
+impl IntoStatus for RejectedReport {
+    fn into_status(self) -> Status {
+        match self {
+            Self::InvalidName => Status::invalid_argument(self.to_string()),
+            Self::UnknownArchiver => Status::not_found(self.to_string()),
         }
     }
 }

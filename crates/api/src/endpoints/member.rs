@@ -212,7 +212,7 @@ impl ServedMember for NodeHandle {
 
     async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), String> {
         let now = self.view().mvcc.revision();
-        match NodeHandle::hash_kv(self, &Meter::default(), revision).await {
+        match self.storage.hash_kv(&Meter::default(), revision).await {
             // The caller may run either release, and would raise a CORRUPT alarm for the other one's hash.
             Ok(hash) if hash.legacy_hash.is_some() => {
                 Err("releases differ in the hash of a revision that deletes all keys".to_owned())
@@ -232,13 +232,14 @@ impl ServedMember for NodeHandle {
         if self.status().role != Role::Leader {
             return Err(NOT_PRIMARY.to_owned());
         }
-        NodeHandle::keep_alive(self, leases)
+        self.leases
+            .keep_alive(leases)
             .await
             .map_err(|error| error.to_string())
     }
 
     async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, String> {
-        let ttls = NodeHandle::keep_live_alive(self, leases).await;
+        let ttls = self.leases.keep_live_alive(leases).await;
         ttls.map_err(|error| error.to_string())
     }
 
@@ -246,7 +247,8 @@ impl ServedMember for NodeHandle {
         if self.status().role != Role::Leader {
             return Err(NOT_PRIMARY.to_owned());
         }
-        NodeHandle::lease_left(self, lease, keys)
+        self.leases
+            .left(lease, keys)
             .await
             .map_err(|error| error.to_string())
     }

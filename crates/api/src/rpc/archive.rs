@@ -111,7 +111,10 @@ impl Server {
         request: ReportRequest,
     ) -> Result<ReportResponse, Status> {
         self.caller(context).await?;
-        self.node.report_backup(&request).await?;
+        self.node
+            .report_backup(&request)
+            .await
+            .map_err(status::of)?;
         Ok(ReportResponse {})
     }
 }

@@ -1,6 +1,5 @@
 //! Reads all of the database and the log, at a limited share of one thread's time.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 

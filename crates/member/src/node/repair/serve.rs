@@ -93,7 +93,7 @@ impl NodeHandle {
     async fn replace(&self, body: &[u8]) -> Result<HttpResponse, BoxError> {
         let asked: Replacement = serde_json::from_slice(body)?;
         let (old, new) = (MemberId(asked.old_id), MemberId(asked.new_id));
-        let confirmed = self.read_index_from_raft().await;
+        let confirmed = self.proposals.read_index_from_raft().await;
         confirmed.map_err(|error| format!("the other members have no quorum ({error})"))?;
         let membership = self.view().membership.clone();
         if let Some(member) = membership.member(old) {

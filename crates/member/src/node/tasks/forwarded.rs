@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::node::admission::{Admission, SLOW_WORK_MIN};
+use crate::node::admission::SLOW_WORK_MIN;
 use crate::node::messages::{RaftInput, Waiter};
 use crate::node::request_id::is_from;
 use crate::node::shared::Shared;

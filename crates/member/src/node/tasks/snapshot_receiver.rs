@@ -69,9 +69,9 @@ pub(crate) async fn receive(
         input.read_exact(&mut magic)?;
         let input = Read::chain(io::Cursor::new(magic), input);
         if magic == STREAM_MAGIC {
-            storage.take_snapshot(message, StreamReader::open(input)?.into())?
+            storage.take_snapshot(message, StreamReader::open(input)?)?
         } else {
-            storage.take_snapshot(message, (&save(&path, input)?).into())?
+            storage.take_snapshot(message, &save(&path, input)?)?
         }
         let saved = &metrics::global().snap_db_save;
         saved.observe_duration(began.elapsed());

@@ -14,7 +14,6 @@ use super::object::{REVOKED, WitnessObject, witness_test_name};
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
 use crate::node::messages::RaftInput;
-use crate::node::threads::raft::status::Role;
 use crate::node::witness_store::witness_timeout;
 use etcd_base::types::{BoxError, MemberId};
 use etcd_core::membership::{ChangeRejected, ConfigurationChange, Member};

@@ -1,5 +1,6 @@
 //! Executes raft's requests to the witness, and keeps this member's claim. Idle while the cluster has no witness.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
