@@ -32,6 +32,26 @@ pub(super) struct StartRejection {
     pub(super) fix: &'static str,
     /// [`EXIT_CONFIG`] if restarting cannot help, [`EXIT_FAILURE`] if the problem may be temporary.
     pub(super) exit_code: u8,
+    pub(super) is_from_discovery: bool,
+    /// Whether `fix` is to change the membership by hand.
+    pub(super) changes_members: bool,
+}
+
+impl StartRejection {
+    fn changing_members(self) -> Self {
+        Self {
+            changes_members: true,
+            ..self
+        }
+    }
+}
+
+fn already_bootstrapped(own: MemberId) -> StartRejection {
+    mistake(
+        format!("member {own} has already been bootstrapped"),
+        REPLACE,
+    )
+    .changing_members()
 }
 
 /// An error that requires another configuration.
@@ -40,6 +60,8 @@ fn mistake(text: impl Into<String>, fix: &'static str) -> StartRejection {
         text: text.into(),
         fix,
         exit_code: EXIT_CONFIG,
+        is_from_discovery: false,
+        changes_members: false,
     }
 }
 
@@ -176,10 +198,7 @@ async fn bootstrap_new_cluster(
     if let Ok(running) = ask_members(http, others, BOOTSTRAP_TIMEOUT, false).await {
         let itself = running.members.iter().find(|member| member.id == own.0);
         if itself.is_some_and(|member| !member.client_urls.is_empty()) {
-            return Err(mistake(
-                format!("member {own} has already been bootstrapped"),
-                REPLACE,
-            ));
+            return Err(already_bootstrapped(own));
         }
         restore_id = running.restore_id;
         if restore_id.is_some_and(RestoreId::is_of_snapshot) {
@@ -204,8 +223,10 @@ async fn discover(config: &Config, own: MemberId) -> Result<Bootstrap, StartReje
     let registered = InitialCluster::of(&config.member.name, &config.cluster.advertise_peer_urls);
     if let Some(url) = &config.cluster.discovery_url {
         let cluster = discovery::join_by_url(url, own, &registered).await;
-        let cluster = cluster.map_err(|error| {
-            failure(
+        let cluster = cluster.map_err(|error| StartRejection {
+            is_from_discovery: true,
+            changes_members: error.has_fix_by_member_change(),
+            ..failure(
                 format!("failed to join discovery cluster ({error})"),
                 error.fix(),
             )
@@ -223,11 +244,9 @@ async fn discover(config: &Config, own: MemberId) -> Result<Bootstrap, StartReje
             "failed to bootstrap; discovery token was already used"
         );
         tracing::warn!("do not reuse discovery token; generate a new one to bootstrap a cluster");
-        failure(
-            error.to_string(),
-            "each new cluster needs a unique token, and its size registered with the discovery service: etcdctl put \
-             /_etcd/registry/TOKEN/_config/size 3",
-        )
+        let fix = "each new cluster needs a unique token, and its size registered with the discovery service: etcdctl put \
+                   /_etcd/registry/TOKEN/_config/size 3";
+        StartRejection { is_from_discovery: true, ..failure(error.to_string(), fix) }
     })?;
     Ok(Bootstrap::new_cluster(own, with_ids(config, &cluster)?))
 }
@@ -252,6 +271,7 @@ async fn join(
             format!("error validating peerURLs {running}: {reason}"),
             COMPARE,
         )
+        .changing_members()
     };
     if running.members.len() != members.len() {
         return Err(invalid("member count is unequal"));
@@ -262,10 +282,7 @@ async fn join(
     let own = ids.iter().find(|(name, _)| *name == config.member.name);
     let own = own.map_or(MemberId(0), |(_, id)| *id);
     if running.has_participated(own) {
-        return Err(mistake(
-            format!("member {own} has already been bootstrapped"),
-            REPLACE,
-        ));
+        return Err(already_bootstrapped(own));
     }
     let limit = Duration::from_secs(5) + 2 * config.raft.election_timeout;
     if !running.accepts_this_version(own, http, limit).await {

@@ -111,7 +111,7 @@ impl Stop {
             Self::Excluded(Exclusion::Diverged { cause, .. }) => {
                 Self::Configuration(format!("{cause}{REPLACE}"))
             }
-            Self::Rejected(rejection) if rejection.fix.contains("etcdctl member") => {
+            Self::Rejected(rejection) if rejection.changes_members => {
                 Self::Rejected(StartRejection {
                     fix: REPLACE,
                     ..rejection
@@ -134,7 +134,7 @@ impl Stop {
             Self::Failure(error) => account(NOT_STARTED, error, EXIT_FAILURE),
             Self::Ended(error) => account("the server has failed", error, EXIT_FAILURE),
             Self::Rejected(rejection) => {
-                let heading = if rejection.text.contains("discovery cluster") {
+                let heading = if rejection.is_from_discovery {
                     "discovery failed"
                 } else {
                     NOT_STARTED
@@ -218,6 +218,8 @@ mod tests {
         let rejection = |exit_code| StartRejection {
             text: text("member 1 has already been bootstrapped"),
             fix: "replace it",
+            is_from_discovery: false,
+            changes_members: false,
             exit_code,
         };
         for (stop, exit_code, named) in [
@@ -277,6 +279,8 @@ mod tests {
         let rejection = StartRejection {
             text: "member 1 has already been bootstrapped".to_owned(),
             fix: "run etcdctl member replace",
+            is_from_discovery: false,
+            changes_members: true,
             exit_code: EXIT_CONFIG,
         };
         let diverged = Exclusion::Diverged {

@@ -190,7 +190,8 @@ fn failed(url: &Url, error: &io::Error) -> Option<Problem> {
     let reason = tls::handshake_error_text(error);
     // The kind of all errors of TLS itself, and of none of the network.
     if url.is_tls() && error.kind() == io::ErrorKind::InvalidData {
-        let (text, fix) = if reason.starts_with("remote error") {
+        let (text, fix) = if matches!(ConnectErrorKind::of(error), ConnectErrorKind::Tls(failure) if failure.is_remote())
+        {
             (
                 format!("the peer {url} rejects this member: {reason}"),
                 "correct this member's peer certificate or TLS settings; the peer's log has the reason",

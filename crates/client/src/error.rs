@@ -84,6 +84,7 @@ fn is_known(text: &str) -> bool {
 
 /// Error texts the client itself reacts to.
 pub mod text {
+    pub const AUTH_FAILED: &str = "etcdserver: authentication failed, invalid user ID or password";
     pub const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
     pub const AUTH_OLD_REVISION: &str = "etcdserver: revision of auth store is old";
     pub const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -133,7 +134,7 @@ const KNOWN: &[&str] = &[
     "etcdserver: role name already exists",
     "etcdserver: role name not found",
     "etcdserver: role name is empty",
-    "etcdserver: authentication failed, invalid user ID or password",
+    text::AUTH_FAILED,
     text::PERMISSION_DENIED,
     "etcdserver: role is not granted to the user",
     "etcdserver: permission is not granted to the role",

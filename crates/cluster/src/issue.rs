@@ -323,7 +323,7 @@ async fn check_password(
             match client.authenticate(request, deadline()).await {
                 // It cannot be verified then, and is not needed.
                 Err(error) if error.is(text::AUTH_NOT_ENABLED) => Ok(true),
-                Err(error) if error.to_string().contains("authentication failed") => Ok(false),
+                Err(error) if error.is(text::AUTH_FAILED) => Ok(false),
                 result => result.map(|_| true),
             }
         })

@@ -152,9 +152,7 @@ fn rejection_advice(rejection: &LocatedFileError) -> (Option<String>, String) {
             _ => "write a string in quotes".to_owned(),
         },
         (_, Some(option)) => expects(option.kind),
-        (FileError::Yaml(reason), None) if reason.contains("UTF-8") => {
-            "save the file as UTF-8".to_owned()
-        }
+        (FileError::Encoding(_), None) => "save the file as UTF-8".to_owned(),
         (FileError::Yaml(_), None) => {
             "write YAML: one KEY: VALUE per line, with ASCII spaces".to_owned()
         }

@@ -29,6 +29,9 @@ pub(super) enum FileError {
     /// It is not YAML.
     #[error("error converting YAML to JSON: yaml: {0}")]
     Yaml(String),
+    /// It is not text.
+    #[error("error converting YAML to JSON: yaml: {0}")]
+    Encoding(String),
     /// A value has the wrong type.
     #[error("error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {0}")]
     Kind(String),
@@ -89,7 +92,7 @@ pub(super) fn read(
 ) -> Result<(), LocatedFileError> {
     let text = &yaml::decode(bytes).map_err(|error| LocatedFileError {
         line: error.line,
-        error: FileError::Yaml(error.to_string()),
+        error: FileError::Encoding(error.to_string()),
         path: path.to_owned(),
         key: None,
     })?;

@@ -153,7 +153,7 @@ fn verdict(
                     NO_SPACE => {
                         "free space until `etcdctl alarm list` is empty, then repeat the command"
                     }
-                    quota if quota.contains("etcdserver: quota of prefix") => {
+                    quota if quota.contains(etcd_core::quota::EXCEEDED) => {
                         "raise the quota, then repeat the command; a compaction would remove the history that it reads"
                     }
                     _ => "repeat the command to finish it",

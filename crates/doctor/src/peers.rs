@@ -5,7 +5,7 @@ use super::facts::Facts;
 use super::finding::{Finding, Severity};
 use super::prometheus::Metrics;
 use etcd_client::Probe;
-use etcd_platform::tls::{self, VerificationError};
+use etcd_platform::tls::{self, SignatureError, VerificationError};
 
 /// Whether a member runs this server; `None` if it has no metrics to tell by.
 fn is_ours(facts: &Facts, id: u64) -> Option<bool> {
@@ -34,10 +34,9 @@ pub fn peers_to_probe(facts: &Facts) -> Vec<(u64, String)> {
 fn rejection(error: &VerificationError) -> Option<String> {
     match error {
         // The peer CA is usually not the client's, even if it has the same name.
-        VerificationError::UnknownAuthority(None) => None,
-        VerificationError::UnknownAuthority(Some((reason, _))) if !reason.contains("algorithm") => {
-            None
-        }
+        VerificationError::UnknownAuthority(
+            None | Some((SignatureError::NotAuthority | SignatureError::WrongKey, _)),
+        ) => None,
         error => Some(error.to_string()),
     }
 }

@@ -20,10 +20,7 @@ const ABOUT_SPACE: [&str; 2] = ["quota-high", "alarm-nospace"];
 /// Findings about members and their reports, or why there is none. `largest` is the prefix that uses the most space, if
 /// that may be named.
 pub fn judge(
-    reports: &[(
-        Member,
-        Result<MemberReport, impl Clone + Into<ConnectError>>,
-    )],
+    reports: &[(Member, Result<MemberReport, ConnectError>)],
     alarms: Vec<pb::AlarmMember>,
     largest: Option<&UsageEntry>,
 ) -> Vec<Finding> {
@@ -61,10 +58,7 @@ pub fn fsync_seconds(report: &MemberReport) -> Option<f64> {
 }
 
 pub fn endpoint_facts(
-    (member, report): &(
-        Member,
-        Result<MemberReport, impl Clone + Into<ConnectError>>,
-    ),
+    (member, report): &(Member, Result<MemberReport, ConnectError>),
 ) -> EndpointFacts {
     let url = member.client_urls.first().or(member.peer_urls.first());
     let url = url.cloned().unwrap_or_default();
@@ -87,7 +81,7 @@ pub fn endpoint_facts(
             facts.metrics = Some(metrics);
             facts.backups.clone_from(&report.backups);
         }
-        Err(reason) => facts.probe.unreachable = Some(reason.clone().into()),
+        Err(reason) => facts.probe.unreachable = Some(reason.clone()),
     }
     facts
 }
@@ -150,7 +144,7 @@ mod tests {
     fn lost_quorum_is_the_first_finding() {
         let mut leaderless = report(1, 1);
         leaderless.status.as_mut().unwrap().leader = 0;
-        let down = |id| (member(id), Err("connection refused".to_owned()));
+        let down = |id| (member(id), Err(ConnectError::no_response()));
         let reports = [(member(1), Ok(leaderless)), down(2), down(3)];
         assert_eq!(
             codes(&judge(&reports, Vec::new(), None)),
@@ -160,11 +154,11 @@ mod tests {
 
     #[test]
     fn member_reports_yield_the_findings_of_doctor() {
-        let mut reports: Vec<(_, Result<_, String>)> =
+        let mut reports: Vec<(_, Result<_, ConnectError>)> =
             (1..=3).map(|id| (member(id), Ok(report(id, 1)))).collect();
         assert_eq!(judge(&reports, Vec::new(), None), []);
 
-        reports[1].1 = Err("connection refused".to_owned());
+        reports[1].1 = Err(ConnectError::no_response());
         let found = judge(&reports, Vec::new(), None);
         assert_eq!(codes(&found), ["member-down", "quorum-at-risk"]);
 

@@ -81,11 +81,11 @@ fn status(facts: &mut Facts, index: usize) -> &mut pb::StatusResponse {
     facts.endpoints[index].status.as_mut().unwrap()
 }
 
-fn down(facts: &mut Facts, index: usize, why: &str) {
+fn down(facts: &mut Facts, index: usize, why: ConnectErrorKind) {
     let endpoint = &mut facts.endpoints[index];
     endpoint.status = None;
     endpoint.probe = Probe {
-        unreachable: Some(why.to_owned().into()),
+        unreachable: Some(ConnectError::new(why, "dial tcp")),
         ..Probe::default()
     };
 }
@@ -122,7 +122,7 @@ fn seeded(codes: &[&str], fault: impl FnOnce(&mut Facts)) {
 fn a_cluster_seen_through_one_endpoint() {
     let through_one = |facts: &mut Facts| {
         for index in [1, 2] {
-            down(facts, index, "connection refused");
+            down(facts, index, ConnectErrorKind::Refused);
             facts.endpoints[index].given = false;
             facts.endpoints[index].advertised_by = Some(index as u64 + 1);
         }
@@ -154,21 +154,15 @@ fn a_cluster_seen_through_one_endpoint() {
 #[test]
 fn faults_of_connections() {
     for (why, code) in [
-        (
-            "dial tcp 10.0.0.3:2379: connect: connection refused",
-            "endpoint-refused",
-        ),
-        ("no answer to the connection attempt", "endpoint-timeout"),
-        ("dial tcp: lookup m3: no such host", "endpoint-unknown-host"),
-        (
-            "dial tcp: connect: no route to host",
-            "endpoint-unreachable",
-        ),
+        (ConnectErrorKind::Refused, "endpoint-refused"),
+        (ConnectErrorKind::NoResponse, "endpoint-timeout"),
+        (ConnectErrorKind::UnknownHost, "endpoint-unknown-host"),
+        (ConnectErrorKind::Other, "endpoint-unreachable"),
     ] {
         seeded(&[code, "quorum-at-risk"], |facts| down(facts, 2, why));
     }
     seeded(&["member-down", "quorum-at-risk"], |facts| {
-        down(facts, 2, "connection refused");
+        down(facts, 2, ConnectErrorKind::Refused);
         facts.endpoints[2].given = false;
     });
     seeded(&["wrong-scheme", "quorum-at-risk"], |facts| {
@@ -262,7 +256,7 @@ fn faults_of_certificates() {
 #[test]
 fn faults_of_members() {
     seeded(&["quorum-lost", "no-leader", "no-leader"], |facts| {
-        down(facts, 2, "connection refused");
+        down(facts, 2, ConnectErrorKind::Refused);
         facts.endpoints.pop();
         facts.members.extend([member_of(4), member_of(5)]);
         for index in 0..2 {
@@ -347,7 +341,7 @@ fn faults_of_members() {
             advertised_by: Some(1),
             ..other
         });
-        down(facts, 3, "no answer to the connection attempt");
+        down(facts, 3, ConnectErrorKind::NoResponse);
     });
     seeded(&["same-member"], |facts| {
         let again = facts.endpoints[0].clone();

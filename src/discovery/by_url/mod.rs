@@ -45,6 +45,10 @@ pub enum UrlError {
 }
 
 impl UrlError {
+    pub fn has_fix_by_member_change(&self) -> bool {
+        matches!(self, Self::Full | Self::DuplicateId)
+    }
+
     pub fn fix(&self) -> &'static str {
         match self {
             Self::SizeNotFound | Self::BadSize | Self::BadEndpoint(_) => {

@@ -12,6 +12,8 @@ use object_store::Error;
 use super::interface::{StorageError, escaped};
 use super::variables::Variables;
 use etcd_base::secrets::{CONCEALED, without_secrets};
+use etcd_platform::net::ConnectErrorKind;
+use etcd_platform::tls::TlsFailure;
 
 /// Length of a message from a store or its client; the rest is cut off.
 const MESSAGE_CHARS_MAX: usize = 500;
@@ -176,17 +178,18 @@ pub(super) fn is_missing(error: &Error) -> bool {
     is_in_azure_batch || response(error).is_some_and(ErrorResponse::is_missing_file)
 }
 
+fn tls_failure(error: &io::Error) -> Option<TlsFailure> {
+    match ConnectErrorKind::of(error) {
+        ConnectErrorKind::Tls(failure) => Some(failure),
+        _ => None,
+    }
+}
+
 /// Whether the same request may succeed later.
 pub(super) fn is_transient(error: &Error) -> bool {
     match cause(error) {
         Some(RequestFailure::Send(error)) => match error.kind() {
-            // TLS. A corrupt record (alert 20) or an alert of an overloaded server is no mistake in the settings.
-            io::ErrorKind::InvalidData => {
-                let text = error.to_string();
-                ["cannot decrypt", "alert(20)", "tls: internal error"]
-                    .iter()
-                    .any(|cause| text.contains(cause))
-            }
+            io::ErrorKind::InvalidData => tls_failure(error).is_some_and(TlsFailure::is_transient),
             kind => kind != io::ErrorKind::Unsupported,
         },
         Some(RequestFailure::Receive(_)) => true,
@@ -260,11 +263,13 @@ impl Explainer {
     /// Why no client could be built.
     pub(super) fn unusable(&self, error: &Error) -> StorageError {
         let (reason, credentials) = (self.reason(error), self.remedies.credentials);
-        self.unavailable(&if reason.contains(credentials) {
-            reason
-        } else {
-            format!("{reason}; the credentials are in {credentials}")
-        })
+        self.unavailable(
+            &if matches!(cause(error), Some(RequestFailure::NoCredentials)) {
+                reason
+            } else {
+                format!("{reason}; the credentials are in {credentials}")
+            },
+        )
     }
 
     pub(super) fn reason(&self, error: &Error) -> String {
@@ -295,14 +300,16 @@ impl Explainer {
                     "this machine's clock is wrong: it is {minutes} minutes {direction} the store's ({said})"
                 )
             }
-            Some(failure) => {
-                let text = self.quoted(&failure.to_string());
-                if text.contains("unknown authority") {
-                    format!("{text}: {}", self.trust_advice())
-                } else {
-                    text
-                }
+            Some(failure @ RequestFailure::Send(error))
+                if tls_failure(error) == Some(TlsFailure::UnknownAuthority) =>
+            {
+                format!(
+                    "{}: {}",
+                    self.quoted(&failure.to_string()),
+                    self.trust_advice()
+                )
             }
+            Some(failure) => self.quoted(&failure.to_string()),
             None => self.quoted(&error.to_string()),
         }
     }

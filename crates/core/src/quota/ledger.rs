@@ -33,13 +33,12 @@ pub struct Exceeded {
     pub maximum: u64,
 }
 
+/// How the error begins. Clients recognise it by that, so it must not change.
+pub const EXCEEDED: &str = "etcdserver: quota of prefix";
+
 impl fmt::Display for Exceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "etcdserver: quota of prefix {} exceeded: ",
-            quote(&self.prefix)
-        )?;
+        write!(f, "{EXCEEDED} {} exceeded: ", quote(&self.prefix))?;
         let bytes = HumanBytes(self.maximum);
         match self.limit {
             Limit::Keys => write!(f, "the limit is {} keys; delete keys", self.maximum)?,

@@ -69,7 +69,7 @@ pub(super) fn is_too_large(error: &Error) -> bool {
 }
 
 pub(super) fn exceeds_prefix_quota(error: &Error) -> bool {
-    matches!(error, Error::Rpc { code: Code::ResourceExhausted, text } if text.starts_with("etcdserver: quota of prefix"))
+    matches!(error, Error::Rpc { code: Code::ResourceExhausted, text } if text.starts_with(etcd_core::quota::EXCEEDED))
 }
 
 /// Whether the same request may succeed later. A write may have been applied nevertheless.

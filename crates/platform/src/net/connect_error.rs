@@ -63,16 +63,3 @@ impl From<io::Error> for ConnectError {
         Self::new(ConnectErrorKind::of(&error), error.to_string())
     }
 }
-
-/// Classifies a failure to dial of which only the text is known.
-impl From<String> for ConnectError {
-    fn from(text: String) -> Self {
-        let kind = match &text {
-            text if text.contains("connection refused") => ConnectErrorKind::Refused,
-            text if text.contains("no answer") => ConnectErrorKind::NoResponse,
-            text if text.contains("lookup") => ConnectErrorKind::UnknownHost,
-            _ => ConnectErrorKind::Other,
-        };
-        Self { kind, text }
-    }
-}

@@ -9,6 +9,7 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use x509_parser::prelude::{FromDer, X509Name};
 
 use super::certificate_der::{Der, INTEGER, SEQUENCE, SET, text};
+use super::error::SignatureError;
 use super::extensions::Extensions;
 use super::signature::{Algorithm, PublicKey};
 use super::{Malformed, VerificationError};
@@ -219,16 +220,14 @@ impl<'a> Certificate<'a> {
         &self,
         authority: &Certificate<'_>,
         algorithms: &WebPkiSupportedAlgorithms,
-    ) -> Result<(), String> {
+    ) -> Result<(), SignatureError> {
         let is_authority = authority.extensions.is_authority;
         if !is_authority.unwrap_or(!authority.is_version_3) || authority.extensions.must_not_sign {
-            return Err("parent certificate cannot sign this kind of certificate".to_owned());
+            return Err(SignatureError::NotAuthority);
         }
         let Some(id) = self.signature_algorithm.for_signatures() else {
             let name = self.signature_algorithm.name();
-            return Err(format!(
-                "cannot verify signature: insecure or unknown algorithm {name}"
-            ));
+            return Err(SignatureError::Algorithm(name.to_string()));
         };
         let is_signed = algorithms.all.iter().any(|one| {
             one.signature_alg_id() == id
@@ -237,7 +236,7 @@ impl<'a> Certificate<'a> {
         if is_signed {
             Ok(())
         } else {
-            Err("the signature was not made with its key".to_owned())
+            Err(SignatureError::WrongKey)
         }
     }
 

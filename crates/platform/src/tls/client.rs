@@ -42,7 +42,6 @@ pub struct ClientOptions {
 }
 
 /// What an error says if no trusted authority has signed a certificate.
-const UNKNOWN: &str = "certificate signed by unknown authority";
 
 /// A configuration for outgoing connections. Its files are read again when they change.
 #[derive(Debug)]
@@ -130,11 +129,12 @@ impl Client {
         connected.map_err(|error| {
             let mut text = handshake_error_text(&error);
             // The authority may be the one that could not be read.
-            let loaded = self.current.load();
-            if let (true, Some(broken)) = (text.contains(UNKNOWN), loaded.broken.first()) {
+            let (loaded, failure) = (self.current.load(), TlsFailure::of_handshake(&error));
+            if let (Some(TlsFailure::UnknownAuthority), Some(broken)) =
+                (failure, loaded.broken.first())
+            {
                 text = format!("{text}; skipped {}", broken.defect.at(&broken.path));
             }
-            let failure = TlsFailure::of_handshake(&error);
             io::Error::new(error.kind(), HandshakeError { failure, text })
         })
     }

@@ -78,7 +78,7 @@ pub enum VerificationError {
     UnhandledCriticalExtension,
     /// Not signed by a trusted CA. If a CA has the right name, contains the reason why it was rejected, and its name.
     #[error("certificate signed by unknown authority{}", hint(.0))]
-    UnknownAuthority(Option<(String, String)>),
+    UnknownAuthority(Option<(SignatureError, String)>),
     /// A server certificate for another host.
     #[error("{0}")]
     NotForHost(String),
@@ -87,13 +87,24 @@ pub enum VerificationError {
     Unfit(String),
 }
 
+/// Why a CA with the right name is not the issuer of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SignatureError {
+    #[error("parent certificate cannot sign this kind of certificate")]
+    NotAuthority,
+    #[error("cannot verify signature: insecure or unknown algorithm {0}")]
+    Algorithm(String),
+    #[error("the signature was not made with its key")]
+    WrongKey,
+}
+
 const EXPIRED: &str = "certificate has expired or is not yet valid";
 
 fn time(unix: i64) -> String {
     jiff::Timestamp::from_second(unix).map_or_else(|_| unix.to_string(), |time| time.to_string())
 }
 
-fn hint(authority: &Option<(String, String)>) -> String {
+fn hint(authority: &Option<(SignatureError, String)>) -> String {
     let hint = authority.as_ref().map(|(reason, name)| {
         format!(
             " (possibly because of \"x509: {reason}\" while trying to verify candidate authority \
@@ -145,10 +156,30 @@ impl TlsError {
 pub enum TlsFailure {
     /// The server requires a client certificate, or another one.
     CertificateRejected,
+    /// The server has sent another alert.
+    Alert {
+        is_transient: bool,
+    },
+    /// No trusted CA has signed the server's certificate.
+    UnknownAuthority,
+    CorruptRecord,
     Other,
 }
 
 impl TlsFailure {
+    /// Whether the server has ended the connection, and not this side.
+    pub fn is_remote(self) -> bool {
+        matches!(self, Self::CertificateRejected | Self::Alert { .. })
+    }
+
+    /// Whether the cause is corruption in transit or an overloaded server, and no mistake in the settings.
+    pub fn is_transient(self) -> bool {
+        matches!(
+            self,
+            Self::CorruptRecord | Self::Alert { is_transient: true }
+        )
+    }
+
     /// For a failed handshake, or an alert after it: with TLS 1.3, that is when a server rejects a certificate.
     pub fn of(error: &io::Error) -> Option<Self> {
         if let Some(handshake) = error.get_ref()?.downcast_ref::<HandshakeError>() {
@@ -165,7 +196,13 @@ impl TlsFailure {
                 | AlertDescription::AccessDenied
                 | AlertDescription::CertificateRequired,
             ) => Some(Self::CertificateRejected),
-            rustls::Error::AlertReceived(_) => Some(Self::Other),
+            rustls::Error::AlertReceived(alert) => Some(Self::Alert {
+                is_transient: matches!(
+                    alert,
+                    AlertDescription::BadRecordMac | AlertDescription::InternalError
+                ),
+            }),
+            rustls::Error::DecryptError => Some(Self::CorruptRecord),
             _ => None,
         }
     }
@@ -178,6 +215,17 @@ impl TlsFailure {
                 | CertificateError::NotValidForName
                 | CertificateError::Revoked,
             ) => None,
+            rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+                Some(Self::UnknownAuthority)
+            }
+            rustls::Error::InvalidCertificate(CertificateError::Other(other))
+                if matches!(
+                    other.0.downcast_ref(),
+                    Some(VerificationError::UnknownAuthority(_))
+                ) =>
+            {
+                Some(Self::UnknownAuthority)
+            }
             _ => Self::of(error).or(Some(Self::Other)),
         }
     }

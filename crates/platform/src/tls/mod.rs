@@ -49,8 +49,8 @@ pub use cipher::{Protocol, Version, check_cipher_suite};
 pub use client::{Client, ClientOptions};
 pub use defect::Malformed;
 pub use error::{
-    TlsError, TlsFailure, VerificationError, handshake_error_text, is_end_of_stream,
-    not_a_handshake, rejected_names,
+    SignatureError, TlsError, TlsFailure, VerificationError, handshake_error_text,
+    is_end_of_stream, not_a_handshake, rejected_names,
 };
 pub use files::read_pair;
 #[cfg(feature = "fuzz")]
