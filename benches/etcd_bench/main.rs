@@ -1,7 +1,7 @@
 //! `etcd-bench`: puts load on one endpoint, or compares two servers on the same disk.
 //!
 //! With an endpoint it runs one workload and prints throughput and latency. `compare` runs our server and an etcd
-//! binary, each pinned to one core with the client on the other, alternates between them forevery row, and prints
+//! binary, each pinned to one core with the client on the other, alternates between them for every row, and prints
 //! ratios. On shared machines absolute numbers vary by a factor of two from hour to hour; only the ratios of one
 //! interleaved run are meaningful.
 

@@ -448,7 +448,7 @@ fn no_certificate(usage: &str, url: &Url, metrics: &[Url]) -> String {
     }
 }
 
-/// File descriptors reserved foreverything except connections.
+/// File descriptors reserved for everything except connections.
 const FILES_MAX: u64 = 50;
 /// Metrics listeners and peer listeners each get one in this many descriptors.
 const SHARE: u64 = 16;

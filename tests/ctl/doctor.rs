@@ -349,7 +349,7 @@ impl Trial<'_> {
         };
         self.look(&at(&["--user=root:secret"]), None, &[ALONE])
             .await?;
-        // A user without permission foreverything is not a fault.
+        // A user without permission for everything is not a fault.
         self.look(&at(&["--user=guest:secret"]), None, &[ALONE])
             .await?;
         let rejected = expect(

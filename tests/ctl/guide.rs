@@ -8,7 +8,7 @@ use crate::member::Member;
 use crate::{Options, ensure, words};
 
 const GUIDE: &str = include_str!("../../docs/auth.md");
-/// The input forevery prompt.
+/// The input for every prompt.
 const PASSWORD: &str = "secret";
 /// More than the number of prompts.
 const RESPONSES: usize = 100;

@@ -195,7 +195,7 @@ mod tests {
         TimelineId::parse("a-0").unwrap()
     }
 
-    /// A snapshot forevery half hour, each followed by ten entries.
+    /// A snapshot for every half hour, each followed by ten entries.
     fn archive(hours: impl Iterator<Item = u64>) -> Vec<(String, u64)> {
         let begin: Timestamp = "2026-12-01T00:00:00Z".parse().unwrap();
         let mut files = Vec::new();

@@ -17,7 +17,7 @@ use etcd_client::Error;
 
 /// Number of keys in the first page. Pages grow from there, since the size of the values is not known yet.
 const FIRST_PAGE_KEYS: i64 = if cfg!(test) { 2 } else { 16 };
-/// Upstream etcd counts the rest of the range forevery page, so small pages would take quadratic time.
+/// Upstream etcd counts the rest of the range for every page, so small pages would take quadratic time.
 const PAGE_KEYS_MAX: i64 = 8192;
 /// Size of a page above which the next one is smaller.
 const PAGE_BYTES: usize = 8 << 20;
