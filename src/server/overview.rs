@@ -10,7 +10,7 @@ use etcd_api::rpc::Diagnose;
 use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
 use etcd_base::pb::inspectpb::{Backup, MemberReport, MemberState, OverviewResponse, UsageEntry};
 use etcd_base::types::MemberId;
-use etcd_core::membership::Member;
+use etcd_core::membership::{Member, Votes};
 use etcd_doctor as doctor;
 use etcd_member::node::{BackupTable, NodeHandle};
 use etcd_platform::net::ConnectError;
@@ -240,12 +240,8 @@ fn alarm_of(alarms: &[AlarmMember], member: u64) -> &'static str {
 fn may_fail(reports: &Reports, leader: u64) -> u32 {
     let voters = reports.iter().filter(|(member, _)| !member.is_learner);
     let up = voters.clone().filter(|(_, report)| report.is_ok()).count();
-    let majority = voters.count() / 2 + 1;
-    match leader {
-        0 => 0,
-        _ if up == 2 && doctor::has_standby_witness(reports) => 1,
-        _ => up.saturating_sub(majority) as u32,
-    }
+    let votes = Votes::new(up, voters.count()).with_witness(doctor::has_standby_witness(reports));
+    votes.spare().filter(|_| leader != 0).unwrap_or(0) as u32
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use super::network::reach;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, TlsOptions, text};
+use etcd_core::membership::Votes;
 use etcd_pki::{ClusterMember, PkiState, PkiStore, names};
 
 /// Timeout for connecting to one member.
@@ -182,7 +183,7 @@ impl<'a> Api<'a> {
         let remaining = other_voters(id, known).count();
         self.call("for the cluster to allow the removal", async |_| {
             let down = unreachable(other_voters(id, known)).await;
-            if down.is_empty() || remaining - down.len() > remaining / 2 {
+            if down.is_empty() || Votes::new(remaining - down.len(), remaining).have_quorum() {
                 return Ok(());
             }
             let down = down.join(", ");

@@ -16,6 +16,7 @@ use super::settings::initial_cluster;
 use super::staging::{clear, discard, is_staged, staging};
 use super::{data, restore_journal, revisions};
 use etcd_config::Config;
+use etcd_core::membership::Votes;
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::ClusterMember;
 use etcd_utl::Recovery;
@@ -306,7 +307,7 @@ async fn prove_loss(
             .map(|it| label(it))
             .collect::<Vec<_>>()
             .join(", ");
-        if votes(&running) > voters / 2 {
+        if Votes::new(votes(&running), voters).have_quorum() {
             return Err(format!(
                 "quorum is not lost: {} of {voters} voting members are available, counting this one. Replace a dead member with etcd \
                  cluster join TOKEN --replace NAME; for other problems, see etcdctl doctor",

@@ -23,6 +23,7 @@ use super::{data, revisions};
 use etcd_archive::{Target, local};
 use etcd_base::types::ClusterId;
 use etcd_config::Config;
+use etcd_core::membership::Votes;
 use etcd_pki::{ClusterMember, now, random_hex, time_text};
 use etcd_utl::restore::{RestorePoint, cluster_id};
 
@@ -489,7 +490,9 @@ async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outco
     while members.len() > 1 && reach(&own.peer_urls).await.is_err() {
         host.check_start(MEMBER, &mut wait).await?;
     }
-    if members.len() == 1 || !progress.is_first && running(&members).await.len() > members.len() / 2
+    if members.len() == 1
+        || !progress.is_first
+            && Votes::new(running(&members).await.len(), members.len()).have_quorum()
     {
         host.wait_for(MEMBER).await?;
         warn_of_restored_rules(host, config).await?;

@@ -4,6 +4,7 @@ use super::facts::Facts;
 use super::prometheus::Metrics;
 use super::witness;
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_core::membership::{Votes, majority};
 
 /// Limit for the number of entries a member is behind.
 pub(super) const LAG_ENTRIES_MAX: u64 = 1000;
@@ -46,7 +47,7 @@ pub fn judge_stop<'a>(
             .filter(|other| !is_cut(id, **other) && !is_cut(**other, id))
             .count()
     };
-    let majority = voters.len() / 2 + 1;
+    let majority = majority(voters.len());
     // The next leader must reach a majority.
     if others.len() == voters.len() || ids.iter().any(|id| links(*id) >= majority) {
         StopVerdict::Safe
@@ -130,8 +131,9 @@ impl Facts {
             .filter(|id| self.is_healthy(*id))
             .collect();
         let has_quorum = self.endpoints.iter().any(|it| it.read_seconds.is_some());
-        let spare = (healthy.len() + usize::from(self.has_witness() && healthy.len() == 2))
-            .checked_sub(voters().count() / 2 + 1)
+        let spare = Votes::new(healthy.len(), voters().count())
+            .with_witness(self.has_witness() && healthy.len() == 2)
+            .spare()
             .or(has_quorum.then_some(0))?;
         // Each set of members that may fail is a bit mask.
         let breaking = (1..1u32 << healthy.len().min(VOTERS_EXAMINED_MAX)).filter(|mask| {

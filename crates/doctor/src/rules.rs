@@ -10,6 +10,7 @@ use etcd_base::go::HumanBytes;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::counted;
 use etcd_client::Endpoint;
+use etcd_core::membership::{Votes, majority};
 use etcd_platform::net::{ConnectError, ConnectErrorKind};
 use etcd_platform::tls::{TlsFailure, VerificationError};
 
@@ -585,13 +586,13 @@ fn quorum(facts: &Facts, collector: &mut FindingCollector) {
     let voters = facts.members.iter().filter(|member| !member.is_learner);
     let all = voters.clone().count();
     let up = voters.filter(|member| facts.is_up(member.id)).count();
-    let majority = all / 2 + 1;
+    let (spare, majority) = (Votes::new(up, all).spare(), majority(all));
     // The witness has findings of its own.
     if all == 0 || facts.has_witness() && facts.has_leader() {
         return;
     }
     collector.subject = "the cluster".to_owned();
-    if up < majority {
+    if spare.is_none() {
         // A member that continues without the others forms a second cluster if they still run.
         collector.critical(
             "quorum-lost",
@@ -599,7 +600,7 @@ fn quorum(facts: &Facts, collector: &mut FindingCollector) {
             "start the others, and check that the members reach each other's peer URLs. Only if their machines are \
              permanently lost: see \"Recovering from quorum loss\" in /usr/share/doc/etcd-server/clusters.md",
         );
-    } else if up == majority && all > 1 && up < all {
+    } else if spare == Some(0) && up < all {
         collector.warning(
             "quorum-at-risk",
             format!(

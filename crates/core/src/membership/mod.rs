@@ -7,6 +7,7 @@ mod change;
 mod identity;
 mod quorum;
 mod tree;
+mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +22,7 @@ use etcd_witness::is_witness;
 pub use change::{ConfigurationChange, MembershipError};
 pub use identity::{cluster_id, member_id};
 pub use quorum::{ChangeRejected, check_learner};
+pub use votes::{Votes, majority};
 
 /// A member as stored in the members bucket and in configuration changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::{ConfigurationChange, Member, Membership};
+use super::{ConfigurationChange, Member, Membership, majority};
 use etcd_base::types::MemberId;
 use etcd_witness::is_witness;
 
@@ -37,11 +37,6 @@ pub enum ChangeRejected {
         "etcdserver: the cluster needs its witness for a quorum: wait until both members are up and have caught up"
     )]
     WitnessNeeded,
-}
-
-/// The size of a quorum.
-fn quorum(members: usize) -> usize {
-    members / 2 + 1
 }
 
 impl Membership {
@@ -79,7 +74,7 @@ impl Membership {
                     self.check_started(None, 0, 1)?;
                 }
                 // The new member counts as unreachable.
-                if voters > 1 && settled.count() < quorum(voters + 1) {
+                if voters > 1 && settled.count() < majority(voters + 1) {
                     return Err(ChangeRejected::Unhealthy);
                 }
             }
@@ -91,7 +86,7 @@ impl Membership {
                 self.check_started(Some(*id), 0, 0)?;
                 // Removing an unreachable member does not endanger the quorum.
                 let is_active = *id == own || connected_for(*id).is_some();
-                if is_active && settled.count() < 1 + quorum(voters.saturating_sub(1)) {
+                if is_active && settled.count() < 1 + majority(voters.saturating_sub(1)) {
                     return Err(ChangeRejected::Unhealthy);
                 }
             }
@@ -115,7 +110,7 @@ impl Membership {
         let members = joining + staying().count();
         // A single member may always add a second one: every cluster starts like this.
         let grows_from_one = joining == 1 && (started, members) == (1, 2);
-        if started >= quorum(members) || grows_from_one {
+        if started >= majority(members) || grows_from_one {
             Ok(())
         } else {
             Err(ChangeRejected::NotEnoughStarted)

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::proof::ProofKey;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
-use etcd_core::membership::{Member, Membership};
+use etcd_core::membership::{Member, Membership, Votes};
 use etcd_peer::{RESTORE_ID, restore_id_header};
 use etcd_platform::net::{HttpClient, ResponseBody, Url};
 
@@ -158,11 +158,14 @@ impl RepairClient {
             .map(|it| self.health_of(it));
         let mut healths: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         healths.retain(|health| accepted(*health));
-        let has_quorum = healths.len() > membership.voters().count() / 2
-            || healths
-                .iter()
-                .any(|it| it.can_use_witness && (it.is_leader || self.has_eligible_partner));
-        (has_quorum, healths.iter().any(|health| health.can_repair))
+        let wins_witness =
+            |it: &DiskHealth| it.can_use_witness && (it.is_leader || self.has_eligible_partner);
+        let votes = Votes::new(healths.len(), membership.voters().count())
+            .with_witness(healths.iter().any(wins_witness));
+        (
+            votes.have_quorum(),
+            healths.iter().any(|health| health.can_repair),
+        )
     }
 }
 

@@ -13,7 +13,7 @@ use crate::node::tasks::snapshot_sender;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::types::{BoxError, MemberId, Revision};
-use etcd_core::membership::{ConfigurationChange, Member};
+use etcd_core::membership::{ConfigurationChange, Member, Votes};
 use etcd_peer::{RESTORE_ID, has_same_data, restore_id_header};
 use etcd_platform::net::response::{HttpResponse, JSON, error, not_found, ok};
 
@@ -145,7 +145,8 @@ impl NodeHandle {
 }
 
 fn has_majority(voters: &[MemberId], is_counted: impl Fn(MemberId) -> bool) -> bool {
-    voters.iter().filter(|id| is_counted(**id)).count() > voters.len() / 2
+    let counted = voters.iter().filter(|id| is_counted(**id));
+    Votes::new(counted.count(), voters.len()).have_quorum()
 }
 
 fn revision(path: &str) -> Option<Revision> {
