@@ -124,6 +124,11 @@ impl NodeHandle {
         self.proposals.read_index()
     }
 
+    /// Like [`NodeHandle::read_index`], but always goes through the raft thread, which proves that it is alive.
+    pub async fn read_index_from_raft(&self) -> Result<(), NodeError> {
+        self.proposals.read_index_from_raft().await
+    }
+
     /// Raises a NOSPACE alarm for this member.
     pub async fn raise_no_space(&self) {
         self.proposals.raise_no_space().await;
