@@ -133,7 +133,32 @@ pub struct Part {
     pub first_revision: i64,
 }
 
+/// A stream that gets at most this fraction of a batch does not wait for the previous pairs of the rest.
+const OWN_READS_PART: usize = 16;
+
 impl Events {
+    /// Records what this stream waits for, of the previous pairs that `fields` lack.
+    pub(super) fn await_previous(&mut self, unread: &[UnreadPrevious]) {
+        let find = |field: &u32| unread.binary_search_by_key(field, |it| it.field).ok();
+        if unread.is_empty() || !self.shares.iter().any(|field| find(field).is_some()) {
+            return;
+        }
+        if self.shares.len() * OWN_READS_PART > unread.len() {
+            self.unread = unread.to_vec();
+            return;
+        }
+        let mut fields = Vec::with_capacity(self.shares.len());
+        for (field, share) in (0..).zip(&mut self.shares) {
+            fields.push(self.fields[*share as usize].clone());
+            self.unread.extend(find(share).map(|at| UnreadPrevious {
+                field,
+                ..unread[at]
+            }));
+            *share = field;
+        }
+        self.fields = fields.into();
+    }
+
     /// Every part with its encoded events.
     pub fn parts(&self) -> impl Iterator<Item = (Part, impl ExactSizeIterator<Item = &Bytes>)> {
         let mut at = 0;
@@ -273,5 +298,37 @@ mod tests {
         };
         assert_eq!(gone.fields().kv.unwrap().fields(), key_and_revision);
         assert_eq!(gone.fields().prev_kv.unwrap().encoded(), record);
+    }
+
+    #[test]
+    fn a_stream_with_few_events_of_a_batch_waits_only_for_its_own() {
+        let unread = |field, main| UnreadPrevious {
+            field,
+            revision: Revision::new(main, 0),
+            record_bytes: 1,
+        };
+        let all = Vec::from_iter((1..100).map(|field| unread(field, field.into())));
+        let awaited = |shares: Vec<u32>| {
+            let fields = (0..100).map(|number| Bytes::from(vec![number])).collect();
+            let mut events = Events {
+                revision: 1,
+                fields,
+                shares,
+                parts: Vec::new(),
+                unread: Vec::new(),
+            };
+            events.await_previous(&all);
+            let sent = events
+                .shares
+                .iter()
+                .map(|at| events.fields[*at as usize][0]);
+            (sent.collect::<Vec<_>>(), events.unread)
+        };
+        assert_eq!(awaited(vec![0]), (vec![0], vec![]));
+        assert_eq!(
+            awaited(vec![70, 0, 5]),
+            (vec![70, 0, 5], vec![unread(0, 70), unread(2, 5)])
+        );
+        assert_eq!(awaited((0..50).collect()).1, all);
     }
 }

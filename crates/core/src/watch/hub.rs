@@ -499,19 +499,15 @@ impl Hub {
         let mut streams = std::mem::take(&mut self.scratch.streams);
         for id in streams.drain(..) {
             let stream = &mut self.streams[id as usize];
-            let mut unread = Vec::new();
-            let is_unread = |field: &u32| self.scratch.unread_bytes(*field) > 0;
-            if !self.scratch.unread.is_empty() && stream.shares.iter().any(is_unread) {
-                unread.clone_from(&self.scratch.unread);
-            }
-            let delivery = Delivery::Events(Events {
+            let mut events = Events {
                 revision,
                 fields: fields.clone(),
                 shares: std::mem::take(&mut stream.shares),
                 parts: std::mem::take(&mut stream.parts),
-                unread,
-            });
-            if stream.blocked || !outbox.try_send(StreamId(id), delivery) {
+                unread: Vec::new(),
+            };
+            events.await_previous(&self.scratch.unread);
+            if stream.blocked || !outbox.try_send(StreamId(id), Delivery::Events(events)) {
                 stream.blocked = true;
                 rejected.append(&mut stream.recipients);
             }

@@ -32,6 +32,8 @@ pub struct WatchLimits {
 const DELIVERIES_MIN: usize = 128;
 /// It takes more of them up to this size.
 const BYTES_QUEUED_MAX: usize = 4 << 20;
+/// While this many previous pairs are being read for a stream, it takes no delivery that needs more: they would delay its first one.
+const UNREAD_MAX: usize = 1024;
 
 /// What a stream may buffer without the memory budget, so that one that keeps up takes no further lock.
 const BYTES_UNCOUNTED_MAX: usize = 64 << 10;
@@ -366,7 +368,7 @@ impl Queue {
         let bytes = delivery.bytes();
         let full = state.deliveries.len() >= self.deliveries_max
             || state.deliveries.len() >= DELIVERIES_MIN && state.bytes + bytes > BYTES_QUEUED_MAX;
-        if full {
+        if full || completion.is_some() && state.unread() >= UNREAD_MAX {
             state.rejected = true;
             return false;
         }
@@ -424,6 +426,16 @@ impl Queue {
 }
 
 impl QueueState {
+    /// The number of previous pairs that the latest deliveries wait for.
+    fn unread(&self) -> usize {
+        let latest = self.deliveries.iter().rev().take(DELIVERIES_MIN);
+        let unread = latest.map(|queued| match &queued.delivery {
+            Delivery::Events(events) if !queued.is_complete() => events.unread.len(),
+            _ => 0,
+        });
+        unread.sum()
+    }
+
     /// Returns whether the hub is waiting for room, which it now has.
     fn drain(&mut self) -> bool {
         self.needed_bytes = None;

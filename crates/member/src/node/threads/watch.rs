@@ -220,10 +220,11 @@ impl WatchStage {
                 }
                 false
             };
-            match events.queues.first() {
-                Some(queue) if !is_short => pool.spawn_steps(&queue.meter, step),
-                // Live events may be for many clients, and must not wait behind the history of one.
-                _ => pool.spawn(&Meter::default(), move || _ = step()),
+            match &events.queues[..] {
+                _ if is_short => pool.spawn(&Meter::default(), move || _ = step()),
+                [only] => pool.spawn_steps(&only.meter, step),
+                // Events for several streams must not wait behind the history of one.
+                _ => pool.spawn_steps(&Meter::default(), step),
             }
         }
     }
