@@ -10,7 +10,7 @@ mod preference;
 mod proposals;
 mod single_member;
 mod status;
-mod successor;
+mod succession;
 mod witness;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,23 +20,23 @@ use raft_proto::eraftpb::{
     ConfChange, ConfState, Entry, EntryType, HardState, Message, MessageType,
 };
 
-use super::arbitration::Arbitration;
 use super::backlog::{Backlog, Deferred};
 use super::conf_change::{self, ConfChangeRejected};
 use super::config::Config;
+use super::failover::{Failover, HEAD_START_TICKS};
 use super::lines::{LineKind, LineLevel, Lines};
 use super::links::{Connectivity, Links};
 use super::log::Log;
 use super::node::Node;
 use super::output::{Output, Role, SoftState, Watermarks, Write};
-use super::priorities::Preference;
+use super::preference::Preference;
 use super::reads::{self, Reads};
 use super::rejected::ProposalRejected;
 use super::restore::{self, CoreError, Restored};
 use super::retention::Retention;
 use super::succession::{CURRENT, Succession};
-use super::suspicion::{Failover, HEAD_START_TICKS};
 use super::validate::{self, Rejected};
+use super::witness::Witness;
 use etcd_base::fault::{Fault, is_planted};
 
 /// Maximum number of [`Held`] messages. The oldest are dropped, as the network might do.
@@ -72,7 +72,7 @@ pub struct Core {
     succession: Succession,
     links: Links,
     /// `None`: the cluster has no witness.
-    arbitration: Option<Box<Arbitration>>,
+    witness: Option<Box<Witness>>,
     outstanding: VecDeque<Outstanding>,
     held: VecDeque<Held>,
     backlog: Backlog,
@@ -154,7 +154,7 @@ impl Core {
             preference: Preference::default(),
             succession: Succession::default(),
             links: Links::default(),
-            arbitration: None,
+            witness: None,
             watermarks: Watermarks {
                 hard_state: hard_state.clone(),
                 delivered: (delivered, node.term_at(delivered)),
@@ -536,7 +536,7 @@ impl Core {
             || self.install.is_some()
             || self.withheld.front().is_some_and(|it| self.can_deliver(it))
             || self.can_resume()
-            || self.arbitration.as_ref().is_some_and(|it| it.may_send())
+            || self.witness.as_ref().is_some_and(|it| it.may_send())
             || self.reads.has_ready()
             || self.reads.can_open(&view)
             || self.node.log().has_requests()

@@ -50,12 +50,12 @@
 //! Joint consensus (etcd never uses it, and such entries are rejected), clock-based leases, `raft`'s own
 //! priorities (they reject votes; see `core/preference.rs`), `request_snapshot`.
 
-mod arbitration;
 mod backlog;
 mod conf_change;
 mod config;
 mod core;
 mod driver;
+mod failover;
 mod lines;
 mod links;
 mod log;
@@ -63,15 +63,15 @@ mod node;
 mod output;
 mod pace;
 mod pending;
-mod priorities;
+mod preference;
 mod proposal;
 mod reads;
 mod rejected;
 mod restore;
 mod retention;
 mod succession;
-mod suspicion;
 mod validate;
+mod witness;
 
 #[cfg(test)]
 mod fixtures;
@@ -80,7 +80,6 @@ mod fuzz;
 #[cfg(test)]
 mod scripts;
 
-pub use arbitration::WitnessStatus;
 pub use config::Config;
 pub use core::Core;
 pub use driver::{Actions, Driver};
@@ -93,3 +92,4 @@ pub use rejected::RequestRejected;
 pub use restore::{CoreError, Restored};
 pub use retention::Space;
 pub use validate::Rejected;
+pub use witness::WitnessStatus;

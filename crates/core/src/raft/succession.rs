@@ -1,5 +1,5 @@
 //! What a member knows about the implementation of leaders: whether proposals can be bound to a term (ADR 40), and for how
-//! long an earlier leader may still renew leases (ADR 41). `core/successor.rs` acts on it.
+//! long an earlier leader may still renew leases (ADR 41). `core/succession.rs` acts on it.
 
 use std::collections::BTreeSet;
 

@@ -11,9 +11,9 @@ use std::cmp::Reverse;
 use raft_proto::eraftpb::{Message, MessageType};
 
 use super::Core;
+use crate::raft::failover::{Rank, Suspicion};
 use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::output::{Role, SoftState};
-use crate::raft::suspicion::{Rank, Suspicion};
 
 /// How long a member supports another one's poll. Polls are repeated with every tick.
 const SUPPORT_TICKS: usize = 2;

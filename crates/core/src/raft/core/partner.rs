@@ -25,7 +25,7 @@ impl Core {
     }
 
     pub(super) fn begin_leading_with_witness(&mut self) {
-        let (node, Some(state)) = (&self.node, &mut self.arbitration) else {
+        let (node, Some(state)) = (&self.node, &mut self.witness) else {
             return;
         };
         if node.role() != Role::Leader || state.term == node.term() {
@@ -39,8 +39,8 @@ impl Core {
 
     /// A death notice makes this leader engage at once.
     pub(super) fn witness_hears_of_death(&mut self, id: u64) {
-        let is_partner = self.arbitration.is_some() && self.partner() == Some(id);
-        if let Some(state) = self.arbitration.as_mut().filter(|_| is_partner) {
+        let is_partner = self.witness.is_some() && self.partner() == Some(id);
+        if let Some(state) = self.witness.as_mut().filter(|_| is_partner) {
             state.is_alone = true;
             state.pace.suspend();
             self.preference.followers.remove(&id);
@@ -48,10 +48,10 @@ impl Core {
     }
 
     pub(super) fn observe_append(&mut self, message: &Message) {
-        if self.arbitration.is_some()
+        if self.witness.is_some()
             && message.get_msg_type() == MessageType::MsgAppend
             && self.node.is_voter(message.to)
-            && let Some(state) = &mut self.arbitration
+            && let Some(state) = &mut self.witness
         {
             state.pace.send(&message.entries);
         }
@@ -59,7 +59,7 @@ impl Core {
 
     /// Whether this leader is the holder, although the other member may have every committed entry.
     pub(super) fn blocks_partner(&self) -> bool {
-        self.arbitration.as_ref().is_some_and(|state| {
+        self.witness.as_ref().is_some_and(|state| {
             self.node.role() == Role::Leader
                 && state.proxy.may_be_holder()
                 && self.partner().is_some()
@@ -70,8 +70,8 @@ impl Core {
     /// A leader engages after half an election timeout of silence: before its quorum check fails, and before a follower that is
     /// cut off asks for the witness's vote.
     pub(super) fn tick_partner(&mut self) {
-        let partner = self.arbitration.as_ref().and_then(|_| self.partner());
-        let (node, Some(state)) = (&self.node, &mut self.arbitration) else {
+        let partner = self.witness.as_ref().and_then(|_| self.partner());
+        let (node, Some(state)) = (&self.node, &mut self.witness) else {
             return;
         };
         if node.role() != Role::Leader || state.term != node.term() {

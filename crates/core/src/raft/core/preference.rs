@@ -6,7 +6,7 @@ use etcd_witness::is_witness;
 use super::Core;
 use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::output::{ProgressState, Role};
-use crate::raft::priorities::PROBATION_ELECTIONS;
+use crate::raft::preference::PROBATION_ELECTIONS;
 
 /// The priority of a member that should not lead now.
 pub(super) const UNFIT: i64 = i64::MIN;

@@ -37,7 +37,7 @@ impl Core {
     fn would_strand_partner(&self, change: &Bytes) -> bool {
         self.node.role() == Role::Leader
             && conf_change::decode(change).is_ok_and(|it| conf_change::removes(&it, self.config.id))
-            && (self.arbitration.is_some() || self.conf_state().voters.len() == 2)
+            && (self.witness.is_some() || self.conf_state().voters.len() == 2)
     }
 
     pub(in crate::raft) fn is_stranding(&self, proposal: &Message) -> bool {

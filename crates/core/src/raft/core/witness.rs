@@ -1,15 +1,15 @@
 //! Speaks for a witness (ADR 46). `raft` sees an ordinary voter, whose responses this member supplies as far as its
-//! [`WitnessProxy`](etcd_witness::WitnessProxy) permits. Without a witness, `Core::arbitration` is `None` and nothing here runs.
+//! [`WitnessProxy`](etcd_witness::WitnessProxy) permits. Without a witness, `Core::witness` is `None` and nothing here runs.
 
 use etcd_witness::{EntryId, MemberView, Standing, StoreResponse, VoteRejected, is_witness};
 use raft_proto::eraftpb::{Message, MessageType};
 
 use super::{Core, is_conf_change, is_snapshot};
-use crate::raft::arbitration::{Arbitration, WitnessStatus};
 use crate::raft::conf_change;
 use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::output::{Role, WitnessRequest};
 use crate::raft::validate::{NUMBER_MAX, Rejected};
+use crate::raft::witness::{Witness, WitnessStatus};
 
 /// A candidate that the other member has not responded to by then asks the witness.
 const VOTE_TICKS: usize = 2;
@@ -29,7 +29,7 @@ impl Core {
         let Some(view) = self.witness_view() else {
             return;
         };
-        let Some(state) = self.arbitration.as_mut().filter(|it| it.id == witness) else {
+        let Some(state) = self.witness.as_mut().filter(|it| it.id == witness) else {
             return;
         };
         let was_engaged = state.proxy.is_engaged();
@@ -89,14 +89,14 @@ impl Core {
     /// The last step before a shutdown. This member engages the witness no more, and releases it if the other member may have
     /// every committed entry, so that that one can start without this one.
     pub fn release_witness(&mut self) {
-        if let Some(state) = &mut self.arbitration {
+        if let Some(state) = &mut self.witness {
             state.is_stopping = true;
         }
     }
 
     #[must_use]
     pub fn witness_status(&self) -> Option<WitnessStatus> {
-        let (state, node) = (self.arbitration.as_ref()?, &self.node);
+        let (state, node) = (self.witness.as_ref()?, &self.node);
         let partner = self.partner().and_then(|id| node.progress(id));
         let is_redundant = partner.is_some_and(|it| state.proxy.is_redundant(it.matched));
         Some(WitnessStatus {
@@ -114,12 +114,12 @@ impl Core {
     pub(super) fn find_witness(&mut self) {
         let ids = self.node.members().map(|(id, _)| id);
         let found = ids.filter(|id| is_witness(*id)).min();
-        if found != self.arbitration.as_ref().map(|it| it.id) {
-            self.arbitration = found.map(|id| {
-                Box::new(Arbitration {
+        if found != self.witness.as_ref().map(|it| it.id) {
+            self.witness = found.map(|id| {
+                Box::new(Witness {
                     id,
                     idle_ticks: PROBE_ELECTIONS * self.config.election_ticks,
-                    ..Arbitration::default()
+                    ..Witness::default()
                 })
             });
             self.node.expect_slow_links(found.is_some(), &self.config);
@@ -132,7 +132,7 @@ impl Core {
     }
 
     fn witness_view(&self) -> Option<MemberView> {
-        let (state, node) = (self.arbitration.as_ref()?, &self.node);
+        let (state, node) = (self.witness.as_ref()?, &self.node);
         let durable = self.entry_id(node.persisted());
         let acknowledged = node.progress(state.id).map_or(0, |it| it.matched);
         // A member that stops must not block its successor.
@@ -178,7 +178,7 @@ impl Core {
 
     /// Takes `raft`'s messages to the witness, responds to them, and prepares the next request to the store.
     pub(in crate::raft) fn speak_for_witness(&mut self) {
-        let Some(witness) = self.arbitration.as_ref().map(|it| it.id) else {
+        let Some(witness) = self.witness.as_ref().map(|it| it.id) else {
             return;
         };
         self.observe_term();
@@ -187,7 +187,7 @@ impl Core {
         let messages = self.node.take_messages_to(witness);
         let partner = self.partner().and_then(|id| self.node.progress(id));
         let is_outdated = self.has_outdated_record();
-        let (Some(view), Some(state)) = (self.witness_view(), &mut self.arbitration) else {
+        let (Some(view), Some(state)) = (self.witness_view(), &mut self.witness) else {
             return;
         };
         state.proxy.observe(&view);
@@ -237,7 +237,7 @@ impl Core {
     }
 
     pub(super) fn take_witness_request(&mut self) -> Option<WitnessRequest> {
-        let state = self.arbitration.as_mut().filter(|it| it.may_send())?;
+        let state = self.witness.as_mut().filter(|it| it.may_send())?;
         state.idle_ticks = 0;
         Some(WitnessRequest {
             witness: state.id,
@@ -247,7 +247,7 @@ impl Core {
 
     /// Finds this member's own removal in its log, once per campaign.
     fn observe_term(&mut self) {
-        let (node, Some(state)) = (&self.node, &mut self.arbitration) else {
+        let (node, Some(state)) = (&self.node, &mut self.witness) else {
             return;
         };
         // The record of an earlier term is not used.
@@ -273,7 +273,7 @@ impl Core {
     /// response useless.
     pub(super) fn awaits_witness(&self) -> bool {
         self.node.role() == Role::Candidate
-            && self.arbitration.as_ref().is_some_and(|it| {
+            && self.witness.as_ref().is_some_and(|it| {
                 it.proxy.is_pending() && !it.is_failing && it.futile_term != self.node.term()
             })
     }
@@ -281,7 +281,7 @@ impl Core {
     /// Compares a leader's append or snapshot with the record. A snapshot replaces this member's data without any comparison of
     /// logs, so only the record can show that its sender lacks committed entries.
     pub(super) fn check_sender(&self, message: &Message) -> Result<(), Rejected> {
-        let Some(state) = &self.arbitration else {
+        let Some(state) = &self.witness else {
             return Ok(());
         };
         let (leader, committed) = (message.from, self.entry_id(self.node.committed()));
@@ -304,7 +304,7 @@ impl Core {
     fn has_outdated_record(&self) -> bool {
         let node = &self.node;
         ![0, node.id()].contains(&node.leader())
-            && (self.arbitration.as_ref()).is_some_and(|it| it.record_term < node.term())
+            && (self.witness.as_ref()).is_some_and(|it| it.record_term < node.term())
     }
 
     /// Drops the log up to the addition of each witness that is gone. etcd panics on the location in that entry, so a member that
@@ -321,7 +321,7 @@ impl Core {
 
     pub(super) fn tick_witness(&mut self) {
         let is_outdated = self.has_outdated_record();
-        if let Some(state) = &mut self.arbitration {
+        if let Some(state) = &mut self.witness {
             state.has_failed = false;
             // Without pre-votes, a rejected candidate would read with every tick.
             // Only while its timer runs, because it takes a new term to end this.

@@ -19,7 +19,7 @@ pub struct WitnessStatus {
 }
 
 #[derive(Default)]
-pub(super) struct Arbitration {
+pub(super) struct Witness {
     pub(super) id: u64,
     pub(super) proxy: WitnessProxy,
     /// The proxy's request, until it is returned in an output.
@@ -54,7 +54,7 @@ pub(super) struct Arbitration {
     pub(super) pace: Pace,
 }
 
-impl Arbitration {
+impl Witness {
     pub(super) fn may_send(&self) -> bool {
         let is_early = |it| self.has_failed || self.has_read && it == StoreRequest::Read;
         self.request.is_some_and(|request| !is_early(request))
