@@ -34,7 +34,7 @@ use super::reads::{self, Reads};
 use super::rejected::ProposalRejected;
 use super::restore::{self, CoreError, Restored};
 use super::retention::Retention;
-use super::succession::{CURRENT, Succession};
+use super::succession::{EXTENSIONS_V1, Succession};
 use super::validate::{self, Rejected};
 use super::witness::Witness;
 use etcd_base::fault::{Fault, is_planted};
@@ -306,7 +306,7 @@ impl Core {
             return Ok(());
         }
         let from = message.from;
-        let has_backpressure = message.features & CURRENT != 0;
+        let has_backpressure = message.features & EXTENSIONS_V1 != 0;
         let is_from_follower = is_leader
             && is_response_to_leader(kind)
             && message.term == self.node.term()

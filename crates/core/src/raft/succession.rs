@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
-/// A bit of `Message::features`: the sender implements ADRs 40 and 41.
-pub(super) const CURRENT: u32 = 1;
+/// A bit of `Message::features`: the sender binds proposals to terms, follows the rules for leases across leader
+/// changes, and applies backpressure. A later extension needs a bit of its own.
+pub(super) const EXTENSIONS_V1: u32 = 1;
 /// A bit of `Message::features`: the sender leads, and the usual extension of leases is enough for
 /// its successor.
 pub(super) const SETTLED: u32 = 2;
@@ -15,7 +16,7 @@ pub(super) struct Succession {
     pub(super) term: u64,
     /// The features of the last known leader. Not every message has them.
     pub(super) features: u32,
-    /// Ticks for which votes are reserved for [`CURRENT`] candidates.
+    /// Ticks for which votes are reserved for [`EXTENSIONS_V1`] candidates.
     pub(super) reserved_ticks: usize,
     /// Set if this member is the leader, and was not settled when it was elected.
     pub(super) unsettled: Option<Unsettled>,
@@ -25,7 +26,7 @@ pub(super) struct Succession {
 pub(super) struct Unsettled {
     /// Ticks since the election.
     pub(super) ticks: usize,
-    pub(super) current_followers: BTreeSet<u64>,
+    pub(super) followers_with_extensions: BTreeSet<u64>,
     /// The target of a leadership transfer that has to wait.
     pub(super) postponed: Option<u64>,
 }

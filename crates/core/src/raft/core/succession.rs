@@ -5,7 +5,7 @@ use raft_proto::eraftpb::{Message, MessageType};
 
 use super::Core;
 use crate::raft::output::Role;
-use crate::raft::succession::{CURRENT, SETTLED, Unsettled};
+use crate::raft::succession::{EXTENSIONS_V1, SETTLED, Unsettled};
 use etcd_base::fault::{Fault, is_planted};
 
 /// Covers the granularity of ticks at both leaders.
@@ -17,7 +17,7 @@ impl Core {
     /// Whether the leader appends a proposal with a term in that term or never.
     #[must_use]
     pub fn binds_proposals(&self) -> bool {
-        self.succession.term == self.node.term() && self.succession.features & CURRENT != 0
+        self.succession.term == self.node.term() && self.succession.features & EXTENSIONS_V1 != 0
     }
 
     /// Whether a proposal is bound to a term that this member does not lead.
@@ -42,7 +42,7 @@ impl Core {
     /// Notes a message's features. Returns whether `raft` should get the message.
     pub(super) fn observe_features(&mut self, message: &Message) -> bool {
         let succession = &mut self.succession;
-        let is_current = message.features & CURRENT != 0;
+        let has_extensions = message.features & EXTENSIONS_V1 != 0;
         match message.get_msg_type() {
             _ if message.term < self.node.term() => {}
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
@@ -53,15 +53,19 @@ impl Core {
                     self.config.election_ticks
                 };
             }
-            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse if is_current => {
+            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
+                if has_extensions =>
+            {
                 if let Some(unsettled) = &mut succession.unsettled
                     && self.node.is_member(message.from)
                 {
-                    unsettled.current_followers.insert(message.from);
+                    unsettled.followers_with_extensions.insert(message.from);
                 }
             }
             MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => {
-                return is_current || succession.reserved_ticks == 0 || message.context == TRANSFER;
+                return has_extensions
+                    || succession.reserved_ticks == 0
+                    || message.context == TRANSFER;
             }
             _ => {}
         }
@@ -75,9 +79,9 @@ impl Core {
             return;
         }
         if succession.is_settled() || node.has_single_voter() {
-            succession.follow(node.term(), CURRENT | SETTLED);
+            succession.follow(node.term(), EXTENSIONS_V1 | SETTLED);
         } else {
-            succession.follow(node.term(), CURRENT);
+            succession.follow(node.term(), EXTENSIONS_V1);
             succession.unsettled = Some(Unsettled::default());
         }
     }
@@ -107,15 +111,19 @@ impl Core {
         match message.get_msg_type() {
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
                 let is_own = message.term == succession.term;
-                message.features = if is_own { succession.features } else { CURRENT };
+                message.features = if is_own {
+                    succession.features
+                } else {
+                    EXTENSIONS_V1
+                };
             }
             MessageType::MsgAppendResponse
             | MessageType::MsgHeartbeatResponse
             | MessageType::MsgRequestPreVote
-            | MessageType::MsgRequestVote => message.features = CURRENT,
+            | MessageType::MsgRequestVote => message.features = EXTENSIONS_V1,
             MessageType::MsgTimeoutNow if !succession.is_settled() => {
                 if let Some(unsettled) = &mut succession.unsettled
-                    && !unsettled.current_followers.contains(&message.to)
+                    && !unsettled.followers_with_extensions.contains(&message.to)
                 {
                     unsettled.postponed = Some(message.to);
                     // Writes need not wait meanwhile.

@@ -38,7 +38,7 @@ impl Leader {
             payload: vec![0; MIB as usize].into(),
             sent: Vec::new(),
             warnings: 0,
-            features: crate::raft::succession::CURRENT,
+            features: crate::raft::succession::EXTENSIONS_V1,
         };
         for (kind, term) in [
             (MsgHeartbeat, 1),
@@ -256,7 +256,7 @@ fn an_absent_member_gets_as_much_log_as_the_database_has() {
 
 #[test]
 fn no_such_log_is_kept_for_etcd_or_in_place_of_room_for_a_defragmentation() {
-    for (features, free_mib) in [(0, 1000), (crate::raft::succession::CURRENT, 190)] {
+    for (features, free_mib) in [(0, 1000), (crate::raft::succession::EXTENSIONS_V1, 190)] {
         let mut leader = Leader::new(1);
         leader.features = features;
         leader.respond(2, MsgHeartbeatResponse, 0);
