@@ -36,7 +36,7 @@ use etcd_storage::store::{
 use etcd_storage::wal::{self, Metadata};
 
 /// How long the other members are tried. The service manager's restart tries again.
-const ATTEMPTS_MAX: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY: Duration = Duration::from_secs(1);
 /// Longest pause in a response. A replacement takes several consensus rounds.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
@@ -562,7 +562,7 @@ impl Repairer {
                 return Err(RepairError::Unsupported);
             }
             let errors = errors.join("; ");
-            if began.elapsed() >= ATTEMPTS_MAX {
+            if began.elapsed() >= RETRY_TIMEOUT {
                 return Err(RepairError::Peers(errors));
             }
             (self.status)(&format!("REPAIRING: waiting for another member ({errors})"));
