@@ -110,7 +110,7 @@ lint: deps
 fmt:
 	$(CARGO) fmt --all
 
-## witness-model  check the witness's rules exhaustively, within the bounds of ADR 46
+## witness-model  check the witness's rules exhaustively, within the bounds in docs/protocol.md
 witness-model: deps
 	WITNESS_MODEL_FULL=1 $(CARGO) test --package etcd-witness -- --nocapture
 

@@ -1,6 +1,6 @@
 //! The model check.
 //!
-//! `make witness-model` uses the larger bounds of ADR 46.
+//! `make witness-model` uses the larger bounds in `docs/protocol.md`.
 
 mod claims;
 mod cluster;
