@@ -1,4 +1,14 @@
 //! A member's stand-in for the witness. All of it is volatile: a restarted member needs a new election anyway.
+//!
+//! It compares what the member needs with the last record that it has seen, and asks for one read or swap at a time. See
+//! "The witness" in `docs/protocol.md`.
+//!
+//! Invariants:
+//! - Only the response to a successful swap in the current term gives a vote or confirms an engagement. A read confirms
+//!   nothing.
+//! - An engagement is *possible* from the moment a swap for it is sent, and stays so after an unknown outcome.
+//! - The leader acknowledges for the witness only while the engagement is confirmed, and only its durable entries. It stops
+//!   before it sends the release.
 
 use crate::record::{EntryId, Record, VoteRejected};
 use etcd_base::fault::{Fault, is_planted};

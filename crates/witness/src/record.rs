@@ -1,4 +1,12 @@
 //! The witness's state, and the ways in which it changes.
+//!
+//! Each change is a function from one record to the next, which a member writes by compare-and-swap.
+//!
+//! Invariants:
+//! - Every change increments the serial number, and the term never decreases.
+//! - A candidate gets no vote in a term in which the record supports another member.
+//! - Mark and holder cover all that was acknowledged for the witness: entries up to the mark or, while there is a holder,
+//!   any of the mark's term.
 
 use etcd_base::fault::{Fault, is_planted};
 

@@ -1,4 +1,14 @@
 //! Lease expiry. Only the leader's queue has deadlines.
+//!
+//! Every member tracks the TTL and the last checkpoint of each lease, so that it can take over. A new leader discards the
+//! deadlines that it has noted, and restarts each lease from its checkpoint or its TTL. See "Lease succession" in
+//! `docs/protocol.md`.
+//!
+//! Invariants:
+//! - On the leader, the queue has every lease exactly once. On other members it is empty.
+//! - An expired lease cannot be renewed in the same term. It stays, and is returned again at intervals, until its
+//!   revocation is applied.
+//! - A checkpoint counts from the moment it is begun, so that no renewal overlooks one in flight.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,8 @@
 //! The replicated lease table: leases, their TTLs, and the keys attached to them.
+//!
+//! A lease's row has its TTL and its last checkpoint, but no keys: each key's record names its lease. Attachments are
+//! therefore rebuilt at startup, and follow the changes of every write. A revocation returns the keys in byte order, so
+//! that all members delete them in the same order.
 
 use std::collections::BTreeMap;
 

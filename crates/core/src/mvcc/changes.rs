@@ -1,4 +1,10 @@
 //! Past changes, for watchers that start at an old revision or have fallen behind.
+//!
+//! There are two ways to find them. If a range has few changes, the index lists their revisions, which are then sorted.
+//! Otherwise the rows of all keys are scanned in revision order, and filtered.
+//!
+//! Either way, a batch is in the order of history, has whole main revisions, and lacks no change of the range before its
+//! `next`. If a compaction may have removed one, the read fails.
 
 use std::ops::ControlFlow;
 

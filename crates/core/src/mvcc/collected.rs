@@ -1,4 +1,8 @@
 //! The rows collected at startup: sorted by key, and encoded in a few large blocks because there may be many millions.
+//!
+//! Rows stay where they were encoded; only small positions are sorted. Each carries a *rank*, the next few bytes of its key
+//! after the common prefix, so most comparisons read no key. Rows of equal rank are sorted again by the bytes that follow.
+//! The rows of one key stay in the order of history.
 
 use prost::encoding::{decode_varint, encode_varint};
 

@@ -1,4 +1,14 @@
 //! [`Mvcc`]: the owner of the key-value state.
+//!
+//! The state is the index (`tree.rs`), the current revision and the compact revision; records are in [`Values`]. A view is
+//! a copy of these, and shares the tree's nodes.
+//!
+//! A compaction takes effect at once, by raising the compact revision. Its revisions then leave the index in bounded steps
+//! between writes, so what a read returns never depends on how far a member has pruned.
+//!
+//! Invariants:
+//! - The compact revision only grows, and never exceeds the current revision.
+//! - Compactions are pruned oldest first.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

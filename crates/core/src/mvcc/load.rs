@@ -1,4 +1,11 @@
 //! Loads the index from stored rows at startup without reading values.
+//!
+//! The database has rows in the order of history, and the index needs them by key. They are collected and sorted
+//! (`collected.rs`), and the tree is built bottom-up (`build.rs`), which avoids an insertion per row. Parts of the key
+//! space can be built on several cores.
+//!
+//! Rows must arrive in ascending revisions; one that contradicts the others fails the load. An unfinished compaction is
+//! resumed.
 
 use std::sync::Arc;
 

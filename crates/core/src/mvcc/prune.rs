@@ -1,4 +1,8 @@
 //! Removes compacted revisions from the index leaf by leaf, so that it can be done in small steps.
+//!
+//! Each node's summary says whether it has prunable keys, so a step skips all subtrees without any. It replaces one leaf,
+//! copies the nodes above it if a view shares them, and merges small neighbours. The position between steps is a key, so
+//! writes may change the tree meanwhile.
 
 use std::sync::Arc;
 

@@ -1,4 +1,13 @@
 //! Reads from the index and the records it refers to, at any revision not yet compacted.
+//!
+//! A range is read in two phases. *Picking* selects, filters and orders the pairs from the index, and reads records only
+//! for what that lacks: the metadata of older revisions, and values to sort by. The records of the picked pairs are read
+//! afterwards, in batches. The size of a response is thus known before its values are read.
+//!
+//! Views and writes share this code. A write also sees its own changes, whose records are nowhere else yet.
+//!
+//! A missing record is always an error, never a missing key: [`MvccError::Stale`] or [`MvccError::Compacted`] for a view
+//! that a compaction has overtaken, and [`MvccError::Broken`] in a write.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;

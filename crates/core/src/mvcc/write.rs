@@ -1,4 +1,13 @@
 //! [`WriteTxn`]: builds the changes of one revision.
+//!
+//! A write changes the index as it goes, and there is no undo. So everything that can reject a request is checked first;
+//! afterwards only the database can fail, which is fatal. Readers see nothing before the next view is taken.
+//!
+//! Invariants:
+//! - All changes of a write have the next main revision, and consecutive sub revisions from 0. A write without changes
+//!   creates no revision.
+//! - What a write changes does not depend on reads that only its response needs. Those may be deferred, or fail on a
+//!   corrupt record.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

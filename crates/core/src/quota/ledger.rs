@@ -1,4 +1,11 @@
 //! Checks writes against quotas before they are proposed, and counts their growth until they are applied.
+//!
+//! The state machine does not enforce quotas, because members of etcd would not (ADR 36). The proposer checks a write
+//! against the usage in its view plus the *charges* of its own writes in flight. It does not know those of other members.
+//!
+//! Invariants:
+//! - A charge is released only once the view includes its write, or that has failed.
+//! - Space that a write frees is available to others only once it is applied.
 
 use std::collections::BTreeSet;
 use std::fmt;

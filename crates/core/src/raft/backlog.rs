@@ -1,4 +1,7 @@
 //! The size of what a member has accepted but not yet persisted or applied.
+//!
+//! Two queues of sizes shadow the owner's queues: writes by number, and entries by index. Positions ascend in each, and its
+//! sum is that of its items. Entries that a write replaces are no longer counted. `core/backpressure.rs` acts on the sums.
 
 use std::collections::VecDeque;
 

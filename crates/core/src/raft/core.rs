@@ -1,4 +1,17 @@
 //! [`Core`]: one member of a raft group, with inputs and outputs. See the parent module for the rules.
+//!
+//! Inputs change the adapter (`node.rs`) and the state of the extensions; [`Core::take_output`] collects what follows. Each
+//! extension has its logic in `core/`, and its state in a file beside this one. `docs/protocol.md` has their safety
+//! arguments.
+//!
+//! This file orders messages after the writes that they depend on. A write is *outstanding* until [`Core::persisted`] names
+//! it. A message that promises something is sent with the write of its output, or is held until the newest outstanding one
+//! is durable.
+//!
+//! Invariants:
+//! - `persisted_term` and `persisted_commit` describe the disk, and `written` the latest write, which may be outstanding.
+//! - `raft` is told that an entry is applied only once it is also durable here.
+//! - If too many messages are held, the oldest are dropped, but never a snapshot.
 
 mod backpressure;
 mod catch_up;

@@ -2,6 +2,13 @@
 //!
 //! For its own proposals the leader knows the index and finds the waiter there. A follower's proposals may be committed
 //! at any index and are identified by the ID in the entry.
+//!
+//! Invariants:
+//! - Placed and bound proposals all belong to one term, and can only be committed in it. No proposal is made in a later
+//!   term while any is left.
+//! - [`Pending::reach`] returns a proposal only if it can never be committed. One that a snapshot may hide is rejected
+//!   instead.
+//! - An unbound proposal may be committed in any term, so it ends only with its entry or its deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,7 @@
 //! The state from which `core/preference.rs` chooses the preferred leader.
+//!
+//! A follower must be healthy for a *probation* before its priority moves leadership. Each *strike* doubles that time, up
+//! to a limit. What is known about followers holds for one term; strikes outlast terms, but not this process.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,7 @@
 //! The state with which `core/witness.rs` speaks for a witness, and decides whether this member needs it.
+//!
+//! All of it is volatile, and is replaced when the configuration has another witness. What the witness has granted is in
+//! `proxy`. `record` only serves to detect a leader that was rolled back; most other fields pace the requests to the store.
 
 use etcd_witness::{Record, StoreRequest, VoteRejected, WitnessProxy};
 

@@ -1,4 +1,13 @@
 //! Brings unsynced watchers up to date in bounded steps through the history.
+//!
+//! A step reads one chunk of history for one watcher, the *leader*, and also serves other watchers of the same range whose
+//! next revision is in that chunk. The read borrows nothing from the hub, so another thread can run it.
+//!
+//! Invariants:
+//! - A chunk has whole main revisions, and none after the hub's revision: those arrive live.
+//! - A watcher advances only if its stream has accepted the delivery, and is synced once it has passed the hub's revision.
+//! - The result of a read is used only if its leader still needs exactly that range and revision.
+//! - A watcher whose next change is compacted or corrupt is ended with that reason. It never skips the change.
 
 use std::ops::Bound::{Excluded, Unbounded};
 

@@ -1,4 +1,8 @@
 //! Messages from the hub to a stream, and the encoding of events.
+//!
+//! An event is encoded as a complete `events` field of a watch response, around the stored record. A delivery holds a
+//! shared list of such fields and, for each watcher, indices into it, so fan-out copies no event. A part has whole main
+//! revisions of one watcher.
 
 use std::sync::Arc;
 

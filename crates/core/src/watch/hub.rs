@@ -1,4 +1,14 @@
 //! The hub: manages streams and watchers, and distributes live changes.
+//!
+//! Watchers and streams live in slabs and refer to each other by slot. For each revision, the index yields the synced
+//! watchers of every changed key. An event is encoded once with and once without its previous pair, as needed, and the
+//! deliveries of all streams share those bytes.
+//!
+//! Invariants, which [`Hub::check_invariants`] checks in tests:
+//! - A watcher is in its stream's `unsynced` set, under its `next`, exactly if it is not synced. Likewise for the hub's
+//!   `future` set.
+//! - A stream is in `ready` at most once.
+//! - A stream with unsynced watchers is in `ready`, blocked, or reading, so none is forgotten.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,10 @@
 //! Inspects a data directory of upstream etcd without modifying it.
+//!
+//! The database gives the state up to its last applied entry, and the log must continue from there. Either may be behind
+//! the other: a snapshot from the leader may not be installed yet, a power failure may have cost the end of the log, or an
+//! operator may have put a snapshot file in place. Each case is resolved, or rejected with a remedy.
+//!
+//! [`read()`] changes nothing. Only the methods of its result write, once the caller has decided to migrate.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

@@ -1,4 +1,12 @@
 //! [`Leases`]: the operations that depend on the leader's clock. Other members forward them to the leader.
+//!
+//! The leader renews a lease in memory first, and then has a quorum confirm that it still leads. A later leader was
+//! therefore elected after the renewal, and restarts the TTL. See "Lease succession" in `docs/protocol.md`.
+//!
+//! A renewal is acknowledged only if:
+//! - this member has led the same term throughout, and had applied that term's first entry, which starts its lease clock;
+//! - the lease has no checkpoint, from which the next leader would restart it;
+//! - it was made or repeated just now, because clients count the TTL from the response.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,10 @@
 //! An open database file, and the reference to the current one.
+//!
+//! Writer and readers share a `CurrentDatabase`, whose database is replaced as a whole. Transactions commit in two phases
+//! and with the allocator's state, so opening the file after a crash repairs nothing.
+//!
+//! The first failure is kept and returned by every later call, because memory and disk may differ after it. A corrupt
+//! record is not such a failure.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,8 @@
 //! The paths of the database file and its successor.
+//!
+//! A successor is built under another name, and renamed when it is complete. A file is locked before it is truncated,
+//! because it may belong to another process, and the lock stays with it through the rename. A received snapshot and a
+//! defragmentation have different names, so both can be in progress.
 
 use std::fs;
 use std::io;

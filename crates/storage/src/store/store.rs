@@ -1,4 +1,13 @@
 //! The single writer: opens the database, writes checkpoints, creates readers.
+//!
+//! A checkpoint, and each step of a sweep, is one durable transaction. Defragmentation and a snapshot from the leader
+//! instead build a second file, which then takes the name of the first.
+//!
+//! Invariants:
+//! - A crash leaves all of a transaction or nothing, and the old file or the new one.
+//! - Readers stay valid across a replacement. The old database is closed here, once nobody reads it, because closing takes
+//!   a while.
+//! - A defragmentation that fails while it copies leaves the database unchanged.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

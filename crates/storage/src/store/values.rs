@@ -1,4 +1,13 @@
 //! Looks up records by revision: in changes not yet checkpointed, then in a bounded cache, then in the database.
+//!
+//! A revision's record never changes, so the cache needs no invalidation, except that compaction removes records. The cache
+//! is sharded, and evicts in order of arrival, with a second chance for records that were read. One read may fill only a
+//! part of it.
+//!
+//! Invariants:
+//! - Recent changes have one batch per main revision, without gaps.
+//! - A batch leaves them only once the database has it. A lookup that tries memory first therefore misses nothing.
+//! - The database's rows are complete above the pruned revision. A scan checks that afterwards.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher as _;

@@ -1,4 +1,8 @@
 //! Decodes the records of a segment in order and verifies the checksum chain.
+//!
+//! Each record's checksum continues that of its predecessor, also across segments, so a missing or reordered record is
+//! noticed like a changed one. Only the last segment may end with an incomplete record. A sync marker shortly after the
+//! apparent end proves that the end is a hole in durable records, which is corruption.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,12 @@
 //! The log, as used by its single writer.
+//!
+//! Appends are encoded into a buffer, and [`Wal::sync`] makes them durable together. Space is zeroed slightly ahead of the
+//! end, so that a small sync need not commit the file system's journal (ADR 13).
+//!
+//! Invariants, besides those of the parent module:
+//! - Only the last segment is written, and it always exists.
+//! - Every segment begins with the metadata and the last hard state, so that earlier ones can be deleted.
+//! - Entries that would leave a gap are rejected before anything is written.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,12 @@
 //! Reads a log and combines its records.
+//!
+//! A log is a history of writes, not a list of entries. Replaying it keeps the last hard state, and lets each entry replace
+//! all from its index on, as a new leader did. That also holds for an entry before the snapshot from which the log is read.
+//!
+//! Invariants:
+//! - The recovered entries follow the snapshot without gaps. A gap is an error.
+//! - Only [`salvage`] skips corruption among the records that it needs, and no member starts from its result: a vote may be
+//!   missing.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,13 @@
 //! Followers that are behind: which part of the log is kept for them, reading it from disk, and snapshots.
+//!
+//! Replaying entries is cheaper than a snapshot, up to a point. So a leader keeps the log for a member that makes progress,
+//! up to a multiple of the database, and less for one that does not. Entries that have left memory are requested as a
+//! [`Fetch`], and offered to `raft` only while the response is handled.
+//!
+//! Invariants:
+//! - Only applied entries are dropped from the log.
+//! - A snapshot is only sent if it is of an applied index, and the log continues it.
+//! - Beyond the configured minimum, entries are kept only while the disk has room. Otherwise the member gets a snapshot.
 
 use etcd_witness::is_witness;
 use raft_proto::eraftpb::{Entry, Snapshot};

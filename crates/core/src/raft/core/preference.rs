@@ -1,5 +1,12 @@
 //! Chooses the member to which a leader transfers leadership: when it has to give it up, and when another member has a
 //! higher priority (ADR 37).
+//!
+//! A leader that stops or stalls transfers at once, to the best voter that it has. A transfer by priority waits for the
+//! target's probation, and counts as a strike against the target until that is seen to lead.
+//!
+//! Invariants:
+//! - Leadership only moves by raft's transfer. No vote depends on a priority.
+//! - A transfer by priority needs a strictly higher one, so equal members never exchange leadership.
 
 use etcd_witness::is_witness;
 

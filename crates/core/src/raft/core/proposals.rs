@@ -1,4 +1,12 @@
 //! Appends proposals to a leader's log, or sends them to the leader.
+//!
+//! A follower binds a proposal to the term if its leader supports that. Who waits for the result is the driver's concern.
+//!
+//! Invariants:
+//! - Nothing of a rejected proposal is in the log, or was sent.
+//! - A follower sends nothing to a leader that it suspects.
+//! - The leader of two voters, or of a cluster with a witness, never appends its own removal: it transfers leadership
+//!   first.
 
 use bytes::Bytes;
 use raft_proto::eraftpb::{Entry, EntryType, Message, MessageType};

@@ -1,5 +1,14 @@
 //! Speaks for a witness (ADR 46). `raft` sees an ordinary voter, whose responses this member supplies as far as its
 //! [`WitnessProxy`](etcd_witness::WitnessProxy) permits. Without a witness, `Core::witness` is `None` and nothing here runs.
+//!
+//! Messages from `raft` to the witness never leave this file. The leader sends it no entries; while the proxy is engaged,
+//! its heartbeats are echoed and its durable entries acknowledged. Votes and pre-votes become requests to the store, and
+//! grants are stepped when the response arrives. See "The witness" in `docs/protocol.md`.
+//!
+//! Invariants:
+//! - At most one request to the store is in progress.
+//! - A candidate asks for the vote only once its term is durable, and a leader engages only once an entry of its term is.
+//! - Timers and `is_alone` decide when to ask. Only the proxy decides what the witness may have said.
 
 use etcd_witness::{EntryId, MemberView, Standing, StoreResponse, VoteRejected, is_witness};
 use raft_proto::eraftpb::{Message, MessageType};

@@ -1,4 +1,8 @@
 //! Corrections to how a leader of the `raft` crate handles its followers' responses.
+//!
+//! The crate limits a follower's window by messages instead of bytes, repeats a whole append for every heartbeat response,
+//! leaves an idle follower in `Probe`, and probes below the match index after a delayed rejection. Each is corrected around
+//! the crate's own step. The corrections change what is sent and when; only the crate advances a match index.
 
 use etcd_witness::is_witness;
 use raft_proto::eraftpb::{Entry, Message, MessageType};

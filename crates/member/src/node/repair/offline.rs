@@ -1,4 +1,23 @@
 //! Repairs that a member makes before it starts: rebuilding its database, and having itself replaced.
+//!
+//! What is lost decides the repair (ADR 43):
+//!
+//! - **The database.** Term, vote and log are intact, so the member keeps its ID. The database is rebuilt by replaying a
+//!   complete log, or from another member's snapshot.
+//! - **The log.** The member may have forgotten a vote or an acknowledgement, so it must never vote under its ID again.
+//!   Another member removes it and adds a new ID, under which it joins without data.
+//!
+//! Invariants:
+//! - Corrupt files are renamed, not deleted.
+//! - A replacement is saved, with its new ID, before another member is asked to make it. After a crash,
+//!   [`Repairer::resume`] continues the same one. The old files are set aside only once it is confirmed.
+//! - A voter is not replaced if its removal would need its own vote.
+//! - A missing log, or a database that is missing without a trace, is not repaired automatically: its file system may not
+//!   be mounted.
+//! - A database is rebuilt automatically at most once in 24 hours.
+//!
+//! This file also has the questions that a stopped member or a command asks before it acts: [`diagnose`], and whether the
+//! others can do without this member.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,10 @@
 //! Repairs while the member runs, and stops it for those that need a restart.
+//!
+//! Corrupt values are replaced by copies from other members. A corrupt log segment is retired once a snapshot record makes
+//! it unnecessary, because a running member has in memory what it needs of it. Other corruption of the database needs a
+//! rebuild, which `offline` makes at the next start.
+//!
+//! A member whose database is still usable stops for that only if the cluster can spare it and can help.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

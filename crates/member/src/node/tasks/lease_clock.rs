@@ -1,4 +1,10 @@
 //! The leader's lease clock: proposes revocations of expired leases, and checkpoints of remaining times.
+//!
+//! Invariants:
+//! - Both are proposed only as the leader of the term whose clock they come from.
+//! - Both are proposed with the lock on the deadlines held, so that they are ordered with grants and renewals.
+//! - No round begins while a revocation of the previous one may still be applied in this term: a repetition could hit a
+//!   later lease with the same ID.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,12 @@
 //! The `checkpoint` stage: makes applied state durable, sweeps compacted history, and performs operations that need the database.
+//!
+//! It is the only writer of the database. Sweeps and defragmentations proceed in short steps between checkpoints, so that
+//! they delay none for long and no load starves them.
+//!
+//! Invariants:
+//! - A snapshot record is requested for the log only once its checkpoint is durable.
+//! - Before a sweep removes history, what reads in progress need of it is pinned, while the disk has room.
+//! - The stage stops after `apply`, whose last checkpoint is durable then.
 
 mod pins;
 pub(crate) mod status;

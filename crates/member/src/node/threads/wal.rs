@@ -1,4 +1,7 @@
 //! The `wal` stage: appends to the log, with a single fsync for all writes queued during the previous one.
+//!
+//! Writes are appended in the order of their numbers. Only after the sync is a number published as persisted, and are the
+//! messages sent that depend on it. They do not pass through the `raft` stage again, which would cost a wake-up.
 
 pub(crate) mod status;
 

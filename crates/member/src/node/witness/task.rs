@@ -1,4 +1,11 @@
 //! Executes raft's requests to the witness, and keeps this member's claim. Idle while the cluster has no witness.
+//!
+//! Requests run one at a time, beside the renewal of the claim.
+//!
+//! Invariants:
+//! - No request reaches the store unless this member's claim has been verified, and has not been found lost since.
+//! - Every failure is reported to raft as an unknown outcome, because a swap may still take effect. A claim that was
+//!   superseded or revoked fences this member.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
