@@ -1,4 +1,12 @@
 //! Appends proposals to a leader's log, or sends them to the leader.
+//!
+//! A follower binds a proposal to the term if its leader supports that. Who waits for the result is the driver's concern.
+//!
+//! Invariants:
+//! - Nothing of a rejected proposal is in the log, or was sent.
+//! - A follower sends nothing to a leader that it suspects.
+//! - The leader of two voters, or of a cluster with a witness, never appends its own removal: it transfers leadership
+//!   first.
 
 use bytes::Bytes;
 use raft_proto::eraftpb::{Entry, EntryType, Message, MessageType};
@@ -37,7 +45,7 @@ impl Core {
     fn would_strand_partner(&self, change: &Bytes) -> bool {
         self.node.role() == Role::Leader
             && conf_change::decode(change).is_ok_and(|it| conf_change::removes(&it, self.config.id))
-            && (self.arbitration.is_some() || self.conf_state().voters.len() == 2)
+            && (self.witness.is_some() || self.conf_state().voters.len() == 2)
     }
 
     pub(in crate::raft) fn is_stranding(&self, proposal: &Message) -> bool {

@@ -1,4 +1,7 @@
 //! The state with which `core/witness.rs` speaks for a witness, and decides whether this member needs it.
+//!
+//! All of it is volatile, and is replaced when the configuration has another witness. What the witness has granted is in
+//! `proxy`. `record` only serves to detect a leader that was rolled back; most other fields pace the requests to the store.
 
 use etcd_witness::{Record, StoreRequest, VoteRejected, WitnessProxy};
 
@@ -19,7 +22,7 @@ pub struct WitnessStatus {
 }
 
 #[derive(Default)]
-pub(super) struct Arbitration {
+pub(super) struct Witness {
     pub(super) id: u64,
     pub(super) proxy: WitnessProxy,
     /// The proxy's request, until it is returned in an output.
@@ -54,7 +57,7 @@ pub(super) struct Arbitration {
     pub(super) pace: Pace,
 }
 
-impl Arbitration {
+impl Witness {
     pub(super) fn may_send(&self) -> bool {
         let is_early = |it| self.has_failed || self.has_read && it == StoreRequest::Read;
         self.request.is_some_and(|request| !is_early(request))

@@ -1,11 +1,21 @@
 //! Keeps leader changes safe in clusters with members that run upstream etcd or earlier releases
 //! (ADR 40, 41).
+//!
+//! Feature bits in messages tell a follower whether it may bind proposals to its leader's term, and whether that leader is
+//! *settled*: no earlier one can still renew leases for longer than the usual extension. See "Lease succession" in
+//! `docs/protocol.md`.
+//!
+//! Invariants:
+//! - A leader with other voters is settled only if its predecessor was, or after an election timeout and a margin.
+//! - Within an election timeout of an unsettled leader's message, only a transfer gets another implementation this member's
+//!   vote.
+//! - An unsettled leader sends `MsgTimeoutNow` only to a follower that has shown the extensions.
 
 use raft_proto::eraftpb::{Message, MessageType};
 
 use super::Core;
 use crate::raft::output::Role;
-use crate::raft::succession::{CURRENT, SETTLED, Unsettled};
+use crate::raft::succession::{EXTENSIONS_V1, SETTLED, Unsettled};
 use etcd_base::fault::{Fault, is_planted};
 
 /// Covers the granularity of ticks at both leaders.
@@ -17,7 +27,7 @@ impl Core {
     /// Whether the leader appends a proposal with a term in that term or never.
     #[must_use]
     pub fn binds_proposals(&self) -> bool {
-        self.succession.term == self.node.term() && self.succession.features & CURRENT != 0
+        self.succession.term == self.node.term() && self.succession.features & EXTENSIONS_V1 != 0
     }
 
     /// Whether a proposal is bound to a term that this member does not lead.
@@ -42,7 +52,7 @@ impl Core {
     /// Notes a message's features. Returns whether `raft` should get the message.
     pub(super) fn observe_features(&mut self, message: &Message) -> bool {
         let succession = &mut self.succession;
-        let is_current = message.features & CURRENT != 0;
+        let has_extensions = message.features & EXTENSIONS_V1 != 0;
         match message.get_msg_type() {
             _ if message.term < self.node.term() => {}
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
@@ -53,15 +63,19 @@ impl Core {
                     self.config.election_ticks
                 };
             }
-            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse if is_current => {
+            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
+                if has_extensions =>
+            {
                 if let Some(unsettled) = &mut succession.unsettled
                     && self.node.is_member(message.from)
                 {
-                    unsettled.current_followers.insert(message.from);
+                    unsettled.followers_with_extensions.insert(message.from);
                 }
             }
             MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => {
-                return is_current || succession.reserved_ticks == 0 || message.context == TRANSFER;
+                return has_extensions
+                    || succession.reserved_ticks == 0
+                    || message.context == TRANSFER;
             }
             _ => {}
         }
@@ -75,9 +89,9 @@ impl Core {
             return;
         }
         if succession.is_settled() || node.has_single_voter() {
-            succession.follow(node.term(), CURRENT | SETTLED);
+            succession.follow(node.term(), EXTENSIONS_V1 | SETTLED);
         } else {
-            succession.follow(node.term(), CURRENT);
+            succession.follow(node.term(), EXTENSIONS_V1);
             succession.unsettled = Some(Unsettled::default());
         }
     }
@@ -107,15 +121,19 @@ impl Core {
         match message.get_msg_type() {
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
                 let is_own = message.term == succession.term;
-                message.features = if is_own { succession.features } else { CURRENT };
+                message.features = if is_own {
+                    succession.features
+                } else {
+                    EXTENSIONS_V1
+                };
             }
             MessageType::MsgAppendResponse
             | MessageType::MsgHeartbeatResponse
             | MessageType::MsgRequestPreVote
-            | MessageType::MsgRequestVote => message.features = CURRENT,
+            | MessageType::MsgRequestVote => message.features = EXTENSIONS_V1,
             MessageType::MsgTimeoutNow if !succession.is_settled() => {
                 if let Some(unsettled) = &mut succession.unsettled
-                    && !unsettled.current_followers.contains(&message.to)
+                    && !unsettled.followers_with_extensions.contains(&message.to)
                 {
                     unsettled.postponed = Some(message.to);
                     // Writes need not wait meanwhile.
