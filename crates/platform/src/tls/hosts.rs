@@ -9,11 +9,6 @@ use super::certificate::Certificate;
 use super::names::{Name, address};
 
 impl Certificate<'_> {
-    /// Whether it is valid for a host. The common name of the subject is ignored.
-    pub fn is_for_host(&self, host: &ServerName<'_>) -> bool {
-        self.has_allowed_name(&host.to_str())
-    }
-
     /// Whether it is valid for an entry of a list of allowed hosts. As in Go, an entry that is no host name, such as
     /// `*.example.com`, only matches the same text in a certificate.
     pub(super) fn has_allowed_name(&self, entry: &str) -> bool {

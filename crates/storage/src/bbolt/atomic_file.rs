@@ -20,15 +20,8 @@ pub fn write_beside<S: RowSource>(
     write(source, &follow_links(path), None, None)
 }
 
-/// Writes a snapshot next to `path`: a bbolt file and its checksum. It replaces a symbolic link, whose target may be an older backup.
-pub fn write_snapshot_beside<S: RowSource>(
-    source: &S,
-    path: &Path,
-) -> Result<StagedFile, WriteError<S::Error>> {
-    write(source, path, Some(Sha256::new()), None)
-}
-
-/// Like [`write_snapshot_beside`], with the marker of an offline snapshot.
+/// Writes an offline snapshot next to `path`: a bbolt file with the marker, and its checksum. It replaces a symbolic link, whose
+/// target may be an older backup.
 pub fn write_offline_snapshot_beside<S: RowSource>(
     source: &S,
     path: &Path,

@@ -31,7 +31,7 @@ mod sha256;
 #[cfg(test)]
 mod tests;
 
-pub use atomic_file::{write_beside, write_offline_snapshot_beside, write_snapshot_beside};
+pub use atomic_file::{write_beside, write_offline_snapshot_beside};
 pub use buckets::Bucket;
 pub use defragmented::defragmented_bytes;
 pub use error::{BboltError, WriteError};
