@@ -253,16 +253,6 @@ impl Leaf {
         })
     }
 
-    /// Whether a key existed at a main revision; cheaper than `found`, which also puts the key together.
-    pub(super) fn exists(&self, at: usize, main: i64) -> bool {
-        let entry = &self.entries[at];
-        if entry.main <= main {
-            return !entry.is_tombstone();
-        }
-        entry.has_older()
-            && (self.history.find(entry.tag(), main)).is_some_and(|row| !row.is_tombstone())
-    }
-
     /// Calls `visit` with the revisions of a key, newest first, whether each is a tombstone, and the size of its record.
     pub(super) fn revisions<B>(
         &self,

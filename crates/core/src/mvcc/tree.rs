@@ -357,7 +357,7 @@ fn slots(leaf: &Leaf, range: &KeyRange<'_>) -> std::ops::Range<usize> {
 fn count(node: &Node, range: &KeyRange<'_>, main: i64) -> u64 {
     match node {
         Node::Leaf(leaf) => slots(leaf, range)
-            .filter(|&at| leaf.exists(at, main))
+            .filter(|&at| leaf.found(at, main).is_some())
             .count() as u64,
         Node::Inner(inner) => {
             let some = inner.children_of(range);
