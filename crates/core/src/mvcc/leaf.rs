@@ -15,8 +15,6 @@ use etcd_base::types::Revision;
 pub(super) const LEAF_KEYS_MAX: usize = if cfg!(test) { 8 } else { 46 };
 /// Spare capacity added when a leaf grows.
 const GROWTH_ENTRIES: usize = 4;
-/// Number of keys put one after the other, in ascending order, after which more are expected.
-const RUN_KEYS: usize = 4;
 /// Number of tags assigned before they are renumbered. Small in tests, so that this is covered.
 const TAGS_MAX: u32 = if cfg!(test) { 500 } else { 1 << 30 };
 /// Leaves are only merged if they have at most this many older rows.
@@ -204,15 +202,6 @@ impl Leaf {
 
     pub(super) fn is_full(&self) -> bool {
         self.len() >= LEAF_KEYS_MAX
-    }
-
-    /// Whether the keys before `at` are the latest ones, put in ascending order.
-    pub(super) fn ends_run(&self, at: usize) -> bool {
-        let latest = self.entries[..at].iter().rev().take(RUN_KEYS);
-        at >= RUN_KEYS
-            && latest
-                .zip(1..)
-                .all(|(entry, age)| entry.tag() + age == self.tag_next)
     }
 
     pub(super) fn keys(&self) -> &Keys {

@@ -542,11 +542,9 @@ proptest! {
 }
 
 #[test]
-fn keys_put_in_order_by_several_writers_leave_full_leaves() {
+fn keys_put_in_order_leave_full_leaves() {
     let mut tree = Tree::default();
-    // Batches of 100 keys, of which each second one comes before the first.
-    let keys = (0_u32..20).flat_map(|batch| 100 * (batch ^ 1)..100 * (batch ^ 1) + 100);
-    for (main, key) in (1..).zip(keys) {
+    for (main, key) in (1..).zip(0_u32..2000) {
         let head = Head {
             revision: Revision::new(main, 0),
             create_revision: main,

@@ -296,12 +296,9 @@ fn put_in_leaf(
     };
     let head = make(None);
     let split = leaf.is_full().then(|| {
-        // Keys inserted in ascending order should leave full leaves behind, also if they come in several parts.
-        let cut = match at {
-            _ if at == leaf.len() => at - 1,
-            _ if leaf.ends_run(at) => at,
-            _ => leaf.len() / 2,
-        };
+        // Keys inserted in ascending order should leave full leaves behind.
+        let half = leaf.len() / 2;
+        let cut = if at == leaf.len() { at - 1 } else { half };
         let mut right = leaf.split_off(cut);
         if at > cut {
             right.insert(at - cut, key, head);
