@@ -177,10 +177,11 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Starts writeback, and waits for that of the previous call. Makes nothing durable, but leaves
     /// less for a later [`DiskFile::sync_data`].
     fn begin_sync(&self) -> io::Result<()>;
-    /// Writes whole blocks within the file and makes them durable, bypassing the page cache. They must be aligned in memory,
-    /// too, and everything written before must be durable. Returns `false` if the file system cannot do this; the blocks then have their old content, the new one, or some
-    /// of both.
-    fn write_durably(&self, blocks: &[u8], offset: u64) -> io::Result<bool>;
+    /// Writes nothing and returns `false`, which tells callers of earlier releases to use [`DiskFile::write_at`] and
+    /// [`DiskFile::sync_data`] instead of direct I/O.
+    fn write_durably(&self, _blocks: &[u8], _offset: u64) -> io::Result<bool> {
+        Ok(false)
+    }
     /// Makes data and size durable.
     fn sync_data(&self) -> io::Result<()>;
     /// Takes the exclusive lock on the whole file; `false` if another open file holds it.

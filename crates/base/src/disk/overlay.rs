@@ -137,10 +137,6 @@ impl DiskFile for Overlay {
         Ok(())
     }
 
-    fn write_durably(&self, _: &[u8], _: u64) -> io::Result<bool> {
-        Ok(false)
-    }
-
     fn sync_data(&self) -> io::Result<()> {
         Ok(())
     }

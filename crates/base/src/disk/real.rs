@@ -7,7 +7,6 @@ use std::io::{self, IoSlice};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use nix::errno::Errno;
@@ -105,8 +104,6 @@ impl Disk for RealDisk {
 #[derive(Debug)]
 pub(super) struct RealFile {
     file: File,
-    /// A direct I/O handle, opened by the first [`DiskFile::write_durably`]; `None` if unsupported.
-    direct: OnceLock<Option<File>>,
     /// Whether the first write to reserved space costs a journal commit.
     prepares: bool,
     /// Whether [`DiskFile::sync_data`] really syncs.
@@ -125,7 +122,6 @@ pub(super) fn open(path: &Path, access: Access, syncs: bool) -> io::Result<RealF
             .unwrap_or(false);
     Ok(RealFile {
         file,
-        direct: OnceLock::new(),
         prepares,
         syncs,
         always_waits: AtomicBool::new(false),
@@ -281,26 +277,6 @@ impl DiskFile for RealFile {
         }
     }
 
-    fn write_durably(&self, blocks: &[u8], offset: u64) -> io::Result<bool> {
-        if !self.prepares || !self.syncs {
-            return Ok(false);
-        }
-        let Some(direct) = self.direct.get_or_init(|| open_directly(&self.file).ok()) else {
-            return Ok(false);
-        };
-        use io::ErrorKind::{Interrupted, InvalidInput, Unsupported};
-        match direct.write_at(blocks, offset) {
-            // The alignment that the file system or device requires is not known in advance.
-            Err(error) if matches!(error.kind(), Interrupted | InvalidInput | Unsupported) => {
-                Ok(false)
-            }
-            written => {
-                count();
-                Ok(written? == blocks.len())
-            }
-        }
-    }
-
     fn sync_data(&self) -> io::Result<()> {
         if self.syncs {
             self.file.sync_data()?;
@@ -334,14 +310,6 @@ fn set_lock(file: &File, kind: libc::c_int) -> nix::Result<libc::c_int> {
         l_pid: 0,
     };
     fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file))
-}
-
-/// Opens a file again, for writes that bypass the page cache and are durable when they return.
-fn open_directly(file: &File) -> io::Result<File> {
-    OpenOptions::new()
-        .write(true)
-        .custom_flags(libc::O_DIRECT | libc::O_DSYNC)
-        .open(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
 fn off_t(offset: u64) -> io::Result<libc::off_t> {
@@ -390,10 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_see_what_bypassed_the_page_cache() {
-        #[repr(align(4096))]
-        struct Aligned([u8; 2 * BLOCK_BYTES]);
-        let mut blocks = Aligned([0; 2 * BLOCK_BYTES]);
+    fn a_read_that_bypasses_the_page_cache_sees_unsynced_writes() {
         // Beside this program, because temporary directories are often kept in memory.
         let program = std::env::current_exe().unwrap();
         let dir = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
@@ -405,17 +370,10 @@ mod tests {
         for turn in 1..=100 {
             file.sync_data().unwrap();
             let at = turn % 7 * BLOCK_BYTES;
-            blocks.0.fill(turn as u8);
-            expected[at..][..blocks.0.len()].copy_from_slice(&blocks.0);
-            if !file.write_durably(&blocks.0, at as u64).unwrap() {
-                file.write_at(&blocks.0, at as u64).unwrap();
-            }
             let small = &[turn as u8 + 100; 100];
             expected[at + 50..][..100].copy_from_slice(small);
             file.write_at(small, at as u64 + 50).unwrap();
             let mut found = vec![0; expected.len()];
-            file.read_at(&mut found, 0).unwrap();
-            assert!(found == expected, "turn {turn}");
             let read = file.read_uncached(&mut found, turn as u64).unwrap();
             assert!(found[..read] == expected[turn..], "turn {turn}");
         }

@@ -280,14 +280,6 @@ impl DiskFile for ReserveFile {
         self.file.begin_sync()
     }
 
-    fn write_durably(&self, blocks: &[u8], offset: u64) -> io::Result<bool> {
-        match self.file.write_durably(blocks, offset) {
-            // The caller then writes them through the page cache.
-            Err(error) if is_full(&error) => Ok(false),
-            result => result,
-        }
-    }
-
     /// Never repeated: after a failed sync, the kernel may have dropped the data.
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()

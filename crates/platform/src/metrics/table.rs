@@ -102,7 +102,7 @@ families! {
     defrag_inflight: Gauge = Gauge::new(), "etcd_disk_defrag_inflight", "1 while the database is being defragmented.";
     wal_fsync: Histogram = Histogram::new(MILLISECONDS), "etcd_disk_wal_fsync_duration_seconds", "Duration of fsyncs of the write-ahead log.";
     wal_write_bytes: Gauge = Gauge::new(), "etcd_disk_wal_write_bytes_total", "Bytes written to the write-ahead log.";
-    wal_write: Histogram = Histogram::new(MILLISECONDS), "etcd_disk_wal_write_duration_seconds", "Duration of writes to the write-ahead log. Small writes are combined with their fsync and count only as an fsync.";
+    wal_write: Histogram = Histogram::new(MILLISECONDS), "etcd_disk_wal_write_duration_seconds", "Duration of writes to the write-ahead log.";
     proxy_cache_hits: Gauge = Gauge::new(), "etcd_grpc_proxy_cache_hits_total", "gRPC proxy: number of cache hits.";
     proxy_cache_keys: Gauge = Gauge::new(), "etcd_grpc_proxy_cache_keys_total", "gRPC proxy: number of cached responses.";
     proxy_cache_misses: Gauge = Gauge::new(), "etcd_grpc_proxy_cache_misses_total", "gRPC proxy: number of cache misses.";

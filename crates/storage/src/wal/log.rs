@@ -1,13 +1,12 @@
 //! The log, as used by its single writer.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::error::{WalError, io_error};
-use super::last_block::LastBlock;
 use super::reader::LogReader;
 use super::record::{self, Encoder};
 use super::repair;
@@ -52,7 +51,6 @@ pub struct Wal {
     /// The end of the part of the last segment that has been written before, with records or zeros.
     prepared_offset: u64,
     encoder: Encoder,
-    last_block: LastBlock,
     /// Whether anything was written since the last sync.
     dirty: bool,
     poisoned: bool,
@@ -87,7 +85,6 @@ impl Wal {
             synced_offset: 0,
             prepared_offset: 0,
             encoder: Encoder::new(0),
-            last_block: LastBlock::new(&[]),
             dirty: false,
             poisoned: false,
         };
@@ -145,11 +142,8 @@ impl Wal {
             (recovered, None) => recovered?,
         };
         remove_temporary(&*disk, dir)?;
-        let mut last_block = LastBlock::new(&[]);
         if let Some(tail) = segments.last() {
             recovered.repair = repair::prepare(&*disk, dir, tail, &ending, options.segment_bytes)?;
-            let read = read_last_block(tail, ending.offset);
-            last_block = read.map_err(tail_error("read", tail, dir))?;
         }
         let wal = Self {
             disk,
@@ -164,7 +158,6 @@ impl Wal {
             synced_offset: ending.offset,
             prepared_offset: ending.offset,
             encoder: Encoder::new(ending.crc),
-            last_block,
             dirty: false,
             poisoned: false,
         };
@@ -343,24 +336,17 @@ impl Wal {
         LogScrub::new(self.disk.clone(), &self.dir, held, self.synced_offset)
     }
 
-    /// Writes what was appended, unless that is a single step with making it durable. [`Wal::sync`] does so, too; this is for
-    /// callers that measure both. Returns whether anything was written.
+    /// Writes what was appended. [`Wal::sync`] does so, too; this is for callers that measure both. Returns whether anything was
+    /// written.
     pub fn write(&mut self) -> Result<bool, WalError> {
-        self.unless_poisoned(|wal| {
-            if wal.is_one_step() || wal.encoder.bytes().is_empty() {
-                Ok(false)
-            } else {
-                wal.write_appended().map(|()| true)
-            }
-        })
+        let has_records = !self.encoder.bytes().is_empty();
+        self.unless_poisoned(Self::write_appended)?;
+        Ok(has_records)
     }
 
     /// Makes everything appended so far durable. Starts a new segment if the last one is full, and returns it.
     pub fn sync(&mut self) -> Result<Option<PathBuf>, WalError> {
         self.unless_poisoned(|wal| {
-            if wal.is_one_step() {
-                wal.write_in_one_step()?;
-            }
             wal.write_appended()?;
             if wal.offset >= wal.options.segment_bytes {
                 return wal.cut().map(Some);
@@ -439,52 +425,18 @@ impl Wal {
         })
     }
 
-    /// Whether a single step writes what was appended and makes it durable: it is small, its space is prepared, and nothing
-    /// else waits for a sync.
-    fn is_one_step(&self) -> bool {
-        let end = self.offset.next_multiple_of(BLOCK_BYTES as u64);
-        let is_prepared = self.options.sync && end <= self.prepared_offset;
-        let bytes = self.encoder.bytes().len();
-        let is_small = bytes > 0 && self.last_block.can_append(bytes);
-        is_prepared && is_small && !self.dirty && !is_planted(Fault::SkipFsync)
-    }
-
-    /// Writes what was appended and makes it durable, unless it is too much or the file system cannot do this.
-    fn write_in_one_step(&mut self) -> Result<(), WalError> {
-        let records = self.encoder.bytes();
-        let offset = self.offset - (self.last_block.records().len() + records.len()) as u64;
-        let blocks = self.last_block.followed_by(records);
-        let (Some(blocks), Some(tail)) = (blocks, self.segments.last()) else {
-            return Ok(());
-        };
-        let written = tail.file.write_durably(blocks, offset);
-        if written.map_err(tail_error("write to", tail, &self.dir))? {
-            self.synced_offset = self.offset;
-            self.end_write();
-        }
-        Ok(())
-    }
-
-    /// Writes what was appended, together with the rest of the last block, which the page cache
-    /// would otherwise have to read.
     fn write_appended(&mut self) -> Result<(), WalError> {
         let records = self.encoder.bytes();
         if records.is_empty() {
             return Ok(());
         }
-        let parts = [self.last_block.records(), records];
-        let offset = self.offset - parts.iter().map(|it| it.len() as u64).sum::<u64>();
+        let offset = self.offset - records.len() as u64;
         let tail = self.tail()?;
-        let written = tail.file.write_parts_at(&parts.map(IoSlice::new), offset);
+        let written = tail.file.write_at(records, offset);
         written.map_err(tail_error("write to", tail, &self.dir))?;
         self.dirty = true;
-        self.end_write();
-        Ok(())
-    }
-
-    fn end_write(&mut self) {
-        self.last_block.advance(self.encoder.bytes());
         self.encoder.clear();
+        Ok(())
     }
 
     /// Runs an operation that leaves the disk in an unknown state if it fails.
@@ -560,7 +512,6 @@ impl Wal {
         self.offset = self.encoder.bytes().len() as u64;
         self.synced_offset = 0;
         self.prepared_offset = 0;
-        self.last_block = LastBlock::new(self.encoder.bytes());
         self.encoder.clear();
         self.segments.push(Segment { name, file });
         self.sync_tail()?;
@@ -609,17 +560,6 @@ impl Wal {
         self.dirty = false;
         self.synced_offset = self.offset;
         Ok(())
-    }
-}
-
-/// Reads the block of a segment in which the log ends at `end`.
-fn read_last_block(tail: &Segment, end: u64) -> io::Result<LastBlock> {
-    let mut records = vec![0; (end % BLOCK_BYTES as u64) as usize];
-    let start = end - records.len() as u64;
-    if tail.file.read_at(&mut records, start)? == records.len() {
-        Ok(LastBlock::new(&records))
-    } else {
-        Err(io::ErrorKind::UnexpectedEof.into())
     }
 }
 

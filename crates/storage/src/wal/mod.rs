@@ -25,7 +25,6 @@
 
 mod decoder;
 mod error;
-mod last_block;
 mod log;
 mod reader;
 mod record;

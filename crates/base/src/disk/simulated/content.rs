@@ -80,17 +80,6 @@ impl Content {
         });
     }
 
-    /// Bypasses the page cache, unless earlier writes are unsynced. Returns whether it did.
-    pub(super) fn write_durably(&mut self, offset: u64, bytes: &[u8]) -> bool {
-        let is_within = offset + bytes.len() as u64 <= self.written.len() as u64;
-        if !self.changes.is_empty() || !is_within {
-            return false;
-        }
-        self.write(offset, bytes);
-        self.sync();
-        true
-    }
-
     pub(super) fn set_size(&mut self, size: u64) {
         self.clear_from(size);
         if size != self.written.len() as u64 {

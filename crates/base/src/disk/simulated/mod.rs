@@ -32,7 +32,7 @@ pub enum Fault {
     InputOutput,
     /// `ENOSPC`; half of a write is done.
     NoSpace,
-    /// `EINVAL`, as from a file system that cannot bypass the page cache; half of a write is done.
+    /// `EINVAL`; half of a write is done.
     Refused,
     /// All calls fail until [`SimulatedDisk::crash`].
     PowerCut,
@@ -330,29 +330,6 @@ impl DiskFile for SimulatedFile {
 
     fn begin_sync(&self) -> io::Result<()> {
         self.call(|_| Ok(()))
-    }
-
-    fn write_durably(&self, blocks: &[u8], offset: u64) -> io::Result<bool> {
-        let mut is_rejected = false;
-        let written = self.disk.call(
-            Some(self.boot),
-            |tree| {
-                if tree.file(self.inode)?.write_durably(offset, blocks) {
-                    Ok(true)
-                } else {
-                    Err(io::Error::other(
-                        "a direct write of a file with unsynced changes",
-                    ))
-                }
-            },
-            |tree, fault| {
-                is_rejected = fault == Fault::Refused;
-                if let Ok(file) = tree.file(self.inode) {
-                    file.write(offset, done_before(fault, offset, blocks));
-                }
-            },
-        );
-        if is_rejected { Ok(false) } else { written }
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -131,29 +131,3 @@ fn a_failing_call_while_opening_changes_nothing_that_matters() {
         }
     }
 }
-
-#[test]
-fn a_file_system_that_rejects_direct_writes_loses_nothing() {
-    let disk = disk();
-    let options = Options {
-        segment_bytes: 1 << 20,
-        sync: true,
-    };
-    let mut wal = Wal::create(shared(&disk), dir(), METADATA, options).unwrap();
-    // As much as the first sync prepares space for.
-    for index in 1..=20 {
-        let value = vec![index as u8; 700 * (index % 9) as usize];
-        wal.append(None, &[entry(1, index, value)]).unwrap();
-        if index % 3 == 2 {
-            disk.fail_after(0, Fault::Refused);
-        }
-        let before = disk.calls();
-        wal.sync().unwrap();
-        let calls = if index % 3 == 2 { 3 } else { 1 };
-        assert!(index == 1 || disk.calls() - before == calls, "{index}");
-        let disk = disk.fork();
-        disk.crash(index);
-        let entries = open(&disk).unwrap().1.entries;
-        assert_eq!(entries.len() as u64, index);
-    }
-}

@@ -354,7 +354,7 @@ fn missing_segments_are_named() {
 }
 
 #[test]
-fn small_syncs_find_their_space_prepared_and_take_one_call() {
+fn small_syncs_find_their_space_prepared() {
     let disk = disk();
     let options = Options {
         segment_bytes: 1 << 20,
@@ -371,11 +371,11 @@ fn small_syncs_find_their_space_prepared_and_take_one_call() {
         disk.calls() - before
     };
     let written = 200 * 1_024;
-    // A write, one of zeros, and a sync.
-    let prepared = (calls_of(1, 201, 1_000) - 200) / 2;
+    // Each takes a write and a sync, and some a write of zeros.
+    let prepared = calls_of(1, 201, 1_000) - 2 * 200;
     assert!((3..=written / 65_536 + 1).contains(&prepared), "{prepared}");
     assert_eq!(calls_of(201, 205, 100_000), 2 * 4, "large syncs do not");
-    assert_eq!(calls_of(205, 207, 10), 3 + 1, "small ones behind them do");
+    assert_eq!(calls_of(205, 207, 10), 3 + 2, "small ones behind them do");
     drop(wal);
     let (mut wal, _) = Wal::open(shared(&disk), dir(), &WalSnapshot::default(), options).unwrap();
     let before = disk.calls();
