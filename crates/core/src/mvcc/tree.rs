@@ -296,12 +296,9 @@ fn put_in_leaf(
     };
     let head = make(None);
     let split = leaf.is_full().then(|| {
-        // Keys inserted in ascending order should leave full leaves behind, also if they come in several parts.
-        let cut = match at {
-            _ if at == leaf.len() => at - 1,
-            _ if leaf.ends_run(at) => at,
-            _ => leaf.len() / 2,
-        };
+        // Keys inserted in ascending order should leave full leaves behind.
+        let half = leaf.len() / 2;
+        let cut = if at == leaf.len() { at - 1 } else { half };
         let mut right = leaf.split_off(cut);
         if at > cut {
             right.insert(at - cut, key, head);
@@ -357,7 +354,7 @@ fn slots(leaf: &Leaf, range: &KeyRange<'_>) -> std::ops::Range<usize> {
 fn count(node: &Node, range: &KeyRange<'_>, main: i64) -> u64 {
     match node {
         Node::Leaf(leaf) => slots(leaf, range)
-            .filter(|&at| leaf.exists(at, main))
+            .filter(|&at| leaf.found(at, main).is_some())
             .count() as u64,
         Node::Inner(inner) => {
             let some = inner.children_of(range);
