@@ -63,11 +63,9 @@ const OURS: [&str; 24] = [
     "etcd_watch_lag_revisions",
 ];
 
-/// Steps that etcd has and this server lacks: rebalancing, and a separate write call for a small batch.
-const UNOBSERVED: [&str; 2] = [
-    "etcd_debugging_disk_backend_commit_rebalance_duration_seconds_count",
-    "etcd_disk_wal_write_duration_seconds_count",
-];
+/// Steps that etcd has and this server lacks: rebalancing.
+const UNOBSERVED: [&str; 1] =
+    ["etcd_debugging_disk_backend_commit_rebalance_duration_seconds_count"];
 
 /// Maximum waiting time on a busy machine.
 const WAIT_MAX: Duration = Duration::from_secs(30);

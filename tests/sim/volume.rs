@@ -237,11 +237,6 @@ impl DiskFile for File {
         self.file.begin_sync()
     }
 
-    fn write_durably(&self, blocks: &[u8], offset: u64) -> io::Result<bool> {
-        self.occupy(offset..offset + blocks.len() as u64)?;
-        self.file.write_durably(blocks, offset)
-    }
-
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }
