@@ -12,6 +12,8 @@ pub struct Space {
     pub database_bytes: u64,
     /// Free space on the log's file system; `None`: unknown.
     pub free_bytes: Option<u64>,
+    /// Whether the database is on another file system.
+    pub is_database_elsewhere: bool,
 }
 
 impl Space {
@@ -32,7 +34,7 @@ impl Space {
         let available = self
             .free_bytes
             .map_or(u64::MAX, |it| it.saturating_add(log_bytes));
-        available.saturating_sub(2 * self.database_bytes)
+        available.saturating_sub(2 * self.database_bytes * u64::from(!self.is_database_elsewhere))
     }
 }
 

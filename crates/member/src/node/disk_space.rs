@@ -63,8 +63,8 @@ pub(crate) struct DiskSpace {
     state: AtomicU8,
     blocks_writes: AtomicBool,
     unwritten_bytes: AtomicU64,
-    /// Free space on the file system of the WAL, if it reports that.
-    pub(crate) wal_free_bytes: parking_lot::Mutex<Option<u64>>,
+    /// Free space on the file system of the WAL, if it reports that, and whether the database is on another one.
+    pub(crate) wal_volume: parking_lot::Mutex<(Option<u64>, bool)>,
 }
 
 impl DiskSpace {

@@ -226,7 +226,7 @@ pub(crate) enum AfterCheckpoint {
         ClientAddress,
         oneshot::Sender<Result<Arc<FrozenView>, NodeError>>,
     ),
-    /// Take a view for a scrub.
+    /// Take a view for a scrub, after the sweeps so far: under a view, they would grow the file.
     Scrub(oneshot::Sender<Result<Arc<FrozenView<ScrubView>>, StoreError>>),
     Sweep(Box<Sweep>),
     /// Replace the database by a copy without its unused space, after the sweeps so far.
@@ -237,4 +237,13 @@ pub(crate) enum AfterCheckpoint {
     Run(Box<dyn FnOnce(&mut Store) + Send>),
     /// Respond to a physical compaction, after the sweeps so far.
     Respond(Responder, Box<Result<Response, NodeError>>),
+}
+
+impl AfterCheckpoint {
+    pub(crate) fn awaits_sweeps(&self) -> bool {
+        matches!(
+            self,
+            Self::Scrub(_) | Self::Defragment(_) | Self::Respond(..)
+        )
+    }
 }

@@ -100,8 +100,14 @@ fn without_data(error: StoreError) -> Diagnosis {
 /// Returns the corruption that remains.
 async fn blocks(storage: &Storage) -> Result<Option<StoreError>, BoxError> {
     let shared = &storage.shared;
+    let mut generation = shared.checkpoint_status.generation();
     let mut scrub = storage.with_store(|store| store.scrub_blocks()).await??;
     loop {
+        // A replaced file only frees its space once it is closed.
+        let current = shared.checkpoint_status.generation();
+        if std::mem::replace(&mut generation, current) != current {
+            scrub = storage.with_store(|store| store.scrub_blocks()).await??;
+        }
         let (is_suspect, rewritten);
         (scrub, is_suspect) = Throttle(&shared.repairs)
             .step(scrub, |scrub| scrub.step())

@@ -173,7 +173,8 @@ impl SpaceKeeper {
             let demand = now.database_bytes.map(|_| demand).unwrap_or_default();
             if now.wal_bytes.is_some() {
                 self.wal_reserve = (volume.directory.clone(), demand.reserve_bytes(unit));
-                *shared.disk_space.wal_free_bytes.lock() = Some(now.free_bytes);
+                *shared.disk_space.wal_volume.lock() =
+                    (Some(now.free_bytes), now.database_bytes.is_none());
             }
             if now.database_bytes.is_some() {
                 self.disk.lend_above(unit + demand.unwritten_bytes);

@@ -93,9 +93,15 @@ impl PipelineStage for CheckpointStage {
             Some(CheckpointInput::Install {
                 received,
                 responder,
-                then,
+                mut then,
             }) => {
-                let (state, waiting) = (self.install(*received)?, self.sweeps.clear());
+                let (state, mut waiting) = (self.install(*received)?, self.sweeps.clear());
+                // The new state may have an unfinished compaction, which these have to wait for.
+                waiting.extend(then.extract_if(.., |it| it.awaits_sweeps()));
+                let running = self.defragmentation.take_if(|it| it.has_callers());
+                let callers = running.into_iter().flat_map(Defragmentation::into_callers);
+                let callers = callers.chain(self.next_defragmentation.drain(..));
+                waiting.extend(callers.map(AfterCheckpoint::Defragment));
                 let _ = responder.send(Installed { state, waiting });
                 self.follow_up(then);
             }
@@ -301,11 +307,10 @@ impl CheckpointStage {
 
     fn follow_up(&mut self, then: Vec<AfterCheckpoint>) {
         for then in then {
-            let then = match then {
-                AfterCheckpoint::Respond(..) | AfterCheckpoint::Defragment(_) => {
-                    self.sweeps.hold(then)
-                }
-                then => Some(then),
+            let then = if then.awaits_sweeps() {
+                self.sweeps.hold(then)
+            } else {
+                Some(then)
             };
             then.into_iter().for_each(|then| self.perform(then));
         }
@@ -401,7 +406,8 @@ impl CheckpointStage {
         let Ok(size) = self.store.size() else {
             return;
         };
-        self.file.bytes = size.allocated_bytes;
+        (self.file.bytes, self.file.content_bytes) = (size.allocated_bytes, size.in_use_bytes);
+        (self.shared.checkpoint_status.generation).store(self.file.generation, Ordering::Relaxed);
         metrics::global()
             .db_physical_size
             .set(self.file.bytes as i64);

@@ -58,6 +58,12 @@ impl Defragmentation {
         took
     }
 
+    /// Ends one whose database has been replaced.
+    pub(crate) fn into_callers(self) -> Vec<DefragmentResponder> {
+        metrics::global().defrag_inflight.set(0);
+        self.callers
+    }
+
     /// Ends an automatic one that would free too little.
     pub(crate) fn abandon(self) {
         metrics::global().defrag_inflight.set(0);

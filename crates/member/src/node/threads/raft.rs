@@ -265,9 +265,11 @@ impl RaftStage {
     }
 
     fn checkpointed(&mut self, index: u64) -> u64 {
+        let (free_bytes, is_database_elsewhere) = *self.shared.disk_space.wal_volume.lock();
         self.driver.core.report_space(Space {
             database_bytes: self.shared.published.load().size_bytes.unsigned_abs(),
-            free_bytes: *self.shared.disk_space.wal_free_bytes.lock(),
+            free_bytes,
+            is_database_elsewhere,
         });
         self.driver.core.checkpointed(index)
     }

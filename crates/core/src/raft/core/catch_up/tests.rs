@@ -59,6 +59,7 @@ impl Leader {
         self.core.report_space(Space {
             database_bytes: database_mib * MIB,
             free_bytes: Some(free_mib * MIB),
+            is_database_elsewhere: false,
         });
     }
 
@@ -228,6 +229,9 @@ fn a_long_log_for_a_slow_follower_leaves_room_for_a_defragmentation() {
     let mut leader = Leader::new(1);
     leader.write(5000);
     leader.set_space(10_000, 20_100);
+    assert_eq!(leader.checkpoint(), 1);
+    leader.set_space(10_000, 19_900);
+    leader.core.retention.space.is_database_elsewhere = true;
     assert_eq!(leader.checkpoint(), 1);
     leader.set_space(10_000, 19_900);
     assert_eq!((leader.checkpoint(), leader.warnings), (5001, 1));

@@ -2,7 +2,7 @@
 //! a compaction.
 //!
 //! No page is reused while an earlier state is pinned, so the file grows with every write, and a file that has been replaced stays on
-//! the disk. Space is the only reason to end a reader. A pin is released once it has taken more than remains, unless there is still
+//! the disk. Space is the only reason to end a reader. A pin is released once it has wasted more than remains, unless there is still
 //! room for the copy that shrinks the file. Any client can cause a retention, so these must also leave that room, and stay within the
 //! quota. A scrub continues in a new view, so it loses its own much earlier.
 
@@ -26,6 +26,15 @@ pub(super) struct FileState {
     /// Incremented when a defragmentation or a snapshot replaces the file.
     pub(super) generation: u64,
     pub(super) bytes: u64,
+    pub(super) content_bytes: u64,
+}
+
+impl FileState {
+    /// The growth since an earlier state that new content does not explain. Pages may be half empty.
+    fn waste_since(self, earlier: Self) -> u64 {
+        let new_bytes = self.content_bytes.saturating_sub(earlier.content_bytes);
+        self.bytes.saturating_sub(earlier.bytes + 2 * new_bytes)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -148,13 +157,15 @@ impl<Records> Pins<Records> {
                 return room.free_bytes < room.reserve_bytes;
             }
             let before = overgrown.unwrap_or(since);
-            let is_excess = room.file.bytes > since.bytes
-                && room.file.bytes.saturating_sub(before.bytes) > room.free_bytes
+            let is_excess = room.file.waste_since(since) > 0
+                && room.file.waste_since(before) > room.free_bytes
                 && !room.fits_copy(2);
             if is_excess {
                 *overgrown = Some(before);
             }
-            is_excess
+            // The waste is an estimate, and a full disk must be able to reuse pages.
+            let is_full = room.free_bytes < room.reserve_bytes / 8;
+            is_excess || is_full && room.file.bytes.saturating_sub(since.bytes) > room.free_bytes
         };
         let free = HumanBytes(room.free_bytes);
         for (view, _) in self.views.extract_if(.., |(_, since)| is_excess(*since)) {
@@ -219,7 +230,11 @@ mod tests {
 
     fn room(generation: u64, bytes: u64, free_bytes: u64) -> Room {
         Room {
-            file: FileState { generation, bytes },
+            file: FileState {
+                generation,
+                bytes,
+                content_bytes: 0,
+            },
             free_bytes,
             copy_bytes: 100,
             reserve_bytes: 10,
@@ -247,6 +262,22 @@ mod tests {
         assert!(survives(room(0, 100, 80), room(0, 140, 40)));
         assert!(!survives(room(0, 100, 80), room(0, 141, 39)));
         assert!(!survives(room(0, 141, 39), room(0, 142, 38)), "again");
+        let with = |content_bytes, mut room: Room| {
+            room.file.content_bytes = content_bytes;
+            room
+        };
+        assert!(
+            survives(with(20, room(0, 142, 38)), with(20, room(0, 145, 35))),
+            "reused"
+        );
+        assert!(
+            survives(room(0, 100, 80), with(30, room(0, 160, 20))),
+            "new content"
+        );
+        assert!(
+            !survives(room(0, 100, 80), with(40, room(0, 180, 0))),
+            "full"
+        );
         assert!(survives(room(0, 141, 39), room(1, 20, 19)), "replaced");
         assert!(!survives(room(1, 20, 29), room(2, 20, 9)));
     }

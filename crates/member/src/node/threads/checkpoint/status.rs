@@ -17,6 +17,7 @@ pub(crate) struct CheckpointStatus {
     /// Start of the current operation on the caller's clock, plus one; 0: none.
     began: AtomicU64,
     scale: AtomicUsize,
+    pub(super) generation: AtomicU64,
     pub(super) defragmented: Mutex<Option<(u64, u64)>>,
 }
 
@@ -31,6 +32,11 @@ impl CheckpointStatus {
     /// Index of the last entry in a durable checkpoint.
     pub(crate) fn index(&self) -> u64 {
         self.index.load(Ordering::Acquire)
+    }
+
+    /// Changes when the database file is replaced.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Relaxed)
     }
 
     /// The factor by which checkpoints are rarer than in a small database, so that their fixed cost keeps its share.
