@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use etcd_harness::{Process, isolated_command};
+
 use crate::gate::{Observations, Task};
-use crate::process::{self, Process};
 
 const ROOTS: [&str; 8] = [
     "etcdctl",
@@ -105,7 +106,7 @@ fn help(programs: &Path, command: &str) -> Option<String> {
 fn run(programs: &Path, line: &str) -> (bool, String) {
     let directory = tempfile::tempdir().unwrap();
     let mut words = line.split(' ');
-    let mut command = process::command(&programs.join(words.next().unwrap()), directory.path());
+    let mut command = isolated_command(&programs.join(words.next().unwrap()), directory.path());
     let mut process = Process::spawn(command.args(words));
     let is_success = process.wait() == "exit 0";
     (is_success, process.stdout() + &process.stderr())

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use etcd_harness::TIMEOUT;
 use tokio::net::TcpStream;
 
 use crate::corpus;
 use crate::gate::{Observations, Task};
 use crate::member::{Server, url};
-use crate::process::TIMEOUT;
 
 const UNIMPLEMENTED: &str = "12";
 /// A frame with a truncated message: a method that exists rejects it, so nothing runs or blocks.

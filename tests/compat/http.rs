@@ -3,11 +3,12 @@
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
+use etcd_harness::TIMEOUT;
+
 use crate::corpus;
 use crate::fields;
 use crate::gate::{Observations, Task};
 use crate::member::Server;
-use crate::process::TIMEOUT;
 
 /// What `curl -d` sends, whatever the body.
 const FORM: &str = "application/x-www-form-urlencoded";

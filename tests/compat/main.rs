@@ -15,7 +15,6 @@ mod http;
 mod member;
 mod metrics;
 mod output;
-mod process;
 mod settings;
 
 use gate::Sources::{Releases, ReleasesAndEtcd};

@@ -6,9 +6,8 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use etcd_harness::{Process, TIMEOUT, free_port, isolated_command};
 use tempfile::TempDir;
-
-use crate::process::{self, Process, TIMEOUT, free_port};
 
 pub struct Server {
     pub process: Process,
@@ -74,7 +73,7 @@ impl Server {
     fn spawn(programs: &Path, peer_port: u16, arguments: impl Fn(u16, u16) -> String) -> Self {
         let directory = TempDir::new().unwrap();
         let (client_port, metrics_port) = (free_port(), free_port());
-        let mut command = process::command(&programs.join("etcd"), directory.path());
+        let mut command = isolated_command(&programs.join("etcd"), directory.path());
         command.args(arguments(client_port, metrics_port).split(' '));
         Self {
             process: Process::spawn(&mut command),
@@ -88,7 +87,7 @@ impl Server {
 
     /// One of the programs, in this server's directory and with it as the endpoint.
     pub fn command(&self, program: &str) -> Command {
-        let mut command = process::command(&self.programs.join(program), self.directory.path());
+        let mut command = isolated_command(&self.programs.join(program), self.directory.path());
         command.env("ETCDCTL_ENDPOINTS", url(self.client_port));
         command.env("ETCDCTL_DIAL_TIMEOUT", format!("{TIMEOUT:?}"));
         command.env("ETCDCTL_COMMAND_TIMEOUT", format!("{TIMEOUT:?}"));

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use etcd_harness::{Process, TIMEOUT};
+
 use crate::gate::{Observations, Task};
 use crate::http;
 use crate::member::Server;
-use crate::process::{Process, TIMEOUT};
 
 /// Some series appear only after a timer, such as that of the probes between members.
 const RECORDING_TIME: Duration = Duration::from_secs(8);

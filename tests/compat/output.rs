@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use etcd_harness::{Process, TIMEOUT, free_port, silent_listener};
 use nix::sys::signal::Signal;
 
 use crate::gate::{Observations, Task};
 use crate::member::{Server, url};
-use crate::process::{Process, TIMEOUT, free_port, silent_listener};
 use crate::{corpus, fields, http};
 
 pub fn observe(task: &Task) -> Observations {

@@ -20,9 +20,6 @@
 
 mod history;
 mod leases;
-#[path = "../it/member.rs"]
-#[allow(dead_code)]
-mod member;
 mod writers;
 
 use std::path::PathBuf;
@@ -32,6 +29,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use clap::Parser;
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::Member;
 use pb::kv_client::KvClient;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -40,7 +38,6 @@ use tonic::transport::{Channel, Endpoint};
 
 use history::{History, Shared};
 use leases::Leases;
-use member::Member;
 use writers::Put;
 
 /// Number of connections shared by the clients.

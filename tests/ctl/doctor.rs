@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::{Member, free_port};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use pb::alarm_request::AlarmAction;
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
@@ -18,7 +19,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
 use tokio_rustls::TlsAcceptor;
 
-use crate::member::{Member, free_port};
 use crate::stub::Stub;
 use crate::{Options, ensure, words};
 

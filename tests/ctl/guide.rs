@@ -4,7 +4,8 @@ use std::fs::File;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::member::Member;
+use etcd_harness::Member;
+
 use crate::{Options, ensure, words};
 
 const GUIDE: &str = include_str!("../../docs/auth.md");

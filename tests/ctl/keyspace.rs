@@ -4,9 +4,9 @@
 use std::process::{Command, Output, Stdio};
 
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::Member;
 use serde_json::Value;
 
-use crate::member::Member;
 use crate::stub::Stub;
 use crate::{Options, ensure, words};
 

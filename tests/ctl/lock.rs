@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::Member;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use pb::watch_client::WatchClient;
@@ -23,7 +24,6 @@ use pb::watch_request::RequestUnion;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use crate::member::Member;
 use crate::{Options, ensure, words};
 
 /// Number of processes competing for the lock.

@@ -19,9 +19,6 @@ mod doctor;
 mod guide;
 mod keyspace;
 mod lock;
-#[path = "../it/member.rs"]
-#[allow(dead_code)]
-mod member;
 mod progress;
 mod scripts;
 mod stub;

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use etcd_harness::{Member, free_port};
 use nix::pty::{Winsize, openpty};
 
-use crate::member::{Member, free_port};
 use crate::{Options, ensure, words};
 
 /// Maximum time until progress appears.

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use etcd_harness::Member;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::member::Member;
 use crate::{Options, ensure, words};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);

@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::Member;
 use pb::kv_client::KvClient;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::member::Member;
 use crate::{Options, ensure, words};
 
 /// Total number of writes per second.

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use etcd_base::pb::KeyValueFields;
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::Member;
 use etcd_storage::bbolt::File;
 use jiff::Timestamp;
 use nix::sys::signal::{Signal, kill};
@@ -24,8 +25,6 @@ use pb::kv_client::KvClient;
 use prost::Message as _;
 use rand::seq::IteratorRandom;
 use tonic::transport::Endpoint;
-
-use crate::member::Member;
 
 /// Timeout for anything that is in progress.
 const TIMEOUT: Duration = Duration::from_secs(90);

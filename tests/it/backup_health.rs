@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use etcd_harness::Member;
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
 use crate::http;
-use crate::member::Member;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CONTINUOUS: &str = "etcd_backup_recovery_point_age_seconds{kind=\"continuous\"} ";

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use etcd_harness::{Member, free_port};
 use etcd_platform::tls::{Client, ClientOptions};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, IsCa, Issuer,
@@ -11,8 +12,6 @@ use rcgen::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use crate::member::{Member, free_port};
 
 const REVOKED: u8 = 2;
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::{Member, free_port};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pb::cluster_client::ClusterClient;
@@ -15,8 +16,6 @@ use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
-
-use crate::member::{Member, free_port};
 
 /// Detects a hang; no test measures speed with it.
 const TIMEOUT: Duration = Duration::from_secs(60);

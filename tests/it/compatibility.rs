@@ -6,8 +6,9 @@ use std::net::TcpStream;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use etcd_harness::Member;
+
 use crate::http;
-use crate::member::Member;
 
 const ETCDCTL: &str = env!("CARGO_BIN_EXE_etcdctl");
 const ETCDUTL: &str = env!("CARGO_BIN_EXE_etcdutl");

@@ -10,12 +10,11 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use etcd_harness::free_port;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rcgen::{CertificateParams, KeyPair};
-
-use crate::member::free_port;
 
 const CONFIGURATIONS: u64 = 100;
 const THREADS: usize = 4;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use etcd_harness::{Member, free_port};
 use etcd_platform::tls::{Client, ClientOptions};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
@@ -13,7 +14,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::browser::Browser;
 use crate::http;
-use crate::member::{Member, free_port};
 
 /// Runs etcdctl; returns its output.
 fn etcdctl(member: &Member, arguments: &[&str]) -> String {

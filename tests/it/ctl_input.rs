@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
-use crate::member::Member;
+use etcd_harness::Member;
 
 /// Expects the error, or success if that is empty.
 fn etcdctl(member: &Member, line: &[u8], input: &[u8], error: &str) {

@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use etcd_harness::{Member, free_port};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -16,7 +17,6 @@ use tonic::{Request, Response, Status};
 
 use crate::compatibility::{etcdctl, wait_for_line};
 use crate::http;
-use crate::member::{Member, free_port};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const CALLER: &str = "b7ad6b7169203331";

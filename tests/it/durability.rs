@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::{Member, free_port};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pb::kv_client::KvClient;
@@ -14,8 +15,6 @@ use pb::maintenance_client::MaintenanceClient;
 use tokio_stream::{Stream, StreamExt};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
-
-use crate::member::{Member, free_port};
 
 async fn channel(endpoint: &str) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("endpoint");

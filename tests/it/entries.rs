@@ -17,8 +17,7 @@ use etcd_base::pb::etcdserverpb::{
     PutRequest, RequestOp, TxnRequest,
 };
 use etcd_base::pb::{TXN_DEPTH_MAX, names};
-
-use crate::member::{Member, free_port};
+use etcd_harness::{Member, free_port};
 
 /// Returns the revision.
 async fn nested_put(member: &Member, depth: usize) -> Result<i64, String> {

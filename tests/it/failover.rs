@@ -7,8 +7,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use etcd_harness::Member;
+
 use crate::http;
-use crate::member::Member;
 
 /// Detects a hang; no test measures speed with it.
 const TIMEOUT: Duration = Duration::from_secs(60);

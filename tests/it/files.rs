@@ -6,12 +6,11 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use etcd_harness::{Member, free_port};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, IsCa, Issuer,
     KeyIdMethod, KeyPair, KeyUsagePurpose, SerialNumber,
 };
-
-use crate::member::{Member, free_port};
 
 type Variant = (&'static str, fn(&str) -> Vec<u8>);
 

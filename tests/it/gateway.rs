@@ -3,10 +3,10 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
+use etcd_harness::Member;
 use serde_json::Value;
 
 use crate::http;
-use crate::member::Member;
 
 fn post(path: &str, headers: &str, body: &str) -> String {
     let length = body.len();

@@ -5,13 +5,13 @@
 //! responses. IDs, tokens and addresses are replaced by names; `Content-Length` and `Transfer-Encoding` are only
 //! recorded if they are constant.
 
+use etcd_harness::{Member, flag_for_alarms, free_port};
 use prost_reflect::DynamicMessage;
 use serde::Deserialize;
 use serde_json::Value;
 use tonic::Request;
 
 use crate::http;
-use crate::member::{Member, flag_for_alarms, free_port};
 use crate::rpc::{self, DynamicCodec};
 use crate::websocket::Session;
 

@@ -3,9 +3,8 @@
 //!
 //! The order is only compared where it is significant, since both programs log from several threads.
 
+use etcd_harness::Member;
 use serde_json::Value;
-
-use crate::member::Member;
 
 /// Prefixes of lines about parts of etcd that this server does not have.
 const NOT_HERE: [&str; 12] = [

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use etcd_harness::{Member, flag_for_alarms};
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::{Map, Value, json};
 use tokio::sync::mpsc;
@@ -19,7 +20,6 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
-use crate::member::{Member, flag_for_alarms};
 use crate::rpc::{self, DynamicCodec};
 
 const NOT_COMPARED: [&str; 3] = ["cluster_id", "member_id", "raft_term"];

@@ -22,7 +22,6 @@ mod golden_http;
 mod golden_log;
 mod golden_requests;
 mod http;
-mod member;
 mod metrics;
 mod migration;
 mod one_connection;

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, BufMut, Bytes};
+use etcd_harness::{KEEP_NOSPACE, Member};
 use serde_json::{Value, json};
 use tokio_stream::StreamExt;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Request, Status};
 
 use crate::http;
-use crate::member::{KEEP_NOSPACE, Member};
 use crate::rpc::{self, DynamicCodec};
 
 const FAMILIES: &str = include_str!("../../crates/platform/src/metrics/testdata/families.txt");

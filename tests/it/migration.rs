@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use etcd_harness::{KEEP_NOSPACE, free_port};
 use tempfile::TempDir;
-
-use crate::member::{KEEP_NOSPACE, free_port};
 
 /// Maximum time for a start on a busy machine.
 const START_MAX: Duration = Duration::from_secs(60);

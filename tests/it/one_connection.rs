@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::Member;
 use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
 use http::Request;
@@ -17,7 +18,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use crate::member::Member;
 use crate::rpc::{build, method, path};
 
 /// Maximum time for all responses on a busy machine.

@@ -6,8 +6,9 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
+use etcd_harness::{Member, free_port};
+
 use crate::http;
-use crate::member::{Member, free_port};
 use crate::skip::skip;
 
 #[test]

@@ -8,13 +8,12 @@ use std::time::{Duration, Instant};
 
 use etcd_base::disk::RealDisk;
 use etcd_datadir::migration;
+use etcd_harness::{Member, free_port};
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
     IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
-
-use crate::member::{Member, free_port};
 
 /// `ca`, `other-ca`, a certificate `NAME.crt` for each use, and `crl`, which revokes `peer`.
 fn write_certificates(directory: &Path) {

@@ -14,11 +14,11 @@ use std::time::Duration;
 use etcd_base::pb::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
 };
+use etcd_harness::{Member, free_port};
 
 use self::connection::Connection;
 use super::failover::wait_for;
 use super::http::{exchange, get};
-use super::member::{Member, free_port};
 
 pub struct Proxy {
     child: Child,

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::member::Member;
+use etcd_harness::Member;
 
 /// The exit status for a configuration error, which a restart does not fix.
 const EXIT_CONFIG: i32 = 78;

@@ -6,10 +6,9 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use etcd_harness::Member;
 use jiff::Timestamp;
 use serde_json::Value;
-
-use crate::member::Member;
 
 fn command(member: &Member, line: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));

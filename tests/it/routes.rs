@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use etcd_harness::free_port;
 use futures_util::{SinkExt, StreamExt};
 use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -26,7 +27,6 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_util::either::Either;
 
-use crate::member::free_port;
 use crate::{proxy, rpc};
 use etcd_api::endpoints::{client, peer};
 use etcd_base::disk::RealDisk;
@@ -228,7 +228,7 @@ fn address() -> String {
 
 /// A member with authentication, and its callers' credentials.
 struct World {
-    member: crate::member::Member,
+    member: etcd_harness::Member,
     _certificates: tempfile::TempDir,
     /// By the name of the certificate; "" has none.
     tls: BTreeMap<&'static str, Arc<tls::Client>>,
@@ -260,7 +260,7 @@ impl World {
             (name, tls::Client::load(options).unwrap())
         });
         let mut world = Self {
-            member: crate::member::Member::start(&flags.split_whitespace().collect::<Vec<_>>()),
+            member: etcd_harness::Member::start(&flags.split_whitespace().collect::<Vec<_>>()),
             _certificates: certificates,
             tls: tls.into(),
             json: json.to_owned(),

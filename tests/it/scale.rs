@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use etcd_base::pb::KeyValue;
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::Member;
 use futures_util::future::join_all;
 use pb::kv_client::KvClient;
 use pb::request_op::Request;
@@ -20,7 +21,6 @@ use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::disks::attempt;
-use crate::member::Member;
 
 const HANG: Duration = Duration::from_secs(100);
 

@@ -8,12 +8,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::{Member, free_port};
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
-
-use crate::member::{Member, free_port};
 
 const FIRST_PASSWORD: &str = "password-one";
 const SECOND_PASSWORD: &str = "password-two";

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::Member;
 use futures_util::future::join_all;
 use pb::kv_client::KvClient;
 use pb::watch_client::WatchClient;
@@ -14,7 +15,6 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
 use crate::http;
-use crate::member::Member;
 
 const HANG: Duration = Duration::from_secs(50);
 

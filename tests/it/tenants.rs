@@ -5,10 +5,10 @@ use std::process::Command;
 
 use etcd_base::pb::etcdserverpb::AuthenticateRequest;
 use etcd_base::pb::etcdserverpb::auth_client::AuthClient;
+use etcd_harness::Member;
 use serde_json::Value;
 
 use crate::http;
-use crate::member::Member;
 
 const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
 

@@ -5,7 +5,8 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use crate::member::{Member, free_port};
+use etcd_harness::{Member, free_port};
+
 use crate::skip::skip;
 
 const IN_USE: &str = "address already in use";

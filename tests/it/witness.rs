@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::process::Command;
 
+use etcd_harness::{Member, free_port};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use crate::failover::{leads, wait_for};
 use crate::http;
-use crate::member::{Member, free_port};
 use crate::store::Store;
 
 const REMOVE: &str = r#""remove""#;

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use crate::corpus;
 use crate::gate::{Observations, Task};
-use crate::process::TIMEOUT;
 use batches::{Search, in_parallel};
+use etcd_harness::TIMEOUT;
 use options::{Options, Setting};
 
 /// For starts that may well hang. If a busy machine exceeds it, no check fails.

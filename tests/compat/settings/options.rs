@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use etcd_harness::{Process, isolated_command};
+
 use crate::corpus::{self, Entry, SEPARATOR};
-use crate::process::{self, Process};
 
 const FILE: &str = "probes/options.txt";
 /// Joins a value and the settings that give it a meaning: `value & option=value`.
@@ -165,7 +166,7 @@ impl Options {
     /// An option that is not in the file would never be recorded.
     pub fn assert_complete(&self, programs: &Path) {
         let directory = tempfile::tempdir().unwrap();
-        let mut command = process::command(&programs.join("etcd"), directory.path());
+        let mut command = isolated_command(&programs.join("etcd"), directory.path());
         let mut help = Process::spawn(command.arg("--help"));
         help.wait();
         for line in (help.stdout() + &help.stderr()).lines() {

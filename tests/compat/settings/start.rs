@@ -5,8 +5,9 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use etcd_harness::{Process, free_port, isolated_command, silent_listener};
+
 use super::options::{BARE, EMPTY, Form, Opt, Options, Setting};
-use crate::process::{self, Process, free_port, silent_listener};
 
 /// What every start has, unless it is under test. The defaults would use well-known ports.
 const BASE: [(&str, &str); 8] = [
@@ -69,7 +70,7 @@ fn attempt(
         ("$DIRECTORY", directory.display().to_string()),
         (EMPTY, String::new()),
     ];
-    let mut command = process::command(&programs.join("etcd"), directory);
+    let mut command = isolated_command(&programs.join("etcd"), directory);
     let mut keys = Vec::new();
     for (option, value) in parts {
         let mut value = value.clone();

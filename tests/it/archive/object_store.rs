@@ -17,12 +17,12 @@ struct ObjectStore {
 impl ObjectStore {
     /// Buckets are directories below `data`.
     fn start(program: &str, data: &Path) -> Self {
-        let address = format!("127.0.0.1:{}", crate::member::free_port());
+        let address = format!("127.0.0.1:{}", etcd_harness::free_port());
         let process = Command::new(program)
             .args(["server", "--quiet", "--address", &address])
             .arg(format!(
                 "--console-address=127.0.0.1:{}",
-                crate::member::free_port()
+                etcd_harness::free_port()
             ))
             .arg(data)
             .env_clear()

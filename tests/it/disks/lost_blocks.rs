@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use etcd_harness::Member;
 use tempfile::TempDir;
 
 use super::{
@@ -11,7 +12,6 @@ use super::{
     start_restored,
 };
 use crate::failover::leads;
-use crate::member::Member;
 
 const BLOCK: usize = 4096;
 /// See `unreadable.c`.

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_base::pb::etcdserverpb::*;
+use etcd_harness::Member;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -22,7 +23,6 @@ use super::clients::{Caller, Run, Situation, Watcher};
 use super::connection::{Connection, TIMEOUT, range};
 use super::history::{Change, History, Phase};
 use super::{metric, start_program};
-use crate::member::Member;
 use crate::restore::{restore, run};
 
 const ETCD: &str = env!("CARGO_BIN_EXE_etcd");

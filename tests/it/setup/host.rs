@@ -8,9 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use etcd_harness::free_port;
 use serde_json::Value;
-
-use crate::member::free_port;
 
 const SYSTEMCTL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/setup/systemctl");
 const SETTINGS: &str = "etc/etcd/config/etcd.conf";

@@ -1,15 +1,12 @@
 //! A member for a test, with a new data directory and free ports; killed on drop.
 
-#[path = "ports.rs"]
-mod ports;
-
-pub use ports::free_port;
-
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
+
+use crate::{free_port, program};
 
 /// Maximum time for a start on a busy machine.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -31,7 +28,7 @@ pub struct Member {
 impl Member {
     /// Starts a member with these flags in addition to name, directory and URLs, and waits until it is ready.
     pub fn start(flags: &[&str]) -> Self {
-        Self::start_binary(Path::new(env!("CARGO_BIN_EXE_etcd")), flags)
+        Self::start_binary(&program("etcd"), flags)
     }
 
     /// Starts a member with the given `etcd` binary, and waits until it is ready.
@@ -70,9 +67,12 @@ impl Member {
 
     /// Starts a member that was added to a running cluster as `joined`, without waiting for it.
     pub fn join(peer_port: u16, cluster: &str) -> Self {
-        let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
         let place = ("joined", peer_port, cluster);
-        Self::begin(binary, place, &["--initial-cluster-state=existing"])
+        Self::begin(
+            &program("etcd"),
+            place,
+            &["--initial-cluster-state=existing"],
+        )
     }
 
     /// Starts a member by name, peer port and initial cluster.

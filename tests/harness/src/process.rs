@@ -1,10 +1,5 @@
 //! Runs the programs, each in a temporary directory and without the caller's environment.
 
-#[path = "../it/ports.rs"]
-mod ports;
-
-pub use ports::free_port;
-
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
@@ -28,7 +23,7 @@ pub fn silent_listener() -> (TcpListener, u16) {
     (listener, port)
 }
 
-pub fn command(program: &Path, directory: &Path) -> Command {
+pub fn isolated_command(program: &Path, directory: &Path) -> Command {
     let mut command = Command::new(program);
     command.current_dir(directory).stdin(Stdio::null());
     // `ETCDROOT` hides the files of an etcd that is installed on this machine.
