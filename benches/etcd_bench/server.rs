@@ -1,12 +1,12 @@
 //! A server under test, or a cluster: started on an empty directory and pinned to a core, with its resource usage.
 
-use std::net::TcpListener;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use anyhow::{Context, Result, bail};
+use etcd_harness::{Bootstrap, Running, free_port};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, SysconfVar, sysconf};
@@ -21,7 +21,7 @@ pub(crate) struct Server {
 }
 
 struct Member {
-    child: Child,
+    child: Running,
     directory: PathBuf,
     endpoint: String,
 }
@@ -58,26 +58,13 @@ impl Server {
         core: Option<usize>,
         members: usize,
     ) -> Result<Self> {
-        let ports = free_ports(2 * members)?;
-        let (client_ports, peer_ports) = ports.split_at(members);
-        let cluster: Vec<String> = (peer_ports.iter().enumerate())
-            .map(|(at, port)| format!("member{at}=http://127.0.0.1:{port}"))
-            .collect();
         let mut started = Vec::new();
-        for (at, (client, peer)) in client_ports.iter().zip(peer_ports).enumerate() {
+        for (at, bootstrap) in Bootstrap::cluster(members).iter().enumerate() {
             let directory = parent.join(name).join(at.to_string());
             fs::create_dir_all(&directory)?;
             let mut command = Command::new(binary);
             command
-                .arg(format!("--name=member{at}"))
-                .arg(format!("--data-dir={}", directory.join("data").display()))
-                .arg(format!("--listen-client-urls=http://127.0.0.1:{client}"))
-                .arg(format!("--advertise-client-urls=http://127.0.0.1:{client}"))
-                .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
-                .arg(format!(
-                    "--initial-advertise-peer-urls=http://127.0.0.1:{peer}"
-                ))
-                .arg(format!("--initial-cluster={}", cluster.join(",")))
+                .args(bootstrap.flags(&directory.join("data")))
                 .arg("--quota-backend-bytes=8589934592")
                 .arg("--log-level=warn")
                 .stdin(Stdio::null())
@@ -88,7 +75,7 @@ impl Server {
             started.push(Member {
                 child,
                 directory,
-                endpoint: format!("127.0.0.1:{client}"),
+                endpoint: format!("127.0.0.1:{}", bootstrap.client_port),
             });
         }
         let mut server = Self {
@@ -117,7 +104,7 @@ impl Server {
     ) -> Result<Self> {
         let directory = parent.join(name);
         fs::create_dir_all(&directory)?;
-        let endpoint = format!("127.0.0.1:{}", free_ports(1)?[0]);
+        let endpoint = format!("127.0.0.1:{}", free_port());
         let child = Command::new(binary)
             .args([command, "start", "--listen-addr", &endpoint])
             .args(["--endpoints", upstream])
@@ -127,7 +114,7 @@ impl Server {
             .spawn()
             .with_context(|| format!("start {}", binary.display()))?;
         let mut member = Member {
-            child,
+            child: Running(child),
             directory,
             endpoint: endpoint.clone(),
         };
@@ -141,7 +128,7 @@ impl Server {
     /// Resets the peak of its memory usage.
     pub(crate) fn forget_peak(&self) -> Result<()> {
         for member in &self.members {
-            let path = format!("/proc/{}/clear_refs", member.child.id());
+            let path = format!("/proc/{}/clear_refs", member.child.0.id());
             fs::write(&path, "5").with_context(|| path)?;
         }
         Ok(())
@@ -172,10 +159,10 @@ impl Server {
     /// Stops it with this signal and waits.
     pub(crate) fn stop(mut self, signal: Signal) -> Result<()> {
         for member in &self.members {
-            kill(Pid::from_raw(member.child.id() as i32), signal)?;
+            kill(Pid::from_raw(member.child.0.id() as i32), signal)?;
         }
         for member in &mut self.members {
-            member.child.wait()?;
+            member.child.0.wait()?;
         }
         Ok(())
     }
@@ -185,7 +172,7 @@ impl Member {
     fn wait_ready(&mut self) -> Result<()> {
         let deadline = Instant::now() + START_MAX;
         while Instant::now() < deadline {
-            if let Some(status) = self.child.try_wait()? {
+            if let Some(status) = self.child.0.try_wait()? {
                 let log = fs::read_to_string(self.directory.join("log")).unwrap_or_default();
                 bail!("server ended with {status}: {log}");
             }
@@ -198,7 +185,7 @@ impl Member {
     }
 
     fn usage(&self) -> Result<Usage> {
-        let base = PathBuf::from(format!("/proc/{}", self.child.id()));
+        let base = PathBuf::from(format!("/proc/{}", self.child.0.id()));
         let stat = fs::read_to_string(base.join("stat"))?;
         let fields: Vec<&str> = stat
             .rsplit(')')
@@ -234,22 +221,15 @@ impl Member {
     }
 }
 
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// Starts a process on one core.
-fn spawn(command: &mut Command, core: Option<usize>) -> Result<Child> {
+fn spawn(command: &mut Command, core: Option<usize>) -> Result<Running> {
     let Some(core) = core else {
-        return Ok(command.spawn()?);
+        return Ok(Running(command.spawn()?));
     };
     // A child process inherits the CPU affinity of the thread that starts it.
     let before = sched_getaffinity(Pid::from_raw(0))?;
     pin(core)?;
-    let child = command.spawn();
+    let child = command.spawn().map(Running);
     sched_setaffinity(Pid::from_raw(0), &before)?;
     Ok(child?)
 }
@@ -266,16 +246,6 @@ fn field(text: &str, name: &str) -> u64 {
     let line = text.lines().find(|line| line.starts_with(name));
     line.and_then(|line| line.split_whitespace().nth(1)?.parse().ok())
         .unwrap_or(0)
-}
-
-/// All ports are held until all are known, so that they differ.
-fn free_ports(count: usize) -> Result<Vec<u16>> {
-    let listeners: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0"))
-        .collect::<io::Result<_>>()?;
-    (listeners.iter())
-        .map(|listener| Ok(listener.local_addr()?.port()))
-        .collect()
 }
 
 fn health(endpoint: &str) -> bool {

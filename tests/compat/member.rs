@@ -3,10 +3,8 @@
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
 
-use etcd_harness::{Process, TIMEOUT, free_port, isolated_command};
+use etcd_harness::{Bootstrap, Process, TIMEOUT, free_port, isolated_command, until};
 use tempfile::TempDir;
 
 pub struct Server {
@@ -28,22 +26,16 @@ impl Server {
     }
 
     pub fn cluster(programs: &Path, size: usize) -> Vec<Self> {
-        let peer_ports: Vec<_> = (0..size).map(|_| free_port()).collect();
-        let peers = peer_ports.iter().map(|it| format!("m{it}={}", url(*it)));
-        let peers = Vec::from_iter(peers).join(",");
-        let spawn = |&peer_port: &u16| {
-            Self::spawn(programs, peer_port, |client, metrics| {
-                let (client, peer, metrics) = (url(client), url(peer_port), url(metrics));
+        let spawn = |it: Bootstrap| {
+            Self::spawn(programs, it.client_port, it.peer_port, |metrics| {
                 format!(
-                    "--name=m{peer_port} --data-dir=data --initial-cluster={peers} \
-                     --listen-client-urls={client} --advertise-client-urls={client} \
-                     --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
-                     --listen-metrics-urls={metrics} --metrics=extensive --enable-pprof \
-                     --bcrypt-cost=4"
+                    "{} --listen-metrics-urls={metrics} --metrics=extensive --enable-pprof \
+                     --bcrypt-cost=4",
+                    it.flags(Path::new("data")).join(" ")
                 )
             })
         };
-        let mut members: Vec<_> = peer_ports.iter().map(spawn).collect();
+        let mut members: Vec<_> = Bootstrap::cluster(size).into_iter().map(spawn).collect();
         for member in &mut members {
             member.process.wait_until_ready(TIMEOUT).unwrap();
         }
@@ -52,29 +44,33 @@ impl Server {
 
     /// A gRPC proxy in front of this member, unless the programs have none.
     pub fn proxy(&self) -> Option<Self> {
-        let mut proxy = Self::spawn(&self.programs, 0, |client, metrics| {
+        let client = free_port();
+        let mut proxy = Self::spawn(&self.programs, client, 0, |metrics| {
             format!(
                 "grpc-proxy start --endpoints=127.0.0.1:{} --listen-addr=127.0.0.1:{client} \
-                 --advertise-client-url=127.0.0.1:{client} --metrics-addr={}",
-                self.client_port,
-                url(metrics)
+                 --advertise-client-url=127.0.0.1:{client} --metrics-addr={metrics}",
+                self.client_port
             )
         });
         proxy.process.wait_until_ready(TIMEOUT).ok()?;
         // As in etcd, the notification need not wait for the listener of the metrics.
-        let deadline = Instant::now() + TIMEOUT;
-        while TcpStream::connect(("127.0.0.1", proxy.metrics_port)).is_err() {
-            assert!(Instant::now() < deadline, "the proxy serves no metrics");
-            thread::sleep(Duration::from_millis(10));
-        }
+        until("the metrics of the proxy", || {
+            TcpStream::connect(("127.0.0.1", proxy.metrics_port)).is_ok()
+        });
         Some(proxy)
     }
 
-    fn spawn(programs: &Path, peer_port: u16, arguments: impl Fn(u16, u16) -> String) -> Self {
+    /// `arguments` gets the URL for the metrics.
+    fn spawn(
+        programs: &Path,
+        client_port: u16,
+        peer_port: u16,
+        arguments: impl Fn(String) -> String,
+    ) -> Self {
         let directory = TempDir::new().unwrap();
-        let (client_port, metrics_port) = (free_port(), free_port());
+        let metrics_port = free_port();
         let mut command = isolated_command(&programs.join("etcd"), directory.path());
-        command.args(arguments(client_port, metrics_port).split(' '));
+        command.args(arguments(url(metrics_port)).split(' '));
         Self {
             process: Process::spawn(&mut command),
             client_port,

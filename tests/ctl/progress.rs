@@ -3,10 +3,10 @@
 use std::io::Read;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use etcd_harness::{Member, free_port};
+use etcd_harness::{Member, Running, free_port};
 use nix::pty::{Winsize, openpty};
 
 use crate::{Options, ensure, words};
@@ -168,7 +168,7 @@ impl Work<'_> {
             ws_ypixel: 0,
         };
         let terminal = openpty(Some(&size), None).map_err(words)?;
-        let mut child = Ended(
+        let mut child = Running(
             self.command()
                 .stderr(terminal.slave)
                 .spawn()
@@ -211,7 +211,7 @@ impl Work<'_> {
 
     /// The output on stderr if that is a pipe.
     fn elsewhere(&self) -> Result<String, String> {
-        let mut child = Ended(
+        let mut child = Running(
             self.command()
                 .stderr(Stdio::piped())
                 .spawn()
@@ -229,16 +229,6 @@ impl Work<'_> {
         }
         child.0.wait().map_err(words)?;
         reader.join().map_err(|_| "the reader panicked".to_owned())
-    }
-}
-
-/// A child process that does not outlive the test.
-struct Ended(Child);
-
-impl Drop for Ended {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

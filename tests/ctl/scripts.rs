@@ -9,23 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use etcd_harness::Member;
+use etcd_harness::{Member, Running};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::{Options, ensure, words};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
-
-/// A process that ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 fn etcdctl(options: &Options, endpoint: &str, line: &str) -> Command {
     let mut command = Command::new(&options.etcdctl);

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use etcd_base::pb::etcdserverpb as pb;
-use etcd_harness::Member;
+use etcd_harness::{Member, Running};
 use pb::kv_client::KvClient;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -189,7 +189,7 @@ fn compare(acknowledged: &[Put], events: &[Event]) -> Result<String, String> {
 
 /// The program under test and its output.
 struct Watch {
-    child: Child,
+    child: Running,
     lines: std::sync::mpsc::Receiver<String>,
     errors: Option<std::thread::JoinHandle<String>>,
 }
@@ -228,7 +228,7 @@ impl Watch {
             text
         });
         Ok(Self {
-            child,
+            child: Running(child),
             lines,
             errors: Some(errors),
         })
@@ -241,7 +241,7 @@ impl Watch {
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let Ok(line) = self.lines.recv_timeout(left) else {
-                let _ = self.child.kill();
+                let _ = self.child.0.kill();
                 let errors = self.errors.take().and_then(|thread| thread.join().ok());
                 return Err(format!(
                     "the watch ended or lags after {} events: {}",
@@ -266,12 +266,5 @@ impl Watch {
                 return Ok(events);
             }
         }
-    }
-}
-
-impl Drop for Watch {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use etcd_base::pb::KeyValueFields;
 use etcd_base::pb::etcdserverpb as pb;
-use etcd_harness::Member;
+use etcd_harness::{Capture, Member, Running, until};
 use etcd_storage::bbolt::File;
 use jiff::Timestamp;
 use nix::sys::signal::{Signal, kill};
@@ -26,8 +26,6 @@ use prost::Message as _;
 use rand::seq::IteratorRandom;
 use tonic::transport::Endpoint;
 
-/// Timeout for anything that is in progress.
-const TIMEOUT: Duration = Duration::from_secs(90);
 /// Keys that are written to again and again.
 const KEYS: usize = 20;
 /// Writes between two faults.
@@ -162,14 +160,6 @@ fn stop(mut archiver: Child) {
     assert!(archiver.wait().expect("wait").success());
 }
 
-fn until(what: &str, is_true: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is_true() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 fn files(directory: &Path, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for chain in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -185,16 +175,10 @@ fn files(directory: &Path, ending: &str) -> Vec<PathBuf> {
 }
 
 fn etcdutl(variables: &Variables<'_>, arguments: &[&str]) -> Result<String, String> {
-    let output = command(env!("CARGO_BIN_EXE_etcdutl"), variables)
+    command(env!("CARGO_BIN_EXE_etcdutl"), variables)
         .args(arguments)
-        .output();
-    let output = output.expect("etcdutl");
-    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() {
-        Ok(text(&output.stdout))
-    } else {
-        Err(text(&output.stderr))
-    }
+        .capture()
+        .into_result()
 }
 
 /// The keys and values in a directory restored for etcd.
@@ -264,10 +248,11 @@ fn an_archiver_survives_a_store_outage_before_its_first_upload() {
     fs::rename(&to, directory.path().join("away")).expect("rename");
     std::os::unix::fs::symlink(&to, &to).expect("link");
     let again = archiver(&[], &endpoints, place_text, &scratch);
-    let put = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
-        .args(["--endpoints", &member.endpoint, "put", "a", "b"])
-        .output();
-    assert!(put.expect("etcdctl").status.success());
+    member
+        .etcdctl()
+        .args(["put", "a", "b"])
+        .capture()
+        .expect_success();
     until("a change that waits", || {
         !files(&scratch.join("queue"), ".log.gz").is_empty()
     });

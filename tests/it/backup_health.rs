@@ -2,41 +2,24 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant};
 
-use etcd_harness::Member;
+use etcd_harness::{Capture, Member, until};
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
 use crate::http;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const CONTINUOUS: &str = "etcd_backup_recovery_point_age_seconds{kind=\"continuous\"} ";
 const SNAPSHOT: &str = "etcd_backup_snapshot_age_seconds{kind=\"snapshot\"} ";
 const FILE: &str = "member/backup-reports";
 
-fn until(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
 /// Runs etcdctl; returns whether it succeeded, and its output.
 fn etcdctl(member: &Member, arguments: &str) -> (bool, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
-        .env_clear()
-        .arg(format!("--endpoints={}", member.endpoint))
+    member
+        .etcdctl()
         .args(arguments.split(' '))
-        .output()
-        .expect("etcdctl runs");
-    let text = [output.stdout, output.stderr].concat();
-    (
-        output.status.success(),
-        String::from_utf8_lossy(&text).into_owned(),
-    )
+        .capture()
+        .combined()
 }
 
 /// The status line and body of the response to a call of the Archive service.

@@ -3,10 +3,10 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use etcd_harness::Member;
+use etcd_harness::{Capture, Member};
 
 use crate::http;
 
@@ -15,18 +15,7 @@ const ETCDUTL: &str = env!("CARGO_BIN_EXE_etcdutl");
 
 /// Whether the program succeeded, and what it printed.
 fn run(program: &str, arguments: &[&str]) -> (bool, String) {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = Command::new(program)
-        .args(arguments)
-        .output()
-        .expect("program");
-    (
-        status.success(),
-        String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned(),
-    )
+    Command::new(program).args(arguments).capture().combined()
 }
 
 fn ok(program: &str, arguments: &[&str]) -> String {

@@ -1,12 +1,11 @@
 //! The console in a real browser.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use etcd_harness::{Member, free_port};
+use etcd_harness::{Capture, Member, free_port};
 use etcd_platform::tls::{Client, ClientOptions};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
@@ -17,15 +16,7 @@ use crate::http;
 
 /// Runs etcdctl; returns its output.
 fn etcdctl(member: &Member, arguments: &[&str]) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
-        .env_clear()
-        .arg(format!("--endpoints={}", member.endpoint))
-        .args(arguments)
-        .output()
-        .expect("etcdctl runs");
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{arguments:?}: {error}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    member.etcdctl().args(arguments).capture().expect_success()
 }
 
 const MARKUP: &str = "/config/shop/<img src=x onerror=document.title='bad'>";

@@ -11,11 +11,10 @@ use etcd_harness::Member;
 fn etcdctl(member: &Member, line: &[u8], input: &[u8], error: &str) {
     let stdin = tempfile::tempfile().expect("file");
     stdin.write_all_at(input, 0).expect("input");
-    let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
+    let output = member
+        .etcdctl()
         .args(["--dial-timeout=60s", "--command-timeout=60s"])
-        .args(["--endpoints", &member.endpoint])
         .args(line.split(|byte| *byte == b' ').map(OsStr::from_bytes))
-        .env_clear()
         .stdin(stdin)
         .output()
         .expect("etcdctl");

@@ -11,11 +11,11 @@ use std::process::{Command, Stdio};
 
 use etcd_base::disk::RealDisk;
 use etcd_datadir::migration::summarize;
-use etcd_harness::Member;
+use etcd_harness::{Member, wait_for};
 use etcd_member::node::RepairRequest;
 use serde_json::Value;
 
-use crate::failover::{leads, start, wait_for};
+use crate::failover::{leads, start};
 use crate::restore::run;
 use crate::skip::skip;
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use etcd_base::pb::etcdserverpb as pb;
-use etcd_harness::{Member, free_port};
+use etcd_harness::{Capture, Member, etcdctl_at, free_port};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pb::kv_client::KvClient;
@@ -84,16 +84,11 @@ fn a_second_process_on_the_same_data_is_rejected() {
 /// Runs etcdctl on all members; returns whether it succeeded, and its output.
 fn etcdctl(members: &[Member], arguments: &[&str]) -> (bool, String) {
     let endpoints: Vec<_> = members.iter().map(|member| &*member.endpoint).collect();
-    let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
-        .arg(format!("--endpoints={}", endpoints.join(",")))
+    etcdctl_at(&endpoints.join(","))
         .arg("--command-timeout=60s")
         .args(arguments)
-        .stdin(Stdio::null())
-        .output()
-        .expect("etcdctl runs");
-    let text = [output.stdout, output.stderr].concat();
-    let text = String::from_utf8_lossy(&text).into_owned();
-    (output.status.success(), text)
+        .capture()
+        .combined()
 }
 
 /// Puts the same key until the database is full; returns the last revision.

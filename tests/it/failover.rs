@@ -4,15 +4,11 @@ use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use etcd_harness::Member;
+use etcd_harness::{Member, wait_for};
 
 use crate::http;
-
-/// Detects a hang; no test measures speed with it.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn start(flags: &[&str]) -> Vec<Member> {
     Member::start_cluster(&[Path::new(env!("CARGO_BIN_EXE_etcd")); 3], flags)
@@ -21,17 +17,6 @@ pub fn start(flags: &[&str]) -> Vec<Member> {
 pub fn leads(member: &Member) -> bool {
     let metrics = http::get(&member.endpoint, "/metrics");
     metrics.contains("\netcd_server_is_leader 1\n")
-}
-
-pub fn wait_for<T>(what: &str, find: impl Fn() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match find() {
-            Some(found) => return found,
-            None => assert!(Instant::now() < deadline, "no {what}"),
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 #[test]
@@ -94,8 +79,7 @@ fn losing_the_leader_is_not_counted_as_a_leader_change() {
 fn etcdctl_renews_a_lease_while_its_output_is_blocked() {
     let member = Member::start(&[]);
     let etcdctl = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
-        command.args(["--endpoints", &member.endpoint]);
+        let mut command = member.etcdctl();
         command.args(arguments);
         command
     };

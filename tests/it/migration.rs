@@ -3,14 +3,10 @@
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
 
-use etcd_harness::{KEEP_NOSPACE, free_port};
+use etcd_harness::{Capture, KEEP_NOSPACE, Running, etcdctl_at, free_port, until};
 use tempfile::TempDir;
-
-/// Maximum time for a start on a busy machine.
-const START_MAX: Duration = Duration::from_secs(60);
 
 fn unpack(state: &str) -> TempDir {
     let directory = tempfile::tempdir().expect("temporary directory");
@@ -28,7 +24,7 @@ fn unpack(state: &str) -> TempDir {
 
 /// A server on the data of `m1`.
 struct Server {
-    child: Child,
+    child: Running,
     log: PathBuf,
     endpoint: String,
 }
@@ -52,7 +48,7 @@ impl Server {
             .spawn()
             .expect("etcd starts");
         Self {
-            child,
+            child: Running(child),
             log,
             endpoint: format!("127.0.0.1:{client}"),
         }
@@ -60,16 +56,11 @@ impl Server {
 
     fn start(binary: &Path, directory: &Path) -> Self {
         let mut server = Self::spawn(binary, directory, &[KEEP_NOSPACE]);
-        let deadline = Instant::now() + START_MAX;
-        while !server.log().contains("serving client traffic") {
-            let ended = server.child.try_wait().expect("wait");
-            assert!(
-                ended.is_none() && Instant::now() < deadline,
-                "{}",
-                server.log()
-            );
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        until("a server that is ready", || {
+            let ended = server.child.0.try_wait().expect("wait");
+            assert!(ended.is_none(), "{}", server.log());
+            server.log().contains("serving client traffic")
+        });
         server
     }
 
@@ -78,28 +69,20 @@ impl Server {
     }
 
     fn ask(&self, command: &str) -> String {
-        let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
-            .args(["--user=root:pw", "--endpoints", &self.endpoint])
+        etcdctl_at(&self.endpoint)
+            .arg("--user=root:pw")
             .args(command.split(' '))
-            .output()
-            .expect("etcdctl");
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+            .capture()
+            .combined()
+            .1
     }
 
     fn stop(mut self) {
-        let pid = nix::unistd::Pid::from_raw(self.child.id() as i32);
-        nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).expect("signal");
-        let status = self.child.wait().expect("wait");
+        self.child.signal(nix::sys::signal::Signal::SIGTERM);
+        let status = self.child.0.wait().expect("wait");
         // Upstream etcd ends with the signal itself.
         let is_orderly = status.success() || status.signal() == Some(libc::SIGTERM);
         assert!(is_orderly, "{status}: {}", self.log());
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -185,7 +168,7 @@ fn during_a_downgrade_a_member_that_stops_leaves_data_for_the_older_version() {
 fn without_its_log_a_database_starts_no_new_cluster() {
     let directory = unpack("3.6.17-waldir");
     let mut server = Server::spawn(Path::new(env!("CARGO_BIN_EXE_etcd")), directory.path(), &[]);
-    let status = server.child.wait().expect("wait");
+    let status = server.child.0.wait().expect("wait");
     let log = server.log();
     assert_eq!(status.code(), Some(78), "{log}");
     assert!(log.contains("--wal-dir"), "{log}");

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use etcd_harness::{Member, free_port};
+use etcd_harness::{Capture, Member, free_port};
 
 use crate::http;
 use crate::skip::skip;
@@ -51,11 +51,8 @@ fn an_old_option_that_fails_at_startup_only_causes_a_warning() {
 #[test]
 fn a_member_finds_its_cluster_at_a_discovery_service() {
     let service = Member::start(&[]);
-    let size = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
-        .arg(format!("--endpoints={}", service.endpoint))
-        .args(["put", "/_etcd/registry/it/_config/size", "1"])
-        .status();
-    assert!(size.expect("etcdctl").success());
+    let size = ["put", "/_etcd/registry/it/_config/size", "1"];
+    service.etcdctl().args(size).capture().expect_success();
     let endpoint = format!("--discovery-endpoints=http://{}", service.endpoint);
     let member = Member::start(&["--initial-cluster=", "--discovery-token=it", &endpoint]);
     let log = member.log();

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use etcd_base::disk::RealDisk;
 use etcd_datadir::migration;
-use etcd_harness::{Member, free_port};
+use etcd_harness::{Capture, Member, free_port};
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
@@ -89,11 +89,8 @@ fn new_url() -> String {
 
 /// Whether the program succeeds, and its output.
 fn run(command: &mut Command) -> (bool, String) {
-    let output = command.env_clear().output().unwrap();
-    (
-        output.status.success(),
-        String::from_utf8_lossy(&output.stdout).into_owned(),
-    )
+    let captured = command.env_clear().capture();
+    (captured.is_success, captured.stdout)
 }
 
 fn check(directory: &Path, peer: &str, more: &str) -> (bool, String) {

@@ -14,10 +14,9 @@ use std::time::Duration;
 use etcd_base::pb::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
 };
-use etcd_harness::{Member, free_port};
+use etcd_harness::{Member, free_port, wait_for};
 
 use self::connection::Connection;
-use super::failover::wait_for;
 use super::http::{exchange, get};
 
 pub struct Proxy {

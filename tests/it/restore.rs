@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use etcd_harness::Member;
+use etcd_harness::{Capture, Member};
 
 /// The exit status for a configuration error, which a restart does not fix.
 const EXIT_CONFIG: i32 = 78;
@@ -12,18 +12,14 @@ const EXIT_CONFIG: i32 = 78;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn run(program: &str, arguments: &[&str]) -> String {
-    let output = Command::new(program).args(arguments).output();
-    let output = output.expect("program starts");
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{arguments:?}: {text}{errors}");
-    text
+    Command::new(program)
+        .args(arguments)
+        .capture()
+        .expect_success()
 }
 
 fn etcdctl(member: &Member, arguments: &[&str]) -> String {
-    let endpoint = format!("--endpoints={}", member.endpoint);
-    let arguments = [&[endpoint.as_str()], arguments].concat();
-    run(env!("CARGO_BIN_EXE_etcdctl"), &arguments)
+    member.etcdctl().args(arguments).capture().expect_success()
 }
 
 /// Restores a snapshot to the data directory of member `number`.

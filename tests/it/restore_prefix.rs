@@ -6,26 +6,23 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use etcd_harness::Member;
+use etcd_harness::{Capture, Member};
 use jiff::Timestamp;
 use serde_json::Value;
 
 fn command(member: &Member, line: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
-    command.arg(format!("--endpoints={}", member.endpoint));
+    let mut command = member.etcdctl();
     command
         .arg("--command-timeout=60s")
         .arg("--dial-timeout=60s");
-    command.args(line.split(' ')).stdin(Stdio::null());
+    command.args(line.split(' '));
     command
 }
 
 /// Whether it succeeded, its output and its errors.
 fn run(member: &Member, line: &str) -> (bool, String, String) {
-    let output = command(member, line).output().expect("etcdctl starts");
-    let [out, errors] =
-        [output.stdout, output.stderr].map(|it| String::from_utf8(it).expect("text"));
-    (output.status.success(), out, errors)
+    let captured = command(member, line).capture();
+    (captured.is_success, captured.stdout, captured.stderr)
 }
 
 #[track_caller]

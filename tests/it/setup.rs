@@ -13,10 +13,10 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use etcd_harness::wait_for;
 use serde_json::{Value, json};
 
 use crate::disks;
-use crate::failover::wait_for;
 use host::{Host, text};
 
 const INIT: &str = "cluster init --address 127.0.0.1";

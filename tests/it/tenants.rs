@@ -5,7 +5,7 @@ use std::process::Command;
 
 use etcd_base::pb::etcdserverpb::AuthenticateRequest;
 use etcd_base::pb::etcdserverpb::auth_client::AuthClient;
-use etcd_harness::Member;
+use etcd_harness::{Capture, Member};
 use serde_json::Value;
 
 use crate::http;
@@ -14,25 +14,19 @@ const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
 
 /// Returns standard output, or standard error if the program fails.
 fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new(program)
+    Command::new(program)
         .env_clear()
         .args(arguments)
-        .output()
-        .expect("the program runs");
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() {
-        Ok(text(&output.stdout))
-    } else {
-        Err(text(&output.stderr))
-    }
+        .capture()
+        .into_result()
 }
 
 fn etcdctl(member: &Member, line: &str) -> Result<String, String> {
-    let arguments: Vec<_> = ["--endpoints", &member.endpoint]
-        .into_iter()
-        .chain(line.split(' '))
-        .collect();
-    run(env!("CARGO_BIN_EXE_etcdctl"), &arguments)
+    member
+        .etcdctl()
+        .args(line.split(' '))
+        .capture()
+        .into_result()
 }
 
 #[track_caller]

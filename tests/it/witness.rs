@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::process::Command;
 
-use etcd_harness::{Member, free_port};
+use etcd_harness::{Capture, Member, free_port, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::failover::{leads, wait_for};
+use crate::failover::leads;
 use crate::http;
 use crate::store::Store;
 
@@ -99,17 +99,11 @@ impl Pair {
 }
 
 fn ctl(member: &Member, arguments: &str) -> (bool, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
-    let output = command
-        .env_clear()
-        .args(["--endpoints", &member.endpoint])
+    member
+        .etcdctl()
         .args(arguments.split(' '))
-        .output()
-        .unwrap();
-    (
-        output.status.success(),
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
-    )
+        .capture()
+        .combined()
 }
 
 fn put(member: &Member, key: &str) {

@@ -2,13 +2,19 @@
 //!
 //! It depends on no other crate of the workspace, so it works alike with earlier releases and with upstream etcd.
 
+mod bootstrap;
 mod member;
 mod ports;
 mod process;
+mod tool;
+mod wait;
 
+pub use bootstrap::Bootstrap;
 pub use member::{KEEP_NOSPACE, Member, flag_for_alarms};
 pub use ports::free_port;
-pub use process::{Process, TIMEOUT, isolated_command, silent_listener};
+pub use process::{Process, Running, TIMEOUT, isolated_command, silent_listener};
+pub use tool::{Capture, Captured, etcdctl_at};
+pub use wait::{until, wait_for};
 
 use std::path::PathBuf;
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::{free_port, program};
+use crate::{Bootstrap, etcdctl_at, free_port, program};
 
 /// Maximum time for a start on a busy machine.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ impl Member {
     pub fn start_binary(binary: &Path, flags: &[&str]) -> Self {
         let peer = free_port();
         let cluster = format!("default=http://127.0.0.1:{peer}");
-        let mut member = Self::begin(binary, ("default", peer, &cluster), flags);
+        let mut member = Self::begin(binary, &Bootstrap::new("default", peer, &cluster), flags);
         member.wait_ready();
         member
     }
@@ -50,16 +50,9 @@ impl Member {
 
     /// Bootstraps a cluster with one member per binary. All of them serve.
     pub fn start_cluster(binaries: &[&Path], flags: &[&str]) -> Vec<Self> {
-        let names = (0..binaries.len()).map(|number| format!("m{number}"));
-        let places: Vec<_> = names.map(|name| (name, free_port())).collect();
-        let cluster: Vec<_> = places
-            .iter()
-            .map(|(name, port)| format!("{name}=http://127.0.0.1:{port}"))
-            .collect();
-        let cluster = cluster.join(",");
-        let begun = binaries.iter().zip(&places);
+        let begun = binaries.iter().zip(Bootstrap::cluster(binaries.len()));
         let mut members: Vec<_> = begun
-            .map(|(binary, (name, port))| Self::begin(binary, (name, *port, &cluster), flags))
+            .map(|(binary, bootstrap)| Self::begin(binary, &bootstrap, flags))
             .collect();
         members.iter_mut().for_each(Self::wait_ready);
         members
@@ -67,31 +60,21 @@ impl Member {
 
     /// Starts a member that was added to a running cluster as `joined`, without waiting for it.
     pub fn join(peer_port: u16, cluster: &str) -> Self {
-        let place = ("joined", peer_port, cluster);
+        let bootstrap = Bootstrap::new("joined", peer_port, cluster);
         Self::begin(
             &program("etcd"),
-            place,
+            &bootstrap,
             &["--initial-cluster-state=existing"],
         )
     }
 
-    /// Starts a member by name, peer port and initial cluster.
-    fn begin(binary: &Path, (name, peer, cluster): (&str, u16, &str), flags: &[&str]) -> Self {
+    fn begin(binary: &Path, bootstrap: &Bootstrap, flags: &[&str]) -> Self {
         let directory = tempfile::tempdir().expect("temporary directory");
-        let client = free_port();
-        let mut arguments = vec![
-            format!("--name={name}"),
-            format!("--data-dir={}", directory.path().join("data").display()),
-            format!("--listen-client-urls=http://127.0.0.1:{client}"),
-            format!("--advertise-client-urls=http://127.0.0.1:{client}"),
-            format!("--listen-peer-urls=http://127.0.0.1:{peer}"),
-            format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"),
-            format!("--initial-cluster={cluster}"),
-        ];
+        let mut arguments = bootstrap.flags(&directory.path().join("data"));
         arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
         let child = spawn(binary, &arguments, &log_path(directory.path(), 0));
-        let endpoint = format!("127.0.0.1:{client}");
-        let peer_endpoint = format!("127.0.0.1:{peer}");
+        let endpoint = format!("127.0.0.1:{}", bootstrap.client_port);
+        let peer_endpoint = format!("127.0.0.1:{}", bootstrap.peer_port);
         let binary = binary.to_owned();
         Self {
             child,
@@ -102,6 +85,11 @@ impl Member {
             arguments,
             starts: 1,
         }
+    }
+
+    /// `etcdctl` with this member as its endpoint.
+    pub fn etcdctl(&self) -> Command {
+        etcdctl_at(&self.endpoint)
     }
 
     /// The log output of the running process.

@@ -1,4 +1,4 @@
-//! Runs the programs, each in a temporary directory and without the caller's environment.
+//! Child processes that do not outlive a test.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -23,6 +23,7 @@ pub fn silent_listener() -> (TcpListener, u16) {
     (listener, port)
 }
 
+/// A program in a directory of its own, without the caller's environment.
 pub fn isolated_command(program: &Path, directory: &Path) -> Command {
     let mut command = Command::new(program);
     command.current_dir(directory).stdin(Stdio::null());
@@ -33,8 +34,24 @@ pub fn isolated_command(program: &Path, directory: &Path) -> Command {
 }
 
 /// A child, which is killed when dropped.
+pub struct Running(pub Child);
+
+impl Running {
+    pub fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.0.id() as i32), signal).unwrap();
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A [`Running`] child with its output in files, and a socket for its notifications to systemd.
 pub struct Process {
-    child: Child,
+    child: Running,
     files: TempDir,
     notifications: UnixDatagram,
 }
@@ -49,7 +66,7 @@ impl Process {
         command.stdout(file("stdout")).stderr(file("stderr"));
         let child = command.env("NOTIFY_SOCKET", socket).spawn();
         Self {
-            child: child.unwrap_or_else(|error| panic!("{command:?}: {error}")),
+            child: Running(child.unwrap_or_else(|error| panic!("{command:?}: {error}"))),
             files,
             notifications,
         }
@@ -71,7 +88,7 @@ impl Process {
     }
 
     pub fn check_running(&mut self) -> Result<(), String> {
-        match self.child.try_wait().unwrap() {
+        match self.child.0.try_wait().unwrap() {
             Some(status) => Err(format!("{}: {}", describe(status), self.error())),
             None => Ok(()),
         }
@@ -81,7 +98,7 @@ impl Process {
     pub fn wait(&mut self) -> String {
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
-            if let Some(status) = self.child.try_wait().unwrap() {
+            if let Some(status) = self.child.0.try_wait().unwrap() {
                 return describe(status);
             }
             // A full socket would block the child's notifications.
@@ -91,7 +108,7 @@ impl Process {
     }
 
     pub fn signal(&self, signal: Signal) {
-        kill(Pid::from_raw(self.child.id() as i32), signal).unwrap();
+        self.child.signal(signal);
     }
 
     pub fn stdout(&self) -> String {
@@ -114,13 +131,6 @@ impl Process {
         let line = with_error.or(plain).or(log.lines().last()).unwrap_or("");
         let message = line.find("\"msg\":").map_or(line, |at| &line[at..]);
         format!("{message:.500}")
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

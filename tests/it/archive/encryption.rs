@@ -11,18 +11,11 @@ struct Fixture {
 }
 
 fn run(program: &str, variables: &Variables<'_>, arguments: &[&str]) -> Result<String, String> {
-    let mut command = Command::new(program);
-    let output = command
+    Command::new(program)
         .args(arguments)
         .envs(variables.iter().copied())
-        .output()
-        .expect(program);
-    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() {
-        Ok(text(&output.stdout))
-    } else {
-        Err(text(&output.stderr))
-    }
+        .capture()
+        .into_result()
 }
 
 #[track_caller]
@@ -107,11 +100,12 @@ impl Fixture {
     }
 
     fn doctor_finds(&self, code: &str) -> bool {
-        let mut doctor = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
-        let output = doctor
-            .args(["--endpoints", &self.member.endpoint, "doctor", "-w", "json"])
-            .output();
-        String::from_utf8_lossy(&output.unwrap().stdout).contains(code)
+        let doctor = self
+            .member
+            .etcdctl()
+            .args(["doctor", "-w", "json"])
+            .capture();
+        doctor.stdout.contains(code)
     }
 
     /// Also searches the queue and the archiver's log.

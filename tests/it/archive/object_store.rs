@@ -2,6 +2,8 @@
 
 use std::net::TcpStream;
 
+use etcd_harness::free_port;
+
 use super::*;
 use crate::skip::skip;
 
@@ -10,20 +12,17 @@ const SECRET: &str = "correct-horse-battery";
 
 /// A server with Amazon's interface, killed on drop.
 struct ObjectStore {
-    process: Child,
+    _process: Running,
     endpoint: String,
 }
 
 impl ObjectStore {
     /// Buckets are directories below `data`.
     fn start(program: &str, data: &Path) -> Self {
-        let address = format!("127.0.0.1:{}", etcd_harness::free_port());
+        let address = format!("127.0.0.1:{}", free_port());
         let process = Command::new(program)
             .args(["server", "--quiet", "--address", &address])
-            .arg(format!(
-                "--console-address=127.0.0.1:{}",
-                etcd_harness::free_port()
-            ))
+            .arg(format!("--console-address=127.0.0.1:{}", free_port()))
             .arg(data)
             .env_clear()
             .env("MINIO_ROOT_USER", KEY)
@@ -37,7 +36,7 @@ impl ObjectStore {
             .spawn()
             .expect("minio");
         let this = Self {
-            process,
+            _process: Running(process),
             endpoint: format!("http://{address}"),
         };
         until("an object store", || TcpStream::connect(&address).is_ok());
@@ -50,13 +49,6 @@ impl ObjectStore {
             ("AWS_ACCESS_KEY_ID", KEY),
             ("AWS_SECRET_ACCESS_KEY", secret),
         ]
-    }
-}
-
-impl Drop for ObjectStore {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -81,11 +73,13 @@ fn a_bucket_behaves_like_a_directory() {
     let file = directory.path().join("value");
     let put = |key: &str, value: &str| {
         fs::write(&file, value).expect("write");
-        let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
-            .args(["--endpoints", &member.endpoint, "put", key])
-            .stdin(fs::File::open(&file).expect("value"))
-            .output();
-        assert!(output.expect("etcdctl").status.success());
+        let input = fs::File::open(&file).expect("value");
+        member
+            .etcdctl()
+            .args(["put", key])
+            .stdin(input)
+            .capture()
+            .expect_success();
     };
     // A snapshot of more than one part.
     let large = "x".repeat(1_000_000);

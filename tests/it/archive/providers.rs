@@ -68,16 +68,6 @@ fn assert_fails<T>(result: Result<T, StorageError>, expected: &str) {
     assert!(error.contains(expected), "{error}");
 }
 
-/// An archiver that does not outlive a failed test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn the_store_grants_what_the_manual_lists() {
     let manual = include_str!("../../../docs/object-stores.md");
@@ -128,11 +118,11 @@ fn an_archive_is_written_to_an_immutable_bucket_then_pruned_verified_and_restore
         let snapshots =
             || Vec::from_iter(store.names().into_iter().filter(|it| it.ends_with(".db")));
         let put = |value| {
-            let arguments = ["--endpoints", &member.endpoint, "put", store.profile, value];
-            let output = command(env!("CARGO_BIN_EXE_etcdctl"), &[])
-                .args(arguments)
-                .output();
-            assert!(output.expect("etcdctl").status.success());
+            member
+                .etcdctl()
+                .args(["put", store.profile, value])
+                .capture()
+                .expect_success();
         };
 
         store.set(json!({"immutable": true, "page_size": 2}));
@@ -143,7 +133,7 @@ fn an_archive_is_written_to_an_immutable_bucket_then_pruned_verified_and_restore
         put("after");
         // The names of snapshots have whole seconds.
         std::thread::sleep(Duration::from_secs(2));
-        kill(Pid::from_raw(running.0.id() as i32), Signal::SIGHUP).expect("signal");
+        running.signal(Signal::SIGHUP);
         await_snapshots(2);
         if store.profile != "s3" {
             until("a refusal", || {

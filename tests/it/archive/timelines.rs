@@ -5,17 +5,7 @@ use std::os::unix::fs::{MetadataExt, chown};
 use super::*;
 
 fn etcdctl(member: &Member, arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
-        .args(["--endpoints", &member.endpoint])
-        .args(arguments)
-        .output();
-    let output = output.expect("etcdctl");
-    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() {
-        Ok(text(&output.stdout))
-    } else {
-        Err(text(&output.stderr))
-    }
+    member.etcdctl().args(arguments).capture().into_result()
 }
 
 fn put(member: &Member, key: &str) {

@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::Path;
 
+use etcd_harness::wait_for;
 use serde_json::Value;
 
 use super::host::{Host, text};
 use super::{INIT, assert_no_warnings, token, voters};
-use crate::failover::wait_for;
 use crate::restore::run;
 
 const SETTINGS: &str = "etc/etcd/config/etcd.conf";

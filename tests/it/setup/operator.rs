@@ -10,6 +10,7 @@ use std::sync::Mutex;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
+use etcd_harness::wait_for;
 use jiff::Timestamp;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -18,7 +19,6 @@ use serde_json::Value;
 
 use super::host::{Host, text};
 use super::{INIT, token};
-use crate::failover::wait_for;
 
 type Event = (&'static str, fn(&mut Operator));
 /// Shuffled and dealt to three consecutive seeds, so that these have all events.

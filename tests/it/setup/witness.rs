@@ -1,10 +1,10 @@
 //! `etcd cluster witness` on simulated hosts.
 
+use etcd_harness::wait_for;
 use serde_json::{Value, json};
 
 use super::host::{Host, text};
 use super::{INIT, token};
-use crate::failover::wait_for;
 use crate::store::Store;
 
 fn add(host: &Host, store: &Store) -> (bool, String) {
