@@ -1,8 +1,18 @@
 //! Each test seeds one fault and expects exactly one finding for it, with a fix.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::prometheus::Metrics;
+use etcd_base::pb::archivepb::BackupDetails;
+use etcd_base::pb::inspectpb::Backup;
 use etcd_client::Probe;
+
+thread_local! {
+    /// The codes that the faults of the running test have caused.
+    static REPORTED: RefCell<BTreeSet<&'static str>> = const { RefCell::new(BTreeSet::new()) };
+}
 
 fn healthy(endpoint: &str, member_id: u64) -> EndpointFacts {
     let header = pb::ResponseHeader {
@@ -102,6 +112,7 @@ fn seeded(codes: &[&str], fault: impl FnOnce(&mut Facts)) {
     let findings = diagnose(&facts);
     let found: Vec<_> = findings.iter().map(|finding| finding.code).collect();
     assert_eq!(found, codes, "{findings:#?}");
+    REPORTED.with_borrow_mut(|reported| reported.extend(found));
     assert!(findings.iter().all(|finding| !finding.fix.is_empty()));
     // From here it can never be seen that nothing is left to lose.
     for destructive in [
@@ -455,4 +466,156 @@ fn faults_of_time() {
         let text = format!("{metric}{{le=\"0.008\"}} 98\n{metric}{{le=\"+Inf\"}} 99\n");
         facts.endpoints[0].metrics = Some(Metrics::new(text));
     });
+}
+
+#[test]
+fn faults_that_members_report() {
+    let with = |code, text: &str| {
+        seeded(&[code], |facts| {
+            facts.endpoints[0].metrics = Some(Metrics::new(text.to_owned()))
+        })
+    };
+    for code in [
+        "certificate-rejected",
+        "peer-port-open",
+        "peer-port-unauthenticated",
+        "peer-rejected",
+        "peer-scheme",
+        "settings-not-read",
+        "system-cas-trusted",
+    ] {
+        let text = format!("etcd_server_configuration_problems{{code=\"{code}\"}} 1");
+        with(code, &text);
+    }
+    with(
+        "certificate-reload-failed",
+        r#"etcd_tls_files_rejected{usage="peer"} 1"#,
+    );
+    with(
+        "application-certificate",
+        r#"etcd_tls_application_certificate_expiry_timestamp_seconds{kind="pem",name="a"} 1"#,
+    );
+    with(
+        "link-one-way",
+        r#"etcd_network_peer_links{Remote="2",direction="out"} 1"#,
+    );
+    with(
+        "witness-rejects",
+        r#"etcd_witness_state{state="vote_rejected"} 1"#,
+    );
+    with(
+        "witness-unavailable",
+        r#"etcd_witness_state{state="unavailable"} 1"#,
+    );
+    with(
+        "single-copy",
+        r#"etcd_witness_state{state="single_copy"} 1"#,
+    );
+    with("disk-damaged", "etcd_disk_damaged_values 1");
+    with("disk-full", "etcd_disk_free_bytes 0\netcd_disk_full 1");
+    with(
+        "disk-filling",
+        "etcd_disk_free_bytes 9\netcd_disk_space_low 1",
+    );
+    let repair = "etcd_disk_last_repair_timestamp_seconds{kind=\"values\"}";
+    with("disk-repaired", &format!("{repair} {}", seconds_now()));
+    seeded(&["registry-stale"], |facts| {
+        for index in 0..2 {
+            let text = format!("etcd_tls_registry_version {index}");
+            facts.endpoints[index].metrics = Some(Metrics::new(text));
+        }
+    });
+}
+
+#[test]
+fn faults_of_urls_and_peers() {
+    seeded(&["client-url-on-peer-port"], |facts| {
+        facts.members[0].client_ur_ls = member_of(1).peer_ur_ls;
+    });
+    seeded(&["shared-client-url"], |facts| {
+        facts.members[1].client_ur_ls = member_of(1).client_ur_ls;
+    });
+    for (error, code) in [
+        (
+            VerificationError::UnknownAuthority(None),
+            "peers-unverified",
+        ),
+        (
+            VerificationError::UnhandledCriticalExtension,
+            "peer-certificate",
+        ),
+    ] {
+        let probe = Probe {
+            verification_error: Some(error),
+            ..Probe::default()
+        };
+        seeded(&[code], |facts| {
+            facts.peers = vec![(1, "https://10.0.0.1:2380".to_owned(), probe)];
+        });
+    }
+}
+
+#[test]
+fn faults_of_backups() {
+    // Two current backups, the first of which gets the fault.
+    let with = |code, fault: fn(&mut [Backup; 2])| {
+        let mut backups = ["a", "b"].map(|archiver| Backup {
+            archiver: archiver.to_owned(),
+            version: 1,
+            recovery_point_age_milliseconds: Some(0),
+            details: Some(BackupDetails {
+                is_encrypted: true,
+                verification_age_milliseconds: Some(0),
+                ..BackupDetails::default()
+            }),
+            ..Backup::default()
+        });
+        fault(&mut backups);
+        seeded(&[code], |facts| facts.endpoints[0].backups = backups.into());
+    };
+    fn details(backup: &mut Backup) -> &mut BackupDetails {
+        backup.details.as_mut().unwrap()
+    }
+    with("backup-failing", |[it, _]| it.error = "503".to_owned());
+    with("archiver-stale", |[it, _]| {
+        it.recovery_point_age_milliseconds = None
+    });
+    with("backup-stale", |[it, other]| {
+        it.recovery_point_age_milliseconds = None;
+        other.is_snapshot_only = true;
+    });
+    with("backup-key-unverified", |[it, _]| {
+        it.is_recovery_key_unverified = true
+    });
+    with("backup-unencrypted", |[it, _]| {
+        details(it).is_encrypted = false
+    });
+    with("backup-verification-failed", |[it, _]| {
+        details(it).verification_error = "gap".to_owned()
+    });
+    with("backup-verification-overdue", |[it, _]| {
+        details(it).verification_age_milliseconds = Some(73 * 3_600_000)
+    });
+}
+
+/// The compatibility gate takes the codes of this tree from that list.
+#[test]
+fn the_listed_codes_are_those_that_faults_cause() {
+    faults_of_connections();
+    faults_of_certificates();
+    faults_of_members();
+    faults_of_tenants();
+    faults_of_space_and_alarms();
+    faults_of_time();
+    faults_that_members_report();
+    faults_of_urls_and_peers();
+    faults_of_backups();
+    let lines = include_str!("../../../tests/compat/probes/doctor.txt").lines();
+    let listed: BTreeSet<_> = lines.filter(|line| !line.starts_with('#')).collect();
+    let reported = REPORTED.take();
+    let differences: Vec<_> = listed.symmetric_difference(&reported).collect();
+    assert!(
+        differences.is_empty(),
+        "these need both a fault here and a line in tests/compat/probes/doctor.txt: {differences:?}"
+    );
 }
