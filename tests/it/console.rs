@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use etcd_harness::{Capture, Member, free_port};
+use etcd_harness::{Capture, Member, free_port, until};
 use etcd_platform::tls::{Client, ClientOptions};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
@@ -463,19 +463,35 @@ fn an_outage_is_dated_from_its_start_not_from_the_first_visit() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
-    // Members check their connections once a second.
+    // Members check their connections once a second. Asking whether they have would itself be a visit.
     std::thread::sleep(Duration::from_secs(3));
     members[1].kill();
     members[2].kill();
-    std::thread::sleep(Duration::from_secs(12));
+    until("a member that has noticed the outage", || {
+        let metrics = http::get(&members[0].endpoint, "/metrics");
+        let is_active =
+            |it: &str| it.starts_with("etcd_network_active_peers{") && it.ends_with(" 1");
+        metrics.contains("\netcd_server_has_leader 0\n") && !metrics.lines().any(is_active)
+    });
+    // A date that is taken from the visit falls into a later millisecond.
+    let noticed = jiff::Timestamp::now().as_millisecond();
+    std::thread::sleep(Duration::from_millis(10));
+    let request = "POST /v3/inspection/overview HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}";
+    let (_, body) = http::exchange(&members[0].endpoint, request);
+    let overview: serde_json::Value = serde_json::from_str(&body).expect("JSON");
+    let states = overview["members"].as_array().expect("members").iter();
+    let down = states.filter(|it| it["role"] == "down");
+    let mut dates: Vec<_> = down.map(|it| &it["down_since"]).collect();
+    dates.push(&overview["leaderless_since"]);
+    assert_eq!(dates.len(), 3, "{body}");
+    for date in dates {
+        let date: i64 = date.as_str().expect(&body).parse().expect("a number");
+        assert!((1..=noticed).contains(&date), "{noticed}: {body}");
+    }
     browser.open(&format!("http://{}/console/", members[0].endpoint));
     browser.shows("No leader: writes are unavailable");
     for selector in [".members", ".verdict"] {
-        let age = browser.evaluate(&age_in(selector));
-        assert!(
-            age.as_f64().is_some_and(|age| age >= 6.0),
-            "{selector}: {age}"
-        );
+        browser.until(&format!("{} >= 1", age_in(selector)));
     }
     browser.until(
         "document.querySelector('.findings li').innerText.includes('only 1 of 3 voting members')",

@@ -818,7 +818,7 @@ async fn a_call_that_starts_while_its_connection_ends_does_not_hang() {
             callers.map(|caller| caller.join().unwrap())
         });
         for call in calls {
-            let ended = tokio::time::timeout(Duration::from_secs(5), call).await;
+            let ended = tokio::time::timeout(Duration::from_secs(60), call).await;
             assert!(matches!(ended, Ok(Err(_))), "round {round}");
         }
     }

@@ -554,14 +554,14 @@ async fn requests_are_checked_as_in_etcd() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_stream_sends_heartbeats() {
     let pause_max = Duration::from_millis(300);
     let one = Node::on(0, 1, pause_max).await;
     one.peers.add_remote(MemberId(2), "http://127.0.0.1:1");
     let remote = one.peers.remote(MemberId(2)).unwrap();
+    let start = tokio::time::Instant::now();
     let mut body = Writer::begin(remote.clone(), StreamKind::Message);
-    let start = Instant::now();
     for thirds in 0..3 {
         let frame = body.frame().await.unwrap().unwrap();
         assert_eq!(frame.into_data().unwrap()[8..], [8, 8]);

@@ -214,7 +214,6 @@ fn start(threads: usize) -> flume::Sender<Work> {
 #[cfg(test)]
 mod tests {
     use std::task::Poll;
-    use std::time::Instant;
 
     use futures_util::future::join_all;
 
@@ -291,21 +290,24 @@ mod tests {
     /// Only the first of many logins runs bcrypt.
     #[tokio::test]
     async fn a_thousand_clients_of_one_user_wait_for_one_check() {
-        let passwords = Passwords::new(9);
+        let passwords = Passwords::new(4);
         let hash = stored(&passwords, "secret").await;
-        let began = Instant::now();
-        let one = passwords.hash(client(1), "other".to_owned()).await;
-        let (one, began) = (one.map(|_| began.elapsed()).unwrap(), Instant::now());
-        let logins =
-            (0..1_000).map(|_| passwords.check(client(2), "ann", &hash, "secret".to_owned()));
-        assert!(
-            join_all(logins)
-                .await
-                .into_iter()
-                .all(|right| right.unwrap())
-        );
-        let all = began.elapsed();
-        assert!(all < 20 * one, "{all:?}, and one takes {one:?}");
+        // No login completes before all have begun.
+        let busy = passwords.free.acquire_many(passwords.threads as u32);
+        let busy = busy.await.unwrap();
+        let mut logins = Vec::new();
+        for _ in 0..1_000 {
+            let mut login = Box::pin(passwords.check(client(2), "ann", &hash, "secret".to_owned()));
+            assert!(futures_util::poll!(&mut login).is_pending());
+            logins.push(login);
+        }
+        drop(busy);
+        assert!(logins.remove(0).await.unwrap());
+        // From here on, a login that needs a thread fails.
+        passwords.free.close();
+        for is_right in join_all(logins).await {
+            assert!(is_right.unwrap());
+        }
     }
 
     #[tokio::test]

@@ -10,7 +10,7 @@ use crate::test_support::{put, runtime, settings};
 use etcd_base::disk::Disk;
 use etcd_base::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest, RangeRequest};
 use etcd_base::pb::membershippb::DowngradeInfoSetRequest;
-use etcd_base::types::LeaseId;
+use etcd_base::types::{LeaseId, Revision};
 use etcd_core::auth::Caller;
 use etcd_core::machine::{ApplyError, Command, KeySpaceError, Response};
 
@@ -292,9 +292,9 @@ fn leases_expire_and_rejections_reach_the_caller() {
 fn a_physical_compaction_responds_after_history_is_removed() {
     let directory = tempfile::tempdir().unwrap();
     runtime().block_on(async {
-        let pause = Duration::from_millis(300);
         let mut running = start(Settings {
-            compaction_pause: pause,
+            // A response that did not wait would arrive before the first step.
+            compaction_pause: Duration::from_millis(300),
             ..settings(directory.path())
         })
         .unwrap();
@@ -311,13 +311,19 @@ fn a_physical_compaction_responds_after_history_is_removed() {
             revision: 51,
             physical: true,
         };
-        let began = std::time::Instant::now();
         running
             .handle
             .propose(Caller::Anonymous, Command::Compaction(request))
             .await
             .unwrap();
-        assert!(began.elapsed() >= pause, "{:?}", began.elapsed());
+        let reader = &running.handle.shared.reader;
+        assert_eq!(reader.intact_record(Revision::new(50, 0)).unwrap(), None);
+        assert!(
+            reader
+                .intact_record(Revision::new(51, 0))
+                .unwrap()
+                .is_some()
+        );
         let view = running.handle.view();
         assert_eq!(view.mvcc.compact_revision(), 51);
         assert!(running.handle.storage.compaction_hash(51).is_some());
