@@ -3,29 +3,19 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
+use etcd_harness::{Capture, Member};
+
 use crate::http;
-use crate::member::Member;
 
 const ETCDCTL: &str = env!("CARGO_BIN_EXE_etcdctl");
 const ETCDUTL: &str = env!("CARGO_BIN_EXE_etcdutl");
 
 /// Whether the program succeeded, and what it printed.
 fn run(program: &str, arguments: &[&str]) -> (bool, String) {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = Command::new(program)
-        .args(arguments)
-        .output()
-        .expect("program");
-    (
-        status.success(),
-        String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned(),
-    )
+    Command::new(program).args(arguments).capture().combined()
 }
 
 fn ok(program: &str, arguments: &[&str]) -> String {

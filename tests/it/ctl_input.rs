@@ -5,17 +5,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
-use crate::member::Member;
+use etcd_harness::Member;
 
 /// Expects the error, or success if that is empty.
 fn etcdctl(member: &Member, line: &[u8], input: &[u8], error: &str) {
     let stdin = tempfile::tempfile().expect("file");
     stdin.write_all_at(input, 0).expect("input");
-    let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
+    let output = member
+        .etcdctl()
         .args(["--dial-timeout=60s", "--command-timeout=60s"])
-        .args(["--endpoints", &member.endpoint])
         .args(line.split(|byte| *byte == b' ').map(OsStr::from_bytes))
-        .env_clear()
         .stdin(stdin)
         .output()
         .expect("etcdctl");

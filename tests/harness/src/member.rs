@@ -1,15 +1,12 @@
 //! A member for a test, with a new data directory and free ports; killed on drop.
 
-#[path = "ports.rs"]
-mod ports;
-
-pub use ports::free_port;
-
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
+
+use crate::{Bootstrap, etcdctl_at, free_port, program};
 
 /// Maximum time for a start on a busy machine.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -31,14 +28,14 @@ pub struct Member {
 impl Member {
     /// Starts a member with these flags in addition to name, directory and URLs, and waits until it is ready.
     pub fn start(flags: &[&str]) -> Self {
-        Self::start_binary(Path::new(env!("CARGO_BIN_EXE_etcd")), flags)
+        Self::start_binary(&program("etcd"), flags)
     }
 
     /// Starts a member with the given `etcd` binary, and waits until it is ready.
     pub fn start_binary(binary: &Path, flags: &[&str]) -> Self {
         let peer = free_port();
         let cluster = format!("default=http://127.0.0.1:{peer}");
-        let mut member = Self::begin(binary, ("default", peer, &cluster), flags);
+        let mut member = Self::begin(binary, &Bootstrap::new("default", peer, &cluster), flags);
         member.wait_ready();
         member
     }
@@ -53,16 +50,9 @@ impl Member {
 
     /// Bootstraps a cluster with one member per binary. All of them serve.
     pub fn start_cluster(binaries: &[&Path], flags: &[&str]) -> Vec<Self> {
-        let names = (0..binaries.len()).map(|number| format!("m{number}"));
-        let places: Vec<_> = names.map(|name| (name, free_port())).collect();
-        let cluster: Vec<_> = places
-            .iter()
-            .map(|(name, port)| format!("{name}=http://127.0.0.1:{port}"))
-            .collect();
-        let cluster = cluster.join(",");
-        let begun = binaries.iter().zip(&places);
+        let begun = binaries.iter().zip(Bootstrap::cluster(binaries.len()));
         let mut members: Vec<_> = begun
-            .map(|(binary, (name, port))| Self::begin(binary, (name, *port, &cluster), flags))
+            .map(|(binary, bootstrap)| Self::begin(binary, &bootstrap, flags))
             .collect();
         members.iter_mut().for_each(Self::wait_ready);
         members
@@ -70,28 +60,21 @@ impl Member {
 
     /// Starts a member that was added to a running cluster as `joined`, without waiting for it.
     pub fn join(peer_port: u16, cluster: &str) -> Self {
-        let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
-        let place = ("joined", peer_port, cluster);
-        Self::begin(binary, place, &["--initial-cluster-state=existing"])
+        let bootstrap = Bootstrap::new("joined", peer_port, cluster);
+        Self::begin(
+            &program("etcd"),
+            &bootstrap,
+            &["--initial-cluster-state=existing"],
+        )
     }
 
-    /// Starts a member by name, peer port and initial cluster.
-    fn begin(binary: &Path, (name, peer, cluster): (&str, u16, &str), flags: &[&str]) -> Self {
+    fn begin(binary: &Path, bootstrap: &Bootstrap, flags: &[&str]) -> Self {
         let directory = tempfile::tempdir().expect("temporary directory");
-        let client = free_port();
-        let mut arguments = vec![
-            format!("--name={name}"),
-            format!("--data-dir={}", directory.path().join("data").display()),
-            format!("--listen-client-urls=http://127.0.0.1:{client}"),
-            format!("--advertise-client-urls=http://127.0.0.1:{client}"),
-            format!("--listen-peer-urls=http://127.0.0.1:{peer}"),
-            format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"),
-            format!("--initial-cluster={cluster}"),
-        ];
+        let mut arguments = bootstrap.flags(&directory.path().join("data"));
         arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
         let child = spawn(binary, &arguments, &log_path(directory.path(), 0));
-        let endpoint = format!("127.0.0.1:{client}");
-        let peer_endpoint = format!("127.0.0.1:{peer}");
+        let endpoint = format!("127.0.0.1:{}", bootstrap.client_port);
+        let peer_endpoint = format!("127.0.0.1:{}", bootstrap.peer_port);
         let binary = binary.to_owned();
         Self {
             child,
@@ -102,6 +85,11 @@ impl Member {
             arguments,
             starts: 1,
         }
+    }
+
+    /// `etcdctl` with this member as its endpoint.
+    pub fn etcdctl(&self) -> Command {
+        etcdctl_at(&self.endpoint)
     }
 
     /// The log output of the running process.
