@@ -72,7 +72,7 @@ func (r *round) compareConfigurations() {
 		return err
 	})
 	for i, m := range r.everyone {
-		if m == r.spare && m.hasEnded() {
+		if m == r.spare && m.HasEnded() {
 			continue
 		}
 		c := r.readConfiguration(m, listed)

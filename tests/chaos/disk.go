@@ -55,7 +55,7 @@ func (s *step) fillDisk(m *member) {
 			return errors.New("it has freed space")
 		}
 		metrics, err := m.metrics(ctx)
-		if m.hasEnded() || metrics["etcd_disk_full"] > 0 {
+		if m.HasEnded() || metrics["etcd_disk_full"] > 0 {
 			return nil
 		}
 		return errors.Join(err, errors.New("etcd_disk_full is not set"))

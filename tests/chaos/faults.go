@@ -65,7 +65,7 @@ var faults = slices.Concat([]fault{
 		s.pause(m)
 		s.sleep(electionTimeout, 5*electionTimeout)
 		s.note("resume %s", m.name)
-		m.signal(syscall.SIGCONT)
+		m.Signal(syscall.SIGCONT)
 	}},
 	{"pause-clients", 1, func(s *step) { s.pauseClients(s.anyone()) }},
 	{"kill", 1, func(s *step) { s.stop(syscall.SIGKILL, s.victim()) }},

@@ -7,11 +7,13 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"syscall"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"launch"
 )
 
 // Low, so that a member needs a snapshot after a long fault.
@@ -36,8 +38,7 @@ type member struct {
 	witnessCredentials string
 	// The flags that say how it founds or joins the cluster.
 	bootstrap []string
-	process   *exec.Cmd
-	ended     chan struct{}
+	*launch.Process
 	// Whether the current fault is a reason to exit.
 	mayExit bool
 	// Whether it must then do so with exitFailure.
@@ -55,19 +56,15 @@ func (m *member) String() string {
 func (m *member) peerURL() string { return "http://" + m.address + ":2380" }
 func (m *member) data() string    { return filepath.Join(m.disk, "data") }
 
+func (m *member) Peer() (name, url string) { return m.name, m.peerURL() }
+
 func (m *member) start() {
-	log, err := os.OpenFile(m.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	must(err)
-	defer log.Close()
-	clientURL := "http://" + m.address + ":2379"
-	process := exec.Command("ip", append([]string{
-		"netns", "exec", m.name, m.program, "--name=" + m.name, "--data-dir=" + m.data(),
-		"--listen-client-urls=" + clientURL, "--advertise-client-urls=" + clientURL,
-		"--listen-peer-urls=" + m.peerURL(), "--initial-advertise-peer-urls=" + m.peerURL(),
+	flags := append(launch.Flags(m.name, m.data(), "http://"+m.address+":2379", m.peerURL()),
 		fmt.Sprint("--election-timeout=", electionTimeout.Milliseconds()),
 		fmt.Sprint("--snapshot-count=", snapshotCount), fmt.Sprint("--snapshot-catchup-entries=", catchUpEntries),
 		fmt.Sprint("--max-txn-ops=", txnOpsMax), "--bcrypt-cost=4",
-	}, m.bootstrap...)...)
+	)
+	process := exec.Command("ip", slices.Concat([]string{"netns", "exec", m.name, m.program}, flags, m.bootstrap)...)
 	// Servers without these settings ignore the variables, but would refuse the flags.
 	process.Env = os.Environ()
 	if m.priority != 0 {
@@ -82,44 +79,10 @@ func (m *member) start() {
 	if m.repairsItself {
 		process.Env = append(process.Env, "ETCD_AUTO_REPAIR=member", "ETCD_SCRUB_INTERVAL=1s")
 	}
-	process.Stdout, process.Stderr = log, log
-	// Its own process group keeps a terminal's Ctrl-C away from it.
-	process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	must(process.Start())
-	ended := make(chan struct{})
-	m.process, m.ended = process, ended
-	go func() {
-		_ = process.Wait()
-		close(ended)
-	}()
+	m.Process = checked(launch.Start(process, m.log))
 }
 
-func (m *member) signal(signal syscall.Signal) {
-	if m.process != nil {
-		_ = m.process.Process.Signal(signal)
-	}
-}
-
-func (m *member) kill() {
-	m.signal(syscall.SIGKILL)
-	m.endsWithin(hangMax)
-}
-
-func (m *member) hasEnded() bool {
-	select {
-	case <-m.ended:
-		return true
-	default:
-		return m.process == nil
-	}
-}
-
-func (m *member) endsWithin(limit time.Duration) bool {
-	for end := time.Now().Add(limit); !m.hasEnded() && time.Now().Before(end); {
-		time.Sleep(10 * time.Millisecond)
-	}
-	return m.hasEnded()
-}
+func (m *member) kill() { m.Stop(syscall.SIGKILL, hangMax) }
 
 func (m *member) status(ctx context.Context) (*pb.StatusResponse, error) {
 	return m.maintenance.Status(ctx, &pb.StatusRequest{})

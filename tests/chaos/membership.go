@@ -5,19 +5,12 @@ import (
 	"errors"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-)
 
-func initialCluster(members []*member) string {
-	var entries []string
-	for _, m := range members {
-		entries = append(entries, m.name+"="+m.peerURL())
-	}
-	return "--initial-cluster=" + strings.Join(entries, ",")
-}
+	"launch"
+)
 
 // memberChange is a request, and its result in the member list. The entry is nil if the member is not listed.
 type memberChange struct {
@@ -76,14 +69,14 @@ func (s *step) reconfigure(m *member, change memberChange) (id uint64) {
 func (s *step) leave(m *member) {
 	s.reconfigure(m, removal)
 	// It does not always learn of its removal.
-	m.endsWithin(3 * time.Second)
+	m.EndsWithin(3 * time.Second)
 	m.kill()
 	must(os.RemoveAll(m.data()))
 }
 
 func (s *step) addAndStart(m *member, asLearner bool) {
 	s.reconfigure(m, addition(m, asLearner))
-	m.bootstrap = []string{initialCluster(append(without(s.members, m), m)), "--initial-cluster-state=existing"}
+	m.bootstrap = []string{launch.InitialCluster(append(without(s.members, m), m)...), "--initial-cluster-state=existing"}
 	m.start()
 }
 

@@ -64,8 +64,8 @@ func (s *step) damage(m *member, what string, change func(*damage)) {
 		s.stop([]syscall.Signal{syscall.SIGKILL, syscall.SIGTERM}[s.random.IntN(2)], m)
 	} else {
 		// So that no block moves to another file meanwhile.
-		m.signal(syscall.SIGSTOP)
-		defer m.signal(syscall.SIGCONT)
+		m.Signal(syscall.SIGSTOP)
+		defer m.Signal(syscall.SIGCONT)
 	}
 	s.damages = append(s.damages, d)
 	change(d)
@@ -85,12 +85,12 @@ func (s *step) awaitRepair(m *member, mayWait bool) {
 		mayWait = false
 	}
 	s.await(repair, []*member{m}, m.String()+" to be intact", func(ctx context.Context) error {
-		if m.hasEnded() {
-			s.note("restart %s after %v", m.name, m.process.ProcessState)
-			if status := m.process.ProcessState.ExitCode(); status == exitRefused && mayWait {
+		if m.HasEnded() {
+			s.note("restart %s after %v", m.name, m.State())
+			if status := m.State().ExitCode(); status == exitRefused && mayWait {
 				nextDay()
 			} else if status != exitFailure {
-				s.violate(crashes, []*member{m}, "%s has ended after damage: %v", m, m.process.ProcessState)
+				s.violate(crashes, []*member{m}, "%s has ended after damage: %v", m, m.State())
 				must(errRecorded)
 			}
 			m.start()

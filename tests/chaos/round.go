@@ -14,6 +14,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"launch"
 )
 
 // round is the life of one cluster: it starts, suffers one fault after the other under load, and ends.
@@ -133,7 +135,7 @@ func (r *round) createCluster(directory string) {
 	fmt.Printf("round with seed %d: %v for %v, authentication %t, %d idle leases\n", r.seed, r.members, r.length, r.hasAuth, r.idleLeases)
 	for _, m := range r.members {
 		r.note("start %s: %s, priority %d, small budget %t", m, m.program, m.priority, m.hasSmallBudget)
-		m.bootstrap = []string{initialCluster(r.members)}
+		m.bootstrap = []string{launch.InitialCluster(r.members...)}
 		m.start()
 	}
 }
@@ -229,17 +231,17 @@ func hasAuthStorePanic(log []byte) bool {
 
 func (r *round) restartExited() {
 	for _, m := range r.members {
-		if !m.hasEnded() {
+		if !m.HasEnded() {
 			continue
 		}
 		if m.isUpstream && hasAuthStorePanic(checked(os.ReadFile(m.log))) {
 			r.excuse(crashes, "%s has read its users from the database that a snapshot replaced", m)
-		} else if !m.mayExit || m.exitsCleanly && m.process.ProcessState.ExitCode() != exitFailure {
+		} else if !m.mayExit || m.exitsCleanly && m.State().ExitCode() != exitFailure {
 			// The server under test must not panic at a full disk. Anyone is a suspect: a peer's message can crash a member.
-			r.violate(crashes, nil, "%s has ended: %v", m, m.process.ProcessState)
+			r.violate(crashes, nil, "%s has ended: %v", m, m.State())
 			must(errRecorded)
 		}
-		r.note("restart %s after %v", m.name, m.process.ProcessState)
+		r.note("restart %s after %v", m.name, m.State())
 		m.start()
 	}
 }

@@ -115,10 +115,10 @@ func (s *step) stop(signal syscall.Signal, members ...*member) {
 	s.note("%v: %v", signal, members)
 	s.restartExited()
 	for _, m := range members {
-		m.signal(signal)
+		m.Signal(signal)
 	}
 	for _, m := range members {
-		if !m.endsWithin(hangMax) {
+		if !m.EndsWithin(hangMax) {
 			s.violate(recovery, []*member{m}, "%s does not stop", m)
 			m.kill()
 		}
@@ -130,8 +130,8 @@ func (s *step) stop(signal syscall.Signal, members ...*member) {
 func (s *step) pause(m *member) {
 	s.note("pause %s", m.name)
 	s.recordStall(m)
-	m.signal(syscall.SIGSTOP)
-	s.undo.add(func() { m.signal(syscall.SIGCONT) })
+	m.Signal(syscall.SIGSTOP)
+	s.undo.add(func() { m.Signal(syscall.SIGCONT) })
 }
 
 // recordStall notes that a member's election timer may stand still from now until the end of the step.

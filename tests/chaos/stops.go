@@ -212,8 +212,8 @@ func (m *member) countInLog(text string) int {
 }
 
 func (r *round) requireRunning(m *member) {
-	if m.hasEnded() {
-		r.violate(crashes, nil, "%s has ended: %v", m, m.process.ProcessState)
+	if m.HasEnded() {
+		r.violate(crashes, nil, "%s has ended: %v", m, m.State())
 		must(errRecorded)
 	}
 }
@@ -222,11 +222,9 @@ func (r *round) requireRunning(m *member) {
 func (s *step) terminate(m *member) {
 	s.note("terminate %s", m.name)
 	s.requireRunning(m)
-	m.signal(syscall.SIGTERM)
-	if !m.endsWithin(hangMax) {
+	if !m.Stop(syscall.SIGTERM, hangMax) {
 		s.violate(orderlyStop, []*member{m}, "%s does not stop", m)
-		m.kill()
-	} else if state := m.process.ProcessState; !state.Success() && state.Sys().(syscall.WaitStatus).Signal() != syscall.SIGTERM {
+	} else if state := m.State(); !state.Success() && state.Sys().(syscall.WaitStatus).Signal() != syscall.SIGTERM {
 		s.violate(orderlyStop, []*member{m}, "%s has ended after SIGTERM: %v", m, state)
 	}
 }

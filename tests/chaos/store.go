@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -11,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"launch"
 )
 
 // The store is on the bridge.
@@ -22,7 +25,7 @@ const (
 // store is the object store with the witness: MinIO, or a profile of tests/store.
 type store struct {
 	directory string
-	process   *exec.Cmd
+	process   *launch.Process
 	location  string
 	variables map[string]string
 }
@@ -50,11 +53,10 @@ func (s *store) start() {
 		s.startMinio()
 		return
 	}
-	s.process = exec.Command(*testStore, "-profile", *storeProfile, "-policy", "witness", "-listen", storeAddress, "-directory", s.directory)
-	s.process.Stderr = os.Stderr
-	output, err := s.process.StdoutPipe()
-	must(err)
-	s.spawn()
+	server := exec.Command(*testStore, "-profile", *storeProfile, "-policy", "witness", "-listen", storeAddress, "-directory", s.directory)
+	server.Stderr = os.Stderr
+	output := checked(server.StdoutPipe())
+	s.process = checked(launch.Start(server, ""))
 	var announced struct {
 		Location  string
 		Variables map[string]string
@@ -72,22 +74,20 @@ func (s *store) startMinio() {
 		"AWS_ACCESS_KEY_ID": "KEY-ID", "AWS_SECRET_ACCESS_KEY": "SECRET-KEY",
 		"AWS_ALLOW_HTTP": "true", "AWS_ENDPOINT_URL": "http://" + storeAddress,
 	}
-	s.process = exec.Command(*minio, "server", "--quiet", "--address", storeAddress, s.directory)
-	s.process.Env = []string{
+	server := exec.Command(*minio, "server", "--quiet", "--address", storeAddress, s.directory)
+	server.Env = []string{
 		"MINIO_ROOT_USER=KEY-ID", "MINIO_ROOT_PASSWORD=SECRET-KEY", "MINIO_BROWSER=off", "MINIO_UPDATE=off",
 		"HOME=" + filepath.Dir(s.directory),
 	}
-	s.spawn()
+	s.process = checked(launch.Start(server, ""))
 }
 
-func (s *store) spawn() {
-	s.process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	must(s.process.Start())
-}
+func (s *store) kill() { s.process.Stop(syscall.SIGKILL, hangMax) }
 
-func (s *store) kill() {
-	_ = s.process.Process.Kill()
-	_ = s.process.Wait()
+func (s *store) signal(signal syscall.Signal) {
+	if !s.process.Signal(signal) {
+		must(errors.New("the store has ended"))
+	}
 }
 
 func (s *store) setWriteLatency(latency time.Duration) {

@@ -51,9 +51,9 @@ var witnessFaults = []fault{
 		m := s.victim()
 		s.cut(m, s.peers(m), drop)
 		for range 3 {
-			must(s.store.process.Process.Signal(syscall.SIGSTOP))
+			s.store.signal(syscall.SIGSTOP)
 			sleep(s.ctx, time.Duration(s.random.Int64N(int64(4*electionTimeout))))
-			must(s.store.process.Process.Signal(syscall.SIGCONT))
+			s.store.signal(syscall.SIGCONT)
 			s.sleep(0, 100*time.Millisecond)
 		}
 	}},
@@ -185,8 +185,8 @@ func (s *step) disturbStore() {
 		s.undo.add(s.store.start)
 	case 1:
 		s.note("pause the store")
-		must(s.store.process.Process.Signal(syscall.SIGSTOP))
-		s.undo.add(func() { must(s.store.process.Process.Signal(syscall.SIGCONT)) })
+		s.store.signal(syscall.SIGSTOP)
+		s.undo.add(func() { s.store.signal(syscall.SIGCONT) })
 	case 2:
 		s.filter(s.anyone(), "output tcp dport "+storePort+" "+s.verdict())
 	default:

@@ -131,7 +131,7 @@ func (r *run) cleanUp(err error) error {
 			continue
 		}
 		// A crashing server closes its connections before it exits.
-		if s.alive.Err() != nil || err != nil && s.exitsWithin(10*pollInterval) {
+		if s.process.HasEnded() || err != nil && s.process.EndsWithin(10*pollInterval) {
 			err = errors.Join(err, s.exitReason())
 		}
 		s.end(syscall.SIGKILL)

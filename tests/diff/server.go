@@ -10,7 +10,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -18,6 +17,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
+
+	"launch"
 )
 
 const (
@@ -33,7 +34,7 @@ type server struct {
 	member, data, log, client, peer string
 	joins                           bool
 	// Nil while the server is meant to be down.
-	process *exec.Cmd
+	process *launch.Process
 	// Done when the process has exited.
 	alive         context.Context
 	connection    *grpc.ClientConn
@@ -79,17 +80,7 @@ func (r *run) addServer(c *cluster, name string, program *implementation) *serve
 	return s
 }
 
-// identity returns the flags that the server and `snapshot restore` share.
-func (s *server) identity() []string {
-	var peers []string
-	for _, m := range s.cluster.members {
-		peers = append(peers, m.member+"="+m.peer)
-	}
-	return []string{
-		"--name=" + s.member, "--data-dir=" + s.data,
-		"--initial-advertise-peer-urls=" + s.peer, "--initial-cluster=" + strings.Join(peers, ","),
-	}
-}
+func (s *server) Peer() (name, url string) { return s.member, s.peer }
 
 // command prepares a process with bounded memory that does not outlive this one or inherit ETCD_* variables.
 func (r *run) command(ctx context.Context, program string, arguments ...string) *exec.Cmd {
@@ -116,8 +107,7 @@ func (r *run) start(s *server) {
 	if len(s.cluster.members) > 1 || r.keys > manyKeys {
 		electionMillis = 2000
 	}
-	flags := append(s.identity(),
-		"--listen-client-urls=http://"+s.client, "--advertise-client-urls=http://"+s.client, "--listen-peer-urls="+s.peer,
+	flags := append(launch.Flags(s.member, s.data, "http://"+s.client, s.peer), launch.InitialCluster(s.cluster.members...),
 		fmt.Sprint("--election-timeout=", electionMillis), fmt.Sprint("--heartbeat-interval=", electionMillis/10),
 		fmt.Sprint("--max-txn-ops=", r.txnOpsMax), "--unsafe-no-fsync", "--bcrypt-cost=4", "--auth-token-ttl=100000",
 		// With a quota, this server would disarm the workloads' NOSPACE alarms.
@@ -136,9 +126,7 @@ func (r *run) start(s *server) {
 	if s.joins {
 		flags = append(flags, "--initial-cluster-state=existing")
 	}
-	log, err := os.OpenFile(s.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	must(err)
-	defer log.Close()
+	var err error
 	s.connection, err = grpc.NewClient("passthrough:///"+s.client,
 		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
 		grpc.WithStaticStreamWindowSize(16<<20), grpc.WithStaticConnWindowSize(16<<20),
@@ -148,15 +136,9 @@ func (r *run) start(s *server) {
 			MinConnectTimeout: hangMax,
 		}))
 	must(err)
-	process := r.command(context.Background(), s.etcd, flags...)
-	process.Stdout, process.Stderr = log, log
-	must(process.Start())
-	alive, exited := context.WithCancel(context.Background())
-	s.process, s.alive = process, alive
-	go func() {
-		_ = process.Wait()
-		exited()
-	}()
+	s.process, err = launch.Start(r.command(context.Background(), s.etcd, flags...), s.log)
+	must(err)
+	s.alive = s.process.Alive
 }
 
 func (s *server) stop(signal syscall.Signal) {
@@ -167,7 +149,7 @@ func (s *server) stop(signal syscall.Signal) {
 		fail("%v does not stop", s)
 	}
 	// Upstream etcd ends by the signal, which gives -1.
-	if s.process.ProcessState.ExitCode() > 0 {
+	if s.process.State().ExitCode() > 0 {
 		fail("%v failed while stopping", s)
 	}
 	s.process = nil
@@ -175,24 +157,15 @@ func (s *server) stop(signal syscall.Signal) {
 
 func (s *server) end(signal syscall.Signal) bool {
 	_ = s.connection.Close()
-	_ = s.process.Process.Signal(signal)
-	return s.exitsWithin(hangMax)
-}
-
-func (s *server) exitsWithin(limit time.Duration) bool {
-	select {
-	case <-s.alive.Done():
-		return true
-	case <-time.After(limit):
-		return false
-	}
+	s.process.Signal(signal)
+	return s.process.EndsWithin(hangMax)
 }
 
 var crashLine = regexp.MustCompile(`(?m)^.*(panic|fatal|memory allocation|overflowed).*$`)
 
 func (s *server) exitReason() error {
 	log, _ := os.ReadFile(s.log)
-	return fmt.Errorf("  %v exited (%v): %.400s", s, s.process.ProcessState, crashLine.Find(log))
+	return fmt.Errorf("  %v exited (%v): %.400s", s, s.process.State(), crashLine.Find(log))
 }
 
 func (s *server) raftSnapshotsReceived() int {

@@ -8,6 +8,8 @@ import (
 	"syscall"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"launch"
 )
 
 // bringUp starts servers, and waits until all serve requests.
@@ -200,7 +202,8 @@ func (r *run) restore(source *server, programs ...*implementation) {
 	for i, s := range r.subject.members {
 		must(os.RemoveAll(s.data))
 		s.implementation, s.joins = programs[i], false
-		r.etcdutl(s.implementation, append([]string{"snapshot", "restore", path}, s.identity()...)...)
+		r.etcdutl(s.implementation, "snapshot", "restore", path, "--name="+s.member, "--data-dir="+s.data,
+			"--initial-advertise-peer-urls="+s.peer, launch.InitialCluster(s.cluster.members...))
 	}
 	r.bringUp(r.subject.members...)
 	r.reached[kind]++

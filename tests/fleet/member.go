@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"launch"
 )
 
 const quotaBytes = 128 << 30
@@ -23,15 +25,13 @@ type member struct {
 	name, data, log, client, peer, cgroup string
 	// Set from just before a kill until the member serves again.
 	isDown  atomic.Bool
-	process *process
+	process *launch.Process
+	// Keeps the end of the process from being reported.
+	expectExit func() bool
 	meter
 }
 
-type process struct {
-	*exec.Cmd
-	isKilled atomic.Bool
-	exited   chan struct{}
-}
+func (m *member) Peer() (name, url string) { return m.name, m.peer }
 
 func newMember(directory, name string, number int) *member {
 	data := filepath.Join(directory, name)
@@ -45,17 +45,9 @@ func newMember(directory, name string, number int) *member {
 
 // start calls onExit if the process ends without being killed by us.
 func (m *member) start(program, state string, cluster []*member, onExit func(error)) (err error) {
-	var peers []string
-	for _, other := range cluster {
-		peers = append(peers, other.name+"="+other.peer)
-	}
-	arguments := append([]string{
-		program, "--name=" + m.name, "--data-dir=" + m.data,
-		"--listen-client-urls=http://" + m.client, "--advertise-client-urls=http://" + m.client,
-		"--listen-peer-urls=" + m.peer, "--initial-advertise-peer-urls=" + m.peer,
-		"--initial-cluster=" + strings.Join(peers, ","), "--initial-cluster-state=" + state,
-		fmt.Sprint("--quota-backend-bytes=", quotaBytes),
-	}, strings.Fields(*serverFlags)...)
+	arguments := slices.Concat([]string{program}, launch.Flags(m.name, m.data, "http://"+m.client, m.peer),
+		[]string{launch.InitialCluster(cluster...), "--initial-cluster-state=" + state, fmt.Sprint("--quota-backend-bytes=", quotaBytes)},
+		strings.Fields(*serverFlags))
 	if memoryBytes > 0 && m.cgroup == "" {
 		if err := evict(m.data); err != nil {
 			return err
@@ -67,42 +59,29 @@ func (m *member) start(program, state string, cluster []*member, onExit func(err
 	if m.cgroup != "" {
 		arguments = append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, m.cgroup}, arguments...)
 	}
-	log, err := os.OpenFile(m.log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	command := exec.Command(arguments[0], arguments[1:]...)
+	command.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool { return strings.HasPrefix(variable, "ETCD_") })
+	p, err := launch.Start(command, m.log)
 	if err != nil {
 		return err
 	}
-	defer log.Close()
-	p := &process{Cmd: exec.Command(arguments[0], arguments[1:]...), exited: make(chan struct{})}
-	p.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool { return strings.HasPrefix(variable, "ETCD_") })
-	p.Stdout, p.Stderr = log, log
-	p.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	if err := p.Start(); err != nil {
-		return err
-	}
 	m.process = p
-	m.follow(p.Process.Pid)
-	go func() {
-		defer close(p.exited)
-		if _ = p.Wait(); !p.isKilled.Load() {
-			onExit(fmt.Errorf("%s ended with %v; see %s", m.name, p.ProcessState, m.log))
-		}
-	}()
+	m.follow(p.Pid)
+	m.expectExit = context.AfterFunc(p.Alive, func() { onExit(fmt.Errorf("%s ended with %v; see %s", m.name, p.State(), m.log)) })
 	return nil
 }
 
 // stop sends a signal, and SIGKILL if that does not end the process.
 func (m *member) stop(signal syscall.Signal) {
-	p := m.process
-	if p == nil {
+	if m.process == nil {
 		return
 	}
 	m.isDown.Store(true)
 	m.follow(0)
-	p.isKilled.Store(true)
-	// These fail only if the process has ended.
-	_ = p.Process.Signal(signal)
-	defer time.AfterFunc(hangMax, func() { _ = p.Process.Kill() }).Stop()
-	<-p.exited
+	m.expectExit()
+	m.process.Stop(signal, hangMax)
+	// A killed process holds its ports and files until its disk I/O has ended.
+	<-m.process.Alive.Done()
 	m.process = nil
 }
 

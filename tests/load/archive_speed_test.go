@@ -42,7 +42,7 @@ func newArchive(t *testing.T) *archive {
 
 // processorTime is what all threads of the member have used.
 func (m *member) processorTime() (total time.Duration) {
-	tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", m.process.Process.Pid))
+	tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", m.process.Pid))
 	for _, task := range tasks {
 		text, _ := os.ReadFile(task)
 		if fields := strings.Fields(string(text)); len(fields) > 0 {

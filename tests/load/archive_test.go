@@ -20,6 +20,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+
+	"launch"
 )
 
 const (
@@ -173,7 +175,7 @@ type archive struct {
 	leave, comeBack func()
 	// Where the archiver keeps what waits, and its log.
 	scratch, log string
-	process      *exec.Cmd
+	process      *launch.Process
 }
 
 func (a *archive) tool(name string, arguments ...string) *exec.Cmd {
@@ -189,14 +191,12 @@ func (a *archive) start(members []*member, takesSnapshot bool) {
 	for _, m := range members {
 		endpoints = append(endpoints, m.client)
 	}
-	log, err := os.OpenFile(a.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	must(a.t, err)
-	defer log.Close()
 	before := a.snapshots()
-	a.process = a.tool("etcdctl", "snapshot", "archive", a.place, "--endpoints="+strings.Join(endpoints, ","))
-	a.process.Env = append(a.process.Env, "STATE_DIRECTORY="+a.scratch)
-	a.process.Stderr = log
-	must(a.t, a.process.Start())
+	archiver := a.tool("etcdctl", "snapshot", "archive", a.place, "--endpoints="+strings.Join(endpoints, ","))
+	archiver.Env = append(archiver.Env, "STATE_DIRECTORY="+a.scratch)
+	process, err := launch.Start(archiver, a.log)
+	must(a.t, err)
+	a.process = process
 	for deadline := time.Now().Add(archiveStartMax); takesSnapshot && a.snapshots() == before; time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			a.t.Fatal("no snapshot")
@@ -210,8 +210,8 @@ func (a *archive) snapshots() int {
 }
 
 func (a *archive) stop(signal syscall.Signal) {
-	_ = a.process.Process.Signal(signal)
-	_ = a.process.Wait()
+	a.process.Signal(signal)
+	<-a.process.Alive.Done()
 }
 
 // restore writes the state of a moment to a directory; none: of the latest.
@@ -233,13 +233,10 @@ func (a *archive) state(ctx context.Context, at time.Time) map[string]string {
 	data = filepath.Join(data, "restored")
 	a.restore(at, data)
 	address := freeAddress(a.t)
-	member := a.tool("etcd", "--data-dir="+data, "--listen-client-urls=http://"+address, "--log-level=error",
-		"--advertise-client-urls=http://"+address, "--listen-peer-urls=http://"+freeAddress(a.t))
-	must(a.t, member.Start())
-	defer func() {
-		_ = member.Process.Kill()
-		_ = member.Wait()
-	}()
+	member, err := launch.Start(a.tool("etcd", "--data-dir="+data, "--listen-client-urls=http://"+address, "--log-level=error",
+		"--advertise-client-urls=http://"+address, "--listen-peer-urls=http://"+freeAddress(a.t)), "")
+	must(a.t, err)
+	defer member.Stop(syscall.SIGKILL, stopMax)
 	c, err := clientv3.New(clientv3.Config{Endpoints: []string{address}, Logger: zap.NewNop()})
 	must(a.t, err)
 	defer c.Close()
@@ -313,15 +310,11 @@ func (a *archive) run() {
 	a.stop(syscall.SIGKILL)
 	latest := before.end(t, func() map[string]string { return a.state(ctx, time.Time{}) })
 
-	var cluster []string
-	for i, m := range members {
-		cluster = append(cluster, fmt.Sprintf("m%d=http://%s", i, m.peer))
-	}
 	must(t, parallel(len(members), len(members), func(i int) error {
 		m := members[i]
-		<-m.ended
+		<-m.process.Alive.Done()
 		must(t, os.RemoveAll(m.data))
-		a.restore(time.Time{}, m.data, fmt.Sprintf("--name=m%d", i), "--initial-cluster="+strings.Join(cluster, ","),
+		a.restore(time.Time{}, m.data, fmt.Sprintf("--name=m%d", i), launch.InitialCluster(members...),
 			"--initial-advertise-peer-urls=http://"+m.peer, "--bump-revision=1000000000", "--mark-compacted")
 		m.run()
 		return nil
@@ -388,17 +381,15 @@ func TestArchiveInObjectStore(t *testing.T) {
 	a := &archive{t: t, place: "s3://bucket/etcd", variables: []string{
 		"AWS_ENDPOINT_URL=http://" + address, "AWS_ACCESS_KEY_ID=archiver", "AWS_SECRET_ACCESS_KEY=correct-horse-battery",
 	}}
-	var store *exec.Cmd
+	var store *launch.Process
 	a.comeBack = func() {
-		store = exec.Command(program, "server", "--quiet", "--address="+address, "--console-address="+freeAddress(t), data)
-		store.Env = []string{"MINIO_ROOT_USER=archiver", "MINIO_ROOT_PASSWORD=correct-horse-battery", "MINIO_UPDATE=off", "HOME=" + data}
-		store.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-		must(t, store.Start())
+		server := exec.Command(program, "server", "--quiet", "--address="+address, "--console-address="+freeAddress(t), data)
+		server.Env = []string{"MINIO_ROOT_USER=archiver", "MINIO_ROOT_PASSWORD=correct-horse-battery", "MINIO_UPDATE=off", "HOME=" + data}
+		process, err := launch.Start(server, "")
+		must(t, err)
+		store = process
 	}
-	a.leave = func() {
-		_ = store.Process.Kill()
-		_ = store.Wait()
-	}
+	a.leave = func() { store.Stop(syscall.SIGKILL, stopMax) }
 	a.comeBack()
 	t.Cleanup(func() { a.leave() })
 	a.run()

@@ -16,6 +16,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/metadata"
+
+	"launch"
 )
 
 // connectAll makes a client that knows all members.
@@ -228,7 +230,7 @@ func TestJoin(t *testing.T) {
 	c := m.connect()
 	must(t, fill(ctx, c, "many/", values, strings.Repeat("x", valueBytes)))
 	joining := prepare(t, nil, "new", "--quota-backend-bytes=8589934592", "--initial-cluster-state=existing")
-	joining.command = append(joining.command, fmt.Sprintf("--initial-cluster=default=http://%s,new=http://%s", m.peer, joining.peer))
+	joining.command = append(joining.command, launch.InitialCluster(m, joining))
 	// Another machine has a disk of its own.
 	other, err := os.MkdirTemp("/dev/shm", "join")
 	must(t, err)

@@ -20,7 +20,7 @@ import (
 
 // descriptors returns the number of files and connections the process has open.
 func (m *member) descriptors() int {
-	entries, _ := os.ReadDir(fmt.Sprintf("/proc/%d/fd", m.process.Process.Pid))
+	entries, _ := os.ReadDir(fmt.Sprintf("/proc/%d/fd", m.process.Pid))
 	return len(entries)
 }
 

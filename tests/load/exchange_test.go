@@ -305,9 +305,7 @@ func (l *exchangeLoad) replace(ctx context.Context, t *testing.T, members []*mem
 		}
 		return err
 	})
-	select {
-	case <-m.ended:
-	case <-time.After(stopMax):
+	if !m.process.EndsWithin(stopMax) {
 		t.Fatalf("the removed member does not stop")
 	}
 	must(t, os.RemoveAll(m.data))

@@ -99,7 +99,7 @@ func TestFaults(t *testing.T) {
 			wait()
 			clear()
 			// It may give up, and a service manager starts it again.
-			if x.hasEnded() {
+			if x.process.HasEnded() {
 				x.run()
 			}
 		}},

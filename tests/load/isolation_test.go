@@ -261,7 +261,7 @@ func isolate(t *testing.T, etcdctl string, members []*member, offence offence, h
 	}
 	peak := 0
 	for _, m := range members {
-		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", m.process.Process.Pid))
+		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", m.process.Pid))
 		found := regexp.MustCompile(`VmHWM:\s*(\d+)`).FindSubmatch(status)
 		if found == nil {
 			t.Fatalf("a member has ended:\n%s", m.lastLines(8))

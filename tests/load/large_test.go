@@ -10,6 +10,8 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"launch"
 )
 
 // A member with much data starts again, gives a snapshot and gets company. `GIB=10` sets how much; it needs three times as much room.
@@ -49,7 +51,7 @@ func TestLargeDatabase(t *testing.T) {
 	joining := prepare(t, nil, "joining", "--quota-backend-bytes=-1", "--initial-cluster-state=existing")
 	added, err := c.MemberAddAsLearner(ctx, []string{"http://" + joining.peer})
 	must(t, err)
-	joining.command = append(joining.command, "--initial-cluster=default=http://"+m.peer+",joining=http://"+joining.peer)
+	joining.command = append(joining.command, launch.InitialCluster(m, joining))
 	took("a member that joins", func() {
 		joining.launch()
 		for {

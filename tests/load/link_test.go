@@ -4,11 +4,12 @@ import (
 	"bytes"
 	"fmt"
 	"net"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
+
+	"launch"
 )
 
 // link is a TCP proxy in front of a member's peer port, with a delay in each direction.
@@ -25,13 +26,15 @@ type link struct {
 // linked is a member that the others reach through a link.
 type linked struct {
 	*member
-	link *link
+	link   *link
+	scheme string
 }
+
+func (m *linked) Peer() (name, url string) { return m.name, m.scheme + m.link.address }
 
 // prepareLinked prepares a cluster with one member per server, and links with this round-trip time.
 func prepareLinked(t *testing.T, servers []string, scheme string, roundTrip time.Duration, options ...string) []*linked {
 	var all []*linked
-	var cluster []string
 	for i, server := range servers {
 		m := prepare(t, nil, fmt.Sprint("m", i), options...)
 		l := &link{t: t, address: freeAddress(t), target: m.peer, delay: roundTrip / 2}
@@ -40,11 +43,10 @@ func prepareLinked(t *testing.T, servers []string, scheme string, roundTrip time
 		m.command[0] = server
 		m.command = append(m.command, "--initial-advertise-peer-urls="+scheme+l.address, "--listen-peer-urls="+scheme+m.peer,
 			"--listen-client-urls="+scheme+m.client, "--advertise-client-urls="+scheme+m.client)
-		all = append(all, &linked{m, l})
-		cluster = append(cluster, fmt.Sprint("m", i, "=", scheme, l.address))
+		all = append(all, &linked{m, l, scheme})
 	}
 	for _, m := range all {
-		m.command = append(m.command, "--initial-cluster="+strings.Join(cluster, ","))
+		m.command = append(m.command, launch.InitialCluster(all...))
 	}
 	return all
 }

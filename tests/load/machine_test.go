@@ -8,9 +8,10 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"launch"
 )
 
 const (
@@ -54,7 +55,6 @@ func startMachines(t *testing.T, count int, options ...string) []*machine {
 	run("ip", "addr", "add", network+".1/24", "dev", bridge)
 	run("ip", "link", "set", bridge, "up")
 	var machines []*machine
-	cluster := "--initial-cluster="
 	for i := range count {
 		name, directory := fmt.Sprintf("m%d", i), t.TempDir()
 		host := fmt.Sprintf("%s.%d", network, 10+i)
@@ -77,11 +77,10 @@ func startMachines(t *testing.T, count int, options ...string) []*machine {
 			data: filepath.Join(x.disk, "data"), log: filepath.Join(directory, "log"),
 		}
 		x.prepare([]string{"ip", "netns", "exec", x.namespace}, name, options...)
-		cluster += fmt.Sprintf("%s=http://%s,", name, x.peer)
 		machines = append(machines, x)
 	}
 	must(t, parallel(count, count, func(i int) error {
-		machines[i].command = append(machines[i].command, cluster[:len(cluster)-1])
+		machines[i].command = append(machines[i].command, launch.InitialCluster(machines...))
 		machines[i].run()
 		return nil
 	}))
@@ -152,9 +151,7 @@ func (x *machine) replace(ctx context.Context, c *clientv3.Client) {
 			must(x.t, err)
 		}
 	}
-	select {
-	case <-x.ended:
-	case <-time.After(stopMax):
+	if !x.process.EndsWithin(stopMax) {
 		x.t.Fatal("a removed member does not end")
 	}
 	must(x.t, os.RemoveAll(x.data))

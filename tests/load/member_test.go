@@ -12,12 +12,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
+
+	"launch"
 )
 
 var binary = flag.String("etcd", "etcd", "the server to load")
@@ -32,8 +35,8 @@ const (
 type member struct {
 	t       *testing.T
 	command []string
-	process *exec.Cmd
-	ended   chan struct{}
+	process *launch.Process
+	name    string
 	data    string
 	log     string
 	// Whether it is meant to have ended.
@@ -51,7 +54,7 @@ func start(t *testing.T, options ...string) *member {
 func startUnder(t *testing.T, launcher []string, options ...string) *member {
 	t.Helper()
 	m := prepare(t, launcher, "default", options...)
-	m.command = append(m.command, "--initial-cluster=default=http://"+m.peer)
+	m.command = append(m.command, launch.InitialCluster(m))
 	m.run()
 	return m
 }
@@ -60,14 +63,11 @@ func startUnder(t *testing.T, launcher []string, options ...string) *member {
 func startCluster(t *testing.T, count int, options ...string) []*member {
 	t.Helper()
 	var members []*member
-	var cluster []string
 	for i := range count {
-		name := fmt.Sprintf("m%d", i)
-		members = append(members, prepare(t, nil, name, options...))
-		cluster = append(cluster, name+"=http://"+members[i].peer)
+		members = append(members, prepare(t, nil, fmt.Sprintf("m%d", i), options...))
 	}
 	must(t, parallel(count, count, func(i int) error {
-		members[i].command = append(members[i].command, "--initial-cluster="+strings.Join(cluster, ","))
+		members[i].command = append(members[i].command, launch.InitialCluster(members...))
 		members[i].run()
 		return nil
 	}))
@@ -88,17 +88,15 @@ func prepare(t *testing.T, launcher []string, name string, options ...string) *m
 
 func (m *member) prepare(launcher []string, name string, options ...string) {
 	t := m.t
-	m.command = append(launcher, *binary, "--data-dir="+m.data, "--name="+name,
-		"--listen-client-urls=http://"+m.client, "--advertise-client-urls=http://"+m.client,
-		"--listen-peer-urls=http://"+m.peer, "--initial-advertise-peer-urls=http://"+m.peer,
-		"--listen-metrics-urls=http://"+m.metrics)
-	m.command = append(m.command, options...)
+	m.name = name
+	m.command = slices.Concat(launcher, []string{*binary}, launch.Flags(name, m.data, "http://"+m.client, "http://"+m.peer),
+		[]string{"--listen-metrics-urls=http://" + m.metrics}, options)
 	t.Cleanup(func() {
 		if m.process == nil {
 			return
 		}
-		if m.hasEnded() && !m.isKilled {
-			t.Errorf("the server has ended by itself: %v", m.process.ProcessState)
+		if m.process.HasEnded() && !m.isKilled {
+			t.Errorf("the server has ended by itself: %v", m.process.State())
 		}
 		if t.Failed() {
 			t.Logf("the server's last words:\n%s", m.lastLines(8))
@@ -108,22 +106,14 @@ func (m *member) prepare(launcher []string, name string, options ...string) {
 	})
 }
 
+func (m *member) Peer() (name, url string) { return m.name, "http://" + m.peer }
+
 // launch starts or restarts the process.
 func (m *member) launch() {
 	m.t.Helper()
-	log, err := os.OpenFile(m.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	process, err := launch.Start(exec.Command(m.command[0], m.command[1:]...), m.log)
 	must(m.t, err)
-	defer log.Close()
-	m.process = exec.Command(m.command[0], m.command[1:]...)
-	m.process.Stdout, m.process.Stderr = log, log
-	m.process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	must(m.t, m.process.Start())
-	ended := make(chan struct{})
-	m.ended = ended
-	go func() {
-		_ = m.process.Wait()
-		close(ended)
-	}()
+	m.process = process
 }
 
 // run starts or restarts the process and waits until it is healthy.
@@ -135,29 +125,12 @@ func (m *member) run() {
 
 func (m *member) awaitHealth() {
 	m.t.Helper()
-	for deadline := time.Now().Add(startMax); ; time.Sleep(20 * time.Millisecond) {
-		_, err := m.probe(m.metrics, "/health")
-		if err == nil {
-			return
-		}
-		if m.hasEnded() || time.Now().After(deadline) {
-			m.t.Fatalf("the server does not start: %v", err)
-		}
+	if err := m.process.Await(startMax, func() error { _, err := m.probe(m.metrics, "/health"); return err }); err != nil {
+		m.t.Fatalf("the server does not start: %v", err)
 	}
 }
 
-func (m *member) hasEnded() bool {
-	select {
-	case <-m.ended:
-		return true
-	default:
-		return false
-	}
-}
-
-func (m *member) signal(signal syscall.Signal) {
-	_ = m.process.Process.Signal(signal)
-}
+func (m *member) signal(signal syscall.Signal) { m.process.Signal(signal) }
 
 // kill ends the process for good, without waiting.
 func (m *member) kill() {
@@ -167,13 +140,8 @@ func (m *member) kill() {
 
 // stop sends a signal to the process, and kills it if it does not exit.
 func (m *member) stop(signal syscall.Signal) {
-	m.signal(signal)
-	select {
-	case <-m.ended:
-	case <-time.After(stopMax):
+	if !m.process.Stop(signal, stopMax) {
 		m.t.Errorf("the server does not stop")
-		m.signal(syscall.SIGKILL)
-		<-m.ended
 	}
 }
 
@@ -194,7 +162,7 @@ func (m *member) probe(address, path string) (time.Duration, error) {
 
 // memory returns the resident memory of the process in MiB.
 func (m *member) memory() int {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", m.process.Process.Pid))
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", m.process.Pid))
 	_, after, _ := strings.Cut(string(status), "VmRSS:")
 	fields := strings.Fields(after)
 	if len(fields) == 0 {

@@ -7,8 +7,6 @@ import (
 	"hash/fnv"
 	"io"
 	"net/http"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -56,32 +54,17 @@ func startProxy(t *testing.T, members []*member) *member {
 	p := &member{t: t, client: freeAddress(t), log: filepath.Join(t.TempDir(), "log")}
 	p.command = []string{program, "grpc-proxy", "start", "--listen-addr=" + p.client,
 		"--advertise-client-url=" + p.client, "--endpoints=" + strings.Join(endpoints, ",")}
-	log, err := os.Create(p.log)
-	must(t, err)
-	defer log.Close()
-	p.process = exec.Command(p.command[0], p.command[1:]...)
-	p.process.Stdout, p.process.Stderr = log, log
-	p.process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	must(t, p.process.Start())
-	p.ended = make(chan struct{})
-	go func() {
-		_ = p.process.Wait()
-		close(p.ended)
-	}()
+	p.launch()
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("the proxy's last words:\n%s", p.lastLines(8))
 		}
 		p.stop(syscall.SIGTERM)
 	})
-	for deadline := time.Now().Add(startMax); ; time.Sleep(20 * time.Millisecond) {
-		if _, err = p.probe(p.client, "/health"); err == nil {
-			return p
-		}
-		if p.hasEnded() || time.Now().After(deadline) {
-			t.Fatalf("the proxy does not start: %v", err)
-		}
+	if err := p.process.Await(startMax, func() error { _, err := p.probe(p.client, "/health"); return err }); err != nil {
+		t.Fatalf("the proxy does not start: %v", err)
 	}
+	return p
 }
 
 // watchers returns the number of watchers that a member serves.

@@ -106,8 +106,8 @@ func soakOneTerm(ctx context.Context, t *testing.T, term int, clusters []*churn,
 	for left := time.Duration(2); left > 0; left-- {
 		time.Sleep(time.Until(end) / left)
 		for _, p := range processes {
-			if p.hasEnded() {
-				t.Fatalf("%s has ended: %v", p.name, p.process.ProcessState)
+			if p.process.HasEnded() {
+				t.Fatalf("%s has ended: %v", p.name, p.process.State())
 			}
 			p.sample()
 		}
@@ -147,7 +147,7 @@ type observed struct {
 }
 
 func observe(name string, m *member, metricsPage string) *observed {
-	return &observed{m, name, metricsPage, map[string][]float64{}, map[string]float64{}, cpuMicroseconds(m.process.Process.Pid)}
+	return &observed{m, name, metricsPage, map[string][]float64{}, map[string]float64{}, cpuMicroseconds(m.process.Pid)}
 }
 
 func (p *observed) record(name string, value float64) {
@@ -157,7 +157,7 @@ func (p *observed) record(name string, value float64) {
 }
 
 func (p *observed) sample() {
-	directory := fmt.Sprint("/proc/", p.process.Process.Pid)
+	directory := fmt.Sprint("/proc/", p.process.Pid)
 	status, err := os.ReadFile(directory + "/status")
 	must(p.t, err)
 	p.record("heap MiB", (numberAfter(status, "RssAnon:")+numberAfter(status, "VmSwap:"))/1024)
@@ -194,7 +194,7 @@ func (p *observed) sample() {
 }
 
 func (p *observed) endWindow(requests float64, samples io.Writer, window int) {
-	cpu := cpuMicroseconds(p.process.Process.Pid)
+	cpu := cpuMicroseconds(p.process.Pid)
 	p.record(cpuPerRequest, (cpu-p.cpu)/requests)
 	p.cpu = cpu
 	for _, name := range slices.Sorted(maps.Keys(p.floors)) {
