@@ -5,8 +5,9 @@ use std::io::Read;
 
 use futures_util::future::join_all;
 
-use super::api::{Api, label};
+use super::api::{self, Api, label};
 use super::arguments::{self, Authorities, Identity, TokenSource};
+use super::data;
 use super::host::{Host, Outcome};
 use super::network::{authority, authority_of, is_loopback, reach};
 use super::plan::Steps;
@@ -311,7 +312,15 @@ impl Host {
     /// Fails unless all members could get a new key. Returns them.
     pub(super) async fn require_all_members(&self) -> Outcome<Vec<ClusterMember>> {
         let state = self.enrolled()?;
-        let members = Api::new(self, &state).members().await?;
+        let members: Vec<ClusterMember> = if state.check_unexpired(now()).is_ok() {
+            Api::new(self, &state).members().await?
+        } else {
+            // No quorum can be asked until the CA has been replaced.
+            let stored = data::stored(&self.service_config()?.config)?;
+            let stored = stored.ok_or("this host's member has no data: rotate on another one")?;
+            let members = stored.membership.members();
+            members.map(|it| api::member(it.to_wire())).collect()
+        };
         let own = &state.own()?.details.peer_address;
         if !members
             .iter()

@@ -126,7 +126,9 @@ impl<M: LocalMember> Agent<M> {
                 Ok(())
             }
         });
-        problems.extend(renewed.and(saved).err().map(|error| own(error.to_string())));
+        let valid = self.store.state().and_then(|it| it.check_unexpired(now()));
+        let failed = valid.and(renewed).and(saved).err();
+        problems.extend(failed.map(|error| own(error.to_string())));
         problems.into_iter().collect()
     }
 

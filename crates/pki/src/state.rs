@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Error;
 use crate::authority::Authority;
 use crate::host_key::HostKey;
 use crate::registry::{Host, HostDetails, Registry, Stage};
+use crate::{Error, time_text};
 
 /// The private keys of a generation, in PEM. Deliberately not `Debug`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +81,19 @@ impl PkiState {
     pub fn client_authority(&self) -> Result<Authority, Error> {
         let (id, generation) = self.registry.active()?;
         Authority::from_pem(&generation.client, &self.keys_of(id)?.client)
+    }
+
+    /// Fails if a CA that signs has expired, and with it all of its certificates.
+    pub fn check_unexpired(&self, now: i64) -> Result<(), Error> {
+        let (peer, client) = (self.peer_authority()?, self.client_authority()?);
+        let until = peer.not_after()?.min(client.not_after()?);
+        if now < until {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!(
+            "a CA expired at {}: correct the clock, or run etcd cert rotate-ca",
+            time_text(until)
+        )))
     }
 
     /// The peer CA and the client CA of a generation.

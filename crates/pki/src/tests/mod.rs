@@ -411,3 +411,20 @@ async fn an_identity_is_not_saved_unless_another_host_accepts_it() {
     assert!(problems.contains_key("other"), "{problems:?}");
     assert!(HostIdentity::load(root).unwrap().is_none());
 }
+
+#[tokio::test]
+async fn an_expired_ca_is_noticed_and_can_be_replaced() {
+    let expiring = generated(now() - (25 * 365 - 10) * DAY);
+    let host = TestHost::initial_member(&expiring, now()).await;
+    let (store, later) = (&host.store, now() + 20 * DAY);
+    store.state().unwrap().check_unexpired(now()).unwrap();
+    assert!(store.state().unwrap().check_unexpired(later).is_err());
+    let new = generated(now());
+    let added = store.update(later, |state| state.add_generation(&new, false, later));
+    let step = (added.unwrap(), Stage::Active);
+    let rotated = store.update(later, |state| {
+        state.rotate(&step);
+        state.check_unexpired(later)
+    });
+    rotated.unwrap();
+}
