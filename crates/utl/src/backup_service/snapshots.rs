@@ -4,8 +4,9 @@
 //! cluster, and the older snapshots may be all that is left. A manual run deletes nothing either, and its snapshot is kept: people
 //! start one before and after a mistake, and must not lose the snapshot of that hour.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, IsTerminal};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -40,6 +41,8 @@ pub(super) fn run(settings: &BackupSettings, is_once: bool) -> Result<(), Failur
         .then(lock)
         .transpose()
         .map_err(failed("lock", directory))?;
+    let exclusive = RunLock::take(directory)?;
+    remove_on_signal(std::slice::from_ref(&exclusive.path))?;
     let follows_timer = settings.is_service && !is_once;
     let is_manual =
         is_once || io::stdin().is_terminal() || follows_timer && !take_timer_event(settings)?;
@@ -65,6 +68,46 @@ pub(super) fn run(settings: &BackupSettings, is_once: bool) -> Result<(), Failur
     ))?;
     Notifier::default().ready();
     Ok(())
+}
+
+/// Keeps a second run from replacing the files of this one. It is a file, because a cron job may hold the directory's lock around
+/// the command.
+struct RunLock {
+    path: PathBuf,
+    _file: File,
+}
+
+impl RunLock {
+    /// Does not wait, so that a run that hangs is noticed.
+    fn take(directory: &Path) -> Result<Self, Failure> {
+        let path = directory.join(".unverified.lock");
+        let mut options = File::options();
+        options
+            .append(true)
+            .create(true)
+            .custom_flags(nix::libc::O_NOFOLLOW);
+        // A killed run of another user may have left it.
+        let file = options.open(&path).or_else(|_| {
+            let _ = fs::remove_file(&path);
+            options.open(&path)
+        });
+        let file = file.map_err(failed("open", &path))?;
+        // A file system without locks is no reason to go without a backup. A file without a name is that of a run that just ended.
+        if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) || file.metadata()?.nlink() == 0
+        {
+            return Err(Failure::error(format!(
+                "another backup to {} is running: wait for it, or stop it if it hangs",
+                directory.display()
+            )));
+        }
+        Ok(Self { path, _file: file })
+    }
+}
+
+impl Drop for RunLock {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
 }
 
 fn failed(operation: &'static str, path: &Path) -> impl Fn(io::Error) -> Failure {
@@ -370,5 +413,19 @@ mod tests {
         };
         prune(&paths[2], retention).unwrap();
         assert_eq!(paths.map(|it| it.exists()), [false, true, true, true, true]);
+    }
+
+    #[test]
+    fn only_one_run_uses_a_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        // As with flock DIRECTORY etcd-backup DIRECTORY.
+        let wrapper = File::open(path).unwrap();
+        wrapper.lock().unwrap();
+        let first = RunLock::take(path).unwrap();
+        assert!(RunLock::take(path).is_err());
+        drop(first);
+        assert_eq!(path.read_dir().unwrap().count(), 0);
+        assert!(RunLock::take(path).is_ok());
     }
 }
