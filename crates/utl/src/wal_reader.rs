@@ -46,15 +46,46 @@ impl MemberLog {
 }
 
 fn last_certain(log: &Recovered) -> u64 {
-    let is_initial_member = |entry: &&Entry| entry.entry_type() == EntryType::EntryConfChange;
-    let mut states = log.snapshots.iter().rev();
-    let voters = match states.find_map(|mark| mark.conf_state.as_ref()) {
-        Some(state) => state.voters.len(),
-        None => log.entries.iter().take_while(is_initial_member).count(),
-    };
-    match (voters, log.entries.last()) {
-        // There is no other voter.
-        (1, Some(last)) => last.index,
-        _ => log.hard_state.commit,
+    let is_change = |entry: &&Entry| entry.entry_type() != EntryType::EntryNormal;
+    let mut marks = log.snapshots.iter().rev();
+    let marked = marks.find_map(|mark| Some((mark.conf_state.as_ref()?.voters.len(), mark.index)));
+    let (voters, as_of) = marked.unwrap_or_else(|| {
+        let initial = log.entries.iter().take_while(is_change).count();
+        (initial, initial as u64)
+    });
+    // A single voter commits by itself, until the membership changes.
+    let later = log.entries.iter().filter(|entry| entry.index > as_of);
+    let alone = later.take_while(|entry| voters == 1 && !is_change(entry));
+    let commit = log.hard_state.commit;
+    alone.last().map_or(commit, |last| last.index.max(commit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_single_voter_is_certain_until_the_membership_changes() {
+        let certain = |changes: &[u64]| {
+            let entry = |index: u64| Entry {
+                index,
+                entry_type: if changes.contains(&index) {
+                    EntryType::EntryConfChange as i32
+                } else {
+                    EntryType::EntryNormal as i32
+                },
+                ..Entry::default()
+            };
+            let mut log = Recovered {
+                entries: (1..=8).map(entry).collect(),
+                ..Recovered::default()
+            };
+            log.hard_state.commit = 5;
+            last_certain(&log)
+        };
+        assert_eq!(certain(&[1]), 8);
+        assert_eq!(certain(&[1, 2, 3]), 5);
+        assert_eq!(certain(&[1, 4]), 5);
+        assert_eq!(certain(&[1, 7]), 6);
     }
 }
