@@ -21,6 +21,7 @@ use etcd_core::machine::{ApplyError, Fatal, Request};
 use etcd_core::mvcc::MvccError;
 use etcd_ctl::latest_state::MemberRevision;
 use etcd_ctl::log::log;
+use etcd_ctl::scratch::private_scratch;
 use etcd_datadir::pairing::{self, Mismatch};
 use etcd_platform::logging::Line;
 use etcd_storage::bbolt::Offline;
@@ -240,7 +241,8 @@ impl Files {
             remains.loaded.restore_id = restore_id.filter(|id| id.is_of_snapshot());
         }
         let copy = |remains: &Remains| -> Result<_, BoxError> {
-            let directory = tempfile::tempdir_in(scratch)?;
+            let directory = private_scratch(scratch);
+            let directory = directory.map_err(|failure| failure.message.unwrap_or_default())?;
             let store = remains.copy_to(Arc::new(ScratchDisk), directory.path())?;
             Ok((store, directory))
         };
