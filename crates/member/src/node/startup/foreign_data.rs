@@ -4,8 +4,8 @@ use std::path::Path;
 
 use crate::node::error::{StartError, failed};
 use crate::node::startup::migration::find;
-use etcd_base::disk::Disk;
-use etcd_storage::store::{Mark, Store};
+use etcd_base::disk::{Access, Disk};
+use etcd_storage::store::{Mark, Store, database_path};
 
 /// Subdirectories of the data directory in which distributions' etcd packages keep a member.
 const OTHER_PACKAGES_DIRECTORIES: [&str; 2] = ["default", "default.etcd"];
@@ -28,6 +28,11 @@ pub fn reject_foreign_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), Sta
                 let reason = format!("a snapshot is being restored into {}", data_dir.display());
                 return Err(failed(reason));
             }
+            Mark::Interrupted if has_lost_database(disk, other) => format!(
+                "{} is empty: remove only that file and start with --data-dir={}, to rebuild it from the WAL or the other members",
+                database_path(other).display(),
+                other.parent().unwrap_or(other).display(),
+            ),
             Mark::Interrupted => format!(
                 "restoring a snapshot into {directory} was interrupted: repeat etcdutl snapshot restore with --data-dir \
                  {directory}, or remove {} to start with an empty cluster",
@@ -45,6 +50,13 @@ pub fn reject_foreign_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), Sta
         return Err(StartError::Rejected(reason));
     }
     Ok(())
+}
+
+/// The mark of a restore is durable before anything else is written, so an empty file beside others is not one.
+fn has_lost_database(disk: &dyn Disk, member_dir: &Path) -> bool {
+    let files = |name: &str| disk.names(&member_dir.join(name)).unwrap_or_default().len();
+    let file = disk.open(&database_path(member_dir), Access::Read);
+    file.and_then(|it| it.size()).is_ok_and(|bytes| bytes == 0) && files("snap") + files("wal") > 1
 }
 
 #[cfg(test)]
@@ -68,5 +80,15 @@ mod tests {
             assert_eq!(rejected.is_some(), text.is_some(), "{rejected:?}");
             assert!(text.is_none_or(|text| rejected.unwrap_or_default().contains(text)));
         }
+    }
+
+    #[test]
+    fn an_empty_database_beside_a_log_is_not_an_interrupted_restore() {
+        let (disk, own) = (SimulatedDisk::new(), Path::new("/data/member"));
+        let reason = || reject_foreign_data(&disk, own).unwrap_err().to_string();
+        disk.put(&own.join("snap/db"), &[]).unwrap();
+        assert!(reason().contains("was interrupted"), "{}", reason());
+        disk.put(&own.join("wal/0.wal"), &[7]).unwrap();
+        assert!(reason().contains("snap/db is empty"), "{}", reason());
     }
 }
