@@ -13,7 +13,7 @@ use etcd_base::types::BoxError;
 use etcd_core::machine::{Applied, Config, Effect, Machine, Published, Request};
 use etcd_core::mvcc::{KvHash, MvccError};
 use etcd_datadir::state::State;
-use etcd_storage::bbolt;
+use etcd_storage::bbolt::{self, BboltError};
 use etcd_storage::store::{Edit, Importer, Loaded, PAGE_CACHE_BYTES, Store, StoreError, Values};
 
 use super::log_file::ArchivedEntry;
@@ -186,7 +186,10 @@ impl Replayed for Replay {
     /// Loads a snapshot, and verifies its checksum concurrently.
     fn load(snapshot: &Path, directory: &Path) -> Result<Result<Self, BoxError>, BoxError> {
         let open = || bbolt::File::open(&RealDisk, snapshot);
-        let (file, verified) = (open()?, open()?);
+        let (file, verified) = match (open(), open()) {
+            (Ok(file), Ok(verified)) => (file, verified),
+            (Err(error), _) | (_, Err(error)) => return load_failure(error),
+        };
         if !bbolt::has_sha256(file.file_bytes()) {
             return Err("it has no trailing checksum".into());
         }
@@ -203,8 +206,11 @@ impl Replayed for Replay {
                 Err(error) => return Ok(Err(error.into())),
             };
             let replay = Self::begin(file, directory);
-            verifying.join().map_err(|_| "it cannot be verified")??;
-            Ok(replay)
+            match verifying.join() {
+                Ok(Ok(())) => Ok(replay),
+                Ok(Err(error)) => load_failure(error),
+                Err(_) => Ok(Err("failed to verify the snapshot".into())),
+            }
         })
     }
 
@@ -214,5 +220,28 @@ impl Replayed for Replay {
 
     fn advance(&mut self, entry: ArchivedEntry) -> Result<(), BoxError> {
         self.apply(entry).map(drop)
+    }
+}
+
+/// A snapshot that cannot be read may be intact, so no older one may take its place.
+fn load_failure(error: BboltError) -> Result<Result<Replay, BoxError>, BoxError> {
+    if matches!(error, BboltError::Io { .. }) {
+        Ok(Err(error.into()))
+    } else {
+        Err(error.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_error_is_not_corruption() {
+        let directory = tempfile::tempdir().unwrap();
+        let [snapshot, state] = ["snapshot", "state"].map(|name| directory.path().join(name));
+        assert!(matches!(Replay::load(&snapshot, &state), Ok(Err(_))));
+        std::fs::write(&snapshot, "no database").unwrap();
+        assert!(Replay::load(&snapshot, &state).is_err());
     }
 }
