@@ -4,7 +4,6 @@ mod connection;
 mod host;
 
 use std::cell::Cell;
-use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -135,16 +134,13 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         is_encrypted: encryption.is_some(),
         state: state.clone(),
     };
-    let (temporary, in_use);
+    let temporary;
     let spool = match state.filter(|_| !is_once) {
         Some(state) => spool(&state.join("queue"), true).await?,
         None => {
             let created = storage::scratch_in(&scratch);
             temporary = created
                 .map_err(|error| Failure::error(format!("{}: {error}", scratch.display())))?;
-            // While uploads fail, it looks abandoned. A file system without locks is no reason not to archive.
-            in_use = File::open(temporary.path())?;
-            let _ = in_use.try_lock_shared();
             spool(temporary.path(), false).await?
         }
     };

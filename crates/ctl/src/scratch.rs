@@ -4,10 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 
-use etcd_archive::storage::scratch_in;
+use etcd_archive::storage::{ScratchDirectory, scratch_in};
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
 
@@ -17,7 +16,7 @@ static CREATED: Mutex<Option<Vec<PathBuf>>> = Mutex::new(None);
 const REMOVAL_ATTEMPTS: usize = 3;
 
 /// Creates a directory that is removed when it is dropped, or when SIGINT, SIGTERM or SIGHUP ends the process.
-pub fn private_scratch(parent: &Path) -> Result<TempDir, Failure> {
+pub fn private_scratch(parent: &Path) -> Result<ScratchDirectory, Failure> {
     let mut created = CREATED.lock();
     if created.is_none() {
         handle_signals()?;

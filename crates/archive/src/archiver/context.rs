@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +14,7 @@ use super::outbox::Outbox;
 use crate::catalog::Catalog;
 use crate::encryption::Encryption;
 use crate::name::{SnapshotName, TimelineId};
-use crate::storage::Storage;
+use crate::storage::{ScratchDirectory, Storage};
 
 pub(super) struct ArchiverContext {
     pub(super) environment: Rc<dyn Environment>,
@@ -42,7 +41,7 @@ pub(super) type SnapshotOrder = oneshot::Sender<Result<LocalSnapshot, String>>;
 pub(super) struct LocalSnapshot {
     pub(super) name: SnapshotName,
     pub(super) path: PathBuf,
-    pub(super) _directory: TempDir,
+    pub(super) _directory: ScratchDirectory,
 }
 
 impl ArchiverContext {

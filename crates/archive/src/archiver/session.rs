@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, StreamExt};
-use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -24,7 +23,7 @@ use crate::encryption::Encryption;
 use crate::log_file::seal;
 use crate::name::{Name, SnapshotName};
 use crate::position::Digest;
-use crate::storage::scratch_in;
+use crate::storage::{ScratchDirectory, scratch_in};
 use etcd_base::go::path_error;
 use etcd_base::pb::archivepb::{FollowResponse, KnownHash};
 
@@ -49,7 +48,7 @@ struct Binding {
 }
 
 struct Fetched {
-    directory: TempDir,
+    directory: ScratchDirectory,
     path: PathBuf,
     downloaded: Downloaded,
     hash: Result<KnownHash, String>,

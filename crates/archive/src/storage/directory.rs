@@ -2,7 +2,7 @@
 //!
 //! A file appears under its name once it is complete and durable. Until then it has a temporary name that readers ignore.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tempfile::Builder;
+use tempfile::{Builder, TempDir};
 use tokio_util::sync::CancellationToken;
 
 use super::interface::{Storage, StorageError, escaped};
@@ -21,6 +21,8 @@ use etcd_base::disk::sync_parent;
 const LOST_AND_FOUND: &str = "lost+found";
 /// The name prefix of incomplete files and directories.
 const UNFINISHED: &str = ".etcd-archive-";
+/// The file in a scratch directory that is locked for as long as the directory is in use.
+const LOCK: &str = ".lock";
 /// Time without a change after which an incomplete file counts as abandoned.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// An upload checks after this many bytes whether it has been stopped.
@@ -259,30 +261,59 @@ fn metadata(path: &Path) -> io::Result<Option<fs::Metadata>> {
     found.map_err(|error| named(path, &error))
 }
 
-/// Creates a temporary directory, which the next archiver removes if this one is killed. Its owner must lock a directory that it
-/// may leave unchanged for a day.
-pub fn scratch_in(directory: &Path) -> io::Result<tempfile::TempDir> {
-    remove_abandoned(directory);
-    Builder::new().prefix(UNFINISHED).tempdir_in(directory)
+/// A temporary directory that is removed when it is dropped, or by the next [`scratch_in`] if its process is killed.
+pub struct ScratchDirectory {
+    /// Closed first: NFS cannot remove a directory with an open file.
+    _lock: Option<File>,
+    directory: TempDir,
+}
+
+impl ScratchDirectory {
+    pub fn path(&self) -> &Path {
+        self.directory.path()
+    }
+}
+
+/// Creates a temporary directory, after removing the abandoned ones beside it.
+pub fn scratch_in(parent: &Path) -> io::Result<ScratchDirectory> {
+    remove_abandoned(parent);
+    let directory = Builder::new().prefix(UNFINISHED).tempdir_in(parent)?;
+    Ok(ScratchDirectory {
+        // A file system without locks is no reason to fail.
+        _lock: lock(directory.path()),
+        directory,
+    })
+}
+
+/// The file gets its name once it is locked, so that the directory never looks abandoned.
+fn lock(directory: &Path) -> Option<File> {
+    let file = Builder::new().tempfile_in(directory).ok()?;
+    file.as_file().try_lock().ok()?;
+    file.persist(directory.join(LOCK)).ok()
 }
 
 /// What cannot be removed stays until the next time.
 fn remove_abandoned(directory: &Path) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let is_unfinished = entry.file_name().to_string_lossy().starts_with(UNFINISHED);
-        let changed = entry.metadata().and_then(|found| found.modified());
-        // A clock that went back says nothing.
-        let age = changed.ok().and_then(|changed| changed.elapsed().ok());
-        let path = entry.path();
-        if is_unfinished && age.is_some_and(|age| age > ABANDONED_AFTER) && !is_locked(&path) {
-            let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+        if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
+            let path = entry.path();
+            if is_abandoned(&path) {
+                let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+            }
         }
     }
 }
 
-fn is_locked(directory: &Path) -> bool {
-    let is_held = |file: File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-    directory.is_dir() && File::open(directory).is_ok_and(is_held)
+/// Files have no lock, and neither have the directories of earlier releases, so their age decides.
+fn is_abandoned(path: &Path) -> bool {
+    let lock = path.join(LOCK);
+    if lock.is_file() {
+        return File::open(lock).is_ok_and(|file| file.try_lock_shared().is_ok());
+    }
+    let changed = path.symlink_metadata().and_then(|found| found.modified());
+    // A clock that went back says nothing.
+    let age = changed.ok().and_then(|changed| changed.elapsed().ok());
+    age.is_some_and(|age| age > ABANDONED_AFTER)
 }
 
 /// As secret as the database, and as durable as the files in it.
@@ -398,7 +429,6 @@ mod tests {
     fn old_leftovers_of_killed_archivers_are_removed() {
         let directory = tempfile::tempdir().unwrap();
         let chain = directory.path().join("a-0");
-        let scratch = scratch_in(directory.path()).unwrap().keep();
         fs::create_dir(&chain).unwrap();
         let names = [
             "new",
@@ -418,18 +448,25 @@ mod tests {
         archive.remove_abandoned();
         let left = names.map(|name| chain.join(name).exists());
         assert_eq!(left, [true, true, true, true, false]);
+    }
 
-        let again = scratch_in(directory.path()).unwrap();
-        assert!(scratch.exists());
-        fs::write(scratch.join("snapshot"), "x").unwrap();
-        File::open(&scratch).unwrap().set_modified(old).unwrap();
-        drop(again);
-        let in_use = File::open(&scratch).unwrap();
-        in_use.try_lock_shared().unwrap();
-        drop(scratch_in(directory.path()).unwrap());
-        assert!(scratch.exists());
-        in_use.unlock().unwrap();
-        let _again = scratch_in(directory.path()).unwrap();
-        assert!(!scratch.exists());
+    #[test]
+    fn a_scratch_directory_is_removed_as_soon_as_it_is_unlocked() {
+        let parent = tempfile::tempdir().unwrap();
+        let in_use = scratch_in(parent.path()).unwrap();
+        let [killed, recent, stale] = ["killed", "recent", "stale"].map(|name| {
+            let path = parent.path().join(format!("{UNFINISHED}{name}"));
+            fs::create_dir(&path).unwrap();
+            fs::write(path.join("snapshot"), "x").unwrap();
+            path
+        });
+        fs::write(killed.join(LOCK), "").unwrap();
+        let old = SystemTime::now() - 2 * ABANDONED_AFTER;
+        for path in [in_use.path(), stale.as_path()] {
+            File::open(path).unwrap().set_modified(old).unwrap();
+        }
+        drop(scratch_in(parent.path()).unwrap());
+        assert!(in_use.path().exists() && recent.exists());
+        assert!(!killed.exists() && !stale.exists());
     }
 }

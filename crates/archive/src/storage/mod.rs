@@ -22,7 +22,7 @@ mod variables;
 use std::sync::Arc;
 
 pub use conditional::{ConditionalBucket, ObjectVersion};
-pub use directory::scratch_in;
+pub use directory::{ScratchDirectory, scratch_in};
 pub use interface::{RetryNotice, Storage, StorageError};
 
 use etcd_base::secrets::without_secrets;

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use tempfile::TempDir;
 use tonic::Code;
 
 use super::cluster::{Connected, Readable};
@@ -16,7 +15,7 @@ use super::selection::Selector;
 use crate::archive_keys::ReaderKeys;
 use crate::{progress, recovery_flags};
 use etcd_archive::Replay;
-use etcd_archive::storage::scratch_in;
+use etcd_archive::storage::{ScratchDirectory, scratch_in};
 use etcd_base::disk::RealDisk;
 use etcd_base::go::{path_error, quote};
 use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse};
@@ -39,7 +38,7 @@ enum Stored<'a> {
     /// The database is closed before its directory is removed.
     Replayed {
         replay: Box<Replay>,
-        _scratch: TempDir,
+        _scratch: ScratchDirectory,
     },
 }
 
@@ -164,7 +163,7 @@ impl Readable for RestoreSource<'_> {
 }
 
 /// A directory as secret as the database.
-fn scratch() -> Result<TempDir, Failure> {
+fn scratch() -> Result<ScratchDirectory, Failure> {
     let parent = std::env::temp_dir();
     let created = scratch_in(&parent).and_then(|scratch| {
         fs::set_permissions(scratch.path(), Permissions::from_mode(0o700))?;
