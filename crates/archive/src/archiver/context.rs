@@ -49,17 +49,17 @@ impl ArchiverContext {
         self.environment.notify(ArchiverEvent::Notice(text));
     }
 
-    /// The store's catalog, after checking the timelines selected by `is_checked` for conflicts.
-    pub(super) async fn catalog(
+    /// Checks the timelines selected by `is_checked` for conflicts.
+    pub(super) async fn check_agreement(
         &self,
+        catalog: &mut Catalog,
         is_checked: impl Fn(TimelineId) -> bool,
-    ) -> Result<Catalog, String> {
-        let mut catalog = self.outbox.list().await?;
+    ) -> Result<(), String> {
         let ids: Vec<_> = catalog.timelines.iter().map(|it| it.id).collect();
         for id in ids.into_iter().filter(|id| is_checked(*id)) {
             let checked = catalog.check_agreement(&*self.store, id).await;
             checked.map_err(|error| error.to_string())?;
         }
-        Ok(catalog)
+        Ok(())
     }
 }

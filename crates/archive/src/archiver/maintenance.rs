@@ -2,7 +2,8 @@
 //!
 //! * A snapshot is uploaded only after the log up to its index, so nobody can continue the log with another history from before it.
 //! * The timeline counts as restorable while the log after its latest snapshot reaches the last uploaded file. Otherwise a snapshot is due.
-//! * Retention works on an audit's listing, and leaves timelines with a conflict alone.
+//! * Retention works on an audit's listing, and leaves timelines with a conflict alone. A file that cannot be read for that check
+//!   suspends retention, but not snapshots.
 
 use std::time::Duration;
 
@@ -134,9 +135,9 @@ impl<'a> Maintenance<'a> {
         };
         let checking = async {
             if tended.audit_at <= Instant::now() || !self.has_latest_files(tended).await? {
-                self.audit(tended).await?;
+                return self.audit(tended).await;
             }
-            Ok::<_, String>(())
+            Ok::<_, String>(None)
         };
         let checked = tokio::select! {
             biased;
@@ -145,7 +146,8 @@ impl<'a> Maintenance<'a> {
             () = is_slow => return false,
         };
         match &checked {
-            Ok(()) => context
+            Ok(Some(unreadable)) => context.health.fails(Activity::Auditing, unreadable),
+            Ok(None) => context
                 .health
                 .works(Activity::Auditing, "the archive storage is reachable again"),
             Err(cause) => {
@@ -176,21 +178,25 @@ impl<'a> Maintenance<'a> {
         Ok(true)
     }
 
-    /// Finds out from a listing whether the latest point can be restored.
-    async fn audit(&mut self, tended: &mut TimelineState) -> Result<(), String> {
+    /// Finds out from a listing whether the latest point can be restored. Returns why a file could not be checked for conflicts.
+    async fn audit(&mut self, tended: &mut TimelineState) -> Result<Option<String>, String> {
         let (context, id) = (self.context, tended.id);
         let health = &context.health;
-        let is_recheck = tended
-            .recheck_at
-            .take_if(|at| *at <= Instant::now())
-            .is_some();
+        let began = Instant::now();
         // Before the listing, which need not have later files.
         let sent = context.outbox.last_sent().filter(|log| log.timeline == id);
         let sent_index = sent.map_or(0, |log| log.last_index);
-        let catalog = context
-            .catalog(|other| other == id || !tended.is_pruned)
-            .await?;
-        tended.audit_at = Instant::now() + AUDIT_INTERVAL;
+        let mut catalog = context.outbox.list().await?;
+        // After the listing, so that a failed one does not use it up.
+        let is_recheck = tended.recheck_at.take_if(|at| *at <= began).is_some();
+        let mut checked = context.check_agreement(&mut catalog, |it| it == id).await;
+        if checked.is_ok() && !tended.is_pruned {
+            checked = context.check_agreement(&mut catalog, |it| it != id).await;
+        }
+        tended.audit_at = match checked {
+            Ok(()) => Instant::now() + AUDIT_INTERVAL,
+            Err(_) => began,
+        };
         let timeline = catalog.timeline(id);
         if let Some(index) = timeline.and_then(|timeline| timeline.conflict) {
             context.environment.notify(ArchiverEvent::Lost(&format!(
@@ -201,7 +207,7 @@ impl<'a> Maintenance<'a> {
             context
                 .timeline
                 .send_if_modified(|own| own.take_if(|own| *own == id).is_some());
-            return Ok(());
+            return Ok(None);
         }
         // Once the clocks agree, a snapshot that they dated wrongly does not count.
         let now = Some(context.environment.now()).filter(|_| !health.is_failing(Activity::Clocks));
@@ -247,10 +253,10 @@ impl<'a> Maintenance<'a> {
             health.sent.set(tip.map(past));
         }
         self.set_base(tended, base);
-        if !std::mem::replace(&mut tended.is_pruned, true) {
+        if checked.is_ok() && !std::mem::replace(&mut tended.is_pruned, true) {
             self.prune(&catalog, id).await;
         }
-        Ok(())
+        Ok(checked.err())
     }
 
     fn set_base(&self, tended: &mut TimelineState, base: Option<SnapshotName>) {

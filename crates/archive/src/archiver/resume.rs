@@ -83,7 +83,10 @@ impl<'a> Resumption<'a> {
 
     /// Lists the store's files.
     pub(super) async fn catalog(&self) -> Result<Catalog, String> {
-        self.context.catalog(|id| self.may_continue(id)).await
+        let mut catalog = self.context.outbox.list().await?;
+        let is_own = |id| self.may_continue(id);
+        self.context.check_agreement(&mut catalog, is_own).await?;
+        Ok(catalog)
     }
 
     /// Continues any timeline in the store that `is_candidate`.

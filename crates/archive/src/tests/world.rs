@@ -1,6 +1,7 @@
 //! Generates random events for clusters, archivers, clocks and the store, in virtual time.
 
 mod checks;
+mod scenarios;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,0 +1,40 @@
+//! Fixed sequences of events that the random ones reach too rarely.
+
+use super::*;
+
+async fn pass_seconds(seconds: u64) {
+    sleep(Duration::from_secs(seconds)).await;
+}
+
+impl World {
+    fn has_file(&self, part: &str) -> bool {
+        self.files().keys().any(|name| name.contains(part))
+    }
+
+    /// Adds a log file with the entries up to `last` to the timeline of another cluster.
+    fn add_foreign_log(&self, last: u64, extension: &str) {
+        let name = format!(
+            "c-0-t1.00000001/etcd-20261223T101530Z-entries1-{last}-rev1-anchor1-0000000000000000-00000000000000ab-1b{extension}"
+        );
+        self.store.shared.lock().files.insert(name, "x".into());
+    }
+}
+
+#[test]
+fn an_unreadable_log_file_is_reported_and_does_not_stop_snapshots() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        let host = world.processes[0].host.clone();
+        let error = || host.report.borrow().clone().unwrap().0.error;
+        world.add_foreign_log(5, ".log.gz");
+        world.add_foreign_log(9, ".log.gz");
+        world.store.shared.lock().fault = StoreFault::Busy;
+        world.start(0);
+        pass_seconds(30).await;
+        assert!(world.has_file(".db"));
+        assert!(error().contains("could not fetch"), "{}", error());
+        world.store.shared.lock().fault = StoreFault::None;
+        pass_seconds(30).await;
+        assert_eq!(error(), "");
+    });
+}
