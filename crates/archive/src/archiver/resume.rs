@@ -15,6 +15,7 @@ use crate::clock::second_after;
 use crate::log_file::{DecodedLog, FileError, seal};
 use crate::name::{LinkName, LogName, Name, TimelineId};
 use crate::position::DigestKey;
+use crate::storage::StorageError;
 use crate::timeline::Timeline;
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::archivepb::Origin;
@@ -232,7 +233,17 @@ impl<'a> Resumption<'a> {
                 context.store.put(&name, format!("{text}\n").into()).await?;
                 announced.push(name);
             }
-            context.store.put(&name.to_string(), content.clone()).await
+            context
+                .store
+                .put(&name.to_string(), content.clone())
+                .await?;
+            // Last, because a timeline with nothing but a link looks like a partial copy.
+            if let Some(link) = links.iter().find(|link| link.fork.is_none()) {
+                let name = Name::Link(*link).to_string();
+                announced.push(name.clone());
+                context.store.put(&name, format!("{text}\n").into()).await?;
+            }
+            Ok::<_, StorageError>(())
         };
         if announce.await.is_ok() {
             tokio::time::sleep(SETTLE).await;

@@ -38,3 +38,27 @@ fn an_unreadable_log_file_is_reported_and_does_not_stop_snapshots() {
         assert_eq!(error(), "");
     });
 }
+
+#[test]
+fn a_timeline_is_announced_with_the_one_that_it_replaces() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        world.start(0);
+        pass_seconds(20).await;
+        let members = fresh(&world.lives()[0].members);
+        let recreated = Life::new(0xa, 0, EMPTY, members, world.clock.now());
+        world.replace(0, recreated);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !world.has_file("-t2.") {
+            assert!(Instant::now() < deadline);
+            sleep(Duration::from_millis(10)).await;
+        }
+        // The listing that looks for rivals fails.
+        sleep(Duration::from_millis(200)).await;
+        world.store.shared.lock().fault = StoreFault::Unreachable;
+        pass_seconds(2).await;
+        world.store.shared.lock().fault = StoreFault::None;
+        pass_seconds(30).await;
+        assert!(world.has_file("-replaces-") && !world.has_file("-t3."));
+    });
+}
