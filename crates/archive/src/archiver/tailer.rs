@@ -202,7 +202,7 @@ impl<'a> Tailer<'a> {
             }
         }
         let resumed = resumption.check(tip).await?;
-        if resumed.is_ok() && has_snapshot {
+        if resumed.is_ok() && has_snapshot && !context.outbox.is_location_mixed() {
             context.environment.notify(ArchiverEvent::Ready);
         }
         Ok(resumed)

@@ -62,3 +62,19 @@ fn a_timeline_is_announced_with_the_one_that_it_replaces() {
         assert!(world.has_file("-replaces-") && !world.has_file("-t3."));
     });
 }
+
+#[test]
+fn a_restarted_archiver_is_not_ready_at_a_location_that_it_must_not_write_to() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        let host = world.processes[0].host.clone();
+        world.start(0);
+        pass_seconds(20).await;
+        assert!(world.stop_in_order(0).await && host.is_ready.take());
+        world.store.shared.lock().files.clear();
+        world.add_foreign_log(5, "-k0000000a.0000000b.log.gz.age");
+        world.start(0);
+        pass_seconds(20).await;
+        assert!(!host.is_ready.get());
+    });
+}
