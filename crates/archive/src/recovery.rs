@@ -209,8 +209,7 @@ impl Archive {
                 timeline.id
             )));
         }
-        let snapshots = timeline.snapshots.iter().rev();
-        for name in snapshots.filter(|snapshot| target.is_after(snapshot)) {
+        for (name, before) in timeline.bases(target) {
             let state = match self.load(name, scratch).await {
                 Ok(state) => state?,
                 Err(FileError::Lost(why)) => {
@@ -237,7 +236,11 @@ impl Archive {
                 lost: None,
                 unavailable: None,
             };
-            return replaying.run(last_index).await;
+            let found = replaying.run(last_index).await?;
+            let (index, _) = found.state.position();
+            if before.is_none_or(|before| found.shortfall.is_none() && index < before) {
+                return Ok(found);
+            }
         }
         Err(RecoveryError::NotCovered(format!(
             "every snapshot of {} before the recovery target is damaged; `etcdutl backup list` shows the others",

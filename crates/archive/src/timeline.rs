@@ -222,6 +222,31 @@ impl Timeline {
         }
     }
 
+    /// The snapshots to try for a target, the best first. One with an index only counts if it reaches the target before that entry.
+    pub(super) fn bases(&self, target: Target) -> Vec<(&SnapshotName, Option<u64>)> {
+        let snapshots = self.snapshots.iter().filter(|it| target.is_after(it));
+        let mut bases = Vec::new();
+        // A snapshot of the target's revision may have later changes without a revision, such as those of roles. Earlier files are
+        // preferred only if they need no other key.
+        if let Some(latest) = snapshots.clone().next_back()
+            && target == Target::Revision(latest.revision)
+        {
+            let is_alike =
+                |it: &&SnapshotName| (it.revision, it.keys) == (latest.revision, latest.keys);
+            let first = snapshots.clone().find(is_alike).unwrap_or(latest);
+            let leads_there = |older: &&SnapshotName| {
+                let mut path = self.path_after(older.index).into_iter();
+                let end = path.find(|log| log.keys != first.keys || log.last_index >= first.index);
+                older.keys == first.keys && end.is_some_and(|log| log.keys == first.keys)
+            };
+            let older = snapshots.clone().rfind(|it| it.revision < first.revision);
+            bases.extend(older.filter(leads_there).map(|it| (it, Some(first.index))));
+            bases.extend((first != latest).then_some((first, None)));
+        }
+        bases.extend(snapshots.rev().map(|it| (it, None)));
+        bases
+    }
+
     /// What can be restored, oldest first.
     pub fn windows(&self) -> Vec<RecoveryWindow> {
         let mut windows: Vec<RecoveryWindow> = Vec::new();

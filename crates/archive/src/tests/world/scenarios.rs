@@ -78,3 +78,28 @@ fn a_restarted_archiver_is_not_ready_at_a_location_that_it_must_not_write_to() {
         assert!(!host.is_ready.get());
     });
 }
+
+#[test]
+fn a_revision_excludes_later_entries_of_a_snapshot_while_the_log_leads_to_it() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        let life = world.lives[0].clone();
+        world.start(0);
+        pass_seconds(20).await;
+        life.borrow_mut().put(Some(0), 1001, world.clock.now());
+        let expected = life.borrow().state();
+        for _ in 0..2 {
+            life.borrow_mut().elect(world.clock.now());
+            world.processes[0].host.keep.notify_one();
+            pass_seconds(20).await;
+        }
+        let options = wanted(Target::Revision(expected.revision), None);
+        let mut files = world.files();
+        for index in [expected.index, expected.index + 1] {
+            let archive = world.open(&files).await;
+            let found = archive.recover::<Model>(&options, world.scratch.path());
+            assert_eq!(found.await.unwrap().state, Model { index, ..expected });
+            files.retain(|name, _| name.ends_with(".db"));
+        }
+    });
+}
