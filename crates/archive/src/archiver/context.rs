@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +14,7 @@ use super::outbox::Outbox;
 use crate::catalog::Catalog;
 use crate::encryption::Encryption;
 use crate::name::{SnapshotName, TimelineId};
-use crate::storage::Storage;
+use crate::storage::{ScratchDirectory, Storage};
 
 pub(super) struct ArchiverContext {
     pub(super) environment: Rc<dyn Environment>,
@@ -42,7 +41,7 @@ pub(super) type SnapshotOrder = oneshot::Sender<Result<LocalSnapshot, String>>;
 pub(super) struct LocalSnapshot {
     pub(super) name: SnapshotName,
     pub(super) path: PathBuf,
-    pub(super) _directory: TempDir,
+    pub(super) _directory: ScratchDirectory,
 }
 
 impl ArchiverContext {
@@ -50,17 +49,17 @@ impl ArchiverContext {
         self.environment.notify(ArchiverEvent::Notice(text));
     }
 
-    /// The store's catalog, after checking the timelines selected by `is_checked` for conflicts.
-    pub(super) async fn catalog(
+    /// Checks the timelines selected by `is_checked` for conflicts.
+    pub(super) async fn check_agreement(
         &self,
+        catalog: &mut Catalog,
         is_checked: impl Fn(TimelineId) -> bool,
-    ) -> Result<Catalog, String> {
-        let mut catalog = self.outbox.list().await?;
+    ) -> Result<(), String> {
         let ids: Vec<_> = catalog.timelines.iter().map(|it| it.id).collect();
         for id in ids.into_iter().filter(|id| is_checked(*id)) {
             let checked = catalog.check_agreement(&*self.store, id).await;
             checked.map_err(|error| error.to_string())?;
         }
-        Ok(catalog)
+        Ok(())
     }
 }

@@ -15,6 +15,7 @@ use crate::clock::second_after;
 use crate::log_file::{DecodedLog, FileError, seal};
 use crate::name::{LinkName, LogName, Name, TimelineId};
 use crate::position::DigestKey;
+use crate::storage::StorageError;
 use crate::timeline::Timeline;
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::archivepb::Origin;
@@ -83,7 +84,10 @@ impl<'a> Resumption<'a> {
 
     /// Lists the store's files.
     pub(super) async fn catalog(&self) -> Result<Catalog, String> {
-        self.context.catalog(|id| self.may_continue(id)).await
+        let mut catalog = self.context.outbox.list().await?;
+        let is_own = |id| self.may_continue(id);
+        self.context.check_agreement(&mut catalog, is_own).await?;
+        Ok(catalog)
     }
 
     /// Continues any timeline in the store that `is_candidate`.
@@ -229,7 +233,17 @@ impl<'a> Resumption<'a> {
                 context.store.put(&name, format!("{text}\n").into()).await?;
                 announced.push(name);
             }
-            context.store.put(&name.to_string(), content.clone()).await
+            context
+                .store
+                .put(&name.to_string(), content.clone())
+                .await?;
+            // Last, because a timeline with nothing but a link looks like a partial copy.
+            if let Some(link) = links.iter().find(|link| link.fork.is_none()) {
+                let name = Name::Link(*link).to_string();
+                announced.push(name.clone());
+                context.store.put(&name, format!("{text}\n").into()).await?;
+            }
+            Ok::<_, StorageError>(())
         };
         if announce.await.is_ok() {
             tokio::time::sleep(SETTLE).await;

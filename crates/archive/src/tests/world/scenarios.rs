@@ -1,0 +1,105 @@
+//! Fixed sequences of events that the random ones reach too rarely.
+
+use super::*;
+
+async fn pass_seconds(seconds: u64) {
+    sleep(Duration::from_secs(seconds)).await;
+}
+
+impl World {
+    fn has_file(&self, part: &str) -> bool {
+        self.files().keys().any(|name| name.contains(part))
+    }
+
+    /// Adds a log file with the entries up to `last` to the timeline of another cluster.
+    fn add_foreign_log(&self, last: u64, extension: &str) {
+        let name = format!(
+            "c-0-t1.00000001/etcd-20261223T101530Z-entries1-{last}-rev1-anchor1-0000000000000000-00000000000000ab-1b{extension}"
+        );
+        self.store.shared.lock().files.insert(name, "x".into());
+    }
+}
+
+#[test]
+fn an_unreadable_log_file_is_reported_and_does_not_stop_snapshots() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        let host = world.processes[0].host.clone();
+        let error = || host.report.borrow().clone().unwrap().0.error;
+        world.add_foreign_log(5, ".log.gz");
+        world.add_foreign_log(9, ".log.gz");
+        world.store.shared.lock().fault = StoreFault::Busy;
+        world.start(0);
+        pass_seconds(30).await;
+        assert!(world.has_file(".db"));
+        assert!(error().contains("could not fetch"), "{}", error());
+        world.store.shared.lock().fault = StoreFault::None;
+        pass_seconds(30).await;
+        assert_eq!(error(), "");
+    });
+}
+
+#[test]
+fn a_timeline_is_announced_with_the_one_that_it_replaces() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        world.start(0);
+        pass_seconds(20).await;
+        let members = fresh(&world.lives()[0].members);
+        let recreated = Life::new(0xa, 0, EMPTY, members, world.clock.now());
+        world.replace(0, recreated);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !world.has_file("-t2.") {
+            assert!(Instant::now() < deadline);
+            sleep(Duration::from_millis(10)).await;
+        }
+        // The listing that looks for rivals fails.
+        sleep(Duration::from_millis(200)).await;
+        world.store.shared.lock().fault = StoreFault::Unreachable;
+        pass_seconds(2).await;
+        world.store.shared.lock().fault = StoreFault::None;
+        pass_seconds(30).await;
+        assert!(world.has_file("-replaces-") && !world.has_file("-t3."));
+    });
+}
+
+#[test]
+fn a_restarted_archiver_is_not_ready_at_a_location_that_it_must_not_write_to() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        let host = world.processes[0].host.clone();
+        world.start(0);
+        pass_seconds(20).await;
+        assert!(world.stop_in_order(0).await && host.is_ready.take());
+        world.store.shared.lock().files.clear();
+        world.add_foreign_log(5, "-k0000000a.0000000b.log.gz.age");
+        world.start(0);
+        pass_seconds(20).await;
+        assert!(!host.is_ready.get());
+    });
+}
+
+#[test]
+fn a_revision_excludes_later_entries_of_a_snapshot_while_the_log_leads_to_it() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        let life = world.lives[0].clone();
+        world.start(0);
+        pass_seconds(20).await;
+        life.borrow_mut().put(Some(0), 1001, world.clock.now());
+        let expected = life.borrow().state();
+        for _ in 0..2 {
+            life.borrow_mut().elect(world.clock.now());
+            world.processes[0].host.keep.notify_one();
+            pass_seconds(20).await;
+        }
+        let options = wanted(Target::Revision(expected.revision), None);
+        let mut files = world.files();
+        for index in [expected.index, expected.index + 1] {
+            let archive = world.open(&files).await;
+            let found = archive.recover::<Model>(&options, world.scratch.path());
+            assert_eq!(found.await.unwrap().state, Model { index, ..expected });
+            files.retain(|name, _| name.ends_with(".db"));
+        }
+    });
+}
