@@ -598,7 +598,7 @@ impl Core {
                 output.snapshots_wanted.push(id);
             }
         }
-        self.expire_learner_addition();
+        self.expire_entries();
         self.node.limit_windows();
         if self.node.log_mut().take_entries_wanted() {
             output.fetches = self.fetches();

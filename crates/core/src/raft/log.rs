@@ -28,6 +28,8 @@ use raft_proto::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use super::conf_change::{added_witness, adds_learner};
 use super::output::Fetch;
 use etcd_base::fault::{Fault, is_planted};
+use etcd_base::pb::etcdserverpb::InternalRaftRequest;
+use etcd_base::pb::etcdserverpb::internal_raft_request::Command;
 
 /// Memory used by an entry besides its payload.
 pub(super) const ENTRY_OVERHEAD_BYTES: u64 = 128;
@@ -48,6 +50,10 @@ pub(super) struct Log {
     written_bytes: u64,
     /// The highest index at which an entry that adds a learner has been appended.
     pub(super) learner_added: u64,
+    /// The index of the last entry that sets the cluster version, with the minor version.
+    version_set: (u64, u8),
+    /// The highest index of an entry that sets a cluster version which a later one lowers.
+    pub(super) downgraded_from: u64,
     /// The indexes at which entries that add a witness have been appended, with its ID.
     pub(super) witnesses_added: Vec<(u64, u64)>,
     /// Index before the oldest entry in memory.
@@ -83,6 +89,8 @@ impl Log {
             milestones: VecDeque::new(),
             written_bytes: 0,
             learner_added: 0,
+            version_set: (0, 0),
+            downgraded_from: 0,
             witnesses_added: Vec::new(),
             floor: 0,
             entries: VecDeque::new(),
@@ -157,6 +165,13 @@ impl Log {
             self.written_bytes += bytes;
             if adds_learner(entry) {
                 self.learner_added = self.learner_added.max(entry.index);
+            }
+            if let Some(minor) = minor_version_set(entry) {
+                let (index, former) = self.version_set;
+                if minor < former {
+                    self.downgraded_from = self.downgraded_from.max(index);
+                }
+                self.version_set = (entry.index, minor);
             }
             if let Some(id) = added_witness(entry) {
                 self.witnesses_added.push((entry.index, id));
@@ -291,6 +306,15 @@ impl Log {
 
 pub(super) fn entry_bytes(entry: &Entry) -> u64 {
     entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES
+}
+
+/// The minor version, if an entry sets the cluster version. That is its last field, so other entries are rarely decoded.
+fn minor_version_set(entry: &Entry) -> Option<u8> {
+    let [.., 5, b'3', b'.', minor @ b'0'..=b'9', b'.', b'0'] = entry.data[..] else {
+        return None;
+    };
+    let request = InternalRaftRequest::decode(entry.data.clone()).ok()?;
+    matches!(request.command, Some(Command::ClusterVersionSet(_))).then_some(minor - b'0')
 }
 
 /// Takes as many entries as fit, counted like in `raft`: the first always fits.

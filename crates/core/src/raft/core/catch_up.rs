@@ -111,12 +111,14 @@ impl Core {
         self.compact_log(kept_behind, absent_bytes_max)
     }
 
-    /// Members may judge a new learner by their current `--max-learners`, so its entry is served no longer than in etcd.
-    pub(super) fn expire_learner_addition(&mut self) {
-        let log = self.node.log();
-        let expired = (self.node.applied())
+    /// Drops entries that would stop a new etcd member, which then gets a snapshot. It judges an added learner by its current
+    /// `--max-learners`, so that entry is served no longer than in etcd. After a downgrade, it panics at the former version.
+    pub(super) fn expire_entries(&mut self) {
+        let (log, applied) = (self.node.log(), self.node.applied());
+        let expired = applied
             .saturating_sub(self.config.catch_up_entries.max(UPSTREAM_ENTRIES_MIN))
-            .min(log.learner_added);
+            .min(log.learner_added)
+            .max(log.downgraded_from.min(applied));
         if expired >= log.first_index() {
             self.compact_log(expired, 0);
         }

@@ -5,8 +5,11 @@ use raft_proto::eraftpb::Message;
 use raft_proto::eraftpb::MessageType::{self, *};
 
 use super::*;
+use crate::machine::{Command, Request};
 use crate::raft::fixtures::{members, message, snapshot};
 use crate::raft::{Config, Restored};
+use etcd_base::pb::etcdserverpb::RequestHeader;
+use etcd_base::pb::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
 
 const MIB: u64 = 1 << 20;
 const TERM: u64 = 2;
@@ -300,5 +303,33 @@ fn a_probe_is_repeated_without_large_entries_from_memory_or_disk() {
         // The first probe was lost.
         leader.respond(2, MsgAppendResponse, 1);
         assert_eq!(leader.take_sent().first(), Some(&2));
+    }
+}
+
+#[test]
+fn a_downgrade_drops_the_entry_with_the_former_version() {
+    let set = |version: &str| {
+        Command::ClusterVersionSet(ClusterVersionSetRequest {
+            ver: version.to_owned(),
+        })
+    };
+    let enable = Command::DowngradeInfoSet(DowngradeInfoSetRequest {
+        enabled: true,
+        ver: "3.6.0".to_owned(),
+    });
+    let mut leader = Leader::new(1);
+    // These are entries 2 to 6.
+    for (command, first_index) in [
+        (set("3.0.0"), 1),
+        (set("3.7.0"), 1),
+        (enable, 1),
+        (set("3.6.0"), 4),
+        (set("3.5.0"), 6),
+    ] {
+        let header = RequestHeader::default();
+        leader.payload = Request { header, command }.to_data();
+        leader.write(1);
+        leader.respond(2, MsgAppendResponse, leader.core.last_index());
+        assert_eq!(leader.core.node.log().first_index(), first_index);
     }
 }
