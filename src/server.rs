@@ -144,10 +144,12 @@ fn serve(config: Config) -> ExitCode {
             runtime.shutdown_timeout(TASKS_MAX);
             // After the calls that were still running have been recorded.
             audit.iter().for_each(|audit| audit.close());
-            result.map(|older_version| {
-                if let Some(target) = older_version {
-                    downgrade::write(&config, &target);
-                }
+            result.and_then(|older_version| {
+                older_version.map_or(Ok(()), |target| {
+                    // As long as anything holds the member, its database is locked.
+                    metrics::global().end_gathering();
+                    downgrade::write(&config, &target)
+                })
             })
         }
         Err(error) => Err(Stop::Failure(format!("cannot start the runtime: {error}"))),

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use semver::Version;
 
+use super::exit::Stop;
 use etcd_base::disk;
 use etcd_config::Config;
 use etcd_core::membership::Membership;
 use etcd_datadir::migration;
-use etcd_platform::metrics;
 use etcd_platform::systemd::Notifier;
 
 /// The timeout extension requested from the service manager during the conversion.
@@ -31,9 +31,7 @@ pub(super) fn target(members: &Membership) -> Option<Version> {
 }
 
 /// Converts the data of the member, which has stopped. If that fails, this server can still use the data.
-pub(super) fn write(config: &Config, target: &Version) {
-    // As long as anything holds the member, its database is locked.
-    metrics::global().end_gathering();
+pub(super) fn write(config: &Config, target: &Version) -> Result<(), Stop> {
     let text = format!("{}.{}", target.major, target.minor);
     let notifier = Notifier::default();
     notifier.stopping(&format!("converting the data for etcd {text}"));
@@ -48,7 +46,21 @@ pub(super) fn write(config: &Config, target: &Version) {
         drop(end);
         written
     });
-    if let (Ok(written), Some(quota_bytes)) = (&written, config.storage.quota_bytes)
+    let written = written.map_err(|error| {
+        let member = &config.member;
+        let mut fix = format!(
+            "etcdutl migrate --data-dir {} --to={text}",
+            member.data_dir.display()
+        );
+        if let Some(wal_dir) = &member.dedicated_wal_dir {
+            fix = format!("{fix} --wal-dir {}", wal_dir.display());
+        }
+        tracing::warn!(version = text, %error, fix, "failed to convert the data for the downgrade");
+        Stop::Ended(format!(
+            "the data was not converted for etcd {text}: {error}; correct that, then run {fix}"
+        ))
+    })?;
+    if let Some(quota_bytes) = config.storage.quota_bytes
         && written.upstream_bytes >= quota_bytes
     {
         tracing::warn!(
@@ -57,22 +69,12 @@ pub(super) fn write(config: &Config, target: &Version) {
             "upstream etcd can need more space for this data than the quota allows"
         );
     }
-    match written {
-        Ok(written) => tracing::info!(
-            version = text,
-            "former-file" = %written.former_file.display(),
-            "converted the data for the downgrade; the target version of etcd can now be started"
-        ),
-        Err(error) => tracing::warn!(
-            version = text,
-            %error,
-            fix = format!(
-                "etcdutl migrate --data-dir {} --to={text}",
-                config.member.data_dir.display()
-            ),
-            "failed to convert the data for the downgrade"
-        ),
-    }
+    tracing::info!(
+        version = text,
+        "former-file" = %written.former_file.display(),
+        "converted the data for the downgrade; the target version of etcd can now be started"
+    );
+    Ok(())
 }
 
 /// Extends the service manager's timeout as long as the disk is in use.
@@ -107,5 +109,20 @@ mod tests {
         assert_eq!(target("3.7.0", true, "3.6.0"), None);
         assert_eq!(target("3.6.0", false, ""), None);
         assert_eq!(target("3.4.0", true, "3.4.0"), None);
+    }
+
+    #[test]
+    fn a_failed_conversion_is_an_error_that_names_both_directories() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().display();
+        let config = crate::server::bootstrap::tests::config(&[
+            format!("--data-dir={path}/data"),
+            format!("--wal-dir={path}/wal"),
+        ]);
+        let Err(Stop::Ended(text)) = write(&config, &Version::new(3, 6, 0)) else {
+            panic!("there is no data to convert");
+        };
+        let fix = format!("--data-dir {path}/data --to=3.6 --wal-dir {path}/wal");
+        assert!(text.ends_with(&fix), "{text}");
     }
 }
