@@ -566,6 +566,28 @@ pub(super) mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_member_that_hangs_does_not_hide_later_responses() {
+        let ((lagging, first), (_silent, second)) = (port().await, port().await);
+        let (current, third) = port().await;
+        for (listener, client_urls) in [(lagging, ""), (current, "\"http://c:1\"")] {
+            let responses = Responses {
+                members: format!("[{}]", listed(6, "http://127.0.0.1:1", client_urls)),
+                cluster_version: "3.7.0",
+                is_downgrading: false,
+            };
+            serve(listener, responses);
+        }
+        let urls = [first, second, third].map(|url| Url::parse(&url).unwrap());
+        let http = HttpClient::new(HttpOptions {
+            dial_timeout: JOIN_TIMEOUT,
+            pause_max: JOIN_TIMEOUT,
+            ..HttpOptions::default()
+        });
+        let running = ask_members(&http, &urls, JOIN_TIMEOUT, true).await;
+        assert!(running.unwrap().has_participated(MemberId(6)));
+    }
+
     /// The texts are those of etcd 3.7.1 in the same cases.
     #[tokio::test]
     async fn a_member_that_does_not_match_the_cluster_does_not_join() {

@@ -12,6 +12,7 @@ use http::HeaderMap;
 use semver::Version;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use tokio_util::sync::CancellationToken;
 
 use etcd_base::go::quote;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
@@ -71,8 +72,10 @@ pub(super) async fn ask_members(
     limit: Duration,
     is_joining: bool,
 ) -> Result<RunningCluster, String> {
+    let timed_out = &CancellationToken::new();
     let asked = urls.iter().map(|url| async move {
-        let response = get::<Vec<Member>>(http, url, "/members", limit).await;
+        let response = get::<Vec<Member>>(http, url, "/members", limit);
+        let response = timed_out.run_until_cancelled(response).await;
         (format!("{url}/members"), response)
     });
     let mut asked: FuturesOrdered<_> = asked.collect();
@@ -83,8 +86,14 @@ pub(super) async fn ask_members(
             Some(_) => tokio::time::timeout(PEERS_TIMEOUT, asked.next()).await,
             None => Ok(asked.next().await),
         };
-        let Ok(Some((address, response))) = next else {
-            break;
+        let (address, response) = match next {
+            Ok(Some((address, Some(response)))) => (address, response),
+            Ok(None) => break,
+            // Responses may be queued behind a member that hangs.
+            Ok(Some((_, None))) | Err(_) => {
+                timed_out.cancel();
+                continue;
+            }
         };
         let (headers, mut members) = match response {
             Ok(response) => response,
