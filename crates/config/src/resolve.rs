@@ -29,6 +29,8 @@ const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// etcd's minimums of `--grpc-keepalive-interval` and `--watch-progress-notify-interval`.
 const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// X.509 has no dates after the year 9999.
+const SELF_SIGNED_YEARS_MAX: u64 = 7000;
 
 /// Derives values after reading flags and variables; files have their own rules.
 pub(super) fn derive_from_flags(settings: &mut Settings, notes: &mut Vec<Line>) {
@@ -259,9 +261,8 @@ fn raft(s: &Settings) -> Raft {
         hurries_first_election: s.bool("initial-election-tick-advance"),
         snapshot_count: snapshot_count(s),
         snapshot_files_max: s.uint("max-snapshots"),
-        snapshot_catchup_entries: s
-            .is_set("snapshot-catchup-entries")
-            .then(|| s.uint("snapshot-catchup-entries")),
+        snapshot_catchup_entries: Some(s.uint("snapshot-catchup-entries"))
+            .filter(|count| *count > 0 && s.is_set("snapshot-catchup-entries")),
         wal_files_max: s.uint("max-wals"),
         unsafe_no_fsync: s.bool("unsafe-no-fsync"),
         peer_timeout: s
@@ -454,7 +455,9 @@ fn client_tls(s: &Settings, versions: validate::TlsVersions) -> Tls {
         crl_file: path(s, "client-crl-file"),
         client_cert_auth: s.bool("client-cert-auth"),
         auto_tls: s.bool("auto-tls"),
-        self_signed_years: s.uint("self-signed-cert-validity"),
+        self_signed_years: s
+            .uint("self-signed-cert-validity")
+            .min(SELF_SIGNED_YEARS_MAX),
         allowed_cns: s.texts("client-cert-allowed-cn").to_vec(),
         allowed_hostnames: s.texts("client-cert-allowed-hostname").to_vec(),
         verify_client_address: false,
@@ -491,7 +494,9 @@ fn peer_tls(s: &Settings, versions: validate::TlsVersions) -> Tls {
         crl_file: path(s, "peer-crl-file"),
         client_cert_auth: s.bool("peer-client-cert-auth"),
         auto_tls: s.bool("peer-auto-tls"),
-        self_signed_years: s.uint("self-signed-cert-validity"),
+        self_signed_years: s
+            .uint("self-signed-cert-validity")
+            .min(SELF_SIGNED_YEARS_MAX),
         allowed_cns: s.texts("peer-cert-allowed-cn").to_vec(),
         allowed_hostnames: s.texts("peer-cert-allowed-hostname").to_vec(),
         verify_client_address: !s.bool("peer-skip-client-san-verification"),
@@ -550,6 +555,24 @@ mod tests {
             periodic("x"),
             Err("error parsing CompactionRetention: time: invalid duration \"x\"".into())
         );
+    }
+
+    #[test]
+    fn zero_catch_up_entries_are_the_default() {
+        let entries = |flag: &str| {
+            crate::tests::config_of(&[flag])
+                .raft
+                .snapshot_catchup_entries
+        };
+        assert_eq!(entries("--snapshot-catchup-entries=0"), None);
+        assert_eq!(entries("--snapshot-catchup-entries=7"), Some(7));
+    }
+
+    #[test]
+    fn self_signed_certificates_expire_at_a_valid_date() {
+        let config = crate::tests::config_of(&["--self-signed-cert-validity=9999"]);
+        assert_eq!(config.client_tls.self_signed_years, SELF_SIGNED_YEARS_MAX);
+        assert_eq!(config.peer_tls.self_signed_years, SELF_SIGNED_YEARS_MAX);
     }
 
     #[test]
