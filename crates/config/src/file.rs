@@ -184,13 +184,19 @@ impl File<'_> {
         let path = OPTIONS[at].file_path().unwrap_or_default();
         let origin = Origin::File(self.path.to_owned(), self.line(path));
         let so_far = self.settings.rows()[at].value.clone();
+        let resolved = match so_far {
+            Value::Int(_) | Value::Uint(_) | Value::Duration(_) => {
+                self.keys.resolve_number(path, node.clone())
+            }
+            _ => self.keys.resolve(path, node.clone()),
+        };
         let value = match node {
             // etcd's sample file has the key without a value, which must not disable discovery.
             YamlNode::Null if path == "initial-cluster" => return Ok(()),
             // etcd treats the key as set but ignores its value.
             YamlNode::Null => so_far,
-            node if OPTIONS[at].support.is_legacy() => {
-                match legacy_value(at, path, &self.keys.resolve(path, node), &so_far) {
+            _ if OPTIONS[at].support.is_legacy() => {
+                match legacy_value(at, path, &resolved, &so_far) {
                     Ok(value) => value,
                     Err(reason) => {
                         self.notes
@@ -199,7 +205,7 @@ impl File<'_> {
                     }
                 }
             }
-            node => value_of(at, path, &self.keys.resolve(path, node.clone()), &so_far)
+            node => value_of(at, path, &resolved, &so_far)
                 .or_else(|error| match self.keys.find(path) {
                     Some(key) if key.is_inline => Err(error),
                     // Earlier releases accepted `{password: 0123}` as a string, which etcd does not. Behind an alias, it
@@ -446,6 +452,19 @@ mod tests {
         ] {
             assert_eq!(value(text, name), (expected.to_owned(), warnings), "{text}");
         }
+    }
+
+    #[test]
+    fn numbers_may_have_leading_zeros() {
+        for (name, text, expected) in [
+            ("election-timeout", "0900", "900"),
+            ("election-timeout", "1_000.0", "1000"),
+            ("quota-backend-bytes", "-010", "-8"),
+            ("name", "0900", "0900"),
+        ] {
+            assert_eq!(value(&format!("{name}: {text}"), name).0, expected);
+        }
+        assert!(error("election-timeout: '0900'").contains("unmarshal string"));
     }
 
     /// The expected texts are etcd 3.7.1's output for the same files.

@@ -160,6 +160,22 @@ impl KeyIndex {
             _ => node.into_plain(),
         }
     }
+
+    /// Like [`Self::resolve`], with the rarer forms of numbers, such as `0900` and `-010`. Options that take a string
+    /// must not use it: earlier releases accepted these as strings.
+    pub(super) fn resolve_number(&self, path: &str, node: YamlNode) -> YamlNode {
+        let node = self.resolve(path, node);
+        let digits = match &node {
+            YamlNode::Text(text) if self.find(path).is_none_or(|key| key.is_plain) => {
+                text.replace('_', "")
+            }
+            _ => return node,
+        };
+        match parse_int(&digits, 0) {
+            Ok(number) => YamlNode::Int(number),
+            Err(_) => digits.parse::<f64>().map_or(node, YamlNode::Float),
+        }
+    }
 }
 
 /// A YAML syntax error. Prints as the text after `yaml: ` in etcd's message.
