@@ -137,20 +137,40 @@ impl File<'_> {
         prefix: &str,
         entries: Vec<(String, YamlNode)>,
     ) -> Result<(), LocatedFileError> {
-        for (key, node) in entries {
+        let mut rest = entries.into_iter();
+        while let Some((key, node)) = rest.next() {
+            let is_repeated = rest.as_slice().iter().any(|(later, _)| *later == key);
             let path = if prefix.is_empty() {
                 key
             } else {
                 format!("{prefix}.{key}")
             };
-            let mut sections = SECTIONS.into_iter();
-            if let Some(section) = sections.find(|(known, _)| known.eq_ignore_ascii_case(&path)) {
-                self.enter(section, self.keys.resolve(&path, node))?;
-            } else if let Some(at) = option_at(&path) {
-                self.option(at, node)?;
-            } else {
-                self.unknown(&path);
+            if !is_repeated {
+                self.entry(&path, node)?;
+                continue;
             }
+            let line = Line::warn("duplicate key in the configuration file")
+                .display("path", self.path.display())
+                .with("key", path.as_str());
+            self.notes.push(line.with("fix", "write it once"));
+            // etcd reads only the last one, so this one must not prevent a start. If it is valid it still applies, as in
+            // earlier releases: dropping a repeated section could turn TLS off.
+            let before = self.settings.clone();
+            if self.entry(&path, node).is_err() {
+                *self.settings = before;
+            }
+        }
+        Ok(())
+    }
+
+    fn entry(&mut self, path: &str, node: YamlNode) -> Result<(), LocatedFileError> {
+        let mut sections = SECTIONS.into_iter();
+        if let Some(section) = sections.find(|(known, _)| known.eq_ignore_ascii_case(path)) {
+            self.enter(section, self.keys.resolve(path, node))?;
+        } else if let Some(at) = option_at(path) {
+            self.option(at, node)?;
+        } else {
+            self.unknown(path);
         }
         Ok(())
     }
@@ -452,6 +472,17 @@ mod tests {
         ] {
             assert_eq!(value(text, name), (expected.to_owned(), warnings), "{text}");
         }
+    }
+
+    #[test]
+    fn only_the_last_of_duplicate_keys_must_be_valid() {
+        let text = "max-wals: x\nmax-wals: 7\n";
+        assert_eq!(value(text, "max-wals"), ("7".to_owned(), 1));
+        let text = "socket-options: {reuse-port: true, reuse-address: 5}\nsocket-options: {}\n";
+        assert_eq!(value(text, "socket-reuse-port"), ("false".to_owned(), 1));
+        let text = "socket-options: {reuse-port: true}\nsocket-options: {}\n";
+        assert_eq!(value(text, "socket-reuse-port"), ("true".to_owned(), 1));
+        assert!(error("max-wals: 7\nmax-wals: x\n").contains("unmarshal string"));
     }
 
     #[test]
