@@ -11,7 +11,7 @@ use strsim::levenshtein;
 use super::gates::FeatureGates;
 use super::legacy;
 use super::settings::{Origin, Settings};
-use super::table::OPTIONS;
+use super::table::{OPTIONS, position};
 use super::value::{Kind, Value};
 use super::yaml::{self, KeyIndex, YamlNode};
 use etcd_platform::logging::Line;
@@ -69,6 +69,20 @@ const SECTIONS: [(&str, &str); 7] = [
     ("discovery-config.client.auth", "clientv3.AuthConfig"),
 ];
 
+/// Restrictions on certificates that etcd reads under the names of its Go fields, and their options. A file has no other
+/// key for a revocation list.
+const GO_FIELDS: [(&str, &str); 6] = [
+    ("ClientTLSInfo.CRLFile", "client-crl-file"),
+    ("ClientTLSInfo.AllowedCN", "client-cert-allowed-cn"),
+    (
+        "ClientTLSInfo.AllowedHostname",
+        "client-cert-allowed-hostname",
+    ),
+    ("PeerTLSInfo.CRLFile", "peer-crl-file"),
+    ("PeerTLSInfo.AllowedCN", "peer-cert-allowed-cn"),
+    ("PeerTLSInfo.AllowedHostname", "peer-cert-allowed-hostname"),
+];
+
 /// Keys that etcd declares outside its main struct; only its errors show the difference.
 const OUTER_KEYS: [&str; 10] = [
     "listen-peer-urls",
@@ -115,7 +129,11 @@ pub(super) fn read(
     }
     match root {
         YamlNode::Null => Ok(()),
-        YamlNode::Map(entries) => file.section("", entries),
+        YamlNode::Map(mut entries) => {
+            // Last, so that `allowed-cn: []` does not lift their restrictions.
+            entries.sort_by_key(|(key, _)| has_go_fields(key));
+            file.section("", entries)
+        }
         other => {
             let kind = other.json_kind();
             let text = format!("{kind} into Go value of type embed.configYAML");
@@ -170,7 +188,21 @@ impl File<'_> {
         } else if let Some(at) = option_at(path) {
             self.option(at, node)?;
         } else {
-            self.unknown(path);
+            match (node, go_field_at(path)) {
+                (YamlNode::Map(entries), _) if has_go_fields(path) => {
+                    self.section(path, entries)?
+                }
+                (YamlNode::Text(text), Some(at)) if !text.is_empty() => {
+                    let value = if OPTIONS[at].list_in_file {
+                        Value::Texts(vec![text])
+                    } else {
+                        Value::Text(text)
+                    };
+                    let origin = Origin::File(self.path.to_owned(), self.line(path));
+                    self.settings.set(at, value, origin);
+                }
+                _ => self.unknown(path),
+            }
         }
         Ok(())
     }
@@ -262,6 +294,19 @@ fn option_at(path: &str) -> Option<usize> {
     OPTIONS
         .iter()
         .position(|option| option.file_path().is_some_and(same))
+}
+
+fn has_go_fields(path: &str) -> bool {
+    path.eq_ignore_ascii_case("ClientTLSInfo") || path.eq_ignore_ascii_case("PeerTLSInfo")
+}
+
+fn go_field_at(path: &str) -> Option<usize> {
+    let mut fields = GO_FIELDS.into_iter();
+    position(
+        fields
+            .find(|(known, _)| known.eq_ignore_ascii_case(path))?
+            .1,
+    )
 }
 
 /// A known key that differs in one or two letters, or has the same last part in another section.
@@ -483,6 +528,18 @@ mod tests {
         let text = "socket-options: {reuse-port: true}\nsocket-options: {}\n";
         assert_eq!(value(text, "socket-reuse-port"), ("true".to_owned(), 1));
         assert!(error("max-wals: 7\nmax-wals: x\n").contains("unmarshal string"));
+    }
+
+    #[test]
+    fn restrictions_in_go_fields_apply() {
+        for (path, name) in GO_FIELDS {
+            let (section, field) = path.split_once('.').unwrap();
+            let text =
+                format!("{section}:\n  {field}: a\npeer-transport-security:\n  allowed-cn: []\n");
+            assert_eq!(value(&text, name), ("a".to_owned(), 0), "{path}");
+        }
+        let text = "ClientTLSInfo: {CertFile: a}";
+        assert_eq!(value(text, "cert-file"), (String::new(), 1));
     }
 
     #[test]
