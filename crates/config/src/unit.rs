@@ -47,6 +47,8 @@ pub struct Unit {
     pub logs_directories: Vec<PathBuf>,
     /// Variables set by the unit itself.
     variables: Vec<(String, String)>,
+    /// The variables of [`MANAGED_DIRECTORIES`].
+    directory_variables: Vec<(String, String)>,
     /// `UnsetEnvironment=`: names, or whole assignments.
     unset: Vec<String>,
     /// Environment files, and whether each may be missing.
@@ -69,6 +71,14 @@ pub struct Unit {
     secret_file: Option<PathBuf>,
 }
 
+/// Settings for directories that systemd creates, the variables in which it passes them, and their parents.
+const MANAGED_DIRECTORIES: [(&str, &str, &str); 5] = [
+    ("StateDirectory", "STATE_DIRECTORY", "/var/lib"),
+    ("LogsDirectory", "LOGS_DIRECTORY", "/var/log"),
+    ("CacheDirectory", "CACHE_DIRECTORY", "/var/cache"),
+    ("RuntimeDirectory", "RUNTIME_DIRECTORY", "/run"),
+    ("ConfigurationDirectory", "CONFIGURATION_DIRECTORY", "/etc"),
+];
 /// The capability to listen on privileged ports.
 const BIND_CAPABILITY: &str = "CAP_NET_BIND_SERVICE";
 /// Directories that `ProtectHome=` hides.
@@ -79,7 +89,8 @@ const ALWAYS_WRITABLE: [&str; 4] = ["/dev", "/proc", "/sys", "/tmp"];
 impl Unit {
     /// Reads a unit with its drop-ins. `name` may lack `.service`.
     pub(super) fn load(name: &str, sources: &Sources<'_>) -> Result<Self, String> {
-        let name = if name.contains('.') {
+        let is_path = name.contains('/') && name.contains('.');
+        let name = if is_path || name.ends_with(".service") {
             name.to_owned()
         } else {
             format!("{name}.service")
@@ -138,6 +149,15 @@ impl Unit {
             };
             let (key, value) = (key.trim_end(), value.trim_start());
             let words = || words(value).into_iter().map(|word| names.expand(&word));
+            let managed = MANAGED_DIRECTORIES.into_iter().find(|it| it.0 == key);
+            if let Some((_, variable, parent)) = managed {
+                let mut paths: Vec<_> = words().map(|name| format!("{parent}/{name}")).collect();
+                let known = lookup(&self.directory_variables, variable);
+                if !known.is_empty() && !paths.is_empty() {
+                    paths.insert(0, known.to_owned());
+                }
+                set(&mut self.directory_variables, variable, &paths.join(":"));
+            }
             match key {
                 "Environment" if value.is_empty() => self.variables.clear(),
                 "Environment" => {
@@ -185,6 +205,7 @@ impl Unit {
                         |word: String| Path::new(parent).join(word.trim_start_matches(['-', '+']));
                     self.writable.extend(words().map(path));
                 }
+                "WorkingDirectory" if value.is_empty() => self.working_directory = None,
                 "WorkingDirectory" => {
                     let path = names.expand(value.trim_start_matches('-'));
                     self.working_directory = Some(path.into());
@@ -295,11 +316,12 @@ impl Unit {
         let is_etcd = Path::new(path)
             .file_name()
             .is_some_and(|name| name == "etcd");
+        let variables = [variables, self.directory_variables.as_slice()].concat();
         is_etcd.then(|| {
             arguments
                 .iter()
                 .skip(usize::from(has_name))
-                .flat_map(|word| expand_variables(word, variables))
+                .flat_map(|word| expand_variables(word, &variables))
                 .collect()
         })
     }
@@ -420,7 +442,8 @@ fn drop_ins(names: &Names, sources: &Sources<'_>) -> Vec<PathBuf> {
         for directory in DIRECTORIES {
             let directory = Path::new(directory).join(format!("{owner}.d"));
             for name in (sources.list_directory)(&directory) {
-                if name.ends_with(".conf") && !found.iter().any(|(known, _)| *known == name) {
+                let is_drop_in = name.ends_with(".conf") && !name.starts_with('.');
+                if is_drop_in && !found.iter().any(|(known, _)| *known == name) {
                     let path = directory.join(&name);
                     found.push((name, path));
                 }
@@ -545,6 +568,14 @@ fn expand_variables(word: &str, variables: &[(String, String)]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_working_directory_is_the_default() {
+        let mut unit = Unit::default();
+        let text = "[Service]\nWorkingDirectory=/a\nWorkingDirectory=";
+        unit.read(text, &Names::of("etcd.service", ""));
+        assert_eq!(unit.working_directory, None);
+    }
 
     #[test]
     fn protect_home_takes_every_boolean() {
