@@ -11,7 +11,7 @@ use strsim::levenshtein;
 use super::gates::FeatureGates;
 use super::legacy;
 use super::settings::{Origin, Settings};
-use super::table::OPTIONS;
+use super::table::{OPTIONS, position};
 use super::value::{Kind, Value};
 use super::yaml::{self, KeyIndex, YamlNode};
 use etcd_platform::logging::Line;
@@ -69,6 +69,20 @@ const SECTIONS: [(&str, &str); 7] = [
     ("discovery-config.client.auth", "clientv3.AuthConfig"),
 ];
 
+/// Restrictions on certificates that etcd reads under the names of its Go fields, and their options. A file has no other
+/// key for a revocation list.
+const GO_FIELDS: [(&str, &str); 6] = [
+    ("ClientTLSInfo.CRLFile", "client-crl-file"),
+    ("ClientTLSInfo.AllowedCN", "client-cert-allowed-cn"),
+    (
+        "ClientTLSInfo.AllowedHostname",
+        "client-cert-allowed-hostname",
+    ),
+    ("PeerTLSInfo.CRLFile", "peer-crl-file"),
+    ("PeerTLSInfo.AllowedCN", "peer-cert-allowed-cn"),
+    ("PeerTLSInfo.AllowedHostname", "peer-cert-allowed-hostname"),
+];
+
 /// Keys that etcd declares outside its main struct; only its errors show the difference.
 const OUTER_KEYS: [&str; 10] = [
     "listen-peer-urls",
@@ -115,7 +129,11 @@ pub(super) fn read(
     }
     match root {
         YamlNode::Null => Ok(()),
-        YamlNode::Map(entries) => file.section("", entries),
+        YamlNode::Map(mut entries) => {
+            // Last, so that `allowed-cn: []` does not lift their restrictions.
+            entries.sort_by_key(|(key, _)| has_go_fields(key));
+            file.section("", entries)
+        }
         other => {
             let kind = other.json_kind();
             let text = format!("{kind} into Go value of type embed.configYAML");
@@ -137,19 +155,53 @@ impl File<'_> {
         prefix: &str,
         entries: Vec<(String, YamlNode)>,
     ) -> Result<(), LocatedFileError> {
-        for (key, node) in entries {
+        let mut rest = entries.into_iter();
+        while let Some((key, node)) = rest.next() {
+            let is_repeated = rest.as_slice().iter().any(|(later, _)| *later == key);
             let path = if prefix.is_empty() {
                 key
             } else {
                 format!("{prefix}.{key}")
             };
-            let mut sections = SECTIONS.into_iter();
-            if let Some(section) = sections.find(|(known, _)| known.eq_ignore_ascii_case(&path)) {
-                self.enter(section, self.keys.resolve(&path, node))?;
-            } else if let Some(at) = option_at(&path) {
-                self.option(at, node)?;
-            } else {
-                self.unknown(&path);
+            if !is_repeated {
+                self.entry(&path, node)?;
+                continue;
+            }
+            let line = Line::warn("duplicate key in the configuration file")
+                .display("path", self.path.display())
+                .with("key", path.as_str());
+            self.notes.push(line.with("fix", "write it once"));
+            // etcd reads only the last one, so this one must not prevent a start. If it is valid it still applies, as in
+            // earlier releases: dropping a repeated section could turn TLS off.
+            let before = self.settings.clone();
+            if self.entry(&path, node).is_err() {
+                *self.settings = before;
+            }
+        }
+        Ok(())
+    }
+
+    fn entry(&mut self, path: &str, node: YamlNode) -> Result<(), LocatedFileError> {
+        let mut sections = SECTIONS.into_iter();
+        if let Some(section) = sections.find(|(known, _)| known.eq_ignore_ascii_case(path)) {
+            self.enter(section, self.keys.resolve(path, node))?;
+        } else if let Some(at) = option_at(path) {
+            self.option(at, node)?;
+        } else {
+            match (node, go_field_at(path)) {
+                (YamlNode::Map(entries), _) if has_go_fields(path) => {
+                    self.section(path, entries)?
+                }
+                (YamlNode::Text(text), Some(at)) if !text.is_empty() => {
+                    let value = if OPTIONS[at].list_in_file {
+                        Value::Texts(vec![text])
+                    } else {
+                        Value::Text(text)
+                    };
+                    let origin = Origin::File(self.path.to_owned(), self.line(path));
+                    self.settings.set(at, value, origin);
+                }
+                _ => self.unknown(path),
             }
         }
         Ok(())
@@ -184,13 +236,19 @@ impl File<'_> {
         let path = OPTIONS[at].file_path().unwrap_or_default();
         let origin = Origin::File(self.path.to_owned(), self.line(path));
         let so_far = self.settings.rows()[at].value.clone();
+        let resolved = match so_far {
+            Value::Int(_) | Value::Uint(_) | Value::Duration(_) => {
+                self.keys.resolve_number(path, node.clone())
+            }
+            _ => self.keys.resolve(path, node.clone()),
+        };
         let value = match node {
             // etcd's sample file has the key without a value, which must not disable discovery.
             YamlNode::Null if path == "initial-cluster" => return Ok(()),
             // etcd treats the key as set but ignores its value.
             YamlNode::Null => so_far,
-            node if OPTIONS[at].support.is_legacy() => {
-                match legacy_value(at, path, &self.keys.resolve(path, node), &so_far) {
+            _ if OPTIONS[at].support.is_legacy() => {
+                match legacy_value(at, path, &resolved, &so_far) {
                     Ok(value) => value,
                     Err(reason) => {
                         self.notes
@@ -199,7 +257,7 @@ impl File<'_> {
                     }
                 }
             }
-            node => value_of(at, path, &self.keys.resolve(path, node.clone()), &so_far)
+            node => value_of(at, path, &resolved, &so_far)
                 .or_else(|error| match self.keys.find(path) {
                     Some(key) if key.is_inline => Err(error),
                     // Earlier releases accepted `{password: 0123}` as a string, which etcd does not. Behind an alias, it
@@ -236,6 +294,19 @@ fn option_at(path: &str) -> Option<usize> {
     OPTIONS
         .iter()
         .position(|option| option.file_path().is_some_and(same))
+}
+
+fn has_go_fields(path: &str) -> bool {
+    path.eq_ignore_ascii_case("ClientTLSInfo") || path.eq_ignore_ascii_case("PeerTLSInfo")
+}
+
+fn go_field_at(path: &str) -> Option<usize> {
+    let mut fields = GO_FIELDS.into_iter();
+    position(
+        fields
+            .find(|(known, _)| known.eq_ignore_ascii_case(path))?
+            .1,
+    )
 }
 
 /// A known key that differs in one or two letters, or has the same last part in another section.
@@ -446,6 +517,42 @@ mod tests {
         ] {
             assert_eq!(value(text, name), (expected.to_owned(), warnings), "{text}");
         }
+    }
+
+    #[test]
+    fn only_the_last_of_duplicate_keys_must_be_valid() {
+        let text = "max-wals: x\nmax-wals: 7\n";
+        assert_eq!(value(text, "max-wals"), ("7".to_owned(), 1));
+        let text = "socket-options: {reuse-port: true, reuse-address: 5}\nsocket-options: {}\n";
+        assert_eq!(value(text, "socket-reuse-port"), ("false".to_owned(), 1));
+        let text = "socket-options: {reuse-port: true}\nsocket-options: {}\n";
+        assert_eq!(value(text, "socket-reuse-port"), ("true".to_owned(), 1));
+        assert!(error("max-wals: 7\nmax-wals: x\n").contains("unmarshal string"));
+    }
+
+    #[test]
+    fn restrictions_in_go_fields_apply() {
+        for (path, name) in GO_FIELDS {
+            let (section, field) = path.split_once('.').unwrap();
+            let text =
+                format!("{section}:\n  {field}: a\npeer-transport-security:\n  allowed-cn: []\n");
+            assert_eq!(value(&text, name), ("a".to_owned(), 0), "{path}");
+        }
+        let text = "ClientTLSInfo: {CertFile: a}";
+        assert_eq!(value(text, "cert-file"), (String::new(), 1));
+    }
+
+    #[test]
+    fn numbers_may_have_leading_zeros() {
+        for (name, text, expected) in [
+            ("election-timeout", "0900", "900"),
+            ("election-timeout", "1_000.0", "1000"),
+            ("quota-backend-bytes", "-010", "-8"),
+            ("name", "0900", "0900"),
+        ] {
+            assert_eq!(value(&format!("{name}: {text}"), name).0, expected);
+        }
+        assert!(error("election-timeout: '0900'").contains("unmarshal string"));
     }
 
     /// The expected texts are etcd 3.7.1's output for the same files.
