@@ -3,7 +3,6 @@
 //! Input passes through `YieldingIo`, which reads in turns, and `AnyAuthority`; `Resets` watches the output. Each call runs in a task
 //! of its own. When the server stops or drains, the connection sends GOAWAY and finishes the calls that it has.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -96,6 +95,9 @@ const TURN_BYTES_MAX: usize = 64 << 10;
 const SEND_BUFFER_BYTES: usize = 256 * 1024;
 /// Maximum size of a request's headers; tokens are the longest ones.
 const HEADER_LIST_BYTES_MAX: u32 = 1 << 20;
+/// Maximum number of different header names. Handlers copy and add to the headers, and inserting into a `HeaderMap` panics if it
+/// cannot grow: at 24,576 names, or from 6,554 on if their hashes collide.
+const HEADER_NAMES_MAX: usize = 4096;
 
 impl Http2Settings {
     fn builder(&self) -> http2::Builder<CallExecutor> {
@@ -148,14 +150,19 @@ pub async fn run_http2<S, H, F, B>(
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
     let calls = Calls::default();
-    let service = service_fn(|request| {
+    let service = service_fn(|request: Request<Incoming>| {
         #[cfg(feature = "failpoints")]
         etcd_base::failpoint::show_authority(request.uri());
-        let (call, response) = (calls.clone(), handler(request));
+        let is_within_limit = request.headers().keys_len() <= HEADER_NAMES_MAX;
+        let (call, response) = (calls.clone(), is_within_limit.then(|| handler(request)));
         async move {
+            let Some(response) = response else {
+                // Resets the stream, which is logged.
+                return Err(h2::Error::from(h2::Reason::PROTOCOL_ERROR));
+            };
             let response = response.await;
             call.end();
-            Ok::<_, Infallible>(response)
+            Ok(response)
         }
     });
     let address = remote.address();
@@ -329,6 +336,35 @@ mod tests {
         };
         let delay = Duration::from_millis(100);
         assert_eq!(call_with(settings, Vec::new(), delay).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_call_with_too_many_header_names_is_reset() {
+        let (near, far) = tokio::io::duplex(1 << 20);
+        tokio::spawn(async move {
+            let response = |_: Request<Incoming>| async { Response::new(Empty::<Bytes>::new()) };
+            let (settings, shutdown) = (Http2Settings::default(), Shutdown::default());
+            run_http2(far, &settings, &shutdown, &RemoteEnd::default(), response).await;
+        });
+        let (mut client, connection) = h2::client::handshake(near).await.unwrap();
+        tokio::spawn(connection);
+        for (names, reason) in [
+            (HEADER_NAMES_MAX + 1, Some(h2::Reason::PROTOCOL_ERROR)),
+            (HEADER_NAMES_MAX, None),
+        ] {
+            let mut request = Request::get("http://h/");
+            for name in 0..names {
+                request = request.header(format!("x{name}"), "");
+            }
+            client = client.ready().await.unwrap();
+            let (response, _body) = client
+                .send_request(request.body(()).unwrap(), true)
+                .unwrap();
+            assert_eq!(
+                response.await.err().and_then(|error| error.reason()),
+                reason
+            );
+        }
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub(super) fn log_http2_error(remote: Option<SocketAddr>, error: &hyper::Error) 
 pub(super) fn log_reset(remote: Option<SocketAddr>, reason: Reason) {
     let cause = match reason {
         Reason::PROTOCOL_ERROR => {
-            "the HTTP/2 request has a malformed or forbidden header, more than 1 MiB of headers, or a wrong content-length"
+            "the HTTP/2 request has a malformed or forbidden header, more than 1 MiB of headers or 4,096 header names, or a wrong content-length"
         }
         Reason::REFUSED_STREAM => {
             "the connection has as many streams as --max-concurrent-streams allows"
