@@ -183,10 +183,11 @@ fn poll_data<B: Body<Data = Bytes> + Unpin>(
                     return Poll::Ready(Some(Ok(data)));
                 }
             }
-            Some(Err(_)) => {
+            // hyper reports an HTTP/2 reset with NO_ERROR as the end; only the announced length shows the loss.
+            None if body.size_hint().lower() == 0 => return Poll::Ready(None),
+            Some(Err(_)) | None => {
                 return Poll::Ready(Some(Err(Status::invalid_argument("unexpected EOF"))));
             }
-            None => return Poll::Ready(None),
         }
     }
 }
@@ -205,5 +206,26 @@ mod tests {
         let first = requests.next().now_or_never().unwrap().unwrap();
         assert_eq!(first.unwrap_err().message(), "unexpected EOF");
         assert!(requests.next().now_or_never().unwrap().is_none());
+    }
+
+    #[test]
+    fn a_body_that_ends_before_its_length_is_not_an_empty_request() {
+        struct Short;
+        impl Body for Short {
+            type Data = Bytes;
+            type Error = Infallible;
+            fn poll_frame(
+                self: Pin<&mut Self>,
+                _: &mut Context<'_>,
+            ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+                Poll::Ready(None)
+            }
+            fn size_hint(&self) -> http_body::SizeHint {
+                http_body::SizeHint::with_exact(20)
+            }
+        }
+        let mut requests = Requests::new(Short, METHODS[0].request, 100);
+        let first = requests.next().now_or_never().unwrap().unwrap();
+        assert_eq!(first.unwrap_err().message(), "unexpected EOF");
     }
 }
