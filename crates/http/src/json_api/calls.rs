@@ -46,7 +46,7 @@ pub(super) struct Call {
     pub(super) common_name: Option<Arc<str>>,
     pub(super) metadata: HeaderMap,
     pub(super) deadline: Option<Instant>,
-    /// Whether the whole body must be received before a single response.
+    /// Whether the body is that of an HTTP request: it is received before a single response, and is not dropped during a stream.
     pub(super) reads_all: bool,
 }
 
@@ -68,7 +68,7 @@ impl Calls {
             let mut requests = Requests::new(body, method.request, self.text_bytes_max);
             let first = requests.next().await.transpose();
             let messages = if method.has_many_requests {
-                many(first?, requests)
+                many(first?, requests, reads_all)
             } else {
                 if reads_all {
                     requests.discard().await;

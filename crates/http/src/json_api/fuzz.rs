@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
@@ -70,7 +70,8 @@ pub fn read_websocket(sent: &[u8]) -> Vec<Bytes> {
     let opening = WebSocketStream::from_raw_socket(io, Role::Server, Some(config));
     let (sender, mut receiver) = mpsc::channel(sent.len() + 1);
     if let Some(socket) = opening.now_or_never() {
-        let _ = receive(socket.split().1, sender).now_or_never();
+        let (output, requests) = socket.split();
+        let _ = receive(requests, &Mutex::new(output), sender).now_or_never();
     }
     let mut texts = Vec::new();
     while let Ok(text) = receiver.try_recv() {

@@ -161,12 +161,23 @@ pub(super) fn one(message: Option<Bytes>) -> RequestBody {
     Full::new(message.unwrap_or(Bytes::from_static(EMPTY))).boxed_unsync()
 }
 
-/// After an error there are no more messages, but the call continues, as in etcd.
-pub(super) fn many<B>(first: Option<Bytes>, mut rest: Requests<B>) -> RequestBody
+/// After an error there are no more messages, but the call continues, as in etcd. Unless it `keeps_body`, the body is
+/// then dropped, so that its sender does not wait for a reader.
+pub(super) fn many<B>(first: Option<Bytes>, rest: Requests<B>, keeps_body: bool) -> RequestBody
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
-    let rest = stream::poll_fn(move |cx| rest.poll_next(cx).map(|next| next?.ok()));
+    let mut rest = Some(rest);
+    let rest = stream::poll_fn(move |cx| {
+        let Some(requests) = &mut rest else {
+            return Poll::Ready(None);
+        };
+        let next = ready!(requests.poll_next(cx)).and_then(Result::ok);
+        if next.is_none() && !keeps_body {
+            rest = None;
+        }
+        Poll::Ready(next)
+    });
     let messages = stream::iter(first).chain(rest);
     StreamBody::new(messages.map(|message| Ok(Frame::data(message)))).boxed_unsync()
 }
@@ -227,5 +238,16 @@ mod tests {
         let mut requests = Requests::new(Short, METHODS[0].request, 100);
         let first = requests.next().now_or_never().unwrap().unwrap();
         assert_eq!(first.unwrap_err().message(), "unexpected EOF");
+    }
+
+    #[test]
+    fn the_sender_does_not_wait_after_an_invalid_request() {
+        let (sender, receiver) = tokio::sync::mpsc::channel(1);
+        let text = Frame::data(Bytes::from_static(b"{x}"));
+        assert!(sender.try_send(Ok::<_, Infallible>(text)).is_ok());
+        let body = StreamBody::new(tokio_stream::wrappers::ReceiverStream::new(receiver));
+        let mut messages = many(None, Requests::new(body, METHODS[0].request, 100), false);
+        assert!(messages.frame().now_or_never().unwrap().is_none());
+        assert!(sender.is_closed());
     }
 }

@@ -26,7 +26,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use sha1::{Digest, Sha1};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Error;
@@ -111,6 +111,8 @@ fn has_word(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
 }
 
 type Socket<S> = WebSocketStream<S>;
+/// The sending half, for responses and pongs.
+type Output<S> = Mutex<SplitSink<Socket<S>, Message>>;
 
 /// Runs a session. Without a call, its path is unknown.
 pub(super) async fn run<S>(calls: &Calls, call: Option<Call>, mut io: S)
@@ -119,22 +121,23 @@ where
 {
     let config = configuration(calls.text_bytes_max);
     let socket = WebSocketStream::from_raw_socket(&mut io, Role::Server, Some(config)).await;
-    let (mut responses, requests) = socket.split();
+    let (output, requests) = socket.split();
+    let output = Mutex::new(output);
     let (sender, receiver) = mpsc::channel(1);
     let reason = tokio::select! {
-        reason = receive(requests, sender) => match reason {
+        reason = receive(requests, &output, sender) => match reason {
             None => return,
             reason => reason,
         },
-        sent = respond(calls, call, receiver, &mut responses) => match sent {
+        sent = respond(calls, call, receiver, &output) => match sent {
             Err(_) => return,
             Ok(()) => None,
         },
     };
-    if responses.send(Message::Close(reason)).await.is_err() {
+    if send(&output, Message::Close(reason)).await.is_err() {
         return;
     }
-    drop(responses);
+    drop(output);
     // Unread input would reset the connection, and the client could lose the reason. It is not parsed, because it may
     // begin within a message that is too large.
     let discard_input = async {
@@ -154,6 +157,7 @@ pub(super) fn configuration(message_bytes_max: usize) -> WebSocketConfig {
 /// Passes on request text until the client closes the session. Otherwise returns why this side has to.
 pub(super) async fn receive<S>(
     mut socket: SplitStream<Socket<S>>,
+    output: &Output<S>,
     texts: mpsc::Sender<Bytes>,
 ) -> Option<CloseFrame>
 where
@@ -163,7 +167,12 @@ where
         let text: Bytes = match message {
             Ok(Message::Text(text)) => text.into(),
             Ok(Message::Binary(text)) => text,
-            // The library responds to pings and close frames.
+            // The library queues a pong without a limit, so the next ping has to wait until it is sent.
+            Ok(Message::Ping(_)) => {
+                output.lock().await.flush().await.ok()?;
+                continue;
+            }
+            // The library responds to close frames.
             Ok(_) => continue,
             Err(error @ Error::Capacity(_)) => {
                 return Some(CloseFrame {
@@ -184,7 +193,7 @@ async fn respond<S>(
     calls: &Calls,
     call: Option<Call>,
     texts: mpsc::Receiver<Bytes>,
-    socket: &mut SplitSink<Socket<S>, Message>,
+    output: &Output<S>,
 ) -> Result<(), Error>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -196,7 +205,7 @@ where
     };
     let mut responses = match begun {
         Ok(responses) => responses,
-        Err(status) => return socket.send(Message::text(error_text(&status))).await,
+        Err(status) => return send(output, Message::text(error_text(&status))).await,
     };
     let mut text = Vec::new();
     while let Some(piece) = responses.next().await {
@@ -212,14 +221,21 @@ where
             }
         }
         if text.pop_if(|last| *last == b'\n').is_some() {
-            socket.send(message(std::mem::take(&mut text))?).await?;
+            send(output, message(std::mem::take(&mut text))?).await?;
         }
     }
     if text.is_empty() {
         Ok(())
     } else {
-        socket.send(message(text)?).await
+        send(output, message(text)?).await
     }
+}
+
+async fn send<S>(output: &Output<S>, message: Message) -> Result<(), Error>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    output.lock().await.send(message).await
 }
 
 fn message(line: Vec<u8>) -> Result<Message, Error> {
@@ -261,5 +277,19 @@ mod tests {
             panic!("{last:?}");
         };
         assert_eq!(reason.code, CloseCode::Size);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pings_are_held_back_while_pongs_are_not_read() {
+        let (mut near, far) = tokio::io::duplex(1024);
+        let socket =
+            WebSocketStream::from_raw_socket(far, Role::Server, Some(configuration(100))).await;
+        let (output, requests) = socket.split();
+        let (output, (texts, _)) = (Mutex::new(output), mpsc::channel(1));
+        let pings = [0x89_u8, 0x80, 0, 0, 0, 0].repeat(10_000);
+        tokio::select! {
+            _ = receive(requests, &output, texts) => panic!("the session has ended"),
+            sent = tokio::time::timeout(CLOSE_MAX, near.write_all(&pings)) => assert!(sent.is_err()),
+        }
     }
 }
