@@ -234,7 +234,7 @@ impl GrpcBody {
         Self(BodyKind::Empty)
     }
 
-    pub(super) fn unary(
+    pub(crate) fn unary(
         response: impl GrpcResponse,
         mut out: Outgoing,
         meter: &Meter,

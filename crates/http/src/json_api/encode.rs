@@ -6,6 +6,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use prost::encoding::{WireType, decode_key, decode_varint};
 
 use etcd_base::pb::EncodedField;
 use etcd_base::pb::schema::{Field, Kind, Message};
@@ -51,6 +52,24 @@ impl Object {
             write_value(field.kind, &content, out)?;
         }
         Ok(true)
+    }
+
+    /// Takes only the key and the length of the next field if it is a message, and begins its object.
+    pub(super) fn enter(
+        &mut self,
+        encoded: &mut &[u8],
+        out: &mut Vec<u8>,
+    ) -> Option<(Self, usize)> {
+        let (mut rest, fields) = (*encoded, self.message.fields);
+        let (number, wire_type) = decode_key(&mut rest).ok()?;
+        let field = fields.iter().find(|field| field.number == number)?;
+        let (Kind::Message(message), WireType::LengthDelimited) = (field.kind, wire_type) else {
+            return None;
+        };
+        let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
+        *encoded = rest;
+        self.name(field, out);
+        Some((Self::begin(message, out), length))
     }
 
     pub(super) fn end(self, out: &mut Vec<u8>) {

@@ -1,7 +1,7 @@
 //! Turns the response of a call to JSON while it is sent.
 //!
-//! Messages are translated one top-level field at a time, and more data is only pulled while no piece of text is ready. A field is
-//! buffered whole, such as a key-value pair of a range or one response of a transaction.
+//! Messages are translated one field at a time, and more data is only pulled while no piece of text is ready. An inner message
+//! is begun before all of it has arrived, so only scalar fields, such as a value, are buffered whole.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -28,8 +28,8 @@ pub(super) struct Responses {
     /// Data that has been received, and the part of it that is being translated.
     data: Bytes,
     encoded: BytesMut,
-    /// The current message, and the length of the rest of it.
-    object: Option<(Object, usize)>,
+    /// The open messages, outermost first, each with the length of its rest behind the next one.
+    objects: Vec<(Object, usize)>,
     text: Vec<u8>,
     is_over: bool,
     /// Why the call has failed.
@@ -50,7 +50,7 @@ impl Responses {
             body: response.into_body(),
             data: Bytes::new(),
             encoded: BytesMut::new(),
-            object: None,
+            objects: Vec::new(),
             text: Vec::new(),
             is_over: failure.is_some(),
             failure,
@@ -75,7 +75,7 @@ impl Responses {
     /// Whether the text can be sent although more could be translated.
     fn has_piece(&self) -> bool {
         if self.has_lines() {
-            self.object.is_none() && !self.text.is_empty()
+            self.objects.is_empty() && !self.text.is_empty()
         } else {
             self.text.len() >= PIECE_BYTES
         }
@@ -139,7 +139,7 @@ impl Responses {
 
     /// Begins a message, writes one of its fields, or ends it. Returns false if that needs more data.
     fn step(&mut self) -> Result<bool, Malformed> {
-        let Some((mut object, rest)) = self.object.take() else {
+        let Some((mut object, rest)) = self.objects.pop() else {
             let Some((head, _)) = self.encoded.split_first_chunk::<FRAME_HEAD_BYTES>() else {
                 return Ok(false);
             };
@@ -150,11 +150,15 @@ impl Responses {
                 self.text.extend_from_slice(b"{\"result\":");
             }
             let object = Object::begin(self.method.response, &mut self.text);
-            self.object = Some((object, u32::from_be_bytes(length) as usize));
+            self.objects
+                .push((object, u32::from_be_bytes(length) as usize));
             return Ok(true);
         };
         if rest == 0 {
             object.end(&mut self.text);
+            if !self.objects.is_empty() {
+                return Ok(true);
+            }
             if self.method.has_many_responses {
                 self.text.extend_from_slice(b"}\n")
             } else {
@@ -168,14 +172,79 @@ impl Responses {
         if !is_written && available == rest {
             return Err(Malformed);
         }
+        let inner = if is_written {
+            None
+        } else {
+            object.enter(&mut fields, &mut self.text)
+        };
         let taken = available - fields.len();
         self.encoded.advance(taken);
-        self.object = Some((object, rest - taken));
-        Ok(is_written)
+        let Some((inner, length)) = inner else {
+            self.objects.push((object, rest - taken));
+            return Ok(is_written);
+        };
+        let behind = (rest - taken).checked_sub(length).ok_or(Malformed)?;
+        self.objects.extend([(object, behind), (inner, length)]);
+        Ok(true)
     }
 }
 
 /// Why a call has failed, if these headers or trailers say so.
 pub(super) fn failure(headers: &http::HeaderMap) -> Option<Status> {
     Status::from_header_map(headers).filter(|status| status.code() != Code::Ok)
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use prost::Message;
+
+    use super::*;
+    use crate::grpc::Outgoing;
+    use crate::json_api::call_limits::CallLimits;
+    use etcd_accounting::Meter;
+    use etcd_base::pb::schema::METHODS;
+    use etcd_base::pb::{KeyValueFields, etcdserverpb as pb};
+
+    const TXN: &str = "/etcdserverpb.KV/Txn";
+
+    /// The response to a transaction with two large ranges, and its text if each field is translated whole.
+    pub fn large_txn() -> (&'static Method, Response<GrpcBody>, Vec<u8>) {
+        let pair = KeyValueFields {
+            value: vec![7_u8; 10_000].into(),
+            ..Default::default()
+        };
+        let range = pb::RangeResponse {
+            kvs: vec![pair.into(); 60],
+            count: 60,
+            ..Default::default()
+        };
+        // Field 3 of the response is a list of operations, whose field 1 is a range.
+        let (mut operation, mut encoded) = (Vec::new(), Vec::new());
+        prost::encoding::message::encode(1, &range, &mut operation);
+        for _ in 0..2 {
+            prost::encoding::bytes::encode(3, &operation, &mut encoded);
+        }
+        let method = METHODS.iter().find(|method| method.path == TXN).unwrap();
+        let (mut text, mut rest) = (Vec::new(), &encoded[..]);
+        let mut object = Object::begin(method.response, &mut text);
+        while object.field(&mut rest, &mut text).unwrap() {}
+        object.end(&mut text);
+        let counters = etcd_platform::metrics::global().grpc.method(TXN).unwrap();
+        let txn = pb::TxnResponse::decode(Bytes::from(encoded)).unwrap();
+        let body = GrpcBody::unary(txn, Outgoing::new(false, counters), &Meter::default());
+        (method, Response::new(body.unwrap()), text)
+    }
+
+    #[tokio::test]
+    async fn a_range_in_a_transaction_is_translated_in_pieces() {
+        let (method, response, expected) = large_txn();
+        let permit = CallLimits::new(0).take(None).await;
+        let (mut responses, mut text) = (Responses::new(method, response, permit), Vec::new());
+        while let Some(piece) = responses.next().await {
+            let piece = piece.unwrap();
+            assert!(piece.len() < 2 * PIECE_BYTES);
+            text.extend_from_slice(&piece);
+        }
+        assert!(text == expected);
+    }
 }

@@ -30,7 +30,8 @@ use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Error;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame as Fragment;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSocketConfig};
 
 use super::calls::{Call, Calls};
@@ -46,6 +47,10 @@ const VERSION: HeaderValue = HeaderValue::from_static("13");
 const ACCEPT_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Memory for received data that each connection keeps.
 const READ_BUFFER_BYTES: usize = 4 << 10;
+/// A longer response to a unary call is sent in fragments, as it is translated.
+const UNFRAGMENTED_BYTES_MAX: usize = 1 << 20;
+/// What a close frame has room for.
+const CLOSE_REASON_BYTES_MAX: usize = 123;
 /// How long a client may take to confirm the end of a session.
 const CLOSE_MAX: Duration = Duration::from_secs(5);
 
@@ -131,7 +136,7 @@ where
         },
         sent = respond(calls, call, receiver, &output) => match sent {
             Err(_) => return,
-            Ok(()) => None,
+            Ok(reason) => reason,
         },
     };
     if send(&output, Message::Close(reason)).await.is_err() {
@@ -188,13 +193,13 @@ where
     None
 }
 
-/// Makes the call and sends its responses.
+/// Makes the call and sends its responses. Returns the reason for closing if a response fails after its first fragment.
 async fn respond<S>(
     calls: &Calls,
     call: Option<Call>,
     texts: mpsc::Receiver<Bytes>,
     output: &Output<S>,
-) -> Result<(), Error>
+) -> Result<Option<CloseFrame>, Error>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -205,30 +210,40 @@ where
     };
     let mut responses = match begun {
         Ok(responses) => responses,
-        Err(status) => return send(output, Message::text(error_text(&status))).await,
+        Err(status) => {
+            send(output, Message::text(error_text(&status))).await?;
+            return Ok(None);
+        }
     };
-    let mut text = Vec::new();
+    let (mut text, mut kind) = (Vec::new(), Data::Text);
     while let Some(piece) = responses.next().await {
         match piece {
             Ok(piece) => text.extend_from_slice(&piece),
-            Err(status) => {
-                // What there is of a single message is useless.
-                text = if responses.has_lines() {
-                    error_line(&status).into()
-                } else {
-                    error_text(&status).into()
-                };
+            Err(status) if kind == Data::Continue => {
+                let reason = status.message().chars().filter(char::is_ascii);
+                let reason: String = reason.take(CLOSE_REASON_BYTES_MAX).collect();
+                return Ok(Some(CloseFrame {
+                    code: CloseCode::Error,
+                    reason: reason.into(),
+                }));
             }
+            // What there is of a single message is useless.
+            Err(status) if responses.has_lines() => text = error_line(&status).into(),
+            Err(status) => text = error_text(&status).into(),
         }
-        if text.pop_if(|last| *last == b'\n').is_some() {
-            send(output, message(std::mem::take(&mut text))?).await?;
+        if responses.has_lines() {
+            if text.pop_if(|last| *last == b'\n').is_some() {
+                send(output, fragment(std::mem::take(&mut text), kind, true)).await?;
+            }
+        } else if kind == Data::Continue || text.len() > UNFRAGMENTED_BYTES_MAX {
+            send(output, fragment(std::mem::take(&mut text), kind, false)).await?;
+            kind = Data::Continue;
         }
     }
-    if text.is_empty() {
-        Ok(())
-    } else {
-        send(output, message(text)?).await
+    if kind == Data::Continue || !text.is_empty() {
+        send(output, fragment(text, kind, true)).await?;
     }
+    Ok(None)
 }
 
 async fn send<S>(output: &Output<S>, message: Message) -> Result<(), Error>
@@ -238,14 +253,15 @@ where
     output.lock().await.send(message).await
 }
 
-fn message(line: Vec<u8>) -> Result<Message, Error> {
-    Ok(Message::Text(Bytes::from(line).try_into()?))
+fn fragment(text: Vec<u8>, kind: Data, is_last: bool) -> Message {
+    Message::Frame(Fragment::message(text, OpCode::Data(kind), is_last))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::json_api::call_limits::CallLimits;
+    use crate::json_api::responses::tests::large_txn;
     use etcd_accounting::Connection;
 
     #[tokio::test]
@@ -291,5 +307,33 @@ mod tests {
             _ = receive(requests, &output, texts) => panic!("the session has ended"),
             sent = tokio::time::timeout(CLOSE_MAX, near.write_all(&pings)) => assert!(sent.is_err()),
         }
+    }
+
+    #[tokio::test]
+    async fn a_large_response_is_one_message_in_fragments() {
+        let (method, _, expected) = large_txn();
+        let calls = Calls {
+            call: Box::new(|_, _, _| Box::pin(std::future::ready(large_txn().1))),
+            limits: CallLimits::new(1),
+            text_bytes_max: 100,
+        };
+        let call = Call {
+            method,
+            connection: Connection::default(),
+            common_name: None,
+            metadata: HeaderMap::new(),
+            deadline: None,
+            reads_all: false,
+        };
+        let (near, far) = tokio::io::duplex(64 << 10);
+        let config = WebSocketConfig::default().max_frame_size(Some(expected.len() - 1));
+        let client = async move {
+            let mut socket =
+                WebSocketStream::from_raw_socket(near, Role::Client, Some(config)).await;
+            socket.send(Message::text("{}")).await.unwrap();
+            socket.next().await.unwrap().unwrap()
+        };
+        let ((), message) = tokio::join!(run(&calls, Some(call), far), client);
+        assert!(message.is_text() && message.into_data() == expected);
     }
 }
