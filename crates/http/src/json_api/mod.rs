@@ -83,7 +83,7 @@ pub fn json_api(backend: Backend) -> JsonApi {
     let gateway = Arc::new(Gateway {
         calls: Arc::new(Calls {
             // Base64 takes a third more, and there are names and spaces.
-            text_bytes_max: 2 * backend.message_bytes_max,
+            text_bytes_max: backend.message_bytes_max.saturating_mul(2),
             call: backend.call,
             limits: CallLimits::new(backend.calls_max),
         }),
