@@ -117,7 +117,7 @@ fn has_word(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
 
 type Socket<S> = WebSocketStream<S>;
 /// The sending half, for responses and pongs.
-type Output<S> = Mutex<SplitSink<Socket<S>, Message>>;
+type SendHalf<S> = Mutex<SplitSink<Socket<S>, Message>>;
 
 /// Runs a session. Without a call, its path is unknown.
 pub(super) async fn run<S>(calls: &Calls, call: Option<Call>, mut io: S)
@@ -162,7 +162,7 @@ pub(super) fn configuration(message_bytes_max: usize) -> WebSocketConfig {
 /// Passes on request text until the client closes the session. Otherwise returns why this side has to.
 pub(super) async fn receive<S>(
     mut socket: SplitStream<Socket<S>>,
-    output: &Output<S>,
+    output: &SendHalf<S>,
     texts: mpsc::Sender<Bytes>,
 ) -> Option<CloseFrame>
 where
@@ -198,7 +198,7 @@ async fn respond<S>(
     calls: &Calls,
     call: Option<Call>,
     texts: mpsc::Receiver<Bytes>,
-    output: &Output<S>,
+    output: &SendHalf<S>,
 ) -> Result<Option<CloseFrame>, Error>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -246,7 +246,7 @@ where
     Ok(None)
 }
 
-async fn send<S>(output: &Output<S>, message: Message) -> Result<(), Error>
+async fn send<S>(output: &SendHalf<S>, message: Message) -> Result<(), Error>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
