@@ -161,12 +161,23 @@ pub(super) fn one(message: Option<Bytes>) -> RequestBody {
     Full::new(message.unwrap_or(Bytes::from_static(EMPTY))).boxed_unsync()
 }
 
-/// After an error there are no more messages, but the call continues, as in etcd.
-pub(super) fn many<B>(first: Option<Bytes>, mut rest: Requests<B>) -> RequestBody
+/// After an error there are no more messages, but the call continues, as in etcd. Unless it `keeps_body`, the body is
+/// then dropped, so that its sender does not wait for a reader.
+pub(super) fn many<B>(first: Option<Bytes>, rest: Requests<B>, keeps_body: bool) -> RequestBody
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
-    let rest = stream::poll_fn(move |cx| rest.poll_next(cx).map(|next| next?.ok()));
+    let mut rest = Some(rest);
+    let rest = stream::poll_fn(move |cx| {
+        let Some(requests) = &mut rest else {
+            return Poll::Ready(None);
+        };
+        let next = ready!(requests.poll_next(cx)).and_then(Result::ok);
+        if next.is_none() && !keeps_body {
+            rest = None;
+        }
+        Poll::Ready(next)
+    });
     let messages = stream::iter(first).chain(rest);
     StreamBody::new(messages.map(|message| Ok(Frame::data(message)))).boxed_unsync()
 }
@@ -183,10 +194,11 @@ fn poll_data<B: Body<Data = Bytes> + Unpin>(
                     return Poll::Ready(Some(Ok(data)));
                 }
             }
-            Some(Err(_)) => {
+            // hyper reports an HTTP/2 reset with NO_ERROR as the end; only the announced length shows the loss.
+            None if body.size_hint().lower() == 0 => return Poll::Ready(None),
+            Some(Err(_)) | None => {
                 return Poll::Ready(Some(Err(Status::invalid_argument("unexpected EOF"))));
             }
-            None => return Poll::Ready(None),
         }
     }
 }
@@ -205,5 +217,37 @@ mod tests {
         let first = requests.next().now_or_never().unwrap().unwrap();
         assert_eq!(first.unwrap_err().message(), "unexpected EOF");
         assert!(requests.next().now_or_never().unwrap().is_none());
+    }
+
+    #[test]
+    fn a_body_that_ends_before_its_length_is_not_an_empty_request() {
+        struct Short;
+        impl Body for Short {
+            type Data = Bytes;
+            type Error = Infallible;
+            fn poll_frame(
+                self: Pin<&mut Self>,
+                _: &mut Context<'_>,
+            ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+                Poll::Ready(None)
+            }
+            fn size_hint(&self) -> http_body::SizeHint {
+                http_body::SizeHint::with_exact(20)
+            }
+        }
+        let mut requests = Requests::new(Short, METHODS[0].request, 100);
+        let first = requests.next().now_or_never().unwrap().unwrap();
+        assert_eq!(first.unwrap_err().message(), "unexpected EOF");
+    }
+
+    #[test]
+    fn the_sender_does_not_wait_after_an_invalid_request() {
+        let (sender, receiver) = tokio::sync::mpsc::channel(1);
+        let text = Frame::data(Bytes::from_static(b"{x}"));
+        assert!(sender.try_send(Ok::<_, Infallible>(text)).is_ok());
+        let body = StreamBody::new(tokio_stream::wrappers::ReceiverStream::new(receiver));
+        let mut messages = many(None, Requests::new(body, METHODS[0].request, 100), false);
+        assert!(messages.frame().now_or_never().unwrap().is_none());
+        assert!(sender.is_closed());
     }
 }
