@@ -72,6 +72,15 @@ impl Topic {
     }
 }
 
+/// What distinguishes the progress responses that are older than a watch.
+#[derive(Clone, Copy)]
+pub(super) struct Created {
+    /// The member's revision. A response with a higher one is newer.
+    pub(super) revision: i64,
+    /// The number of the stream's last response that can be older.
+    pub(super) last_stale_response: u64,
+}
+
 pub(super) struct Feed {
     pub(super) topic: Topic,
     pub(super) watchers: HashSet<WatcherId>,
@@ -79,8 +88,10 @@ pub(super) struct Feed {
     pub(super) floor: i64,
     /// All events before this revision have arrived.
     pub(super) next: i64,
-    /// The member's revision when it created the watch.
-    pub(super) created_at: Option<i64>,
+    /// `None` until the member has created the watch.
+    pub(super) created: Option<Created>,
+    /// According to a progress response, all events before this revision have arrived.
+    pub(super) confirmed_next: i64,
     recent: VecDeque<Arc<Batch>>,
     recent_bytes: usize,
     /// The events of a response's first fragments.
@@ -94,7 +105,8 @@ impl Feed {
             watchers: HashSet::new(),
             floor: start_revision,
             next: start_revision,
-            created_at: None,
+            created: None,
+            confirmed_next: 0,
             recent: VecDeque::new(),
             recent_bytes: 0,
             partial: Vec::new(),

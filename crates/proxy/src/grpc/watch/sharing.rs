@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::batch::{Batch, EventFilter};
-use super::feed::{Feed, Topic, WatcherId};
+use super::feed::{Created, Feed, Topic, WatcherId};
 use super::outbox::{Delivery, Outbox};
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::{
@@ -38,6 +38,8 @@ use etcd_platform::metrics;
 
 /// The ID in responses that concern no watcher, or all of them.
 const NO_WATCH_ID: i64 = -1;
+/// How many responses a create response can overtake: the capacity of a watch stream's channel in etcd.
+const OVERTAKEN_MAX: u64 = 128;
 /// Feeds keep an event only until this much has arrived after it, so that memory does not grow with their number.
 const RETAINED_BYTES_MAX: usize = if cfg!(test) { 1_200 } else { 16 << 20 };
 
@@ -86,8 +88,8 @@ struct SharedWatcher {
     /// Its `next` is where the watcher was when it joined its feed.
     filter: EventFilter,
     wants_progress: bool,
-    /// According to a progress response, it has all events before this revision. Only used to get past a compaction: old
-    /// releases of etcd also report progress for watches that are behind.
+    /// According to a progress response on an earlier stream, it has all events before this revision. Only used to get past a
+    /// compaction after a reconnect: old releases of etcd also report progress for watches that are behind.
     confirmed_next: i64,
     /// Whether the client has been told that it exists.
     is_created: bool,
@@ -115,9 +117,10 @@ struct ProgressRequests {
     /// Streams whose request is in flight. Later ones wait, since the response may be older than their request.
     asked: HashSet<u64>,
     waiting: HashSet<u64>,
-    /// The request says nothing about feeds that were started after it.
-    last_feed: i64,
-    /// Whether there was a tick since it was sent.
+    /// Requests and responses on the current stream. The difference is in flight, or was ignored.
+    sent: u64,
+    received: u64,
+    /// Whether there was a tick since the latest request.
     is_overdue: bool,
 }
 
@@ -226,6 +229,7 @@ impl Sharing {
     /// Continues on a new stream. Returns whether [`Self::detect_rollback`] is due.
     pub(super) fn connect(&mut self, upstream: mpsc::UnboundedSender<WatchRequest>) -> bool {
         self.upstream = Some(upstream);
+        (self.progress.sent, self.progress.received) = (0, 0);
         for stream in self.stream_ids() {
             for watcher in self.watchers_of(stream, |it| it.source == Source::Disconnected) {
                 self.probe(watcher);
@@ -237,7 +241,12 @@ impl Sharing {
     pub(super) fn disconnect(&mut self) {
         self.upstream = None;
         for feed in self.feeds.keys().copied().collect::<Vec<_>>() {
-            self.end_feed(feed);
+            let confirmed_next = self.feeds.get(&feed).map_or(0, |it| it.confirmed_next);
+            for id in self.end_feed(feed) {
+                if let Some(watcher) = self.watcher_mut(id) {
+                    watcher.confirmed_next = watcher.confirmed_next.max(confirmed_next);
+                }
+            }
         }
         self.pending.clear();
         for stream in self.streams.values_mut() {
@@ -348,7 +357,11 @@ impl Sharing {
         let revision = response.header.unwrap_or_default().revision;
         let first = revision.saturating_add(1);
         if let Some(feed) = self.feeds.get_mut(&id) {
-            feed.created_at = Some(revision);
+            let ProgressRequests { sent, received, .. } = self.progress;
+            feed.created = Some(Created {
+                revision,
+                last_stale_response: sent.min(received + OVERTAKEN_MAX),
+            });
             if feed.floor == 0 {
                 (feed.floor, feed.next) = (first, first);
             }

@@ -3,6 +3,9 @@
 //! A member ignores a progress request while any watch of the stream is behind. On the shared stream that may be another
 //! client's, so requests are repeated until they get a response.
 //!
+//! A response says nothing about watches that were created after its request, and etcd may send it after their create responses.
+//! Passing it on would make a client skip their past events.
+//!
 //! The proxy also asks for itself. It reopens its stream where a client's would have stayed open, and the watchers of a quiet
 //! key must then not be cancelled for the compaction of revisions in which they had no events.
 
@@ -10,7 +13,7 @@ use super::{NO_WATCH_ID, SharedWatcher, Sharing, Source};
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::{ResponseHeader, WatchProgressRequest, WatchResponse};
 
-/// Stands for the proxy among the streams that ask. Their IDs start at 1.
+/// Stands for the proxy among the streams that ask. Their IDs start at 1, so its response goes nowhere.
 const PROXY: u64 = 0;
 
 impl Sharing {
@@ -43,47 +46,51 @@ impl Sharing {
         };
         progress.asked.retain(|id| *id == PROXY || has_watchers(id));
         if !progress.asked.is_empty() {
-            (progress.last_feed, progress.is_overdue) = (self.last_upstream_id, false);
+            progress.sent += 1;
+            progress.is_overdue = false;
             self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         }
     }
 
     /// Passes on the response to a progress request.
     pub(super) fn report_progress(&mut self, header: ResponseHeader) {
-        // It may be the late response to an earlier request, from before the member knew the newest feeds.
-        let last_responded = self.pending.front().map_or(i64::MAX, |(id, _)| id - 1);
-        let last_feed = self.progress.last_feed.min(last_responded);
+        self.progress.received += 1;
+        let may_be_stale = self.confirm(header.revision);
         let has_more = !self.progress.waiting.is_empty();
-        let is_behind = |watcher: &SharedWatcher| {
-            let is_covered = matches!(watcher.source, Source::Feed(feed) if feed <= last_feed);
-            watcher.is_created && !(is_covered && has_started(watcher, header))
-        };
         for stream in std::mem::take(&mut self.progress.asked) {
-            if stream == PROXY {
-                self.confirm(header.revision);
-            } else if self.watchers_of(stream, is_behind).is_empty() {
+            let is_behind = |watcher: &SharedWatcher| {
+                let is_covered = matches!(watcher.source, Source::Feed(feed)
+                    if self.feeds.get(&feed).is_some_and(|it| it.confirmed_next > header.revision));
+                watcher.is_created && !(is_covered && has_started(watcher, header))
+            };
+            if self.watchers_of(stream, is_behind).is_empty() {
                 self.respond(stream, progress(header, NO_WATCH_ID));
             } else {
                 self.progress.waiting.insert(stream);
             }
         }
-        if has_more {
+        if has_more || may_be_stale {
             self.ask_progress();
         }
     }
 
-    /// Notes that the feeds have delivered everything up to a revision. The response may be older than a feed that was created at
-    /// that revision or later.
-    fn confirm(&mut self, revision: i64) {
-        let feeds = self.feeds.values();
-        let older = feeds.filter(|feed| feed.created_at.is_some_and(|at| at < revision));
-        for (stream, watch_id) in older.flat_map(|feed| &feed.watchers) {
-            if let Some(stream) = self.streams.get_mut(stream)
-                && let Some(watcher) = stream.watchers.get_mut(watch_id)
-            {
-                watcher.confirmed_next = revision.saturating_add(1);
+    /// Notes which feeds have delivered everything up to the latest response's revision. Returns whether the response may be too
+    /// old for one that the member has created.
+    fn confirm(&mut self, revision: i64) -> bool {
+        let mut may_be_stale = false;
+        for feed in self.feeds.values_mut() {
+            let Some(created) = feed.created else {
+                continue;
+            };
+            let is_newer =
+                revision > created.revision || self.progress.received > created.last_stale_response;
+            if is_newer || feed.next > revision {
+                feed.confirmed_next = revision.saturating_add(1);
+            } else {
+                may_be_stale = true;
             }
         }
+        may_be_stale
     }
 
     /// Passes on the periodic notification of a feed.

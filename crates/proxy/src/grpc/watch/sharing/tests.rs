@@ -201,6 +201,11 @@ impl World {
         true
     }
 
+    /// Handles all requests and their responses, without sending events.
+    fn exchange(&mut self) {
+        while self.member_handles_request() || self.proxy_receives() {}
+    }
+
     fn settle(&mut self) {
         let mut is_busy = true;
         while std::mem::take(&mut is_busy) {
@@ -235,7 +240,8 @@ impl World {
             ),
             10..13 if may_ask => self.sharing.cancel((id, random.random_range(0..6))),
             13..16 if may_ask => self.sharing.request_progress(id),
-            16..20 => self.sharing.tick(),
+            16 => self.sharing.request_own_progress(),
+            17..20 => self.sharing.tick(),
             20..35 => self.revision += 1,
             35..55 => _ = self.member_handles_request(),
             55..85 => {
@@ -353,6 +359,66 @@ fn a_quiet_watcher_resumes_after_a_compaction_unless_it_may_have_missed_events()
         world.settle();
         assert_eq!(world.clients[0].watchers.get(&0), resumes.then_some(&13));
     }
+}
+
+#[test]
+fn progress_that_a_create_response_has_overtaken_is_not_passed_on() {
+    for revision in [3, 4] {
+        let mut world = World::new(2);
+        world.revision = 3;
+        world.create(0, 0);
+        world.settle();
+        world.sharing.request_own_progress();
+        world.member_handles_request();
+        let overtaken = world.member.responses.pop_front().unwrap();
+        world.revision = revision;
+        world.create(1, 2);
+        world.exchange();
+        world.sharing.request_progress(world.clients[1].id);
+        world.sharing.tick();
+        world.sharing.tick();
+        world.sharing.receive(overtaken).unwrap();
+        world.settle();
+        assert_eq!(world.clients[1].watchers[&0], revision + 1);
+    }
+}
+
+#[test]
+fn an_idle_cluster_reports_progress_after_an_ignored_request() {
+    let mut world = World::new(1);
+    world.revision = 3;
+    world.create(0, 0);
+    world.settle();
+    world.sharing.request_own_progress();
+    world.member.requests.try_recv().unwrap();
+    world.create(0, 2);
+    world.exchange();
+    // Only other keys were written.
+    for next in world.member.watches.values_mut() {
+        *next = 4;
+    }
+    world.settle();
+    world.sharing.request_progress(world.clients[0].id);
+    world.sharing.tick();
+    world.sharing.tick();
+    world.exchange();
+    let delivery = poll_fn(|cx| world.clients[0].inbox.poll_next(cx)).now_or_never();
+    assert!(matches!(delivery, Some(Some(Delivery::Response(it))) if it.watch_id == NO_WATCH_ID));
+}
+
+/// Old releases of etcd respond to every progress request.
+#[test]
+fn progress_of_a_watch_that_is_behind_does_not_hide_its_compaction() {
+    let mut world = World::new(1);
+    (world.revision, world.compacted) = (3, 3);
+    world.create(0, 2);
+    world.exchange();
+    world.revision = 4;
+    world.sharing.request_own_progress();
+    let premature = world.response(NO_WATCH_ID);
+    world.sharing.receive(premature).unwrap();
+    world.settle();
+    assert!(world.clients[0].watchers.is_empty());
 }
 
 #[test]
