@@ -69,10 +69,11 @@ function Results({ words, selected }) {
 }
 
 function Key({ name }) {
-    const now = useAnswer(() => api.getKey(name), [name]), past = useAnswer(() => api.history(name), [name, now.data?.revision]);
+    const now = useAnswer(() => api.getKey(name), [name]), past = useAnswer(() => api.history(name), [name]);
     const [chosen, choose] = useState(null), [mode, view] = useState(null);             // an older revision; how to show it
     const [draft, edit] = useState(null), [said, say] = useState(''), [removed, remember] = useState(null);
     useEffect(() => api.watchKey(name, now.again), [name]);
+    useEffect(past.again, [now.data?.revision]);
     const close = what => { edit(null); choose(null); view(null); say(what || ''); now.again(); };
     const remove = key => api.deleteKey(name, key.revision).then(() => {
         remember(text(key.value));

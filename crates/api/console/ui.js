@@ -1,30 +1,35 @@
 // What the pages share: asking the server, words for numbers and times, and small parts.
-import { html, useEffect, useReducer, useState } from './lib/htm-preact.js';
+import { html, useEffect, useReducer, useRef, useState } from './lib/htm-preact.js';
 import { serverTime } from './api.js';
 
 /** Asks the server, again every `every` ms if given, and after a login. Keeps the last data when it fails.
+ *  again() waits for a request in flight: discarding it would starve the page of a key that changes faster than the server responds.
  *  → { data, error, again() } */
 export function useAnswer(ask, deps, every) {
-    const [state, set] = useState({}), [turn, again] = useReducer(n => n + 1, 0);
+    const [state, set] = useState({}), rerun = useRef();
     useEffect(() => {
-        let here = true, timer;
-        const run = async () => {
+        let here = true, busy = false, queued = false, timer;
+        const run = rerun.current = async () => {
+            queued = busy;
+            if (busy || !here) return;
             clearTimeout(timer);
             if (!every || !document.hidden) {
+                busy = true;
                 const next = await ask().then(data => ({ data }), error => ({ error }));
+                busy = false;
                 if (!here) return;
                 set(old => ({ data: old.data, ...next }));
                 if (next.error) dispatchEvent(new CustomEvent('problem', { detail: next.error }));
                 else dispatchEvent(new Event('answered'));
             }
-            clearTimeout(timer);
-            if (every) timer = setTimeout(run, every);
+            if (queued) run();
+            else if (every) timer = setTimeout(run, every);
         };
         run();
         addEventListener('again', run);
         return () => { here = false; clearTimeout(timer); removeEventListener('again', run); };
-    }, [...deps, turn]);
-    return { ...state, again };
+    }, deps);
+    return { ...state, again: () => { rerun.current?.(); } };
 }
 
 /** What to show for an answer: its data, why there is none, or that it is on its way. */
