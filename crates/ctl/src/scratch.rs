@@ -57,6 +57,8 @@ fn handle_signals() -> io::Result<()> {
         signals.push(Box::pin(async move { signal.recv().await.map(|()| kind) }));
     }
     if signals.is_empty() {
+        // The caller may be inside another runtime, where a drop panics.
+        runtime.shutdown_background();
         return Ok(());
     }
     let handle = move || {

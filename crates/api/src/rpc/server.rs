@@ -56,7 +56,8 @@ const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
 impl Limits {
     /// Maximum size of received messages, and of those sent unfragmented to watchers that support fragments.
     pub(super) fn message_bytes_max(&self) -> usize {
-        self.request_bytes_max + REQUEST_OVERHEAD_BYTES
+        self.request_bytes_max
+            .saturating_add(REQUEST_OVERHEAD_BYTES)
     }
 }
 
