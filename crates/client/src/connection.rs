@@ -97,7 +97,7 @@ impl Connection {
         let address = endpoint
             .address
             .clone()
-            .map_err(|text| dialing(text.into()))?;
+            .map_err(|text| dialing(ConnectError::other(text)))?;
         let stream = match &options.proxies {
             Some(proxies) => proxies.dial(&address, CONNECT_TIMEOUT).await,
             None => dial(&address, None, CONNECT_TIMEOUT).await,

@@ -55,7 +55,7 @@ pub async fn probe(endpoint: &Endpoint, tls: Option<&tls::Client>) -> Probe {
 
 async fn connect(endpoint: &Endpoint) -> Result<Stream, ConnectError> {
     let proxies = ForwardProxies::from_environment();
-    let address = endpoint.address.clone()?;
+    let address = endpoint.address.clone().map_err(ConnectError::other)?;
     let connected = proxies.dial(&address, STEP_TIMEOUT).await;
     connected.map_err(|error| match error.kind() {
         ErrorKind::TimedOut => ConnectError::no_response(),

@@ -227,7 +227,7 @@ impl<'a> Certificate<'a> {
         }
         let Some(id) = self.signature_algorithm.for_signatures() else {
             let name = self.signature_algorithm.name();
-            return Err(SignatureError::Algorithm(name.to_string()));
+            return Err(SignatureError::Algorithm(name));
         };
         let is_signed = algorithms.all.iter().any(|one| {
             one.signature_alg_id() == id

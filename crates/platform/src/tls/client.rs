@@ -41,8 +41,6 @@ pub struct ClientOptions {
     pub protocol: Protocol,
 }
 
-/// What an error says if no trusted authority has signed a certificate.
-
 /// A configuration for outgoing connections. Its files are read again when they change.
 #[derive(Debug)]
 pub struct Client {
