@@ -20,7 +20,7 @@ use etcd_member::node::{
     ProofKey, REPORT_PATH, WITNESS_PATH, WitnessCommand, dependent_voters, partner_can_continue,
 };
 use etcd_pki::names;
-use etcd_platform::net::{HttpClient, HttpOptions, Url};
+use etcd_platform::net::{ConnectError, ConnectErrorKind, HttpClient, HttpOptions, Url};
 use etcd_storage::wal;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,7 +79,7 @@ impl PeerPorts {
         }
     }
 
-    async fn get(&self, member: &Member, path: &str) -> Result<Response<Bytes>, String> {
+    async fn get(&self, member: &Member, path: &str) -> Result<Response<Bytes>, ConnectError> {
         self.ask(member, Request::get(path), Bytes::new()).await
     }
 
@@ -112,15 +112,17 @@ impl PeerPorts {
         member: &Member,
         head: http::request::Builder,
         body: Bytes,
-    ) -> Result<Response<Bytes>, String> {
-        let request = head.body(body).map_err(|error| error.to_string())?;
-        let mut outcome = Err("it has no peer URL".to_owned());
+    ) -> Result<Response<Bytes>, ConnectError> {
+        let request = head
+            .body(body)
+            .map_err(|error| ConnectError::other(error.to_string()))?;
+        let mut outcome = Err(ConnectError::other("it has no peer URL"));
         for url in &member.peer_urls {
             let mut request = request.clone();
             if let Some((key, own)) = &self.proof {
                 key.sign(request.headers_mut(), *own, url);
             }
-            let url = Url::parse(url)?;
+            let url = Url::parse(url).map_err(ConnectError::other)?;
             outcome = match tokio::time::timeout(
                 self.timeout,
                 Box::pin(self.http.ask(&url, request, RESPONSE_BYTES_MAX)),
@@ -128,8 +130,11 @@ impl PeerPorts {
             .await
             {
                 Ok(Ok(response)) => return Ok(response),
-                Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err(format!("no answer within {} s", self.timeout.as_secs())),
+                Ok(Err(error)) => Err(error.into()),
+                Err(_) => Err(ConnectError::new(
+                    ConnectErrorKind::NoResponse,
+                    format!("no answer within {} s", self.timeout.as_secs()),
+                )),
             };
         }
         outcome
@@ -138,7 +143,10 @@ impl PeerPorts {
     /// Has a member make a linearizable read. Returns how many seconds its clock is ahead.
     pub(super) async fn probe(&self, member: &Member) -> Result<f64, String> {
         let sent = seconds_now();
-        let response = self.get(member, "/downgrade/enabled").await?;
+        let response = self
+            .get(member, "/downgrade/enabled")
+            .await
+            .map_err(|error| error.text)?;
         if response.status().is_success() {
             return Ok(clock_ahead(&response, sent).unwrap_or(0.0));
         }
@@ -149,14 +157,13 @@ impl PeerPorts {
     pub(super) async fn report(
         &self,
         member: &Member,
-    ) -> Result<(MemberReport, Option<f64>), String> {
+    ) -> Result<(MemberReport, Option<f64>), ConnectError> {
         let sent = seconds_now();
         let response = self.get(member, REPORT_PATH).await?;
         let ahead = clock_ahead(&response, sent);
         let report = match response.status() {
-            StatusCode::OK => {
-                MemberReport::decode(response.into_body()).map_err(|error| error.to_string())?
-            }
+            StatusCode::OK => MemberReport::decode(response.into_body())
+                .map_err(|error| ConnectError::other(error.to_string()))?,
             StatusCode::FORBIDDEN => {
                 let reason = String::from_utf8_lossy(response.body());
                 self.refusal.get_or_init(|| reason.trim().to_owned());
@@ -216,7 +223,10 @@ impl PeerPorts {
         let asked = stored.membership.members().map(|member| {
             Box::pin(async move {
                 self.probe(member).await?;
-                let response = self.get(member, "/members").await?;
+                let response = self
+                    .get(member, "/members")
+                    .await
+                    .map_err(|error| error.text)?;
                 serde_json::from_slice::<Vec<Member>>(response.body())
                     .map_err(|error| error.to_string())
             })
