@@ -30,6 +30,7 @@ var (
 	churn           = flag.Float64("churn", 0, "pod writes per second, and as many Events (default nodes/50)")
 	gets            = flag.Float64("gets", 0, "linearizable gets of pods per second (default nodes/20)")
 	apiServers      = flag.Int("apiservers", 1, "the number of watches on each of pods, Lease objects and Events")
+	joinDirectory   = flag.String("join-dir", "", "where the learner of the phase join has its data, so that it does not share the members' disk (default -dir)")
 	inFlightMax     = flag.Int("in-flight", 10_000, "the most requests in flight")
 	compactInterval = flag.Duration("compact", 5*time.Minute, "the interval of compactions, and the age of what they remove; 0 for none")
 	phaseList       = flag.String("phases", "steady,list,snapshot,join,defrag,compact,restart", "the phases after the fill, in order")

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"syscall"
@@ -174,6 +175,9 @@ func (r *run) snapshot(ctx context.Context) (string, error) {
 
 func (r *run) join(ctx context.Context) (note string, err error) {
 	learner := newMember(r.directory, "learner", len(r.members))
+	if *joinDirectory != "" {
+		learner.data = filepath.Join(*joinDirectory, filepath.Base(r.directory)+"-learner")
+	}
 	// An interrupted run may have left it.
 	if err := os.RemoveAll(learner.data); err != nil {
 		return "", err

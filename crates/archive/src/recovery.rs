@@ -210,7 +210,7 @@ impl Archive {
             )));
         }
         for (name, before) in timeline.bases(target) {
-            let state = match self.load(name, scratch).await {
+            let state = match self.load::<S>(name, scratch).await {
                 Ok(state) => state?,
                 Err(FileError::Lost(why)) => {
                     (self.warn)(&why);

@@ -10,9 +10,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tempfile::TempDir;
-
 use etcd_archive::Replay;
+use etcd_archive::storage::ScratchDirectory;
 use etcd_base::disk::{RealDisk, ScratchDisk, follow_links};
 use etcd_base::pb::raftpb::Entry;
 use etcd_base::types::BoxError;
@@ -51,7 +50,7 @@ pub(super) struct ReplayedState {
     pub(super) frozen: Frozen,
     pub(super) revision: i64,
     /// Has the copy of a corrupt database.
-    scratch: Option<TempDir>,
+    scratch: Option<ScratchDirectory>,
 }
 
 impl ReplayedState {
@@ -68,7 +67,7 @@ struct OpenedDatabase {
     store: Store,
     loaded: Loaded,
     corrupt: Vec<RevisionRow>,
-    scratch: Option<TempDir>,
+    scratch: Option<ScratchDirectory>,
     /// Its revision, if the log has been replayed already or cannot be.
     final_revision: Option<i64>,
 }

@@ -256,7 +256,7 @@ fn the_ranges_of_a_write_are_read_afterwards_and_survive_a_compaction() {
 #[test]
 fn a_large_response_to_a_write_is_counted_although_most_records_are_small() {
     run(async |world| {
-        world.put("k", &"x".repeat(400_000)).await;
+        world.put("k", "x".repeat(400_000)).await;
         for number in 0..9 {
             world.put(&format!("k{number}"), "").await;
         }
