@@ -256,17 +256,14 @@ fn the_ranges_of_a_write_are_read_afterwards_and_survive_a_compaction() {
 #[test]
 fn a_large_response_to_a_write_is_counted_although_most_records_are_small() {
     run(async |world| {
-        world.put("k", "x".repeat(400_000)).await;
-        for number in 0..9 {
-            world.put(&format!("k{number}"), "").await;
-        }
+        world.fill().await;
         let put = PutRequest {
             key: "other".into(),
             ..PutRequest::default()
         };
         let first = RangeRequest {
-            limit: 1,
-            ..prefix("k", "l")
+            limit: 70,
+            ..prefix("large", "smalm")
         };
         let ops = [Request::RequestPut(put), Request::RequestRange(first)];
         let txn = TxnRequest {

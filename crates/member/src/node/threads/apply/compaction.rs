@@ -431,8 +431,8 @@ mod tests {
     #[test]
     fn the_history_of_an_interrupted_compaction_does_not_count_after_a_restart() {
         let (directory, pause) = (tempfile::tempdir().unwrap(), Duration::from_secs(3600));
+        runtime().block_on(async { stop(compacting(directory.path(), pause).await).await });
         runtime().block_on(async {
-            stop(compacting(directory.path(), pause).await).await;
             let running = start(Settings {
                 compaction_pause: pause,
                 ..settings(directory.path())
