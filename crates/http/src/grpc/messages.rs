@@ -160,7 +160,7 @@ where
 
     fn decompress(&self, message: &[u8]) -> Result<Bytes, Status> {
         let mut plain = Vec::new();
-        let limit = self.bytes_max as u64 + 1;
+        let limit = (self.bytes_max as u64).saturating_add(1);
         MultiGzDecoder::new(message)
             .take(limit)
             .read_to_end(&mut plain)
@@ -310,6 +310,18 @@ mod tests {
             .next::<PutRequest>()
             .now_or_never()
             .unwrap();
+        assert_eq!(read.unwrap().unwrap(), put(1));
+    }
+
+    #[test]
+    fn compressed_messages_are_read_with_the_largest_limit() {
+        let (plain, mut packed) = (put(1).encode_to_vec(), Vec::new());
+        flate2::read::GzEncoder::new(&plain[..], flate2::Compression::default())
+            .read_to_end(&mut packed)
+            .unwrap();
+        let mut messages = messages(&framed(1, &packed), 50, true);
+        messages.bytes_max = usize::MAX;
+        let read = messages.next::<PutRequest>().now_or_never().unwrap();
         assert_eq!(read.unwrap().unwrap(), put(1));
     }
 
