@@ -47,6 +47,8 @@ const VERSION: HeaderValue = HeaderValue::from_static("13");
 const ACCEPT_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Memory for received data that each connection keeps.
 const READ_BUFFER_BYTES: usize = 4 << 10;
+/// The library allocates the announced length of a frame at once, and a failed allocation ends the process.
+const RECEIVED_FRAME_BYTES_MAX: usize = 1 << 30;
 /// A longer response to a unary call is sent in fragments, as it is translated.
 const UNFRAGMENTED_BYTES_MAX: usize = 1 << 20;
 /// What a close frame has room for.
@@ -156,7 +158,7 @@ pub(super) fn configuration(message_bytes_max: usize) -> WebSocketConfig {
     WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
         .max_message_size(Some(message_bytes_max))
-        .max_frame_size(Some(message_bytes_max))
+        .max_frame_size(Some(message_bytes_max.min(RECEIVED_FRAME_BYTES_MAX)))
 }
 
 /// Passes on request text until the client closes the session. Otherwise returns why this side has to.
@@ -293,6 +295,18 @@ mod tests {
             panic!("{last:?}");
         };
         assert_eq!(reason.code, CloseCode::Size);
+    }
+
+    #[tokio::test]
+    async fn a_frame_that_cannot_be_allocated_is_rejected_with_any_limit() {
+        let (mut near, far) = tokio::io::duplex(1024);
+        let config = configuration(usize::MAX);
+        let mut socket = WebSocketStream::from_raw_socket(far, Role::Server, Some(config)).await;
+        // A masked text frame of 2^61 bytes.
+        let head = [0x81_u8, 0xff, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+        near.write_all(&head).await.unwrap();
+        let received = socket.next().await;
+        assert!(matches!(received, Some(Err(Error::Capacity(_)))));
     }
 
     #[tokio::test(start_paused = true)]
