@@ -252,6 +252,11 @@ fn a_visitor_finds_reads_and_changes_keys() {
     put(&member, b"broken", b"k8s\0\xff");
     browser.evaluate("location.hash = '#keys/broken'");
     browser.shows("6b 38 73 00");
+    // Indented, this value would exceed the maximum length of a string.
+    let deep = "[".repeat(30_000) + &"]".repeat(30_000);
+    put(&member, b"deep", deep.as_bytes());
+    browser.evaluate("location.hash = '#keys/deep'");
+    browser.shows("[[[]]]");
     browser.evaluate("location.hash = '#keys/%'");
     browser.shows("The cluster has a single member");
     // A page that is opened in a background tab loads, too.
