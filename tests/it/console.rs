@@ -257,6 +257,25 @@ fn a_visitor_finds_reads_and_changes_keys() {
     put(&member, b"deep", deep.as_bytes());
     browser.evaluate("location.hash = '#keys/deep'");
     browser.shows("[[[]]]");
+    // A write reports its own revision, even if another client deletes the key at once.
+    let revisions_later = browser.evaluate(
+        "import('./api.js').then(async api => {
+            const real = fetch;
+            let deletion;
+            window.fetch = async (url, options) => {
+                const response = await real(url, options);
+                if (url.endsWith('/txn')) {
+                    const body = JSON.stringify({ key: btoa('brief') });
+                    deletion = await (await real('/v3/kv/deleterange', { method: 'POST', body })).json();
+                }
+                return response;
+            };
+            const { revision } = await api.putKey('brief', 'a', 0);
+            window.fetch = real;
+            return deletion.header.revision - revision;
+        })",
+    );
+    assert_eq!(revisions_later, 1);
     browser.evaluate("location.hash = '#keys/%'");
     browser.shows("The cluster has a single member");
     // A page that is opened in a background tab loads, too.

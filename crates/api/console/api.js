@@ -151,7 +151,7 @@ export async function history(key) {
 }
 
 /** Writes if the key still has this revision (0: if there is no such key), else throws a conflict. Keeps the key's lease.
- *  → as getKey() */
+ *  → { revision } of the write: the key may have changed again since. */
 export const putKey = (key, value, revision) => change(key, revision,
     { request_put: { key: btoa(key), value: btoa(value), ignore_lease: revision > 0 } });
 /** Deletes on the same condition. */
@@ -159,9 +159,9 @@ export const deleteKey = (key, revision) => change(key, revision, { request_dele
 
 async function change(key, revision, what) {
     const compare = [{ key: btoa(key), target: 'MOD', result: 'EQUAL', mod_revision: revision }];
-    const { succeeded } = await ask('kv/txn', { compare, success: [what] }), now = await getKey(key);
-    if (!succeeded) throw new Problem('conflict', 'Another client changed this key.', '', now);
-    return now;
+    const { succeeded, header } = await ask('kv/txn', { compare, success: [what] });
+    if (!succeeded) throw new Problem('conflict', 'Another client changed this key.', '', await getKey(key));
+    return { revision: number(header.revision) };
 }
 
 /** Calls `changed` after each change of the key, and when one may have been missed. → a function that ends it. A page that
