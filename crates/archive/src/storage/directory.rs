@@ -21,7 +21,7 @@ use etcd_base::disk::sync_parent;
 const LOST_AND_FOUND: &str = "lost+found";
 /// The name prefix of incomplete files and directories.
 const UNFINISHED: &str = ".etcd-archive-";
-/// The file in a scratch directory that is locked for as long as the directory is in use.
+/// The file in a scratch directory that is locked for as long as the directory is in use. It contains the [`host_id`].
 const LOCK: &str = ".lock";
 /// Time without a change after which an incomplete file counts as abandoned.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
@@ -76,9 +76,9 @@ impl Directory {
     }
 
     fn remove_abandoned(&self) {
-        let inside = fs::read_dir(&self.path).into_iter().flatten().flatten();
-        let timelines = inside.filter(|entry| is_timeline(&entry.file_name().to_string_lossy()));
-        timelines.for_each(|timeline| remove_abandoned(&timeline.path()));
+        for timeline in timelines(&self.path) {
+            remove_abandoned(&timeline.path());
+        }
     }
 }
 
@@ -287,9 +287,30 @@ pub fn scratch_in(parent: &Path) -> io::Result<ScratchDirectory> {
 
 /// The file gets its name once it is locked, so that the directory never looks abandoned.
 fn lock(directory: &Path) -> Option<File> {
-    let file = Builder::new().tempfile_in(directory).ok()?;
+    let mut file = Builder::new().tempfile_in(directory).ok()?;
+    file.write_all(&host_id().unwrap_or_default()).ok()?;
     file.as_file().try_lock().ok()?;
+    // Some file systems grant every lock.
+    if is_unlocked(file.path()) {
+        return None;
+    }
     file.persist(directory.join(LOCK)).ok()
+}
+
+fn is_unlocked(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| file.try_lock_shared().is_ok())
+}
+
+/// Processes with the same ID see each other's locks. Clones may share a machine ID, but `ProcSubset=pid` hides the boot ID.
+fn host_id() -> Option<Vec<u8>> {
+    let id = fs::read("/proc/sys/kernel/random/boot_id").or_else(|_| fs::read("/etc/machine-id"));
+    id.ok().filter(|id| !id.is_empty())
+}
+
+fn timelines(directory: &Path) -> Vec<fs::DirEntry> {
+    let inside = fs::read_dir(directory).into_iter().flatten().flatten();
+    let timelines = inside.filter(|entry| is_timeline(&entry.file_name().to_string_lossy()));
+    timelines.collect()
 }
 
 /// What cannot be removed stays until the next time.
@@ -304,16 +325,22 @@ fn remove_abandoned(directory: &Path) {
     }
 }
 
-/// Files have no lock, and neither have the directories of earlier releases, so their age decides.
+/// Files and the directories of earlier releases have no lock, and a network file system may hide another host's, so their age
+/// decides. That of an upload queue says nothing: it grows old while uploads fail.
 fn is_abandoned(path: &Path) -> bool {
     let lock = path.join(LOCK);
     if lock.is_file() {
-        return File::open(lock).is_ok_and(|file| file.try_lock_shared().is_ok());
+        if !is_unlocked(&lock) {
+            return false;
+        }
+        if host_id().is_some_and(|own| fs::read(&lock).is_ok_and(|id| id == own)) {
+            return true;
+        }
     }
     let changed = path.symlink_metadata().and_then(|found| found.modified());
     // A clock that went back says nothing.
     let age = changed.ok().and_then(|changed| changed.elapsed().ok());
-    age.is_some_and(|age| age > ABANDONED_AFTER)
+    age.is_some_and(|age| age > ABANDONED_AFTER) && timelines(path).is_empty()
 }
 
 /// As secret as the database, and as durable as the files in it.
@@ -454,19 +481,23 @@ mod tests {
     fn a_scratch_directory_is_removed_as_soon_as_it_is_unlocked() {
         let parent = tempfile::tempdir().unwrap();
         let in_use = scratch_in(parent.path()).unwrap();
-        let [killed, recent, stale] = ["killed", "recent", "stale"].map(|name| {
+        let names = ["killed", "recent", "stale", "remote", "queue"];
+        let [killed, recent, stale, remote, queue] = names.map(|name| {
             let path = parent.path().join(format!("{UNFINISHED}{name}"));
             fs::create_dir(&path).unwrap();
             fs::write(path.join("snapshot"), "x").unwrap();
             path
         });
-        fs::write(killed.join(LOCK), "").unwrap();
+        fs::copy(in_use.path().join(LOCK), killed.join(LOCK)).unwrap();
+        fs::write(remote.join(LOCK), "another host").unwrap();
+        fs::create_dir(queue.join("a-0")).unwrap();
         let old = SystemTime::now() - 2 * ABANDONED_AFTER;
-        for path in [in_use.path(), stale.as_path()] {
+        for path in [in_use.path(), stale.as_path(), queue.as_path()] {
             File::open(path).unwrap().set_modified(old).unwrap();
         }
         drop(scratch_in(parent.path()).unwrap());
         assert!(in_use.path().exists() && recent.exists());
+        assert!(remote.exists() && queue.exists());
         assert!(!killed.exists() && !stale.exists());
     }
 }
