@@ -13,8 +13,8 @@ use super::network::{authority, authority_of, is_loopback, reach};
 use super::plan::Steps;
 use etcd_config::Config;
 use etcd_pki::{
-    Authority, Checked, ClusterMember, Error, HostDetails, HostIdentity, HostKey, PkiState, Token,
-    now, synchronize,
+    Authority, Checked, ClusterMember, Error, HostDetails, HostIdentity, HostKey, PkiState,
+    Registry, Token, now, synchronize,
 };
 use etcd_platform::net::Url;
 
@@ -312,15 +312,14 @@ impl Host {
     /// Fails unless all members could get a new key. Returns them.
     pub(super) async fn require_all_members(&self) -> Outcome<Vec<ClusterMember>> {
         let state = self.enrolled()?;
-        let members: Vec<ClusterMember> = if state.check_unexpired(now()).is_ok() {
-            Api::new(self, &state).members().await?
-        } else {
-            // No quorum can be asked until the CA has been replaced.
-            let stored = data::stored(&self.service_config()?.config)?;
-            let stored = stored.ok_or("this host's member has no data: rotate on another one")?;
-            let members = stored.membership.members();
-            members.map(|it| api::member(it.to_wire())).collect()
-        };
+        state.check_unexpired(now())?;
+        let members = Api::new(self, &state).members().await?;
+        self.require_reachable(&members).await?;
+        Ok(members)
+    }
+
+    async fn require_reachable(&self, members: &[ClusterMember]) -> Outcome {
+        let state = self.store.state()?;
         let own = &state.own()?.details.peer_address;
         if !members
             .iter()
@@ -339,26 +338,50 @@ impl Host {
                 format!("not all members are reachable:\n  {name}: {error}\nStart or replace them, then repeat this command")
             })?;
         }
-        Ok(members)
+        Ok(())
     }
 
     /// Prepares the creation of new keys, and returns the members.
     pub(super) async fn trust_only_members(&self) -> Outcome<Vec<ClusterMember>> {
         let members = self.require_all_members().await?;
-        if !self.is_dry_run() {
-            // Only the hosts that belong to the members get the new keys, however the others have left.
-            let mut hosts = self.replicate_or_advise(&members).await?;
-            hosts.push(self.store.state()?.host_key.id().to_owned());
-            let prune = |state: &mut PkiState| {
-                state
-                    .registry
-                    .remove_hosts(|id, _| !hosts.iter().any(|it| it == id))
-            };
-            self.change_pki("stop trusting hosts that are no longer members", prune)
-                .await?;
-        }
-
+        self.trust_only(&members, true).await?;
         Ok(members)
+    }
+
+    /// [`Self::trust_only_members`] after a CA has expired, when no quorum can be asked. The stored membership may be outdated, and the
+    /// removal of a host is final, so that needs `force`.
+    pub(super) async fn trust_only_stored_members(
+        &self,
+        force: bool,
+    ) -> Outcome<Vec<ClusterMember>> {
+        Box::pin(etcd_pki::check_clock(&self.enrolled()?, now())).await?;
+        let stored = data::stored(&self.service_config()?.config)?;
+        let stored = stored.ok_or("this host's member has no data: rotate on another one")?;
+        let members = stored.membership.members();
+        let members: Vec<_> = members.map(|it| api::member(it.to_wire())).collect();
+        self.require_reachable(&members).await?;
+        self.trust_only(&members, force).await?;
+        Ok(members)
+    }
+
+    /// Only the hosts that belong to the members get the new keys, however the others have left.
+    async fn trust_only(&self, members: &[ClusterMember], may_remove: bool) -> Outcome {
+        if self.is_dry_run() {
+            return Ok(());
+        }
+        let mut hosts = self.replicate_or_advise(members).await?;
+        let state = self.store.state()?;
+        hosts.push(state.host_key.id().to_owned());
+        if !may_remove {
+            return require_no_other_host(&state.registry, &hosts);
+        }
+        let prune = |state: &mut PkiState| {
+            state
+                .registry
+                .remove_hosts(|id, _| !hosts.iter().any(|it| it == id))
+        };
+        self.change_pki("stop trusting hosts that are no longer members", prune)
+            .await
     }
 
     /// Replicates a change that may arrive later: the agents keep retrying.
@@ -373,5 +396,45 @@ impl Host {
                 .await;
         }
         Ok(())
+    }
+}
+
+fn require_no_other_host(registry: &Registry, hosts: &[String]) -> Outcome {
+    let others = registry.current_hosts().filter(|it| !hosts.contains(it.0));
+    let names: Vec<_> = others.map(|(_, it)| it.name.as_str()).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "this member's data may be outdated, because it lacks these enrolled hosts: {}. If any is a member, rotate there; otherwise \
+         pass --force to stop trusting them",
+        names.join(", ")
+    )
+    .into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_that_the_stored_membership_lacks_stops_a_rotation() {
+        let mut registry = Registry::default();
+        for name in ["old", "joined"] {
+            let host = etcd_pki::Host {
+                version: 0,
+                details: HostDetails {
+                    name: name.to_owned(),
+                    ..HostDetails::default()
+                },
+                removed: false,
+            };
+            registry.hosts.insert(name.to_owned(), host);
+        }
+        let stored = ["old".to_owned()];
+        let error = require_no_other_host(&registry, &stored).unwrap_err();
+        assert!(error.to_string().contains("hosts: joined."), "{error}");
+        registry.remove_hosts(|id, _| id == "joined");
+        require_no_other_host(&registry, &stored).unwrap();
     }
 }

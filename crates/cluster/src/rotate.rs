@@ -11,7 +11,11 @@ const REPETITION_SECONDS: i64 = 3600;
 pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
     host.begin()?;
     let supplied = options.authorities.import(host)?;
-    let members = host.trust_only_members().await?;
+    let members = if host.store.state()?.check_unexpired(now()).is_ok() {
+        host.trust_only_members().await?
+    } else {
+        Box::pin(host.trust_only_stored_members(options.force)).await?
+    };
 
     let state = host.store.state()?;
     let mut preview = state.clone();

@@ -23,7 +23,7 @@ use etcd_platform::tls::{self, is_issued_by, is_signed_by};
 /// The validity of a generated CA. Its expiry would need an operator, so it outlasts the cluster.
 const AUTHORITY_VALIDITY: i64 = 25 * 365 * DAY;
 /// Validity starts this much earlier, for hosts whose clock is behind.
-const BACKDATING: i64 = DAY;
+pub(crate) const BACKDATING: i64 = DAY;
 /// The common name of an agent's certificate. Member names have no spaces, so no peer certificate has it.
 pub(crate) const AGENT_NAME: &str = "etcd PKI agent";
 

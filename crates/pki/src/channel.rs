@@ -21,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::authority::{AGENT_NAME, Role, parse};
+use crate::authority::{AGENT_NAME, BACKDATING, Role, parse};
 use crate::host_key::HostKey;
 use crate::state::PkiState;
 use crate::{DAY, Error, sha256_hex};
@@ -124,6 +124,11 @@ impl Channel {
     /// The ID of the other side's host key.
     pub(crate) fn host(&self) -> &str {
         &self.host
+    }
+
+    /// The time of the agent that has accepted this connection, for which it issued its certificate.
+    pub(crate) fn agent_time(&self) -> Result<i64, Error> {
+        Ok(parse(&self.chain[0])?.validity().not_before.timestamp() + BACKDATING)
     }
 
     /// Whether the other side is an agent that the CA with this fingerprint has certified. A member's peer certificate is

@@ -45,7 +45,7 @@ pub use registry::{
     ArchiveKey, Generation, Host, HostDetails, Invitation, Issued, Registry, Stage,
 };
 pub use rehearsal::rehearse;
-pub use replication::{share_archive_keys, synchronize};
+pub use replication::{check_clock, share_archive_keys, synchronize};
 pub use state::PkiState;
 pub use store::PkiStore;
 

@@ -4,8 +4,10 @@
 //! turn. Merging is idempotent and commutative, so an exchange may be interrupted, repeated or run beside others. Each side
 //! sends its bundle only to a host that its own registry lists and has not removed.
 
+use crate::authority::BACKDATING;
 use crate::channel::Channel;
 use crate::protocol::{Request, Response, call, unexpected};
+use crate::state::PkiState;
 use crate::store::PkiStore;
 use crate::{Error, now};
 
@@ -23,6 +25,23 @@ pub async fn share_archive_keys(store: &PkiStore, address: &str) -> Result<(), E
             "the host at {address} cannot store the archive key: upgrade etcd there"
         ))
     })
+}
+
+/// Fails if a CA that is created at `now` would not be valid yet on another host. Hosts that do not respond are not checked.
+pub async fn check_clock(state: &PkiState, now: i64) -> Result<(), Error> {
+    for (id, host) in state.registry.current_hosts() {
+        if id != state.host_key.id()
+            && let Ok(channel) = Channel::connect(&host.peer_address, &state.host_key).await
+            && channel.host() == id
+            && now - channel.agent_time()? >= BACKDATING
+        {
+            return Err(Error::Invalid(format!(
+                "this host's clock is a day or more ahead of that of {}: run timedatectl set-ntp true on both",
+                host.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 async fn exchange(store: &PkiStore, address: &str) -> Result<(String, bool), Error> {

@@ -428,3 +428,14 @@ async fn an_expired_ca_is_noticed_and_can_be_replaced() {
     });
     rotated.unwrap();
 }
+
+#[tokio::test]
+async fn a_clock_that_is_far_ahead_of_another_host_is_noticed() {
+    let host = TestHost::initial_member(&generated(now()), now()).await;
+    let other = TestHost::new("other").await;
+    other.join(&host.invite(1, 60)).await.unwrap();
+    let state = host.store.state().unwrap();
+    check_clock(&state, now() + DAY / 2).await.unwrap();
+    let error = check_clock(&state, now() + 2 * DAY).await.unwrap_err();
+    assert!(error.to_string().contains("that of other"), "{error}");
+}
