@@ -83,6 +83,12 @@ const GO_FIELDS: [(&str, &str); 6] = [
     ("PeerTLSInfo.AllowedHostname", "peer-cert-allowed-hostname"),
 ];
 
+/// The lists of allowed names, for clients and for peers.
+const NAME_LISTS: [[&str; 2]; 2] = [
+    ["client-cert-allowed-cn", "client-cert-allowed-hostname"],
+    ["peer-cert-allowed-cn", "peer-cert-allowed-hostname"],
+];
+
 /// Keys that etcd declares outside its main struct; only its errors show the difference.
 const OUTER_KEYS: [&str; 10] = [
     "listen-peer-urls",
@@ -113,6 +119,7 @@ pub(super) fn read(
     let mut file = File {
         path,
         keys: KeyIndex::default(),
+        decided: Vec::new(),
         settings,
         notes,
     };
@@ -129,10 +136,18 @@ pub(super) fn read(
     }
     match root {
         YamlNode::Null => Ok(()),
-        YamlNode::Map(mut entries) => {
-            // Last, so that `allowed-cn: []` does not lift their restrictions.
-            entries.sort_by_key(|(key, _)| has_go_fields(key));
-            file.section("", entries)
+        YamlNode::Map(entries) => {
+            let (tls_fields, entries): (Vec<_>, Vec<_>) =
+                entries.into_iter().partition(|(key, _)| has_go_fields(key));
+            file.section("", entries)?;
+            // As in etcd, a list that is not empty wins over `AllowedCN` and `AllowedHostname`.
+            for [names, hosts] in NAME_LISTS {
+                if !file.settings.texts(names).is_empty() || !file.settings.texts(hosts).is_empty()
+                {
+                    file.decided.extend([names, hosts]);
+                }
+            }
+            file.section("", tls_fields)
         }
         other => {
             let kind = other.json_kind();
@@ -145,6 +160,8 @@ pub(super) fn read(
 struct File<'a> {
     path: &'a Path,
     keys: KeyIndex,
+    /// Options that [`GO_FIELDS`] must not change.
+    decided: Vec<&'static str>,
     settings: &'a mut Settings,
     notes: &'a mut Vec<Line>,
 }
@@ -191,6 +208,12 @@ impl File<'_> {
             match (node, go_field_at(path)) {
                 (YamlNode::Map(entries), _) if has_go_fields(path) => {
                     self.section(path, entries)?
+                }
+                (_, Some(at)) if self.decided.contains(&OPTIONS[at].name) => {
+                    let line = Line::warn("key has no effect beside a list of allowed names")
+                        .display("path", self.path.display())
+                        .with("key", path);
+                    self.notes.push(line.with("fix", "remove it"));
                 }
                 (YamlNode::Text(text), Some(at)) if !text.is_empty() => {
                     let value = if OPTIONS[at].list_in_file {
@@ -540,6 +563,17 @@ mod tests {
         }
         let text = "ClientTLSInfo: {CertFile: a}";
         assert_eq!(value(text, "cert-file"), (String::new(), 1));
+    }
+
+    #[test]
+    fn a_list_of_allowed_names_wins_over_go_fields() {
+        for field in ["AllowedCN", "AllowedHostname"] {
+            let text = format!(
+                "PeerTLSInfo:\n  {field}: c\npeer-transport-security:\n  allowed-cn: [a, b]\n"
+            );
+            assert_eq!(value(&text, "peer-cert-allowed-cn"), ("a,b".to_owned(), 1));
+            assert_eq!(value(&text, "peer-cert-allowed-hostname").0, "");
+        }
     }
 
     #[test]
