@@ -83,6 +83,16 @@ const GO_FIELDS: [(&str, &str); 6] = [
     ("PeerTLSInfo.AllowedHostname", "peer-cert-allowed-hostname"),
 ];
 
+/// Go fields with lists of URLs, and their options. Ignoring them would open the default ports, without TLS.
+const URL_FIELDS: [(&str, &str); 6] = [
+    ("ListenPeerUrls", "listen-peer-urls"),
+    ("ListenClientUrls", "listen-client-urls"),
+    ("ListenClientHttpUrls", "listen-client-http-urls"),
+    ("ListenMetricsUrls", "listen-metrics-urls"),
+    ("AdvertisePeerUrls", "initial-advertise-peer-urls"),
+    ("AdvertiseClientUrls", "advertise-client-urls"),
+];
+
 /// The lists of allowed names, for clients and for peers.
 const NAME_LISTS: [[&str; 2]; 2] = [
     ["client-cert-allowed-cn", "client-cert-allowed-hostname"],
@@ -137,8 +147,10 @@ pub(super) fn read(
     match root {
         YamlNode::Null => Ok(()),
         YamlNode::Map(entries) => {
-            let (tls_fields, entries): (Vec<_>, Vec<_>) =
+            let (tls_fields, mut entries): (Vec<_>, Vec<_>) =
                 entries.into_iter().partition(|(key, _)| has_go_fields(key));
+            // These come first, so that the usual keys replace them.
+            entries.sort_by_key(|(key, _)| field_at(&URL_FIELDS, key).is_none());
             file.section("", entries)?;
             // As in etcd, a list that is not empty wins over `AllowedCN` and `AllowedHostname`.
             for [names, hosts] in NAME_LISTS {
@@ -204,8 +216,11 @@ impl File<'_> {
             self.enter(section, self.keys.resolve(path, node))?;
         } else if let Some(at) = option_at(path) {
             self.option(at, node)?;
+        } else if let Some((at, urls)) = field_at(&URL_FIELDS, path).zip(go_urls(&node)) {
+            let origin = Origin::File(self.path.to_owned(), self.line(path));
+            self.settings.set(at, urls, origin);
         } else {
-            match (node, go_field_at(path)) {
+            match (node, field_at(&GO_FIELDS, path)) {
                 (YamlNode::Map(entries), _) if has_go_fields(path) => {
                     self.section(path, entries)?
                 }
@@ -323,13 +338,30 @@ fn has_go_fields(path: &str) -> bool {
     path.eq_ignore_ascii_case("ClientTLSInfo") || path.eq_ignore_ascii_case("PeerTLSInfo")
 }
 
-fn go_field_at(path: &str) -> Option<usize> {
-    let mut fields = GO_FIELDS.into_iter();
-    position(
-        fields
-            .find(|(known, _)| known.eq_ignore_ascii_case(path))?
-            .1,
-    )
+fn field_at(fields: &[(&str, &str)], path: &str) -> Option<usize> {
+    let field = fields.iter().find(|it| it.0.eq_ignore_ascii_case(path))?;
+    position(field.1)
+}
+
+/// Converts a list of Go's `url.URL`; `None` if it is empty or anything else.
+fn go_urls(node: &YamlNode) -> Option<Value> {
+    let YamlNode::List(items) = node else {
+        return None;
+    };
+    let mut texts = Vec::new();
+    for item in items {
+        let YamlNode::Map(fields) = item else {
+            return None;
+        };
+        let [scheme, host, path] = ["Scheme", "Host", "Path"].map(|name| {
+            match fields.iter().rfind(|it| it.0.eq_ignore_ascii_case(name)) {
+                Some((_, YamlNode::Text(text))) => text.as_str(),
+                _ => "",
+            }
+        });
+        texts.push(format!("{scheme}://{host}{path}"));
+    }
+    url::parse_list(&texts.join(",")).ok().map(Value::Urls)
 }
 
 /// A known key that differs in one or two letters, or has the same last part in another section.
@@ -574,6 +606,18 @@ mod tests {
             assert_eq!(value(&text, "peer-cert-allowed-cn"), ("a,b".to_owned(), 1));
             assert_eq!(value(&text, "peer-cert-allowed-hostname").0, "");
         }
+    }
+
+    #[test]
+    fn urls_in_go_fields_apply_unless_the_usual_key_is_set() {
+        for (field, name) in URL_FIELDS {
+            let urls = format!("{field}: [{{Scheme: https, Host: '127.0.0.1:1'}}]\n");
+            for (usual, expected) in [("", "https://127.0.0.1:1"), ("http://a:2", "http://a:2")] {
+                let text = format!("{name}: '{usual}'\n{urls}");
+                assert_eq!(value(&text, name), (expected.to_owned(), 0), "{text}");
+            }
+        }
+        assert_eq!(value("ListenPeerUrls: []", "listen-peer-urls").1, 1);
     }
 
     #[test]
