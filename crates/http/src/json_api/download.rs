@@ -13,13 +13,13 @@ use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TY
 use http::{Method, Request, Uri};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
 use prost::Message;
 use tonic::Status;
 
 use super::call_limits::CallPermit;
 use super::calls::{Calls, GRPC};
 use super::errors::reject;
+use super::requests::CheckedBody;
 use super::responses::failure;
 use crate::grpc::{FRAME_HEAD_BYTES, GrpcBody};
 use crate::listener::RemoteEnd;
@@ -38,7 +38,7 @@ pub(super) fn may_be_form<B>(method: &schema::Method, request: &Request<B>) -> b
         && content_type.is_some_and(|kind| kind == "application/x-www-form-urlencoded")
 }
 
-pub(super) async fn read_form(body: Incoming) -> Result<Bytes, Status> {
+pub(super) async fn read_form(body: CheckedBody) -> Result<Bytes, Status> {
     let form = Limited::new(body, FORM_BYTES_MAX).collect().await;
     form.map(|form| form.to_bytes())
         .map_err(|_| Status::invalid_argument("the form is incomplete or too long"))

@@ -135,6 +135,7 @@ impl Gateway {
         };
         let may_be_form = download::may_be_form(method, &request);
         let (parts, body) = request.into_parts();
+        let body = requests::checked(body, parts.version);
         let body = if may_be_form {
             let form = match download::read_form(body).await {
                 Ok(form) => form,

@@ -10,9 +10,11 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
+use http::Version;
 use http_body::{Body, Frame};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::Incoming;
 use tonic::Status;
 
 use super::decode::decode;
@@ -182,6 +184,24 @@ where
     StreamBody::new(messages.map(|message| Ok(Frame::data(message)))).boxed_unsync()
 }
 
+/// The body of an HTTP request, which fails if it is cut off.
+pub(super) type CheckedBody = UnsyncBoxBody<Bytes, Status>;
+
+/// hyper reports an HTTP/2 reset with NO_ERROR as the end of the body; only the missing END_STREAM shows the loss.
+pub(super) fn checked(mut body: Incoming, version: Version) -> CheckedBody {
+    let frames = stream::poll_fn(move |cx| {
+        Poll::Ready(match ready!(Pin::new(&mut body).poll_frame(cx)) {
+            None if version == Version::HTTP_2 && !body.is_end_stream() => Some(Err(cut_off())),
+            next => next.map(|frame| frame.map_err(|_| cut_off())),
+        })
+    });
+    StreamBody::new(frames).boxed_unsync()
+}
+
+fn cut_off() -> Status {
+    Status::invalid_argument("unexpected EOF")
+}
+
 /// The next piece of a body; `None` at its end. One that is cut off must not pass for an empty request.
 fn poll_data<B: Body<Data = Bytes> + Unpin>(
     body: &mut B,
@@ -194,11 +214,8 @@ fn poll_data<B: Body<Data = Bytes> + Unpin>(
                     return Poll::Ready(Some(Ok(data)));
                 }
             }
-            // hyper reports an HTTP/2 reset with NO_ERROR as the end; only the announced length shows the loss.
-            None if body.size_hint().lower() == 0 => return Poll::Ready(None),
-            Some(Err(_)) | None => {
-                return Poll::Ready(Some(Err(Status::invalid_argument("unexpected EOF"))));
-            }
+            Some(Err(_)) => return Poll::Ready(Some(Err(cut_off()))),
+            None => return Poll::Ready(None),
         }
     }
 }
@@ -208,6 +225,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::listener::{Http2Settings, RemoteEnd, Shutdown, run_http2};
     use etcd_base::pb::schema::METHODS;
 
     #[test]
@@ -219,25 +237,38 @@ mod tests {
         assert!(requests.next().now_or_never().unwrap().is_none());
     }
 
-    #[test]
-    fn a_body_that_ends_before_its_length_is_not_an_empty_request() {
-        struct Short;
-        impl Body for Short {
-            type Data = Bytes;
-            type Error = Infallible;
-            fn poll_frame(
-                self: Pin<&mut Self>,
-                _: &mut Context<'_>,
-            ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-                Poll::Ready(None)
+    #[tokio::test]
+    async fn an_http2_request_that_is_reset_is_not_an_empty_request() {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
+        let handler = move |request: http::Request<Incoming>| {
+            sender.send(request).unwrap();
+            std::future::pending::<http::Response<Full<Bytes>>>()
+        };
+        tokio::spawn(async move {
+            let (settings, shutdown) = (Http2Settings::default(), Shutdown::default());
+            run_http2(far, &settings, &shutdown, &RemoteEnd::default(), handler).await;
+        });
+        let (client, connection) = h2::client::handshake(near).await.unwrap();
+        tokio::spawn(connection);
+        for (length, is_reset) in [(None, false), (None, true), (Some(20_u32), true)] {
+            let mut request = http::Request::post("http://h/");
+            if let Some(length) = length {
+                request = request.header("content-length", length);
             }
-            fn size_hint(&self) -> http_body::SizeHint {
-                http_body::SizeHint::with_exact(20)
+            let mut client = client.clone().ready().await.unwrap();
+            let sent = client.send_request(request.body(()).unwrap(), false);
+            let (_response, mut stream) = sent.unwrap();
+            let (head, body) = received.recv().await.unwrap().into_parts();
+            if is_reset {
+                stream.send_reset(h2::Reason::NO_ERROR);
+            } else {
+                stream.send_data(Bytes::new(), true).unwrap();
             }
+            let mut requests = Requests::new(checked(body, head.version), METHODS[0].request, 100);
+            let first = requests.next().await;
+            assert_eq!(first.map(|it| it.is_err()), is_reset.then_some(true));
         }
-        let mut requests = Requests::new(Short, METHODS[0].request, 100);
-        let first = requests.next().now_or_never().unwrap().unwrap();
-        assert_eq!(first.unwrap_err().message(), "unexpected EOF");
     }
 
     #[test]
