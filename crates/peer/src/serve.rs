@@ -6,7 +6,7 @@ use std::io;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body_util::{BodyDataStream, BodyExt};
 use prost::Message as _;
@@ -213,17 +213,22 @@ impl Peers {
     }
 
     /// Ends the body with an error if nothing arrives for too long.
-    fn without_pauses<B>(&self, body: B) -> SnapshotBody
+    pub(super) fn without_pauses<B>(&self, body: B) -> SnapshotBody
     where
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
         let pause_max = self.local().settings.http.pause_max;
-        let pieces = tokio_stream::StreamExt::timeout(BodyDataStream::new(body), pause_max);
-        let pieces = pieces.map(|piece| match piece {
-            Ok(piece) => piece.map_err(io::Error::other),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")),
+        let pieces = BodyDataStream::new(body).map(|piece| piece.map_err(io::Error::other));
+        let pieces: SnapshotBody = pieces.boxed();
+        // Each wait has its own timer: the time that the receiver takes between pieces does not count.
+        let pieces = stream::unfold(pieces, move |mut pieces| async move {
+            let piece = match tokio::time::timeout(pause_max, pieces.next()).await {
+                Ok(piece) => piece?,
+                Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")),
+            };
+            Some((piece, pieces))
         });
-        pieces.boxed()
+        pieces.fuse().boxed()
     }
 }
 

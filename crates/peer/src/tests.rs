@@ -425,6 +425,23 @@ async fn a_snapshot_is_delivered_when_raft_has_it() {
     assert!(two.heard.try_recv().is_err(), "half a database is none");
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_read_timeout_of_a_body_counts_only_the_wait_for_the_sender() {
+    let one = Node::start(1).await;
+    let frames = stream::iter(0..3).then(|_| async {
+        tokio::time::sleep(TIMEOUT / 2).await;
+        Ok::<_, Infallible>(http_body::Frame::data(Bytes::from_static(b"x")))
+    });
+    let body = http_body_util::StreamBody::new(frames.chain(stream::pending()));
+    let mut pieces = one.peers.without_pauses(body);
+    for _ in 0..3 {
+        tokio::time::sleep(TIMEOUT * 2).await;
+        pieces.next().await.unwrap().unwrap();
+    }
+    let error = pieces.next().await.unwrap().unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+}
+
 #[tokio::test]
 async fn a_removed_member_is_notified() {
     let (one, mut two) = pair().await;
