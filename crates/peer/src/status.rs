@@ -121,7 +121,9 @@ impl PeerStatus {
         // which may have led to a former address.
         let streams = self.streams.lock();
         let is_connected = streams.counts[Direction::Outbound as usize] > 0;
-        let was_active = self.since.lock().take_if(|_| !is_connected).is_some();
+        // Held until the gauge is set, so that an activation cannot come in between.
+        let mut since = self.since.lock();
+        let was_active = since.take_if(|_| !is_connected).is_some();
         let error = format!("failed to {action} {} on {on} ({reason})", self.id);
         if was_active {
             self.active.set(0);
@@ -173,6 +175,23 @@ mod tests {
         drop(stream);
         status.deactivate("read", &"stream", &"EOF");
         assert_eq!(status.active_since(), None);
+    }
+
+    #[test]
+    fn the_gauge_agrees_with_the_status_during_concurrent_changes() {
+        let status = PeerStatus::new(MemberId(0xa1), MemberId(0xa4));
+        std::thread::scope(|scope| {
+            let failures = scope.spawn(|| {
+                for _ in 0..100_000 {
+                    status.deactivate("write", &"pipeline", &"EOF");
+                }
+            });
+            while !failures.is_finished() {
+                status.activate();
+                let since = status.since.lock();
+                assert_eq!(status.active.get() == 1, since.is_some());
+            }
+        });
     }
 
     #[test]
