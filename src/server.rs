@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 
 use semver::Version;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use crate::discovery;
 use etcd_api::rpc::{Audit, TokenKind};
@@ -211,11 +211,20 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         announce::initial_cluster_ignored(config);
     }
     let peer_options = settings.http.clone();
-    let opening = Box::pin(repair::start(&repairer, settings, &listeners, &notifier));
+    // Opening migrates converted data, and only an orderly stop converts it again: a signal stays pending until then.
+    let may_exit = Notify::new();
+    if !downgrade::is_converted(&config.member.member_dir()) {
+        may_exit.notify_one();
+    }
+    let opening = Box::pin(repair::start(
+        &repairer, settings, &listeners, &notifier, &may_exit,
+    ));
     let mut running = tokio::select! {
+        // If both are ready, the signal is left for the orderly stop.
+        biased;
         started = waiting(&notifier, Duration::ZERO, || repairer.progress(), opening) => started?,
         // Neither replay nor a repair is affected by an exit in the middle.
-        () = signals.stop() => return Ok(None),
+        () = async { may_exit.notified().await; signals.stop().await } => return Ok(None),
     };
     if pitfalls::is_locked_out(
         config,
@@ -354,12 +363,13 @@ async fn stop(
     };
     tokio::join!(drained, tokio::time::sleep(drain));
     running.handle.release_witness().await;
-    let older_version = downgrade::target(&running.handle.view().membership);
+    let node = running.handle.clone();
     let stopped = tokio::task::spawn_blocking(move || running.try_stop()).await;
     serving.finish_peers().await;
     stopped.map_err(|error| Stop::Failure(error.to_string()))??;
     announce::closing(config, "closed etcd server");
-    Ok(older_version)
+    // Entries are applied until the threads have stopped.
+    Ok(downgrade::target(&node.view().membership))
 }
 
 /// Drains clients to other members before this one is removed, and reports when their calls have ended. They may return

@@ -2,6 +2,7 @@
 //!
 //! Upstream etcd needs no conversion step in a downgrade, so operators expect to simply start the older binary.
 
+use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
@@ -9,11 +10,12 @@ use std::time::Duration;
 use semver::Version;
 
 use super::exit::Stop;
-use etcd_base::disk;
+use etcd_base::disk::{self, RealDisk};
 use etcd_config::Config;
-use etcd_core::membership::Membership;
+use etcd_core::membership::{Downgrade, Membership};
 use etcd_datadir::migration;
 use etcd_platform::systemd::Notifier;
+use etcd_storage::{bbolt, store};
 
 /// The timeout extension requested from the service manager during the conversion.
 const EXTENSION: Duration = Duration::from_secs(30);
@@ -28,6 +30,18 @@ pub(super) fn target(members: &Membership) -> Option<Version> {
     Version::parse(&downgrade.target_version)
         .ok()
         .filter(|target| is_ready && (migration::OLDEST..=migration::NEWEST).contains(target))
+}
+
+/// Whether the data is in etcd's format, with a downgrade enabled. Errors are left to the startup, which reads the same file.
+pub(super) fn is_converted(member_dir: &Path) -> bool {
+    let read = || {
+        let file = bbolt::File::open(&RealDisk, &store::database_path(member_dir)).ok()?;
+        let bucket = file.find_bucket("cluster").ok()??;
+        let mut rows = file.rows_from(&bucket, b"downgrade");
+        let (_, value) = rows.next().ok()?.filter(|(key, _)| *key == b"downgrade")?;
+        serde_json::from_slice::<Downgrade>(value).ok()
+    };
+    read().is_some_and(|downgrade| downgrade.enabled)
 }
 
 /// Converts the data of the member, which has stopped. If that fails, this server can still use the data.
@@ -92,7 +106,6 @@ fn extend_timeout(notifier: &Notifier, ended: Receiver<()>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use etcd_core::membership::Downgrade;
 
     #[test]
     fn data_is_converted_for_the_downgraded_cluster_version() {

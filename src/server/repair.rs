@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Notify;
+
 use super::Stop;
 use super::listeners::Listeners;
 use etcd_base::disk::RealDisk;
@@ -38,11 +40,13 @@ pub(super) async fn resume(
     }
 }
 
+/// Notifies `may_exit` before a repair, which may wait for other members.
 pub(super) async fn start(
     repairer: &Repairer,
     mut settings: Settings,
     listeners: &Listeners,
     notifier: &Notifier,
+    may_exit: &Notify,
 ) -> Result<Running, Stop> {
     let attempt = async |settings: Settings| {
         notifier.status("replaying the log");
@@ -51,6 +55,7 @@ pub(super) async fn start(
     };
     let running = match attempt(settings.clone()).await? {
         Err(StartError::Corrupt(corruption)) if !settings.force_new_cluster => {
+            may_exit.notify_one();
             let repair = Box::pin(repairer.repair(corruption));
             settings.bootstrap = listeners.during_repair(repair).await??;
             attempt(settings.clone()).await??

@@ -165,6 +165,23 @@ fn during_a_downgrade_a_member_that_stops_leaves_data_for_the_older_version() {
 }
 
 #[test]
+fn during_a_downgrade_a_stop_during_startup_leaves_data_for_the_older_version() {
+    let directory = unpack("3.7.1-downgrade");
+    let server = Server::spawn(Path::new(env!("CARGO_BIN_EXE_etcd")), directory.path(), &[]);
+    until("the migration", || {
+        server.log().contains("migrating the data")
+    });
+    let log = server.log.clone();
+    server.stop();
+    let log = std::fs::read_to_string(log).expect("log");
+    assert!(
+        log.contains("converted the data for the downgrade"),
+        "{log}"
+    );
+    assert!(!directory.path().join("m1/member/state.redb").exists());
+}
+
+#[test]
 fn without_its_log_a_database_starts_no_new_cluster() {
     let directory = unpack("3.6.17-waldir");
     let mut server = Server::spawn(Path::new(env!("CARGO_BIN_EXE_etcd")), directory.path(), &[]);
