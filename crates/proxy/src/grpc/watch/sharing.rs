@@ -114,7 +114,7 @@ struct TopicFeeds {
 
 #[derive(Default)]
 struct ProgressRequests {
-    /// Streams whose request is in flight. Later ones wait, since the response may be older than their request.
+    /// Streams that get the next response. Later ones wait for that response or a repetition.
     asked: HashSet<u64>,
     waiting: HashSet<u64>,
     /// Requests and responses on the current stream. The difference is in flight, or was ignored.

@@ -1,7 +1,9 @@
 //! Progress notifications, periodic and requested.
 //!
 //! A member ignores a progress request while any watch of the stream is behind. On the shared stream that may be another
-//! client's, so requests are repeated until they get a response.
+//! client's, so requests are repeated until they get a response. Responses do not identify their request, so after a repetition a
+//! client may get one that predates its own. All events up to that revision have been delivered, and a client that needs a later
+//! one asks again, as it must on a member.
 //!
 //! A response says nothing about watches that were created after its request, and etcd may send it after their create responses.
 //! Passing it on would make a client skip their past events.

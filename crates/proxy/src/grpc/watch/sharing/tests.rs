@@ -406,6 +406,25 @@ fn an_idle_cluster_reports_progress_after_an_ignored_request() {
     assert!(matches!(delivery, Some(Some(Delivery::Response(it))) if it.watch_id == NO_WATCH_ID));
 }
 
+#[test]
+fn a_client_that_asks_again_gets_past_the_response_to_an_earlier_request() {
+    let mut world = World::new(1);
+    world.create(0, 0);
+    world.settle();
+    world.sharing.request_own_progress();
+    world.member_handles_request();
+    world.revision = 2;
+    world.sharing.request_progress(world.clients[0].id);
+    world.sharing.tick();
+    world.sharing.tick();
+    // The client checks that no progress response precedes the event.
+    world.settle();
+    world.sharing.request_progress(world.clients[0].id);
+    world.exchange();
+    let delivery = poll_fn(|cx| world.clients[0].inbox.poll_next(cx)).now_or_never();
+    assert!(matches!(delivery, Some(Some(Delivery::Response(it))) if it.header == Some(header(2))));
+}
+
 /// Old releases of etcd respond to every progress request.
 #[test]
 fn progress_of_a_watch_that_is_behind_does_not_hide_its_compaction() {
