@@ -408,6 +408,10 @@ fn a_user_with_a_certificate_can_switch_users_but_not_log_out() {
         "user add root:secret",
         "user grant-role root root",
         "user add alice --no-password",
+        "role add reader",
+        "role grant-permission reader read diary",
+        "user grant-role alice reader",
+        "put diary a",
         "auth enable",
     ] {
         etcdctl(&member, &command.split(' ').collect::<Vec<_>>());
@@ -435,11 +439,21 @@ fn a_user_with_a_certificate_can_switch_users_but_not_log_out() {
     browser.click("Switch user");
     browser.click("Cancel");
     browser.until("!document.querySelector('.login')");
+    // The keys of the previous user are not shown while those of the next are loading.
+    browser.click("Keys");
+    browser.shows("diary");
+    browser.evaluate(
+        "const real = fetch;
+        window.fetch = (url, options) => url.endsWith('/level') ? new Promise(() => {}) : real(url, options);
+        null",
+    );
     browser.click("Switch user");
     browser.fill("[name=name]", "root");
     browser.fill("[name=password]", "secret");
     browser.click("Log in");
     browser.shows("root (password)");
+    browser.until("document.querySelector('.tree')?.textContent === 'Loading …'");
+    browser.click("Users");
     browser.shows("Check permissions");
     browser.click("Log out");
     browser.shows("alice (client certificate)");

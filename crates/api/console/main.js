@@ -4,6 +4,7 @@ import * as api from './api.js';
 import { Ago, Failure, Icon, useAnswer } from './ui.js';
 import { Cluster, verdict } from './cluster.js';
 import { Keys } from './keys.js';
+import { forgetTree } from './tree.js';
 import { Space } from './space.js';
 import { Users, Leases } from './access.js';
 import { Clients } from './clients.js';
@@ -47,7 +48,12 @@ function Console() {
         const parts = [PAGES[page][0], session.member, clusterId ? `etcd cluster ${clusterId}` : 'etcd'];
         document.title = mark + parts.filter(Boolean).join(' – ');
     });
-    const enter = now => { setSession(now); needLogin(false); dispatchEvent(new Event('again')); };
+    const enter = now => {
+        if (now.user !== session.user) forgetTree();
+        setSession(now);
+        needLogin(false);
+        dispatchEvent(new Event('again'));
+    };
     // Remounts the page, which would otherwise keep data that only the previous user may read.
     const switchTo = now => { setSwitching(false); setSwitches(switches + 1); enter(now); };
     if (login && !overview.data) return html`<${Login} member=${session.member} enter=${enter} />`;

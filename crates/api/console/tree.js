@@ -3,7 +3,7 @@ import { html, useEffect, useRef, useState } from './lib/htm-preact.js';
 import * as api from './api.js';
 import { Copy, bytes, plural, short, shown, toKey } from './ui.js';
 
-const levels = {}, unfolded = new Set();    // What was loaded and open stays so while one looks at other pages.
+let levels = {}, unfolded = new Set();      // What was loaded and open stays so while one looks at other pages.
 /** A key may end with a slash, and so be named like the level around it. */
 const name = ({ key, folder }) => `${folder ? 'level' : 'key'} ${key}`;
 const label = ({ key, prefix }) => shown(key.slice(prefix.length)) || '(the prefix itself)';
@@ -15,13 +15,20 @@ export function reveal(key) {
     for (let i = 1; (i = key.indexOf('/', i) + 1);) unfolded.add(key.slice(0, i));
 }
 
+/** Drops what was loaded and open, which the next user may have no permission to read. */
+export function forgetTree() {
+    levels = {};
+    unfolded = new Set();
+}
+
 export function Tree({ selected }) {
     const [, draw] = useState(0), [at, move] = useState(null), tree = useRef();
     const load = async (prefix, next) => {
+        const loaded = levels;              // A response that arrives after forgetTree() is dropped, too.
         try {
             const part = await api.level(prefix, 'name', next);
-            levels[prefix] = { ...part, rows: next ? [...levels[prefix].rows, ...part.rows] : part.rows };
-        } catch (problem) { levels[prefix] = { rows: [], problem }; }
+            loaded[prefix] = { ...part, rows: next ? [...loaded[prefix].rows, ...part.rows] : part.rows };
+        } catch (problem) { loaded[prefix] = { rows: [], problem }; }
         draw(n => n + 1);
     };
     const refresh = async () => {           // Also opens the way to the key in the address.
