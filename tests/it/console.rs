@@ -252,6 +252,9 @@ fn a_visitor_finds_reads_and_changes_keys() {
     put(&member, b"broken", b"k8s\0\xff");
     browser.evaluate("location.hash = '#keys/broken'");
     browser.shows("6b 38 73 00");
+    put(&member, b"long", &vec![0xff; 65_538]);
+    browser.evaluate("location.hash = '#keys/long'");
+    browser.shows("Truncated: 2 more bytes.");
     // Indented, this value would exceed the maximum length of a string.
     let deep = "[".repeat(30_000) + &"]".repeat(30_000);
     put(&member, b"deep", deep.as_bytes());
