@@ -260,6 +260,10 @@ fn a_visitor_finds_reads_and_changes_keys() {
     put(&member, b"deep", deep.as_bytes());
     browser.evaluate("location.hash = '#keys/deep'");
     browser.shows("[[[]]]");
+    // JSON that is too deep to indent is still validated.
+    browser.click("Edit");
+    browser.fill("textarea", "[");
+    browser.shows("The value is no longer valid JSON.");
     // A write reports its own revision, even if another client deletes the key at once.
     let revisions_later = browser.evaluate(
         "import('./api.js').then(async api => {
