@@ -252,11 +252,18 @@ fn a_visitor_finds_reads_and_changes_keys() {
     put(&member, b"broken", b"k8s\0\xff");
     browser.evaluate("location.hash = '#keys/broken'");
     browser.shows("6b 38 73 00");
+    put(&member, b"long", &vec![0xff; 65_538]);
+    browser.evaluate("location.hash = '#keys/long'");
+    browser.shows("Truncated: 2 more bytes.");
     // Indented, this value would exceed the maximum length of a string.
     let deep = "[".repeat(30_000) + &"]".repeat(30_000);
     put(&member, b"deep", deep.as_bytes());
     browser.evaluate("location.hash = '#keys/deep'");
     browser.shows("[[[]]]");
+    // JSON that is too deep to indent is still validated.
+    browser.click("Edit");
+    browser.fill("textarea", "[");
+    browser.shows("The value is no longer valid JSON.");
     // A write reports its own revision, even if another client deletes the key at once.
     let revisions_later = browser.evaluate(
         "import('./api.js').then(async api => {
@@ -408,6 +415,10 @@ fn a_user_with_a_certificate_can_switch_users_but_not_log_out() {
         "user add root:secret",
         "user grant-role root root",
         "user add alice --no-password",
+        "role add reader",
+        "role grant-permission reader read diary",
+        "user grant-role alice reader",
+        "put diary a",
         "auth enable",
     ] {
         etcdctl(&member, &command.split(' ').collect::<Vec<_>>());
@@ -435,11 +446,21 @@ fn a_user_with_a_certificate_can_switch_users_but_not_log_out() {
     browser.click("Switch user");
     browser.click("Cancel");
     browser.until("!document.querySelector('.login')");
+    // The keys of the previous user are not shown while those of the next are loading.
+    browser.click("Keys");
+    browser.shows("diary");
+    browser.evaluate(
+        "const real = fetch;
+        window.fetch = (url, options) => url.endsWith('/level') ? new Promise(() => {}) : real(url, options);
+        null",
+    );
     browser.click("Switch user");
     browser.fill("[name=name]", "root");
     browser.fill("[name=password]", "secret");
     browser.click("Log in");
     browser.shows("root (password)");
+    browser.until("document.querySelector('.tree')?.textContent === 'Loading …'");
+    browser.click("Users");
     browser.shows("Check permissions");
     browser.click("Log out");
     browser.shows("alice (client certificate)");
