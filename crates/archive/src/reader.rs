@@ -23,9 +23,9 @@ const DECODED_MAX: usize = 2;
 pub enum LogReadResult {
     /// A file, without the entries that came before.
     Log(DecodedLog),
-    /// A file that cannot be used. Another archiver's file may have the same entries.
+    /// A file that is skipped. Another archiver's file may have the same entries.
     Lost(String),
-    /// A file could not be fetched, or its key is missing. Nothing follows.
+    /// A file with the next entry could not be fetched, or its key is missing. Nothing follows.
     Unavailable(String),
     /// No usable file has the next entry. Nothing follows.
     End,
@@ -50,6 +50,7 @@ pub fn read(
         digest: after.proof.map(|(digest, _)| digest),
         term: 0,
         floor: 0,
+        unfetched: Vec::new(),
     };
     let thread = std::thread::Builder::new().name("archive".to_owned());
     thread.spawn(move || runtime.block_on(reading.run(&sender)))?;
@@ -67,6 +68,8 @@ struct Reading {
     digest: Option<Digest>,
     term: u64,
     floor: i64,
+    /// The last entry of each skipped file that may be intact, and its error. The log does not end before that entry.
+    unfetched: Vec<(u64, String)>,
 }
 
 impl Reading {
@@ -75,7 +78,11 @@ impl Reading {
         loop {
             self.request();
             let Some((name, content)) = self.requested.pop_front() else {
-                let _ = pieces.send(LogReadResult::End);
+                let needed = self.unfetched.iter().find(|(last, _)| *last > self.index);
+                let _ = pieces.send(match needed {
+                    Some((_, why)) => LogReadResult::Unavailable(why.clone()),
+                    None => LogReadResult::End,
+                });
                 return;
             };
             let content = content.await;
@@ -87,12 +94,18 @@ impl Reading {
             let piece = match log.and_then(|log| self.join(log)) {
                 Ok(log) => LogReadResult::Log(log),
                 Err(FileError::Lost(why)) => {
-                    self.timeline.logs.retain(|log| *log != name);
-                    self.requested.clear();
-                    self.path = self.timeline.path_after(self.index).into();
+                    self.skip(name);
                     LogReadResult::Lost(why)
                 }
-                Err(FileError::Unavailable(why) | FileError::MissingKey(why)) => {
+                Err(FileError::Unavailable(why)) => {
+                    self.skip(name);
+                    self.unfetched.push((name.last_index, why.clone()));
+                    if self.path.is_empty() {
+                        continue;
+                    }
+                    LogReadResult::Lost(why)
+                }
+                Err(FileError::MissingKey(why)) => {
                     let _ = pieces.send(LogReadResult::Unavailable(why));
                     return;
                 }
@@ -101,6 +114,13 @@ impl Reading {
                 return;
             }
         }
+    }
+
+    /// Continues with the other files that have the next entry.
+    fn skip(&mut self, name: LogName) {
+        self.timeline.logs.retain(|log| *log != name);
+        self.requested.clear();
+        self.path = self.timeline.path_after(self.index).into();
     }
 
     /// Moves to the end of a file, unless it is of another history.

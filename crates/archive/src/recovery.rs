@@ -70,7 +70,13 @@ impl Archive {
         let mut catalog = Catalog::new(files);
         let ids: Vec<_> = catalog.timelines.iter().map(|it| it.id).collect();
         for id in ids {
-            catalog.check_agreement(&*storage, id).await?;
+            let checked = catalog.check_agreement(&*storage, id).await;
+            checked.map_err(|error| {
+                failed(format!(
+                    "{error}. That file is needed to check that only one cluster wrote to its timeline: retry or, if it stays \
+                     unreadable, move it away and leave an empty file with its name"
+                ))
+            })?;
         }
         for (name, why) in &catalog.unusable {
             warn(&format!("{name} {why}"));

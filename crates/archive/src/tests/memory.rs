@@ -33,6 +33,8 @@ pub(super) enum StoreFault {
 pub(super) struct Shared {
     pub(super) files: Files,
     pub(super) fault: StoreFault,
+    /// A file that cannot be read, whatever the fault.
+    pub(super) unreadable: Option<String>,
     /// Who deleted what, and what was there before.
     pub(super) deletions: Vec<(usize, Vec<String>, Files)>,
     /// `None`: requests take no time.
@@ -113,6 +115,9 @@ impl Storage for Memory {
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, StorageError> {
+        if self.shared.lock().unreadable.as_deref() == Some(name) {
+            return Err(StorageError::Unavailable("403".to_owned()));
+        }
         let busy = name.contains(".log.gz").then_some(StoreFault::Busy);
         self.request(busy, |shared| shared.files.get(name).cloned())
             .await

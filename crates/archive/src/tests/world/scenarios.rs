@@ -1,6 +1,7 @@
 //! Fixed sequences of events that the random ones reach too rarely.
 
 use super::*;
+use crate::{Keyring, LogName};
 
 async fn pass_seconds(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
@@ -101,5 +102,57 @@ fn a_revision_excludes_later_entries_of_a_snapshot_while_the_log_leads_to_it() {
             assert_eq!(found.await.unwrap().state, Model { index, ..expected });
             files.retain(|name, _| name.ends_with(".db"));
         }
+    });
+}
+
+#[test]
+fn an_unreadable_log_file_fails_a_restore_only_if_no_other_has_its_entries() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        let life = world.lives[0].clone();
+        world.start(0);
+        pass_seconds(20).await;
+        life.borrow_mut().put(Some(0), 1001, world.clock.now());
+        pass_seconds(20).await;
+        let expected = life.borrow().state();
+        let store = Memory::of(world.files(), StoreFault::None);
+        let opening = Archive::open(Arc::new(store.clone()), Keyring::default(), |_| {});
+        let mut archive = opening.await.unwrap();
+        let path = archive.catalog.timelines[0].path_after(expected.index - 1);
+        let readable = path[0];
+        // Of two files with the same entries, the later one is tried first.
+        let unreadable = LogName {
+            time: at_millisecond(world.clock.now() + HOUR),
+            ..readable
+        };
+        store.shared.lock().unreadable = Some(unreadable.to_string());
+        archive.catalog.timelines[0].logs.push(unreadable);
+        archive.catalog.timelines[0].sort();
+        let mut options = wanted(Target::Revision(expected.revision), None);
+        let found = archive.recover::<Model>(&options, world.scratch.path());
+        assert_eq!(found.await.unwrap().state, expected);
+
+        let logs = &mut archive.catalog.timelines[0].logs;
+        logs.retain(|log| *log != readable);
+        options.accepts_earlier = true;
+        let found = archive.recover::<Model>(&options, world.scratch.path());
+        let error = found.await.err().unwrap().to_string();
+        assert!(error.starts_with("could not fetch"), "{error}");
+    });
+}
+
+#[test]
+fn an_unreadable_log_file_that_may_show_a_conflict_fails_until_it_is_emptied() {
+    in_virtual_time(async {
+        let world = World::new(0, false);
+        world.add_foreign_log(5, ".log.gz");
+        world.add_foreign_log(9, ".log.gz");
+        let mut files = world.files();
+        let opened = open(&files, StoreFault::Busy, Keyring::default()).await;
+        let error = opened.err().unwrap().to_string();
+        assert!(error.contains("leave an empty file"), "{error}");
+        files.last_entry().unwrap().get_mut().clear();
+        let opened = open(&files, StoreFault::Busy, Keyring::default()).await;
+        assert_eq!(opened.unwrap().catalog.timelines[0].last_index(), 9);
     });
 }
