@@ -299,6 +299,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn timelines_whose_logs_have_expired_are_offered_as_choices() {
+        let pruned = catalog(&["a-0 00 s5", "a-0 10 s50", "a-1 11 s7", "a-1 20 s30"]);
+        let asked = select(&pruned, Target::Revision(30), None).await;
+        assert!(asked.contains("choose with --chain=a-0-t0 ("), "{asked}");
+        assert!(asked.contains(" or --chain=a-1-t0 ("), "{asked}");
+        let chosen = select(&pruned, Target::Revision(30), Some("a-1-t0")).await;
+        assert_eq!(chosen, "a-1");
+    }
+
+    #[tokio::test]
     async fn a_timeline_of_format_1_may_be_the_newest() {
         let downgraded = catalog(&[
             "a-0-t1.00000001 00 s5",
