@@ -270,10 +270,7 @@ impl<'a> LogSession<'a> {
         Box::pin(async move {
             let directory = scratch_in(&scratch);
             let directory = directory.map_err(|error| {
-                format!(
-                    "not enough space for a snapshot in {}: {error}",
-                    scratch.display()
-                )
+                path_error("create a directory for the snapshot in", &scratch, &error)
             })?;
             let path = directory.path().join("snapshot.db");
             let (downloaded, hash) = (source.snapshot(&path).await?, source.hash().await);

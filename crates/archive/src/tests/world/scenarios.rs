@@ -156,3 +156,17 @@ fn an_unreadable_log_file_that_may_show_a_conflict_fails_until_it_is_emptied() {
         assert_eq!(opened.unwrap().catalog.timelines[0].last_index(), 9);
     });
 }
+
+#[test]
+fn a_missing_scratch_directory_is_not_reported_as_a_full_disk() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        let host = world.processes[0].host.clone();
+        std::fs::remove_dir(world.scratch.path()).unwrap();
+        world.start(0);
+        pass_seconds(30).await;
+        let error = host.report.borrow().clone().unwrap().0.error;
+        assert!(error.contains("create a directory"), "{error}");
+        assert!(!error.contains("enough space"), "{error}");
+    });
+}
