@@ -65,6 +65,15 @@ impl Archive {
         warn: fn(&str),
     ) -> Result<Self, RecoveryError> {
         let storage = Arc::new(Decrypting::new(storage, keyring.clone()));
+        Self::list(storage, keyring, warn).await
+    }
+
+    /// `storage` must return plaintext.
+    pub(super) async fn list(
+        storage: Arc<dyn Storage>,
+        keyring: Keyring,
+        warn: fn(&str),
+    ) -> Result<Self, RecoveryError> {
         let files = storage.list().await;
         let files = files.map_err(|error| RecoveryError::Failed(error.to_string()))?;
         let mut catalog = Catalog::new(files);

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
 use super::key_id::KeySet;
-use super::log_file::DecodedLog;
+use super::log_file::{DELETED, DecodedLog};
 use super::name::SnapshotName;
 use super::reader::{LogReadResult, read};
 use super::recovery::{Archive, Replayed};
@@ -32,9 +32,26 @@ pub struct Verified {
     pub keys: Option<KeySet>,
 }
 
+/// Starts over once if a file is deleted meanwhile. No lock could prevent that: the archivers of other hosts apply retention, too.
+pub async fn verify(
+    archive: &Archive,
+    selector: Option<String>,
+    scratch: &Path,
+) -> Result<Verified, BoxError> {
+    match verify_listed(archive, selector.clone(), scratch).await {
+        Err(error) if error.to_string().ends_with(DELETED) => {
+            (archive.warn)(&format!("{error}: verifying the remaining files"));
+        }
+        verified => return verified,
+    }
+    let (storage, keyring) = (archive.storage.clone(), archive.keyring.clone());
+    let current = Archive::list(storage, keyring, archive.warn).await?;
+    verify_listed(&current, selector, scratch).await
+}
+
 /// Begins at the snapshot before the latest, so that the log that leads from one to the other is verified, too. The latest, which
 /// a restore uses, must equal the state that the log leads to.
-pub async fn verify(
+async fn verify_listed(
     archive: &Archive,
     selector: Option<String>,
     scratch: &Path,

@@ -170,3 +170,19 @@ fn a_missing_scratch_directory_is_not_reported_as_a_full_disk() {
         assert!(!error.contains("enough space"), "{error}");
     });
 }
+
+#[test]
+fn a_verification_lists_the_archive_again_if_a_file_is_deleted_meanwhile() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        world.start(0);
+        pass_seconds(20).await;
+        let store = Memory::of(world.files(), StoreFault::None);
+        let opening = Archive::open(Arc::new(store.clone()), Keyring::default(), |_| {});
+        let archive = opening.await.unwrap();
+        store.shared.lock().files.clear();
+        let verified = crate::verify(&archive, None, world.scratch.path()).await;
+        let error = verified.err().unwrap().to_string();
+        assert!(error.starts_with("no archive at this location"), "{error}");
+    });
+}
