@@ -219,7 +219,7 @@ impl File<'_> {
         } else if let Some((at, urls)) = field_at(&URL_FIELDS, path).zip(go_urls(&node)) {
             let origin = Origin::File(self.path.to_owned(), self.line(path));
             self.settings.set(at, urls, origin);
-        } else {
+        } else if !self.tls_field(path, &node) {
             match (node, field_at(&GO_FIELDS, path)) {
                 (YamlNode::Map(entries), _) if has_go_fields(path) => {
                     self.section(path, entries)?
@@ -243,6 +243,24 @@ impl File<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Applies a Go field that restricts TLS and has no option. Returns whether it did.
+    fn tls_field(&mut self, path: &str, node: &YamlNode) -> bool {
+        let settings = &mut *self.settings;
+        // etcd rejects the fields beside `cipher-suites`; earlier releases applied the latter.
+        let has_suites = !settings.texts("cipher-suites").is_empty();
+        match (path.to_ascii_lowercase().as_str(), node, go_suites(node)) {
+            ("clienttlsinfo.ciphersuites", _, Some(ids)) if !has_suites => {
+                settings.client_suites = ids
+            }
+            ("peertlsinfo.ciphersuites", _, Some(ids)) if !has_suites => settings.peer_suites = ids,
+            ("peertlsinfo.servername", YamlNode::Text(name), _) if !name.is_empty() => {
+                settings.peer_server_name = Some(name.clone());
+            }
+            _ => return false,
+        }
+        true
     }
 
     fn enter(
@@ -341,6 +359,17 @@ fn has_go_fields(path: &str) -> bool {
 fn field_at(fields: &[(&str, &str)], path: &str) -> Option<usize> {
     let field = fields.iter().find(|it| it.0.eq_ignore_ascii_case(path))?;
     position(field.1)
+}
+
+/// Converts a list of cipher suites by number.
+fn go_suites(node: &YamlNode) -> Option<Vec<u16>> {
+    let YamlNode::List(items) = node else {
+        return None;
+    };
+    items
+        .iter()
+        .map(|item| u16::try_from(unsigned(item)?).ok())
+        .collect()
 }
 
 /// Converts a list of Go's `url.URL`; `None` if it is empty or anything else.

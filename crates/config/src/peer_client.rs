@@ -52,7 +52,7 @@ fn http_options(
     let tls = tls::Client::load(tls::ClientOptions {
         trusted_ca_file: options.trusted_ca_file.clone(),
         certificate,
-        server_name,
+        server_name: server_name.or_else(|| config.settings.peer_server_name.clone()),
         // Earlier releases required it in every run, so certificates may have no other name.
         alternative_name: certified_domain(config),
         insecure_skip_verify: is_self_signed,
@@ -145,6 +145,47 @@ mod tests {
                 "{name}"
             );
         }
+    }
+
+    fn config_of_file(text: &str) -> Config {
+        let sources = crate::sources::Sources {
+            words: vec!["etcd".to_owned(), "--config-file=c".to_owned()],
+            variables: Vec::new(),
+            read_file: &|_| Ok(text.as_bytes().to_vec()),
+            ..crate::process::sources()
+        };
+        crate::inspect::examine(&sources).1.unwrap()
+    }
+
+    #[test]
+    fn a_server_name_in_the_file_replaces_the_host() {
+        let config = config_of_file("PeerTLSInfo: {ServerName: peers.test}");
+        let client = peer_http_options(&config).unwrap().tls.unwrap();
+        for (name, is_rejected) in [("peers.test", false), ("a.test", true)] {
+            let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+            let checked = client.check("a.test", std::slice::from_ref(made.cert.der()));
+            assert_eq!(
+                matches!(checked, Err(tls::VerificationError::NotForHost(_))),
+                is_rejected,
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
+    fn cipher_suites_in_go_fields_restrict_their_own_port() {
+        let fields =
+            "ClientTLSInfo: {CipherSuites: [0xc02f, 5]}\nPeerTLSInfo: {CipherSuites: [4865]}\n";
+        let config = config_of_file(fields);
+        assert_eq!(
+            config.client_tls.cipher_suites,
+            ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]
+        );
+        assert!(config.client_tls.tls12 && !config.peer_tls.tls12);
+        let usual = "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384";
+        let config = config_of_file(&format!("{fields}cipher-suites: [{usual}]"));
+        assert_eq!(config.client_tls.cipher_suites, [usual]);
+        assert_eq!(config.peer_tls.cipher_suites, [usual]);
     }
 
     #[test]

@@ -445,8 +445,26 @@ pub(super) fn auto_compaction(
     })
 }
 
+/// Allows only the suites with these numbers, if there are any. Without a supported one, only TLS 1.3 remains.
+fn restrict_suites(mut tls: Tls, ids: &[u16]) -> Tls {
+    let name = |id: &u16| match *id {
+        0xc02b => Some("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"),
+        0xc02c => Some("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"),
+        0xc02f => Some("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"),
+        0xc030 => Some("TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"),
+        0xcca8 => Some("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"),
+        0xcca9 => Some("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"),
+        _ => None,
+    };
+    if !ids.is_empty() {
+        tls.cipher_suites = ids.iter().filter_map(name).map(str::to_owned).collect();
+        tls.tls12 &= !tls.cipher_suites.is_empty();
+    }
+    tls
+}
+
 fn client_tls(s: &Settings, versions: validate::TlsVersions) -> Tls {
-    Tls {
+    let tls = Tls {
         cert_file: path(s, "cert-file"),
         key_file: path(s, "key-file"),
         client_cert_file: None,
@@ -464,7 +482,8 @@ fn client_tls(s: &Settings, versions: validate::TlsVersions) -> Tls {
         cipher_suites: s.texts("cipher-suites").to_vec(),
         tls12: versions.tls12,
         tls13: versions.tls13,
-    }
+    };
+    restrict_suites(tls, &s.client_suites)
 }
 
 /// With a self-signed certificate, etcd does not verify other certificates, whatever the other options say.
@@ -485,7 +504,7 @@ fn settle_auto_tls(tls: Tls) -> Tls {
 }
 
 fn peer_tls(s: &Settings, versions: validate::TlsVersions) -> Tls {
-    Tls {
+    let tls = Tls {
         cert_file: path(s, "peer-cert-file"),
         key_file: path(s, "peer-key-file"),
         client_cert_file: path(s, "peer-client-cert-file"),
@@ -503,7 +522,8 @@ fn peer_tls(s: &Settings, versions: validate::TlsVersions) -> Tls {
         cipher_suites: s.texts("cipher-suites").to_vec(),
         tls12: versions.tls12,
         tls13: versions.tls13,
-    }
+    };
+    restrict_suites(tls, &s.peer_suites)
 }
 
 fn path(s: &Settings, name: &'static str) -> Option<PathBuf> {

@@ -50,6 +50,12 @@ pub struct Setting {
 #[derive(Clone, Debug)]
 pub struct Settings {
     rows: Vec<Setting>,
+    /// `CipherSuites` of a file's `ClientTLSInfo`, by number. Like the next two, it has no option.
+    pub(super) client_suites: Vec<u16>,
+    /// `CipherSuites` of `PeerTLSInfo`.
+    pub(super) peer_suites: Vec<u16>,
+    /// `ServerName` of `PeerTLSInfo`.
+    pub(super) peer_server_name: Option<String>,
 }
 
 /// Methods that return the value of an option of a certain type.
@@ -88,6 +94,9 @@ impl Settings {
         };
         Self {
             rows: OPTIONS.iter().map(row).collect(),
+            client_suites: Vec::new(),
+            peer_suites: Vec::new(),
+            peer_server_name: None,
         }
     }
 
