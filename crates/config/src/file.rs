@@ -388,6 +388,8 @@ fn go_urls(node: &YamlNode) -> Option<Value> {
                 _ => "",
             }
         });
+        // etcd does not validate these URLs, and uses the path only for sockets.
+        let path = if scheme.starts_with("unix") { path } else { "" };
         texts.push(format!("{scheme}://{host}{path}"));
     }
     url::parse_list(&texts.join(",")).ok().map(Value::Urls)
@@ -640,7 +642,7 @@ mod tests {
     #[test]
     fn urls_in_go_fields_apply_unless_the_usual_key_is_set() {
         for (field, name) in URL_FIELDS {
-            let urls = format!("{field}: [{{Scheme: https, Host: '127.0.0.1:1'}}]\n");
+            let urls = format!("{field}: [{{Scheme: https, Host: '127.0.0.1:1', Path: /}}]\n");
             for (usual, expected) in [("", "https://127.0.0.1:1"), ("http://a:2", "http://a:2")] {
                 let text = format!("{name}: '{usual}'\n{urls}");
                 assert_eq!(value(&text, name), (expected.to_owned(), 0), "{text}");
