@@ -191,6 +191,12 @@ impl<'a> MemberSources<'a> {
     /// What cannot be known about the unit.
     fn problem(&self) -> Option<Problem> {
         let unit = self.unit.as_ref()?;
+        if let Some(what) = unit.unresolved(&self.sources.variables) {
+            return Some(Problem {
+                fix: Some("write the value itself in the unit".to_owned()),
+                ..Problem::warning(format!("{what}, so the member's settings may differ"))
+            });
+        }
         let is_hidden = unit.flags(&self.sources.variables).is_none();
         is_hidden.then(|| Problem {
             fix: Some("pass etcd's flags after --unit".to_owned()),

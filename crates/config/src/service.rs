@@ -29,6 +29,11 @@ impl ServiceConfig {
     }
 
     fn resolve(unit: Unit, mut sources: Sources<'_>) -> Result<Self, String> {
+        if let Some(what) = unit.unresolved(&sources.variables) {
+            return Err(format!(
+                "{what}: write the value itself with systemctl edit etcd"
+            ));
+        }
         let flags = unit.flags(&sources.variables);
         let wrapped = "etcd.service starts etcd through a wrapper program, so its configuration is unknown: see systemctl cat etcd";
         sources.words.extend(flags.ok_or(wrapped)?);

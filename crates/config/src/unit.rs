@@ -4,7 +4,7 @@
 //! last reload, and keeps the arguments' variables as they are. See ADR 24.
 //!
 //! The order is systemd's: the unit file, then its drop-ins by file name. Environment files override `Environment=`, and
-//! `UnsetEnvironment=` applies last. Only `[Service]` is read, and unknown specifiers stay as they are.
+//! `UnsetEnvironment=` applies last. Only `[Service]` is read. [`Unit::unresolved`] reports what the files do not determine.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -47,7 +47,7 @@ pub struct Unit {
     pub logs_directories: Vec<PathBuf>,
     /// Variables set by the unit itself.
     variables: Vec<(String, String)>,
-    /// The variables of [`MANAGED_DIRECTORIES`].
+    /// The variables of [`MANAGED_DIRECTORIES`], and `CREDENTIALS_DIRECTORY`.
     directory_variables: Vec<(String, String)>,
     /// `UnsetEnvironment=`: names, or whole assignments.
     unset: Vec<String>,
@@ -69,6 +69,10 @@ pub struct Unit {
     writable: Vec<PathBuf>,
     /// A file that systemd can read and this user cannot.
     secret_file: Option<PathBuf>,
+    /// Specifiers that were left as they are, such as `%m`.
+    unknown_specifiers: Vec<String>,
+    /// `PassEnvironment=`
+    passed: Vec<String>,
 }
 
 /// Settings for directories that systemd creates, the variables in which it passes them, and their parents.
@@ -79,6 +83,8 @@ const MANAGED_DIRECTORIES: [(&str, &str, &str); 5] = [
     ("RuntimeDirectory", "RUNTIME_DIRECTORY", "/run"),
     ("ConfigurationDirectory", "CONFIGURATION_DIRECTORY", "/etc"),
 ];
+/// Variables that systemd sets from other sources than the unit.
+const MANAGER_VARIABLES: [&str; 6] = ["HOME", "USER", "LOGNAME", "SHELL", "PATH", "INVOCATION_ID"];
 /// The capability to listen on privileged ports.
 const BIND_CAPABILITY: &str = "CAP_NET_BIND_SERVICE";
 /// Directories that `ProtectHome=` hides.
@@ -148,10 +154,20 @@ impl Unit {
                 continue;
             };
             let (key, value) = (key.trim_end(), value.trim_start());
-            let words = || words(value).into_iter().map(|word| names.expand(&word));
+            self.unknown_specifiers.extend(names.unknown(value));
+            let (all, valid) = split(
+                value,
+                matches!(key, "ExecStart" | "Environment" | "UnsetEnvironment"),
+            );
+            let words = || all.iter().map(|word| names.expand(word));
+            // `a:b` also creates a link `b` to the directory `a`.
+            let directories =
+                || words().map(|word| word.split(':').next().unwrap_or_default().to_owned());
             let managed = MANAGED_DIRECTORIES.into_iter().find(|it| it.0 == key);
             if let Some((_, variable, parent)) = managed {
-                let mut paths: Vec<_> = words().map(|name| format!("{parent}/{name}")).collect();
+                let mut paths: Vec<_> = directories()
+                    .map(|name| format!("{parent}/{name}"))
+                    .collect();
                 let known = lookup(&self.directory_variables, variable);
                 if !known.is_empty() && !paths.is_empty() {
                     paths.insert(0, known.to_owned());
@@ -161,7 +177,7 @@ impl Unit {
             match key {
                 "Environment" if value.is_empty() => self.variables.clear(),
                 "Environment" => {
-                    for word in words() {
+                    for word in words().take(valid) {
                         if let Some((name, value)) = word.split_once('=') {
                             set(&mut self.variables, name, value);
                         }
@@ -169,6 +185,19 @@ impl Unit {
                 }
                 "UnsetEnvironment" if value.is_empty() => self.unset.clear(),
                 "UnsetEnvironment" => self.unset.extend(words()),
+                "PassEnvironment" if value.is_empty() => self.passed.clear(),
+                "PassEnvironment" => self.passed.extend(words()),
+                "LoadCredential"
+                | "LoadCredentialEncrypted"
+                | "SetCredential"
+                | "SetCredentialEncrypted"
+                | "ImportCredential" => {
+                    set(
+                        &mut self.directory_variables,
+                        "CREDENTIALS_DIRECTORY",
+                        &names.expand("%d"),
+                    );
+                }
                 "EnvironmentFile" if value.is_empty() => self.files.clear(),
                 "EnvironmentFile" => {
                     let (is_optional, path) = match value.strip_prefix('-') {
@@ -192,7 +221,7 @@ impl Unit {
                 "ReadWritePaths" | "LogsDirectory" | "RuntimeDirectory" | "CacheDirectory" => {
                     if key == "LogsDirectory" {
                         self.logs_directories
-                            .extend(words().map(|name| Path::new("/var/log").join(name)));
+                            .extend(directories().map(|name| Path::new("/var/log").join(name)));
                     }
                     let parent = match key {
                         "LogsDirectory" => "/var/log",
@@ -212,7 +241,7 @@ impl Unit {
                 }
                 "StateDirectory" if value.is_empty() => self.state_directories.clear(),
                 "StateDirectory" => {
-                    let paths = words().map(|name| Path::new("/var/lib").join(name));
+                    let paths = directories().map(|name| Path::new("/var/lib").join(name));
                     self.state_directories.extend(paths);
                 }
                 _ => {}
@@ -252,6 +281,47 @@ impl Unit {
                 "read {path}: permission denied: run this command as root"
             ))
         })
+    }
+
+    /// Describes something that affects the member's settings, and whose value only systemd knows.
+    pub(super) fn unresolved(&self, variables: &[(String, String)]) -> Option<String> {
+        let mut used: Vec<String> = self
+            .files
+            .iter()
+            .map(|it| it.0.display().to_string())
+            .collect();
+        let pattern = used.iter().find(|path| path.contains('[')).cloned();
+        used.extend(
+            self.working_directory
+                .iter()
+                .map(|it| it.display().to_string()),
+        );
+        used.extend([self.user.clone(), self.group.clone()]);
+        used.extend(self.flags(variables).unwrap_or_default());
+        let own = variables.iter().filter(|it| it.0.starts_with("ETCD_"));
+        used.extend(own.map(|it| it.1.clone()));
+        let mut specifiers = self.unknown_specifiers.iter();
+        let specifier = specifiers.find(|it| used.iter().any(|text| text.contains(it.as_str())));
+
+        let mut inherited = self
+            .passed
+            .iter()
+            .map(String::as_str)
+            .chain(MANAGER_VARIABLES);
+        let variable = inherited.find(|name| {
+            let (alone, within) = (format!("${name}"), format!("${{{name}}}"));
+            let is_argument = self
+                .command
+                .iter()
+                .any(|word| *word == alone || word.contains(&within));
+            (is_argument || name.starts_with("ETCD_")) && !variables.iter().any(|it| it.0 == *name)
+        });
+        let what = pattern
+            .or(specifier.cloned())
+            .or(variable.map(|name| format!("${name}")))?;
+        Some(format!(
+            "the unit uses {what}, which only systemd can resolve"
+        ))
     }
 
     /// The environment files that exist.
@@ -312,7 +382,8 @@ impl Unit {
         let (program, arguments) = self.command.split_first()?;
         let path = program.trim_start_matches(['-', '@', ':', '+', '!']);
         // After `@`, the first argument is the name of the process.
-        let has_name = program[..program.len() - path.len()].contains('@');
+        let prefixes = &program[..program.len() - path.len()];
+        let has_name = prefixes.contains('@');
         let is_etcd = Path::new(path)
             .file_name()
             .is_some_and(|name| name == "etcd");
@@ -321,7 +392,13 @@ impl Unit {
             arguments
                 .iter()
                 .skip(usize::from(has_name))
-                .flat_map(|word| expand_variables(word, &variables))
+                .flat_map(|word| {
+                    if prefixes.contains(':') {
+                        vec![word.clone()]
+                    } else {
+                        expand_variables(word, &variables)
+                    }
+                })
                 .collect()
         })
     }
@@ -380,7 +457,9 @@ fn set(variables: &mut Vec<(String, String)>, name: &str, value: &str) {
 struct Names {
     /// The file of the unit, and that of its template.
     files: Vec<String>,
-    specifiers: [(char, String); 13],
+    /// The names that share drop-ins with it, such as `a-.service` for `a-b.service`.
+    families: Vec<String>,
+    specifiers: Vec<(char, String)>,
 }
 
 impl Names {
@@ -391,13 +470,30 @@ impl Names {
         if !instance.is_empty() {
             files.push(format!("{prefix}@.{kind}"));
         }
+        let starts = || prefix.rmatch_indices('-').map(|(at, _)| &prefix[..=at]);
+        let mut families: Vec<_> = starts().map(|start| format!("{start}.{kind}")).collect();
+        if !instance.is_empty() {
+            families.extend(starts().flat_map(|start| {
+                [
+                    format!("{start}@{instance}.{kind}"),
+                    format!("{start}@.{kind}"),
+                ]
+            }));
+        }
+        let unescaped_instance = split(&instance.replace('-', "/"), true).0.concat();
+        let credentials = format!("/run/credentials/{name}");
         let short_host = host.split('.').next().unwrap_or_default();
         let specifiers = [
             ('n', name),
             ('N', stem),
             ('p', prefix),
             ('i', instance),
-            ('I', instance),
+            ('I', unescaped_instance.as_str()),
+            ('j', prefix.rsplit('-').next().unwrap_or_default()),
+            ('d', credentials.as_str()),
+            // Those of the service manager, whatever `User=` says.
+            ('u', "root"),
+            ('h', "/root"),
             ('H', host),
             ('l', short_host),
             ('E', "/etc"),
@@ -408,7 +504,21 @@ impl Names {
             ('%', "%"),
         ];
         let specifiers = specifiers.map(|(letter, value)| (letter, value.to_owned()));
-        Self { files, specifiers }
+        Self {
+            files,
+            families,
+            specifiers: specifiers.into(),
+        }
+    }
+
+    /// The specifiers in a text that [`Self::expand`] leaves as they are.
+    fn unknown(&self, text: &str) -> Vec<String> {
+        let text = text.replace("%%", "");
+        let letters = text.split('%').skip(1).filter_map(|it| it.chars().next());
+        letters
+            .filter(|c| c.is_ascii_alphanumeric() && !self.specifiers.iter().any(|it| it.0 == *c))
+            .map(|c| format!("%{c}"))
+            .collect()
     }
 
     /// The text with its specifiers replaced.
@@ -437,15 +547,17 @@ impl Names {
 /// The drop-ins of a unit in the order in which they apply: by file name, and of equal names only the first found.
 fn drop_ins(names: &Names, sources: &Sources<'_>) -> Vec<PathBuf> {
     let mut found: Vec<(String, PathBuf)> = Vec::new();
-    let owners = names.files.iter().map(String::as_str).chain(["service"]);
-    for owner in owners {
-        for directory in DIRECTORIES {
-            let directory = Path::new(directory).join(format!("{owner}.d"));
-            for name in (sources.list_directory)(&directory) {
-                let is_drop_in = name.ends_with(".conf") && !name.starts_with('.');
-                if is_drop_in && !found.iter().any(|(known, _)| *known == name) {
-                    let path = directory.join(&name);
-                    found.push((name, path));
+    let own = [names.files.as_slice(), names.families.as_slice()].concat();
+    for owners in [own, vec!["service".to_owned()]] {
+        for parent in DIRECTORIES {
+            for owner in &owners {
+                let directory = Path::new(parent).join(format!("{owner}.d"));
+                for name in (sources.list_directory)(&directory) {
+                    let is_drop_in = name.ends_with(".conf") && !name.starts_with('.');
+                    if is_drop_in && !found.iter().any(|(known, _)| *known == name) {
+                        let path = directory.join(&name);
+                        found.push((name, path));
+                    }
                 }
             }
         }
@@ -489,47 +601,96 @@ fn matches(pattern: &str, name: &str) -> bool {
 fn joined_lines(text: &str) -> Vec<String> {
     let mut joined = Vec::new();
     let mut open = String::new();
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
-        if line.starts_with(['#', ';']) {
+    for line in text
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .map(str::trim_end)
+    {
+        if line.trim_start().starts_with(['#', ';']) {
             continue;
         }
-        match line.strip_suffix('\\') {
+        let backslashes = line.len() - line.trim_end_matches('\\').len();
+        match line
+            .strip_suffix('\\')
+            .filter(|_| !backslashes.is_multiple_of(2))
+        {
             Some(start) => open = format!("{open}{start} "),
             None => joined.push(std::mem::take(&mut open) + line),
         }
     }
     joined.push(open);
-    joined
+    joined.iter().map(|line| line.trim().to_owned()).collect()
 }
 
-/// Splits at blanks outside of quotes, and removes the quotes.
+/// Splits at blanks outside of quotes, and removes the quotes. A backslash protects the next character.
 fn words(text: &str) -> Vec<String> {
-    let mut words = Vec::new();
-    let mut word: Option<String> = None;
+    split(text, false).0
+}
+
+/// [`words`], optionally with C's escape sequences. Also returns how many words precede the first syntax error.
+fn split(text: &str, has_escapes: bool) -> (Vec<String>, usize) {
+    let mut words: Vec<Vec<u8>> = Vec::new();
+    let mut word: Option<Vec<u8>> = None;
     let mut quote = None;
-    let mut characters = text.chars();
-    while let Some(c) = characters.next() {
+    let mut valid = usize::MAX;
+    let mut rest = text.as_bytes();
+    while let Some((&c, after)) = rest.split_first() {
+        rest = after;
         match (quote, c) {
             (Some(open), c) if c == open => quote = None,
-            (None, '"' | '\'') => {
+            (None, b'"' | b'\'') => {
                 quote = Some(c);
                 word.get_or_insert_default();
             }
-            (_, '\\') => {
-                let next = characters.next().map(|next| match next {
-                    'n' => '\n',
-                    't' => '\t',
-                    's' => ' ',
-                    other => other,
-                });
-                word.get_or_insert_default().extend(next);
+            (_, b'\\') => {
+                let next = &rest[..rest.len().min(1)];
+                let (bytes, length) = match unescape(rest) {
+                    _ if !has_escapes => (next.to_vec(), next.len()),
+                    Some(decoded) => decoded,
+                    None => {
+                        valid = valid.min(words.len());
+                        ([b"\\".as_slice(), next].concat(), next.len())
+                    }
+                };
+                word.get_or_insert_default().extend(bytes);
+                rest = &rest[length..];
             }
             (None, c) if c.is_ascii_whitespace() => words.extend(word.take()),
             (_, c) => word.get_or_insert_default().push(c),
         }
     }
+    if quote.is_some() {
+        valid = valid.min(words.len());
+    }
     words.extend(word);
-    words
+    let texts = words
+        .iter()
+        .map(|it| String::from_utf8_lossy(it).into_owned());
+    (texts.collect(), valid)
+}
+
+/// Decodes the escape sequence that follows a backslash, and returns its length too.
+fn unescape(text: &[u8]) -> Option<(Vec<u8>, usize)> {
+    let first = *text.first()?;
+    let (start, end, radix) = match first {
+        b'x' => (1, 3, 16),
+        b'u' => (1, 5, 16),
+        b'U' => (1, 9, 16),
+        b'0'..=b'7' => (0, 3, 8),
+        _ => {
+            let at = b"abfnrtvs\\\"'".iter().position(|it| *it == first)?;
+            return Some((vec![b"\x07\x08\x0c\n\r\t\x0b \\\"'"[at]], 1));
+        }
+    };
+    let digits = std::str::from_utf8(text.get(start..end)?).ok()?;
+    let number = u32::from_str_radix(digits, radix)
+        .ok()
+        .filter(|it| *it != 0)?;
+    let bytes = match first {
+        b'u' | b'U' => char::from_u32(number)?.to_string().into_bytes(),
+        _ => vec![u8::try_from(number).ok()?],
+    };
+    Some((bytes, end))
 }
 
 /// Replaces variables in an argument as systemd does: `$X` alone becomes any number of arguments, `${X}` is replaced in
@@ -538,7 +699,7 @@ fn expand_variables(word: &str, variables: &[(String, String)]) -> Vec<String> {
     let value = |name: &str| lookup(variables, name);
     if let Some(name) = word
         .strip_prefix('$')
-        .filter(|name| environment_file::is_name(name))
+        .filter(|name| !name.starts_with(['{', '$']))
     {
         return words(value(name));
     }
@@ -549,7 +710,8 @@ fn expand_variables(word: &str, variables: &[(String, String)]) -> Vec<String> {
         rest = match (
             after
                 .strip_prefix('{')
-                .and_then(|name| name.split_once('}')),
+                .and_then(|name| name.split_once('}'))
+                .filter(|(name, _)| !name.contains(':')),
             after.strip_prefix('$'),
         ) {
             (Some((name, after)), _) => {
@@ -575,6 +737,92 @@ mod tests {
         let text = "[Service]\nWorkingDirectory=/a\nWorkingDirectory=";
         unit.read(text, &Names::of("etcd.service", ""));
         assert_eq!(unit.working_directory, None);
+    }
+
+    fn unit_of(lines: &str) -> Unit {
+        let mut unit = Unit::default();
+        unit.read(
+            &format!("[Service]\n{lines}"),
+            &Names::of(r"a-b@c-d\x2de.service", ""),
+        );
+        unit
+    }
+
+    #[test]
+    fn arguments_are_those_that_systemd_passes() {
+        let variables = [("V".to_owned(), r"a\tb".to_owned())];
+        for (lines, expected) in [
+            (
+                r"ExecStart=etcd \x41\101\u0042 a\.b \xc3\xa4",
+                r"AAB|a\.b|ä",
+            ),
+            ("ExecStart=etcd %I %j %h 5%", "c/d-e|b|/root|5%"),
+            ("ExecStart=:etcd ${V}", "${V}"),
+            ("ExecStart=etcd $V $V/x ${V:-y}", "atb|${V:-y}"),
+            ("ExecStart=etcd a\\\\\nUser=b", "a\\"),
+            ("ExecStart=etcd 'a\\\n b'", "a  b"),
+            (
+                "StateDirectory=a:b\nExecStart=etcd ${STATE_DIRECTORY}",
+                "/var/lib/a",
+            ),
+        ] {
+            assert_eq!(
+                unit_of(lines).flags(&variables).unwrap().join("|"),
+                expected,
+                "{lines}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_syntax_error_ends_a_list_of_variables() {
+        for rest in [r"B=a\.b C=1", "\"B=2"] {
+            let unit = unit_of(&format!("Environment=A=1 {rest}"));
+            assert_eq!(unit.variables, [("A".to_owned(), "1".to_owned())]);
+        }
+    }
+
+    #[test]
+    fn drop_ins_of_a_name_prefix_apply() {
+        let sources = Sources {
+            list_directory: &|path| match path.to_str() {
+                Some("/etc/systemd/system/a-.service.d" | "/lib/systemd/system/a-b.service.d") => {
+                    vec!["x.conf".to_owned()]
+                }
+                _ => Vec::new(),
+            },
+            ..crate::process::sources()
+        };
+        let found = drop_ins(&Names::of("a-b.service", ""), &sources);
+        assert_eq!(
+            found,
+            [PathBuf::from("/etc/systemd/system/a-.service.d/x.conf")]
+        );
+    }
+
+    #[test]
+    fn values_that_only_systemd_knows_are_reported_if_they_matter() {
+        for (lines, is_reported) in [
+            ("Environment=ETCD_NAME=%m", true),
+            ("Environment=ETCD_NAME=%%m OTHER=%b", false),
+            ("Environment=ETCD_NAME=%m ETCD_NAME=a", false),
+            ("Environment=A=%m\nExecStart=etcd --name=${A}", true),
+            ("ExecStart=etcd --data-dir=${HOME}", true),
+            (
+                "Environment=HOME=/a\nExecStart=etcd --data-dir=${HOME}",
+                false,
+            ),
+            ("EnvironmentFile=-/etc/[ab].conf", true),
+            ("PassEnvironment=ETCD_NAME", true),
+            (PACKAGED, false),
+        ] {
+            let unit = unit_of(lines);
+            assert_eq!(
+                unit.unresolved(&unit.variables).is_some(),
+                is_reported,
+                "{lines}"
+            );
+        }
     }
 
     #[test]
