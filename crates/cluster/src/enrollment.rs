@@ -367,7 +367,13 @@ impl Host {
     /// Only the hosts that belong to the members get the new keys, however the others have left.
     async fn trust_only(&self, members: &[ClusterMember], may_remove: bool) -> Outcome {
         if self.is_dry_run() {
-            return Ok(());
+            if may_remove {
+                return Ok(());
+            }
+            // A dry run does not replicate, so it identifies the hosts by address.
+            let registry = self.store.state()?.registry;
+            let urls: Vec<_> = members.iter().flat_map(|it| it.peer_urls.clone()).collect();
+            return require_no_other_host(&registry, &hosts_at(&registry, &urls));
         }
         let mut hosts = self.replicate_or_advise(members).await?;
         let state = self.store.state()?;
@@ -399,6 +405,14 @@ impl Host {
     }
 }
 
+fn hosts_at(registry: &Registry, urls: &[String]) -> Vec<String> {
+    let hosts = registry.current_hosts();
+    hosts
+        .filter(|(_, it)| urls.iter().any(|url| authority_of(url) == it.peer_address))
+        .map(|(id, _)| id.clone())
+        .collect()
+}
+
 fn require_no_other_host(registry: &Registry, hosts: &[String]) -> Outcome {
     let others = registry.current_hosts().filter(|it| !hosts.contains(it.0));
     let names: Vec<_> = others.map(|(_, it)| it.name.as_str()).collect();
@@ -425,13 +439,14 @@ mod tests {
                 version: 0,
                 details: HostDetails {
                     name: name.to_owned(),
+                    peer_address: format!("{name}:2380"),
                     ..HostDetails::default()
                 },
                 removed: false,
             };
             registry.hosts.insert(name.to_owned(), host);
         }
-        let stored = ["old".to_owned()];
+        let stored = hosts_at(&registry, &["https://old:2380".to_owned()]);
         let error = require_no_other_host(&registry, &stored).unwrap_err();
         assert!(error.to_string().contains("hosts: joined."), "{error}");
         registry.remove_hosts(|id, _| id == "joined");
