@@ -143,8 +143,11 @@ fn examined(sources: &Sources<'_>, input: &Input, print: impl Fn(&Report) -> Str
         Err(reason) => return Done::failed(EXIT_FAILURE, reason),
     };
     let (report, _) = examine(&given.sources);
+    let unit = given.unit.as_ref();
+    let unresolved = unit.and_then(|it| it.unresolved(&given.sources.variables, |_| true));
     Done {
         stdout: print(&report),
+        stderr: unresolved.map_or_else(String::new, |what| format!("warning: {what}\n")),
         exit_code: report.exit_code(),
         ..Done::default()
     }
@@ -191,7 +194,7 @@ impl<'a> MemberSources<'a> {
     /// What cannot be known about the unit.
     fn problem(&self) -> Option<Problem> {
         let unit = self.unit.as_ref()?;
-        if let Some(what) = unit.unresolved(&self.sources.variables) {
+        if let Some(what) = unit.unresolved(&self.sources.variables, |_| true) {
             return Some(Problem {
                 fix: Some("write the value itself in the unit".to_owned()),
                 ..Problem::warning(format!("{what}, so the member's settings may differ"))

@@ -29,7 +29,7 @@ impl ServiceConfig {
     }
 
     fn resolve(unit: Unit, mut sources: Sources<'_>) -> Result<Self, String> {
-        if let Some(what) = unit.unresolved(&sources.variables) {
+        if let Some(what) = unit.unresolved(&sources.variables, identifies_member) {
             return Err(format!(
                 "{what}: write the value itself with systemctl edit etcd"
             ));
@@ -70,6 +70,20 @@ impl ServiceConfig {
     }
 }
 
+/// Whether a variable sets the member's name, addresses or paths.
+fn identifies_member(name: &str) -> bool {
+    [
+        "ETCD_NAME",
+        "_DEFAULT_NAME",
+        "_CLUSTER",
+        "_URLS",
+        "_DIR",
+        "_FILE",
+    ]
+    .iter()
+    .any(|end| name.ends_with(end))
+}
+
 fn with_unit<T>(
     root: &Path,
     settings: Option<&[u8]>,
@@ -99,6 +113,25 @@ fn with_unit<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_unknown_identity_is_an_error() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = root.path().join("etc/systemd/system/etcd.service.d");
+        std::fs::create_dir_all(&directory).unwrap();
+        for (name, is_ok) in [
+            ("ETCD_NAME", false),
+            ("ETCD_DISTRIBUTED_TRACING_INSTANCE_ID", true),
+        ] {
+            let text = format!("[Service]\nEnvironment={name}=%m");
+            std::fs::write(directory.join("a.conf"), text).unwrap();
+            assert_eq!(
+                ServiceConfig::read(root.path(), None).is_ok(),
+                is_ok,
+                "{name}"
+            );
+        }
+    }
 
     #[test]
     fn a_configuration_file_given_by_flag_is_noticed() {

@@ -283,8 +283,13 @@ impl Unit {
         })
     }
 
-    /// Describes something that affects the member's settings, and whose value only systemd knows.
-    pub(super) fn unresolved(&self, variables: &[(String, String)]) -> Option<String> {
+    /// Describes something that affects the member's settings, and whose value only systemd knows. Of etcd's variables, only those
+    /// count for whose name `matters` holds.
+    pub(super) fn unresolved(
+        &self,
+        variables: &[(String, String)],
+        matters: fn(&str) -> bool,
+    ) -> Option<String> {
         let mut used: Vec<String> = self
             .files
             .iter()
@@ -298,7 +303,8 @@ impl Unit {
         );
         used.extend([self.user.clone(), self.group.clone()]);
         used.extend(self.flags(variables).unwrap_or_default());
-        let own = variables.iter().filter(|it| it.0.starts_with("ETCD_"));
+        let is_setting = |name: &str| name.starts_with("ETCD_") && matters(name);
+        let own = variables.iter().filter(|it| is_setting(&it.0));
         used.extend(own.map(|it| it.1.clone()));
         let mut specifiers = self.unknown_specifiers.iter();
         let specifier = specifiers.find(|it| used.iter().any(|text| text.contains(it.as_str())));
@@ -314,7 +320,7 @@ impl Unit {
                 .command
                 .iter()
                 .any(|word| *word == alone || word.contains(&within));
-            (is_argument || name.starts_with("ETCD_")) && !variables.iter().any(|it| it.0 == *name)
+            (is_argument || is_setting(name)) && !variables.iter().any(|it| it.0 == *name)
         });
         let what = pattern
             .or(specifier.cloned())
@@ -818,7 +824,7 @@ mod tests {
         ] {
             let unit = unit_of(lines);
             assert_eq!(
-                unit.unresolved(&unit.variables).is_some(),
+                unit.unresolved(&unit.variables, |_| true).is_some(),
                 is_reported,
                 "{lines}"
             );
