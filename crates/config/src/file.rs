@@ -219,7 +219,7 @@ impl File<'_> {
         } else if let Some((at, urls)) = field_at(&URL_FIELDS, path).zip(go_urls(&node)) {
             let origin = Origin::File(self.path.to_owned(), self.line(path));
             self.settings.set(at, urls, origin);
-        } else {
+        } else if !self.tls_field(path, &node) {
             match (node, field_at(&GO_FIELDS, path)) {
                 (YamlNode::Map(entries), _) if has_go_fields(path) => {
                     self.section(path, entries)?
@@ -243,6 +243,24 @@ impl File<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Applies a Go field that restricts TLS and has no option. Returns whether it did.
+    fn tls_field(&mut self, path: &str, node: &YamlNode) -> bool {
+        let settings = &mut *self.settings;
+        // etcd rejects the fields beside `cipher-suites`; earlier releases applied the latter.
+        let has_suites = !settings.texts("cipher-suites").is_empty();
+        match (path.to_ascii_lowercase().as_str(), node, go_suites(node)) {
+            ("clienttlsinfo.ciphersuites", _, Some(ids)) if !has_suites => {
+                settings.client_suites = ids
+            }
+            ("peertlsinfo.ciphersuites", _, Some(ids)) if !has_suites => settings.peer_suites = ids,
+            ("peertlsinfo.servername", YamlNode::Text(name), _) if !name.is_empty() => {
+                settings.peer_server_name = Some(name.clone());
+            }
+            _ => return false,
+        }
+        true
     }
 
     fn enter(
@@ -343,6 +361,17 @@ fn field_at(fields: &[(&str, &str)], path: &str) -> Option<usize> {
     position(field.1)
 }
 
+/// Converts a list of cipher suites by number.
+fn go_suites(node: &YamlNode) -> Option<Vec<u16>> {
+    let YamlNode::List(items) = node else {
+        return None;
+    };
+    items
+        .iter()
+        .map(|item| u16::try_from(unsigned(item)?).ok())
+        .collect()
+}
+
 /// Converts a list of Go's `url.URL`; `None` if it is empty or anything else.
 fn go_urls(node: &YamlNode) -> Option<Value> {
     let YamlNode::List(items) = node else {
@@ -359,6 +388,8 @@ fn go_urls(node: &YamlNode) -> Option<Value> {
                 _ => "",
             }
         });
+        // etcd does not validate these URLs, and uses the path only for sockets.
+        let path = if scheme.starts_with("unix") { path } else { "" };
         texts.push(format!("{scheme}://{host}{path}"));
     }
     url::parse_list(&texts.join(",")).ok().map(Value::Urls)
@@ -611,7 +642,7 @@ mod tests {
     #[test]
     fn urls_in_go_fields_apply_unless_the_usual_key_is_set() {
         for (field, name) in URL_FIELDS {
-            let urls = format!("{field}: [{{Scheme: https, Host: '127.0.0.1:1'}}]\n");
+            let urls = format!("{field}: [{{Scheme: https, Host: '127.0.0.1:1', Path: /}}]\n");
             for (usual, expected) in [("", "https://127.0.0.1:1"), ("http://a:2", "http://a:2")] {
                 let text = format!("{name}: '{usual}'\n{urls}");
                 assert_eq!(value(&text, name), (expected.to_owned(), 0), "{text}");
