@@ -49,12 +49,12 @@ function Console() {
         document.title = mark + parts.filter(Boolean).join(' – ');
     });
     const enter = now => {
-        if (now.user !== session.user) forgetTree();
+        // Remounts the page, which would otherwise keep data that only the previous user may read.
+        if (now.user !== session.user) { forgetTree(); setSwitches(switches + 1); }
         setSession(now);
         needLogin(false);
         dispatchEvent(new Event('again'));
     };
-    // Remounts the page, which would otherwise keep data that only the previous user may read.
     const switchTo = now => { setSwitching(false); setSwitches(switches + 1); enter(now); };
     if (login && !overview.data) return html`<${Login} member=${session.member} enter=${enter} />`;
 

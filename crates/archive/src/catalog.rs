@@ -26,6 +26,17 @@ pub struct Catalog {
 }
 
 impl Catalog {
+    /// Whether a snapshot or log file has been deleted since an earlier listing.
+    pub(crate) fn lacks_files_of(&self, earlier: &Self) -> bool {
+        earlier.timelines.iter().any(|old| {
+            let new = self.timelines.iter().find(|it| it.id == old.id);
+            new.is_none_or(|new| {
+                old.snapshots.iter().any(|it| !new.snapshots.contains(it))
+                    || old.logs.iter().any(|it| !new.logs.contains(it))
+            })
+        })
+    }
+
     /// Builds a catalog from paths below the archive's directory and their sizes.
     pub fn new(files: impl IntoIterator<Item = (String, u64)>) -> Self {
         let mut catalog = Self::default();

@@ -75,9 +75,6 @@ impl From<&Batch> for Observed {
     }
 }
 
-/// How the error ends for a file that was deleted after it was listed.
-pub(super) const DELETED: &str = "no longer exists";
-
 /// Why a file of the archive cannot be used. Each text names the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FileError {
@@ -95,7 +92,7 @@ pub enum FileError {
 impl FileError {
     pub(super) fn of(name: &impl std::fmt::Display, error: StorageError) -> Self {
         match error {
-            StorageError::Missing(_) => Self::Lost(format!("{name} {DELETED}")),
+            StorageError::Missing(_) => Self::Lost(format!("{name} no longer exists")),
             StorageError::Corrupt(text) => Self::Lost(text),
             StorageError::MissingKey(text) => Self::MissingKey(text),
             StorageError::Unavailable(cause) => {

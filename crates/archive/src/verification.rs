@@ -6,7 +6,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
 use super::key_id::KeySet;
-use super::log_file::{DELETED, DecodedLog};
+use super::log_file::DecodedLog;
 use super::name::SnapshotName;
 use super::reader::{LogReadResult, read};
 use super::recovery::{Archive, Replayed};
@@ -38,14 +38,17 @@ pub async fn verify(
     selector: Option<String>,
     scratch: &Path,
 ) -> Result<Verified, BoxError> {
-    match verify_listed(archive, selector.clone(), scratch).await {
-        Err(error) if error.to_string().ends_with(DELETED) => {
-            (archive.warn)(&format!("{error}: verifying the remaining files"));
-        }
-        verified => return verified,
-    }
+    let error = match verify_listed(archive, selector.clone(), scratch).await {
+        Ok(verified) => return Ok(verified),
+        Err(error) => error,
+    };
     let (storage, keyring) = (archive.storage.clone(), archive.keyring.clone());
-    let current = Archive::list(storage, keyring, archive.warn).await?;
+    let current = Archive::list(storage, keyring, |_| {}).await.ok();
+    let Some(mut current) = current.filter(|it| it.catalog.lacks_files_of(&archive.catalog)) else {
+        return Err(error);
+    };
+    (archive.warn)(&format!("{error}: verifying the remaining files"));
+    current.warn = archive.warn;
     verify_listed(&current, selector, scratch).await
 }
 

@@ -214,6 +214,9 @@ impl File<'_> {
         let mut sections = SECTIONS.into_iter();
         if let Some(section) = sections.find(|(known, _)| known.eq_ignore_ascii_case(path)) {
             self.enter(section, self.keys.resolve(path, node))?;
+        } else if path == "CORS" && matches!(node, YamlNode::Map(_)) {
+            // etcd adds this Go field to its default, which allows every origin.
+            self.unknown(path);
         } else if let Some(at) = option_at(path) {
             self.option(at, node)?;
         } else if let Some((at, urls)) = field_at(&URL_FIELDS, path).zip(go_urls(&node)) {
@@ -637,6 +640,11 @@ mod tests {
             assert_eq!(value(&text, "peer-cert-allowed-cn"), ("a,b".to_owned(), 1));
             assert_eq!(value(&text, "peer-cert-allowed-hostname").0, "");
         }
+    }
+
+    #[test]
+    fn origins_in_the_go_field_only_warn() {
+        assert_eq!(value("CORS: {a.test: {}}", "cors"), ("*".to_owned(), 1));
     }
 
     #[test]

@@ -213,7 +213,7 @@ impl Peers {
     }
 
     /// Ends the body with an error if nothing arrives for too long.
-    pub(super) fn without_pauses<B>(&self, body: B) -> SnapshotBody
+    pub fn without_pauses<B>(&self, body: B) -> SnapshotBody
     where
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {

@@ -6,9 +6,10 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use http::{Method, Request, StatusCode};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::Incoming;
 use prost::Message;
 
@@ -172,6 +173,10 @@ where
             let _ = tokio::time::timeout(EARLY_PROOF_TIMEOUT, confirming).await;
         }
     }
+    let request = request.map(|body| {
+        let pieces = endpoints.peers.without_pauses(body);
+        StreamBody::new(pieces.map_ok(http_body::Frame::data))
+    });
     let response = respond(endpoints, remote, route, request).await;
     response.unwrap_or_else(|rejection| rejection)
 }

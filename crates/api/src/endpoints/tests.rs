@@ -311,6 +311,16 @@ async fn ask(client: &mut Http2, path: &str, content_type: &str) -> (u16, String
     (status, String::from_utf8(body.to_vec()).unwrap(), cors)
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_peer_request_whose_body_stalls_times_out() {
+    let silence = futures_util::stream::pending::<std::io::Result<http_body::Frame<Bytes>>>();
+    let request = Request::post("/leases").body(http_body_util::StreamBody::new(silence));
+    let endpoints = peer_endpoints(Fake::default());
+    let asking = ask_peer(&endpoints, request.unwrap());
+    let response = tokio::time::timeout(std::time::Duration::from_secs(3600), asking).await;
+    assert_eq!(response.unwrap().status(), 400);
+}
+
 #[tokio::test]
 async fn a_plaintext_port_detects_the_protocol() {
     let serving = serving(100);

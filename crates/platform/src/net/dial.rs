@@ -16,9 +16,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::{Address, ConnectError, ConnectErrorKind, Stream, resolve};
 use etcd_base::go::os_error_text;
 
-/// Inactivity after which the kernel checks whether the other side still exists, and the interval between its nine
-/// attempts. Otherwise a client whose machine is gone would keep its connection and watchers for hours.
+/// Inactivity after which the kernel checks whether the other side still exists. Otherwise a client whose machine is
+/// gone would keep its connection and watchers for hours.
 const KEEP_ALIVE_SECONDS: u32 = 30;
+/// The interval between the kernel's nine probes, as in Go.
+const KEEP_ALIVE_PROBE_SECONDS: u32 = 15;
 /// Time after which the next address of a host is tried too.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
@@ -26,7 +28,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 pub fn keep_alive(socket: &impl AsFd) -> io::Result<()> {
     setsockopt(socket, sockopt::KeepAlive, &true)?;
     setsockopt(socket, sockopt::TcpKeepIdle, &KEEP_ALIVE_SECONDS)?;
-    setsockopt(socket, sockopt::TcpKeepInterval, &KEEP_ALIVE_SECONDS)?;
+    setsockopt(socket, sockopt::TcpKeepInterval, &KEEP_ALIVE_PROBE_SECONDS)?;
     Ok(())
 }
 

@@ -180,9 +180,13 @@ fn a_verification_lists_the_archive_again_if_a_file_is_deleted_meanwhile() {
         let store = Memory::of(world.files(), StoreFault::None);
         let opening = Archive::open(Arc::new(store.clone()), Keyring::default(), |_| {});
         let archive = opening.await.unwrap();
-        store.shared.lock().files.clear();
+        let deleted = archive.catalog.timelines[0]
+            .logs
+            .last()
+            .unwrap()
+            .to_string();
+        store.shared.lock().files.retain(|name, _| *name != deleted);
         let verified = crate::verify(&archive, None, world.scratch.path()).await;
-        let error = verified.err().unwrap().to_string();
-        assert!(error.starts_with("no archive at this location"), "{error}");
+        assert!(verified.unwrap().hashes > 0);
     });
 }
