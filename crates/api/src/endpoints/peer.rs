@@ -259,7 +259,7 @@ where
             response
         }
         Route::HashKv => hash_kv(member, request).await?,
-        Route::Drain => drain(member, &request).await?,
+        Route::Drain => drain(member, &request.map(drop)).await?,
         Route::Repair => {
             // The proof is not confirmed: `etcd cluster repair` asks in the name of a member, with a key of its own.
             let can_repair = remote.common_name.is_some()
@@ -285,14 +285,14 @@ where
             }
             _ => ok(PROTOBUF, member.report().encode_to_vec()),
         },
-        Route::DowngradeEnabled => downgrade_enabled(member, &request).await?,
+        Route::DowngradeEnabled => downgrade_enabled(member, &request.map(drop)).await?,
         Route::KeepAlive => keep_alive(member, decode(request).await?).await?,
         Route::KeepManyAlive => renewed(member.keep_alive(&decode_leases(request).await?).await)?,
         Route::KeepLiveAlive => {
             renewed(member.keep_live_alive(&decode_leases(request).await?).await)?
         }
         Route::LeaseLeft => lease_left(member, decode(request).await?).await?,
-        Route::Promote => promote(member, &request).await?,
+        Route::Promote => promote(member, &request.map(drop)).await?,
         Route::Raft => endpoints.peers.serve(request).await,
     })
 }
