@@ -181,12 +181,13 @@ fn a_verification_lists_the_archive_again_if_a_file_is_deleted_meanwhile() {
         let opening = Archive::open(Arc::new(store.clone()), Keyring::default(), |_| {});
         let archive = opening.await.unwrap();
         let deleted = archive.catalog.timelines[0]
-            .logs
+            .snapshots
             .last()
             .unwrap()
             .to_string();
         store.shared.lock().files.retain(|name, _| *name != deleted);
         let verified = crate::verify(&archive, None, world.scratch.path()).await;
-        assert!(verified.unwrap().hashes > 0);
+        let error = verified.err().unwrap().to_string();
+        assert!(error.starts_with("there is no snapshot"), "{error}");
     });
 }
