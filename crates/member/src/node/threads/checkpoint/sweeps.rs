@@ -17,6 +17,8 @@ use etcd_storage::store::{Remover, StoreError};
 
 /// Number of revisions removed between two looks at the clock.
 const BATCH_REVISIONS: usize = 256;
+/// Age of a compaction after which its sweep no longer rests, so that it ends before the next: Kubernetes compacts every five minutes.
+const RESTING_MAX: Duration = Duration::from_secs(30);
 
 /// Sweeps in the order of their compactions.
 #[derive(Default)]
@@ -80,8 +82,9 @@ impl Sweeps {
         let Some(took) = took.filter(|_| !is_defragmenting) else {
             return Some(ended);
         };
-        // Half of the time is left to clients, unless somebody waits or sweeps accumulate.
-        let is_urgent = self.queue.len() > 1 || then().next().is_some();
+        // Half of the time is left to clients, unless somebody waits, sweeps accumulate or this one is late.
+        let is_late = ended - self.queue.front()?.sweep.began > RESTING_MAX;
+        let is_urgent = is_late || self.queue.len() > 1 || then().next().is_some();
         Some(ended + if is_urgent { pause } else { pause.max(took) })
     }
 
@@ -157,4 +160,26 @@ fn report(sweep: &Sweep, now: Instant, size: i64) {
         "current-db-size-in-use" = %HumanBytes(size.unsigned_abs()),
         "finished scheduled compaction"
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sweep_rests_only_until_its_compaction_is_late() {
+        let (began, mut sweeps) = (Instant::now(), Sweeps::default());
+        let sweep = Sweep {
+            revision: 2,
+            removed: Vec::new(),
+            hash: None,
+            began,
+        };
+        sweeps.push(sweep, began);
+        let (step, pause) = (Duration::from_secs(1), Duration::from_millis(10));
+        for (start, rest) in [(began, step), (began + RESTING_MAX, pause)] {
+            sweeps.stepped(&Swept::default(), (start, start + step), 0);
+            assert_eq!(sweeps.next_step(pause), Some(start + step + rest));
+        }
+    }
 }
