@@ -244,15 +244,6 @@ impl Values {
         lookup: &mut Lookup,
         mut show: impl FnMut(&[u8]),
     ) -> Result<usize, StoreError> {
-        // By far the most frequent case.
-        if let [one] = revisions {
-            let record = if lookup.only_memory {
-                self.remembered(*one)
-            } else {
-                self.record(*one)?
-            };
-            return Ok(record.iter().map(|record| show(record)).count());
-        }
         let mut seen = 0;
         while seen < revisions.len() {
             let rest = &revisions[seen..];
