@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::future::Either;
 use http::{HeaderMap, HeaderName};
-use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -26,7 +25,7 @@ use etcd_core::machine::{Command, Response};
 use etcd_http::grpc::Context;
 use etcd_member::node::{CHEAP_WORK_MAX, Meter, NodeError, NodeHandle, Role};
 use etcd_platform::logging::RateLimit;
-use etcd_platform::metrics::{self, Counter};
+use etcd_platform::metrics;
 
 /// Settings of the services.
 #[derive(Clone, Debug)]
@@ -76,7 +75,6 @@ pub(super) struct Server {
     pub(super) sampler: Sampler,
     pub(super) diagnose: OnceLock<Diagnose>,
     pub(super) audit: OnceLock<Arc<Audit>>,
-    versions: Versions,
 }
 
 /// The usual ratio of election timeout and heartbeat interval.
@@ -101,7 +99,6 @@ impl Server {
             sampler: Sampler::default(),
             diagnose: OnceLock::new(),
             audit: OnceLock::new(),
-            versions: Versions::default(),
         }
     }
 
@@ -130,7 +127,8 @@ impl Server {
             Some(version) => std::str::from_utf8(version.as_bytes())
                 .map_err(|_| status::invalid_client_api_version())?,
         };
-        self.versions.count(kind, version);
+        let requests = &metrics::global().client_requests;
+        requests.with(&[version, kind]).inc();
         if wants_leader(&context.headers) && status.leader == 0 {
             return Err(status::no_leader());
         }
@@ -325,30 +323,6 @@ async fn cut_off(mut leader: watch::Receiver<u64>, own: u64, election_timeout: D
 
 fn wants_leader(headers: &HeaderMap) -> bool {
     headers.get(HAS_LEADER).is_some_and(|value| value == "true")
-}
-
-/// Maximum number of client versions whose counters are cached here.
-const VERSIONS_KEPT_MAX: usize = 16;
-
-/// Request counters by client version.
-#[derive(Default)]
-struct Versions(RwLock<Vec<(&'static str, String, Arc<Counter>)>>);
-
-impl Versions {
-    fn count(&self, kind: &str, version: &str) {
-        let kept = self.0.read();
-        if let Some((.., counter)) = kept.iter().find(|(k, v, _)| *k == kind && v == version) {
-            return counter.inc();
-        }
-        let room = kept.len() < VERSIONS_KEPT_MAX;
-        drop(kept);
-        let counter = metrics::global().client_requests.with(&[version, kind]);
-        counter.inc();
-        if room {
-            let kind = if kind == "unary" { "unary" } else { "stream" };
-            self.0.write().push((kind, version.to_owned(), counter));
-        }
-    }
 }
 
 #[cfg(test)]
