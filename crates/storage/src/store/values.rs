@@ -26,7 +26,7 @@ const SHARDS: usize = 16;
 /// Memory overhead of a cached record: queue slot, index entry, allocation header.
 const CACHED_RECORD_OVERHEAD_BYTES: usize = 96;
 /// Maximum number of records looked up while holding the lock; limits how long a large read delays writes.
-const LOOKUP_RECORDS: usize = u128::BITS as usize;
+const LOOKUP_RECORDS: usize = 128;
 /// Number of records read from the source at once; limits the memory used by a large read.
 const READ_RECORDS: usize = 256;
 /// A single read may fill this fraction of the cache; more would only displace what others read.
@@ -272,22 +272,15 @@ impl Values {
         let revisions = &revisions[..revisions.len().min(LOOKUP_RECORDS)];
         // One lock at a time, and none while the records are copied, so that the writer does not wait for a range.
         let recent = self.recent.read();
-        let mut found = Vec::from_iter(revisions.iter().map(|&one| recent.get(one).cloned()));
+        let found = Vec::from_iter(revisions.iter().map(|&one| recent.get(one).cloned()));
         drop(recent);
-        let mut wanted = [0_u128; SHARDS];
-        for (at, _) in found.iter().enumerate().filter(|(_, it)| it.is_none()) {
-            wanted[shard_of(revisions[at])] |= 1 << at;
-        }
-        for (shard, mut wanted) in self.shards.iter().zip(wanted).filter(|it| it.1 != 0) {
-            let shard = shard.lock();
-            while wanted != 0 {
-                let at = wanted.trailing_zeros() as usize;
-                found[at] = shard.get(revisions[at]).cloned();
-                wanted &= wanted - 1;
+        for (at, record) in found.into_iter().enumerate() {
+            match record.or_else(|| self.cached(revisions[at])) {
+                Some(record) => show(&record),
+                None => return at,
             }
         }
-        let records = found.iter().map_while(Option::as_ref);
-        records.map(|record| show(record)).count()
+        revisions.len()
     }
 
     /// Records that compaction up to `revision` starts to remove rows and records.
