@@ -50,9 +50,7 @@ impl Server {
         result: &Result<ReadResponse, Status>,
     ) {
         let metrics = metrics::global();
-        metrics
-            .request
-            .observe(kind, result.is_ok(), took.as_secs_f64());
+        metrics.observe_request(kind, result.is_ok(), took.as_secs_f64());
         let expected = self.limits.warning_apply_duration;
         if took > expected {
             slow::log_read(kind, took, expected, request, result);
@@ -71,9 +69,7 @@ impl Server {
         let result = self.respond(context, request).await;
         let seconds = began.elapsed().as_secs_f64();
         self.count_reads(&Operations::RANGE);
-        metrics::global()
-            .range_duration
-            .observe(result.is_ok(), seconds);
+        metrics::global().observe_range(result.is_ok(), seconds);
         result
     }
 

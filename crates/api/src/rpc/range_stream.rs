@@ -66,9 +66,7 @@ impl Server {
             memory = Some(context.meter.reserve_stream(bytes as u64).await?);
         };
         self.count_reads(&Operations::RANGE);
-        metrics::global()
-            .range_duration
-            .observe(result.is_ok(), began.elapsed().as_secs_f64());
+        metrics::global().observe_range(result.is_ok(), began.elapsed().as_secs_f64());
         let (first, rest) = result?;
         request.describe(&context.meter);
         let rest = Arc::new(Mutex::new(Some(rest).filter(|rest| !rest.is_done())));

@@ -59,7 +59,7 @@ impl Drop for ProposalMeter {
         if self.outcome != ProposalOutcome::OverLimit {
             let success = self.outcome == ProposalOutcome::Responded;
             let seconds = self.began.elapsed().as_secs_f64();
-            metrics.request.observe(self.request, success, seconds);
+            metrics.observe_request(self.request, success, seconds);
         }
     }
 }

@@ -8,7 +8,6 @@ use parking_lot::{Mutex, RwLock};
 use super::family::{Family, Series};
 use super::grpc::GrpcMethods;
 use super::process::{self, Runtime};
-use super::request::{RequestHistograms, SuccessHistograms, apply_labels, request_labels};
 use super::value::{Collect, Counter, FloatGauge, Gauge, Histogram, Labelled};
 
 /// Bounds `start × 2^k`. Doubling is exact, so they equal the bounds etcd computes.
@@ -135,7 +134,7 @@ families! {
     snapshot_send_inflights: Labelled<Gauge> = Labelled::new(&["To"], Gauge::new), "etcd_network_snapshot_send_inflights_total", "Number of snapshots being sent to peers.";
     snapshot_send_success: Labelled<Counter> = Labelled::new(&["To"], Counter::new), "etcd_network_snapshot_send_success", "Number of snapshots sent to peers.";
     snapshot_send: Labelled<Histogram> = Labelled::new(&["To"], || Histogram::new(SNAPSHOT_TRANSFER)), "etcd_network_snapshot_send_total_duration_seconds", "Time to send a snapshot to a peer.";
-    apply: RequestHistograms = RequestHistograms::new(TENTHS, apply_labels), "etcd_server_apply_duration_seconds", "Time to apply a request to the state machine.";
+    apply: Labelled<Histogram> = Labelled::new(&["op", "success", "version"], || Histogram::new(TENTHS)), "etcd_server_apply_duration_seconds", "Time to apply a request to the state machine.";
     client_requests: Labelled<Counter> = Labelled::new(&["client_api_version", "type"], Counter::new), "etcd_server_client_requests_total", "Number of client requests by client API version.";
     feature_enabled: Labelled<Gauge> = Labelled::new(&["name", "stage"], Gauge::new), "etcd_server_feature_enabled", "1 for each enabled feature.";
     go_version: Labelled<Gauge> = Labelled::new(&["server_go_version"], Gauge::new), "etcd_server_go_version", "1 for the compiler version, which is in the label.";
@@ -157,9 +156,9 @@ families! {
     proposals_failed: Counter = Counter::new(), "etcd_server_proposals_failed_total", "Number of failed proposals.";
     proposals_pending: Gauge = Gauge::new(), "etcd_server_proposals_pending", "Number of pending proposals.";
     quota: Gauge = Gauge::new(), "etcd_server_quota_backend_bytes", "Database size at which writes are refused.";
-    range_duration: SuccessHistograms = SuccessHistograms::new(TENTHS), "etcd_server_range_duration_seconds", "Duration of range reads.";
+    range_duration: Labelled<Histogram> = Labelled::new(&["success"], || Histogram::new(TENTHS)), "etcd_server_range_duration_seconds", "Duration of range reads.";
     read_indexes_failed: Counter = Counter::new(), "etcd_server_read_indexes_failed_total", "Number of failed read index requests.";
-    request: RequestHistograms = RequestHistograms::new(MILLISECONDS, request_labels), "etcd_server_request_duration_seconds", "Duration of requests from acceptance to result.";
+    request: Labelled<Histogram> = Labelled::new(&["success", "type"], || Histogram::new(MILLISECONDS)), "etcd_server_request_duration_seconds", "Duration of requests from acceptance to result.";
     slow_apply: Counter = Counter::new(), "etcd_server_slow_apply_total", "Number of requests that took too long to apply.";
     slow_read_indexes: Counter = Counter::new(), "etcd_server_slow_read_indexes_total", "Number of read index requests that were slow or timed out.";
     snapshot_apply_in_progress: Gauge = Gauge::new(), "etcd_server_snapshot_apply_in_progress_total", "1 while a snapshot from the leader is being applied.";

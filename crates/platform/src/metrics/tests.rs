@@ -117,19 +117,15 @@ fn fresh() -> Metrics {
     metrics.server_id.set_only(&["8e9e05c52164694d"]);
     metrics.known_peers.with(&["1", "1"]).set(1);
     metrics.feature_enabled.with(&["AllAlpha", "ALPHA"]).set(0);
-    metrics
-        .apply
-        .observe(Request::ClusterVersionSet, true, 0.0001);
-    metrics
-        .request
-        .observe(Request::ClusterVersionSet, true, 0.01);
+    metrics.observe_apply(Request::ClusterVersionSet, true, 0.0001);
+    metrics.observe_request(Request::ClusterVersionSet, true, 0.01);
     metrics
 }
 
 /// Ensures that every family has at least one series.
 fn use_all(metrics: &Metrics) {
     metrics.grpc.show_handling();
-    metrics.range_duration.observe(true, 0.1);
+    metrics.observe_range(true, 0.1);
     metrics.alarms.with(&["NOSPACE", "1"]).add(1);
     metrics.client_requests.with(&["3.7", "unary"]).inc();
     metrics
@@ -240,9 +236,9 @@ fn text(metrics: &Metrics) -> String {
 #[test]
 fn series_are_in_order_and_exact() {
     let metrics = fresh();
-    metrics.apply.observe(Request::AuthStatus, true, 0.0);
-    metrics.apply.observe(Request::Put, false, 0.00015);
-    metrics.request.observe(Request::AuthStatus, true, 0.0);
+    metrics.observe_apply(Request::AuthStatus, true, 0.0);
+    metrics.observe_apply(Request::Put, false, 0.00015);
+    metrics.observe_request(Request::AuthStatus, true, 0.0);
     let text = text(&metrics);
     let applied: Vec<&str> = text
         .lines()

@@ -130,7 +130,7 @@ impl Histogram {
         }
     }
 
-    pub(super) fn buckets(&self) -> Buckets {
+    fn buckets(&self) -> Buckets {
         let mut total = 0;
         let mut bucket = Vec::with_capacity(self.bounds.len());
         for (bound, count) in self.bounds.iter().zip(&self.counts) {

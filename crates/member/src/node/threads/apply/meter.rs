@@ -54,9 +54,7 @@ impl ApplyMeter {
         // This is normal if several clients compact.
         let compacted = ApplyError::Mvcc(KeySpaceError::Compacted);
         let failure = result.as_ref().err().filter(|error| **error != compacted);
-        metrics::global()
-            .apply
-            .observe(measured.kind, failure.is_none(), took.as_secs_f64());
+        metrics::global().observe_apply(measured.kind, failure.is_none(), took.as_secs_f64());
         if took > self.slow_after {
             metrics::global().slow_apply.inc();
             tracing::warn!(
