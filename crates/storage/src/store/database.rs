@@ -21,7 +21,6 @@ use super::schema::{
     ABOUT, ABOUT_CONTENT_BYTES, ABOUT_FORMAT, ABOUT_RESTORE, BUCKETS, FORMAT, RECORDS, ROWS,
 };
 use super::stale::is_stale;
-use super::write_behind::WriteBehind;
 use super::{Corruption, DiskUse, StoreError};
 use etcd_base::disk::DiskFile;
 use etcd_base::types::RestoreId;
@@ -45,7 +44,6 @@ pub(super) struct Database {
 enum Opening {
     Trusting,
     Verifying,
-    WriteBehind,
 }
 
 impl Database {
@@ -85,20 +83,13 @@ impl Database {
         Ok(database)
     }
 
-    /// Durably creates a database without rows in an empty file. `behind`: use a write-behind
-    /// thread.
+    /// Durably creates a database without rows in an empty file.
     pub(super) fn create(
         file: Box<dyn DiskFile>,
         paths: &DatabasePaths,
         cache_bytes: usize,
-        behind: bool,
     ) -> Result<Self, StoreError> {
-        let opening = if behind {
-            Opening::WriteBehind
-        } else {
-            Opening::Trusting
-        };
-        let database = Self::attach(file, paths, cache_bytes, opening)?;
+        let database = Self::attach(file, paths, cache_bytes, Opening::Trusting)?;
         let txn = database.begin_write()?;
         database.check(|| {
             txn.open_table(ROWS)?;
@@ -126,7 +117,7 @@ impl Database {
         let has_corruption = &paths.corruption().has_corrupt_blocks;
         let opened = BlockFile::open(file).and_then(|file| match opening {
             Opening::Verifying => file.check_sums().map(|()| file),
-            _ => Ok(file),
+            Opening::Trusting => Ok(file),
         });
         let mut file = opened.map_err(failed).inspect_err(|error| {
             let is_corrupt = matches!(error, StoreError::Damaged { .. });
@@ -139,11 +130,7 @@ impl Database {
         let mut builder = redb::Builder::new();
         builder.set_cache_size(cache_bytes);
         builder.set_check_integrity_on_open(opening == Opening::Verifying);
-        let redb = if opening == Opening::WriteBehind {
-            builder.create_with_backend(WriteBehind::new(file).map_err(failed)?)
-        } else {
-            builder.create_with_backend(file)
-        };
+        let redb = builder.create_with_backend(file);
         let redb = redb.map_err(|error| StoreError::redb(&path, error.into()))?;
         Ok(Self {
             redb,

@@ -25,7 +25,7 @@ use etcd_base::types::RestoreId;
 /// Number of batches that wait to be written.
 const BATCHES_WAITING_MAX: usize = 2;
 /// Minimum page cache of a parallel import. redb keeps dirty pages in half of it, and pages may be half empty. A page that
-/// is evicted before the commit is read back and written twice, and each read waits for the writing thread.
+/// is evicted before the commit is read back and written twice.
 const PARALLEL_CACHE_BYTES_MIN: usize = 8 * BATCH_BYTES;
 
 /// Modifications during the import.
@@ -71,7 +71,7 @@ impl ImportSource<'_> {
 pub struct Importer {
     pub(super) paths: DatabasePaths,
     pub(super) cache_bytes: usize,
-    /// Whether separate threads read, insert and write.
+    /// Whether a separate thread reads the source.
     pub(super) is_parallel: bool,
 }
 
@@ -100,7 +100,7 @@ impl Importer {
         }
     }
 
-    /// Uses threads to read, insert and write at the same time.
+    /// Reads the source on a separate thread while rows are inserted.
     pub fn in_parallel(self) -> Self {
         Self {
             is_parallel: true,
@@ -127,7 +127,7 @@ impl Importer {
         finished.keep()?;
         let disk_use = finished.database().disk_use();
         if self.is_parallel {
-            // Its readers would wait for the write-behind thread.
+            // Reopened, so that it does not keep the larger page cache of the import.
             drop(finished);
             finished = Finished::open(&self.paths, self.cache_bytes)?;
         }
@@ -160,7 +160,7 @@ impl Importer {
         } else {
             self.cache_bytes
         };
-        let mut successor = Successor::begin(&self.paths, cache_bytes, self.is_parallel)?;
+        let mut successor = Successor::begin(&self.paths, cache_bytes)?;
         let append = |batch: &Batch| successor.step(|transaction| transaction.append_batch(batch));
         let mut writes = match source {
             ImportSource::File(file) => {

@@ -59,7 +59,6 @@ mod tables;
 mod tests;
 mod unfinished;
 mod values;
-mod write_behind;
 mod write_buffer;
 
 pub use blocks::DiskUse;

@@ -200,7 +200,7 @@ impl Remains {
     pub fn copy_to(&self, disk: Arc<dyn Disk>, directory: &Path) -> Result<Store, StoreError> {
         let paths = DatabasePaths::new(disk, directory);
         paths.require_vacant()?;
-        let mut successor = Successor::begin(&paths, PAGE_CACHE_BYTES, false)?;
+        let mut successor = Successor::begin(&paths, PAGE_CACHE_BYTES)?;
         scan(&self.pages, &self.tables, |records| {
             successor.step(|transaction| {
                 transaction.append(|appender| {

@@ -104,7 +104,7 @@ impl Store {
     ) -> Result<Self, StoreError> {
         let paths = DatabasePaths::new(disk, directory);
         paths.require_vacant()?;
-        let successor = Successor::begin(&paths, cache_bytes, false)?;
+        let successor = Successor::begin(&paths, cache_bytes)?;
         // Another process may have created one in the meantime, so check again while holding the lock of the new file.
         paths.require_vacant()?;
         let built = successor.finish(|_| Ok(()))?.install()?;

@@ -90,19 +90,15 @@ impl Finished {
 }
 
 impl Successor {
-    /// Creates a successor without rows. `behind`: use a write-behind thread.
-    pub(super) fn begin(
-        paths: &DatabasePaths,
-        cache_bytes: usize,
-        behind: bool,
-    ) -> Result<Self, StoreError> {
+    /// Creates a successor without rows.
+    pub(super) fn begin(paths: &DatabasePaths, cache_bytes: usize) -> Result<Self, StoreError> {
         let locked = paths.create_new()?;
         let file = NewFile {
             paths: paths.clone(),
             stays: false,
         };
         Ok(Self {
-            database: Database::create(locked, paths, cache_bytes, behind)?,
+            database: Database::create(locked, paths, cache_bytes)?,
             file,
             content_bytes: 0,
         })
@@ -149,7 +145,7 @@ pub(super) struct Defragmentation {
 impl Defragmentation {
     pub(super) fn begin(paths: &DatabasePaths, cache_bytes: usize) -> Result<Self, StoreError> {
         Ok(Self {
-            successor: Successor::begin(paths, cache_bytes, false)?,
+            successor: Successor::begin(paths, cache_bytes)?,
             next: revision_key(Revision::default()),
             removed: Vec::new(),
         })
