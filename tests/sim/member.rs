@@ -250,6 +250,16 @@ impl Member {
         Ok(restored)
     }
 
+    /// Queued reads keep the database open, and nothing else would drop them: no process exits here.
+    pub(crate) fn finish_background_work(&mut self) {
+        let Some(up) = &mut self.up else { return };
+        let _context = RUNTIME.enter();
+        up.calls.clear();
+        while up.pipeline.has_input(Thread::Background) {
+            up.pipeline.step(Thread::Background).1.unwrap();
+        }
+    }
+
     /// Crashes: memory is lost, and `seed` decides which unsynced data survives.
     pub(crate) fn crash(&mut self, seed: u64) {
         // First, since it has files open.

@@ -143,6 +143,7 @@ impl World {
         }
         self.replicas.remove(id);
         let member = self.members.get_mut(&id).unwrap();
+        member.finish_background_work();
         (member.up, member.incarnation) = (None, member.incarnation + 1);
         self.restart_later(id);
     }
