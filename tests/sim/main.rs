@@ -72,9 +72,9 @@ const PATHS: &[(&str, u64)] = &[
     ("unreadable_block_rewritten", 87),
     ("unreadable_segment_found", 107),
     ("member_change_during_stop", 5),
-    ("member_change_after_snapshot", 141),
+    ("member_change_after_snapshot", 237),
     ("blocked_apply", 1),
-    ("defragmentation", 4),
+    ("defragmentation", 7),
     ("orderly_stop", 1),
 ];
 /// Seeds of leaders that crash or go silent.
