@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use crate::node::settings::Settings;
-use etcd_base::disk::{Access, Disk, RESERVE_FILE, RealDisk, parent_of};
+use etcd_base::disk::{Access, Disk, RESERVE_FILE, RealDisk, ReserveDisk, parent_of};
 use etcd_storage::store;
 
 /// An empty file: a process that began without any space has ended for lack of it.
@@ -65,9 +65,21 @@ pub(crate) struct DiskSpace {
     unwritten_bytes: AtomicU64,
     /// Free space on the file system of the WAL, if it reports that, and whether the database is on another one.
     pub(crate) wal_volume: parking_lot::Mutex<(Option<u64>, bool)>,
+    /// The reserve on the WAL's volume: its disk, its directory and its complete size.
+    pub(crate) wal_reserve: parking_lot::Mutex<Option<(ReserveDisk, PathBuf, u64)>>,
 }
 
 impl DiskSpace {
+    /// Adds space that the WAL has freed to the reserve, before another program takes it. After an error, the next check does.
+    pub(crate) fn reclaimer(&self) -> impl Fn(u64) + Send + use<> {
+        let reserve = self.wal_reserve.lock().clone();
+        move |freed_bytes| {
+            if let Some((disk, directory, size_max)) = &reserve {
+                let _ = disk.reclaim(directory, freed_bytes, *size_max);
+            }
+        }
+    }
+
     pub(crate) fn state(&self) -> SpaceState {
         SpaceState::of_bits(self.state.load(Ordering::Relaxed))
     }

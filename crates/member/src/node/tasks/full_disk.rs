@@ -4,7 +4,6 @@
 //! with free space, the cluster keeps accepting writes, and this member stops before its reserve is gone. Otherwise it raises the
 //! NOSPACE alarm, which `space` disarms.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,8 +89,6 @@ pub(crate) struct SpaceKeeper {
     volumes: Vec<(Volume, SpacePolicy)>,
     /// Until a checkpoint has passed this entry, the reserve may be meant for entries that are still to be replayed.
     replayed_index: u64,
-    /// The directory of the reserve on the WAL's volume, and its complete size.
-    wal_reserve: (PathBuf, u64),
     has_small_segments: bool,
     /// The response to the last request to the WAL, as from `Wal::shorten`.
     shortening: Option<oneshot::Receiver<(u64, Option<u64>)>>,
@@ -111,7 +108,6 @@ impl SpaceKeeper {
             replayed_index: shared.status().commit_index,
             storage,
             disk,
-            wal_reserve: Default::default(),
             has_small_segments: false,
             shortening: None,
             is_wal_minimal: false,
@@ -172,7 +168,8 @@ impl SpaceKeeper {
             let unit = now.unit(shared.settings.wal_segment_bytes);
             let demand = now.database_bytes.map(|_| demand).unwrap_or_default();
             if now.wal_bytes.is_some() {
-                self.wal_reserve = (volume.directory.clone(), demand.reserve_bytes(unit));
+                let (directory, size) = (volume.directory.clone(), demand.reserve_bytes(unit));
+                *shared.disk_space.wal_reserve.lock() = Some((self.disk.clone(), directory, size));
                 *shared.disk_space.wal_volume.lock() =
                     (Some(now.free_bytes), now.database_bytes.is_none());
             }
@@ -213,9 +210,7 @@ impl SpaceKeeper {
     /// Gives up preallocated space first, and then the oldest entries: followers may need any of them.
     fn adjust_wal(&mut self, verdict: Verdict) {
         let (is_tight, excess_bytes) = (verdict.state.is_tight, verdict.wal_excess_bytes);
-        let (disk, (directory, size_max)) = (self.disk.clone(), self.wal_reserve.clone());
-        // The next check tries again.
-        let reclaim = move |freed_bytes| drop(disk.reclaim(&directory, freed_bytes, size_max));
+        let reclaim = self.storage.shared.disk_space.reclaimer();
         if is_tight != self.has_small_segments {
             let bytes = self.storage.shared.settings.wal_segment_bytes;
             let sent = self.storage.send_to_wal(move |wal| {

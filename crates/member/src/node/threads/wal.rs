@@ -173,9 +173,14 @@ impl WalStage {
         }
         let running = Arc::new(());
         self.purge = Arc::downgrade(&running);
+        let space = &self.shared.disk_space;
+        let reclaim = space.state().is_tight.then(|| space.reclaimer());
         let purge = move || {
             if let Err(error) = obsolete.delete() {
                 tracing::warn!(%error, "failed to purge log files");
+            }
+            if let Some(reclaim) = reclaim {
+                reclaim(u64::MAX);
             }
             drop(running);
         };
