@@ -103,8 +103,6 @@ pub struct Core {
     withheld: VecDeque<Entry>,
     /// The hard state of the latest write.
     written: HardState,
-    /// Term and index of the latest entry acknowledged to a leader.
-    acknowledged: (u64, u64),
     /// The last index reported as applied; `raft` is told once it is durable too.
     applied: u64,
     /// The commit index when the configuration last changed. Members that it removed may have applied as much.
@@ -185,7 +183,6 @@ impl Core {
             persisted_commit: on_disk.commit,
             withheld: VecDeque::new(),
             written: on_disk,
-            acknowledged: (0, 0),
             applied,
             shared_commit: 0,
             campaigns: 0,
@@ -331,7 +328,6 @@ impl Core {
             kind,
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
         );
-        let is_notice = self.is_commit_notice(&message);
         let result = if is_vote && self.has_lost_leader() {
             self.node.step_without_lease(message)
         } else if self.must_defer(&message) {
@@ -348,9 +344,6 @@ impl Core {
         if is_from_follower {
             self.observe_follower(from, has_backpressure);
         }
-        if is_notice {
-            self.node.retract_if(is_acknowledgement);
-        }
         self.settle_election_timeout();
         result
     }
@@ -360,20 +353,6 @@ impl Core {
         let node = &self.node;
         (node.is_quorum([node.id(), other]) && !node.has_pending_conf())
             || is_planted(Fault::TwoAreQuorum)
-    }
-
-    /// Whether an append only commits entries that this member has already acknowledged. Responses
-    /// to those would be a quarter of all messages. If the acknowledgement was lost, the leader
-    /// retries after a heartbeat, with an append that commits nothing new here, however far ahead
-    /// the leader is.
-    fn is_commit_notice(&self, message: &Message) -> bool {
-        let (term, index) = self.acknowledged;
-        message.get_msg_type() == MessageType::MsgAppend
-            && message.entries.is_empty()
-            && message.term == term
-            && term == self.node.term()
-            && message.index <= index
-            && message.commit.min(message.index) > self.node.committed()
     }
 
     /// Whether the snapshot at `index`, which was just stepped, replaces log and state. Otherwise this member already
@@ -744,9 +723,6 @@ impl Core {
             if is_response_to_leader(kind) || kind == MessageType::MsgRequestPreVote {
                 message.priority = self.advertised_priority();
             }
-            if is_acknowledgement(&message) {
-                self.acknowledged = (message.term, message.index);
-            }
             let is_safe = !must_hide_commit && can_send(&message, self.persisted_term);
             if is_safe || is_planted(Fault::SendBeforeSync) {
                 output.messages.push(message);
@@ -833,10 +809,6 @@ impl Core {
 
 fn is_snapshot(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgSnapshot
-}
-
-fn is_acknowledgement(message: &Message) -> bool {
-    message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject
 }
 
 fn is_response_to_leader(kind: MessageType) -> bool {

@@ -307,40 +307,6 @@ fn a_snapshot_that_waits_for_a_write_is_not_part_of_it() {
 }
 
 #[test]
-fn a_leader_that_needs_a_response_gets_one() {
-    let mut trio = Trio::new();
-    trio.propose(1, 10, None);
-    let appends = trio.act(1);
-    trio.deliver(appends);
-    drop(trio.act(2)); // The acknowledgement is lost.
-    let term = trio.at(2).core.soft_state().term;
-    let index = trio.at(2).core.last_index();
-    let message = |kind: MessageType, from, term, commit| Message {
-        msg_type: kind as i32,
-        from,
-        to: 2,
-        term,
-        index,
-        log_term: term,
-        commit,
-        ..Message::default()
-    };
-    // Of a former term: it has to step down.
-    trio.deliver(vec![message(MessageType::MsgHeartbeat, 3, term + 1, 0)]);
-    drop(trio.act(2));
-    trio.deliver(vec![message(MessageType::MsgAppend, 1, term, index)]);
-    let responses = trio.act(2);
-    assert_eq!((responses.len(), responses[0].term), (1, term + 1));
-
-    let mut trio = Trio::new();
-    trio.propose(1, 10, None);
-    trio.settle();
-    // What it has committed in the meantime is not in this log.
-    trio.deliver(vec![message(MessageType::MsgAppend, 1, term, index + 5)]);
-    assert_eq!(trio.act(2).len(), 1);
-}
-
-#[test]
 fn concurrent_membership_changes_are_all_applied() {
     let mut trio = Trio::new();
     for (member, id) in [(1, 10), (2, 20), (3, 30), (1, 40)] {

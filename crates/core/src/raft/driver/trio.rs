@@ -181,11 +181,14 @@ impl Trio {
             // New members do not exist yet.
             if let Some(member) = self.members.get_mut(&message.to) {
                 let outcome = member.step(message);
-                // A response of the previous leader, or a transfer to a stalled member.
+                // A response of the previous leader or of a removed member, or a transfer to a stalled member.
                 assert!(
                     matches!(
                         outcome,
-                        Ok(()) | Err(Rejected::NotLeader | Rejected::NotReadyToLead)
+                        Ok(())
+                            | Err(Rejected::NotLeader
+                                | Rejected::NotMember(_)
+                                | Rejected::NotReadyToLead)
                     ),
                     "{outcome:?}"
                 );
