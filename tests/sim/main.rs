@@ -191,7 +191,10 @@ fn run(
     plant(fault);
     EXPECTS_PANIC.set(fault.is_some() && !is_verbose);
     let run = AssertUnwindSafe(|| {
-        if has_witness {
+        if scenario == Some(Fault::VoteClearsHolder) {
+            // Random faults produce its sequence in fewer than one run in 500.
+            World::pair_holder_restarts(seed).map(|()| Summary::default())
+        } else if has_witness {
             World::with_witness(seed, scenario, is_verbose)
         } else {
             World::new(seed, scenario, is_verbose).run()
@@ -261,7 +264,7 @@ fn failovers(seed: u64) -> Trial {
     })
 }
 
-fn pair_scenarios(seed: u64) -> [Trial; 5] {
+fn pair_scenarios(seed: u64) -> [Trial; 6] {
     let trial = |name, scenario: fn(u64) -> Result<(), String>| {
         Trial::test(format!("pair_{name}_{seed}"), move || {
             scenario(seed).map_err(Failed::from)
@@ -272,6 +275,7 @@ fn pair_scenarios(seed: u64) -> [Trial; 5] {
         trial("has_slow_store", World::pair_has_slow_store),
         trial("has_slow_link", World::pair_has_slow_link),
         trial("stops", World::pair_stops),
+        trial("holder_restarts", World::pair_holder_restarts),
         trial("is_revoked", World::pair_is_revoked),
     ]
 }

@@ -47,7 +47,7 @@ pub(crate) fn expectation(fault: Fault) -> (&'static str, u64) {
         Fault::AcknowledgeBeforeSwap => ("durable:", 1),
         Fault::AcknowledgeUnsynced => ("durable:", 5),
         Fault::AcknowledgeDuringRelease => ("durable:", 9),
-        Fault::VoteClearsHolder => ("leader completeness:", 104),
+        Fault::VoteClearsHolder => ("leader completeness:", 1),
         other => panic!("{other:?} belongs to another simulation"),
     }
 }

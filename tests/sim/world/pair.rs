@@ -28,6 +28,12 @@ impl World {
         Ok(world)
     }
 
+    /// Crashes a member, which stays down until it is revived.
+    pub(super) fn lose_power(&mut self, id: u64) {
+        self.crash(id);
+        self.members.entry(id).and_modify(|it| it.is_gone = true);
+    }
+
     fn revive(&mut self, id: u64) {
         self.members.entry(id).and_modify(|it| it.is_gone = false);
         self.start(id);
@@ -176,11 +182,38 @@ impl World {
         Ok(())
     }
 
+    /// A holder that has committed alone restarts, gets the witness's vote, and crashes before it writes again. The other member
+    /// has the marked entry but not those after it, so it must wait.
+    pub(crate) fn pair_holder_restarts(seed: u64) -> Result<(), String> {
+        let mut world = Self::calm_pair(seed, 0)?;
+        let holder = world.await_redundancy()?;
+        let (other, term) = (world.partner_of(holder), world.status(holder).term);
+        world.lose_power(other);
+        world.report_dead(other, &[holder]);
+        world.run_until(world.now + SECOND, |_| false)?;
+        world.expect_commit(holder, FAILOVER_MAX[0])?;
+        world.lose_power(holder);
+        world.revive(holder);
+        let deadline = world.now + RECOVERY_MAX;
+        while world.bucket.records.values().all(|it| it.term <= term) {
+            if world.now >= deadline {
+                return Err(format!("the witness does not vote: {}", world.describe()));
+            }
+            world.run_until(world.now + MILLISECOND, |_| false)?;
+        }
+        world.lose_power(holder);
+        world.revive(other);
+        if world.run_until(world.now + 10 * SECOND, |it| it.leader().is_some())? {
+            return Err(format!("a stale member leads: {}", world.describe()));
+        }
+        world.revive(holder);
+        world.await_redundancy().map(drop)
+    }
+
     fn shut_down(&mut self, id: u64) -> Result<(), String> {
         self.notify(id, Notice::ReleaseWitness);
         self.run_until(self.now + FAILOVER_MAX[0], |_| false)?;
-        self.crash(id);
-        self.members.entry(id).and_modify(|it| it.is_gone = true);
+        self.lose_power(id);
         Ok(())
     }
 

@@ -145,10 +145,7 @@ impl World {
         } else {
             leader
         };
-        self.crash(victim);
-        self.members
-            .entry(victim)
-            .and_modify(|it| it.is_gone = true);
+        self.lose_power(victim);
         if has_notice {
             self.report_dead(victim, &[survivor]);
         }
