@@ -1,4 +1,4 @@
-//! Revisions encoded for the database in batches, so that the next can be prepared while one is written.
+//! Revisions encoded for the database in batches, each of which an import writes in one transaction.
 
 use prost::Message;
 

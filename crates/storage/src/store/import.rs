@@ -6,8 +6,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::sync_channel;
-use std::thread;
 
 use super::batch::{BATCH_BYTES, Batch};
 use super::database::CurrentDatabase;
@@ -22,11 +20,9 @@ use crate::bbolt;
 use etcd_base::disk::Disk;
 use etcd_base::types::RestoreId;
 
-/// Number of batches that wait to be written.
-const BATCHES_WAITING_MAX: usize = 2;
-/// Minimum page cache of a parallel import. redb keeps dirty pages in half of it, and pages may be half empty. A page that
-/// is evicted before the commit is read back and written twice.
-const PARALLEL_CACHE_BYTES_MIN: usize = 8 * BATCH_BYTES;
+/// Minimum page cache during an import. redb keeps dirty pages in half of it, and pages may be half empty. A page that is
+/// evicted before the commit of its batch is read back and written twice.
+const CACHE_BYTES_MIN: usize = 8 * BATCH_BYTES;
 
 /// Modifications during the import.
 #[derive(Clone, Debug, Default)]
@@ -71,8 +67,6 @@ impl ImportSource<'_> {
 pub struct Importer {
     pub(super) paths: DatabasePaths,
     pub(super) cache_bytes: usize,
-    /// Whether a separate thread reads the source.
-    pub(super) is_parallel: bool,
 }
 
 impl Importer {
@@ -84,11 +78,7 @@ impl Importer {
     ) -> Result<Self, StoreError> {
         let paths = DatabasePaths::new(disk, directory);
         paths.require_vacant()?;
-        Ok(Self {
-            paths,
-            cache_bytes,
-            is_parallel: true,
-        })
+        Ok(Self { paths, cache_bytes })
     }
 
     /// For a directory whose database is corrupt or missing. It must be set aside before the new one is installed.
@@ -96,15 +86,6 @@ impl Importer {
         Self {
             paths: DatabasePaths::new(disk, directory),
             cache_bytes,
-            is_parallel: false,
-        }
-    }
-
-    /// Reads the source on a separate thread while rows are inserted.
-    pub fn in_parallel(self) -> Self {
-        Self {
-            is_parallel: true,
-            ..self
         }
     }
 
@@ -113,7 +94,6 @@ impl Importer {
         Self {
             paths: paths.of_received(),
             cache_bytes,
-            is_parallel: false,
         }
     }
 
@@ -126,14 +106,11 @@ impl Importer {
         let mut finished = self.fill(source.into(), edit)?;
         finished.keep()?;
         let disk_use = finished.database().disk_use();
-        if self.is_parallel {
-            // Reopened, so that it does not keep the larger page cache of the import.
-            drop(finished);
-            finished = Finished::open(&self.paths, self.cache_bytes)?;
-        }
+        // Reopened, so that it does not keep the larger page cache of the import.
+        drop(finished);
         Ok(Imported {
             disk_use,
-            ..self.imported(finished)?
+            ..self.reopen()?
         })
     }
 
@@ -142,10 +119,16 @@ impl Importer {
         self.paths.has_new()
     }
 
-    /// Opens the database that a previous process left. Only a database that [`Importer::import`]
+    /// Opens the database that an import left, also in a previous process. Only a database that [`Importer::import`]
     /// has returned is known to be complete.
     pub fn reopen(&self) -> Result<Imported, StoreError> {
-        self.imported(Finished::open(&self.paths, self.cache_bytes)?)
+        let finished = Finished::open(&self.paths, self.cache_bytes)?;
+        Ok(Imported {
+            importer: self.clone(),
+            loaded: load(finished.database())?,
+            disk_use: DiskUse::default(),
+            finished,
+        })
     }
 
     /// Removes the database that a previous process left.
@@ -155,23 +138,22 @@ impl Importer {
 
     /// Fills a database from `source`.
     fn fill(&self, source: ImportSource<'_>, edit: &Edit) -> Result<Finished, StoreError> {
-        let cache_bytes = if self.is_parallel {
-            self.cache_bytes.max(PARALLEL_CACHE_BYTES_MIN)
-        } else {
-            self.cache_bytes
-        };
+        let cache_bytes = self.cache_bytes.max(CACHE_BYTES_MIN);
         let mut successor = Successor::begin(&self.paths, cache_bytes)?;
-        let append = |batch: &Batch| successor.step(|transaction| transaction.append_batch(batch));
         let mut writes = match source {
             ImportSource::File(file) => {
                 if let Some(bucket) = file.find_bucket(KEY_BUCKET)? {
                     let mut rows = file.rows(&bucket);
-                    self.write_batches(|| Batch::read(&mut rows), append)?;
+                    while let Some(batch) = Batch::read(&mut rows)? {
+                        successor.step(|transaction| transaction.append_batch(&batch))?;
+                    }
                 }
                 bucket_rows(file)?
             }
             ImportSource::Stream(mut stream) => {
-                self.write_batches(|| stream.next_batch(), append)?;
+                while let Some(batch) = stream.next_batch()? {
+                    successor.step(|transaction| transaction.append_batch(&batch))?;
+                }
                 stream.buckets
             }
         };
@@ -184,44 +166,6 @@ impl Importer {
                 Some(checkpoint) => transaction.write(checkpoint),
                 None => Ok(()),
             }
-        })
-    }
-
-    /// Passes all batches from `next` to `write`.
-    fn write_batches(
-        &self,
-        mut next: impl FnMut() -> Result<Option<Batch>, StoreError> + Send,
-        mut write: impl FnMut(&Batch) -> Result<(), StoreError>,
-    ) -> Result<(), StoreError> {
-        if !self.is_parallel {
-            while let Some(batch) = next()? {
-                write(&batch)?;
-            }
-            return Ok(());
-        }
-        thread::scope(|scope| {
-            let (batches, received) = sync_channel(BATCHES_WAITING_MAX);
-            // Ends early if the receiver is gone.
-            let read = move || {
-                while let Some(batch) = next().transpose() {
-                    let has_failed = batch.is_err();
-                    if batches.send(batch).is_err() || has_failed {
-                        break;
-                    }
-                }
-            };
-            let reader = thread::Builder::new().spawn_scoped(scope, read);
-            reader.map_err(|error| StoreError::io(&self.paths.path(), error))?;
-            received.into_iter().try_for_each(|batch| write(&batch?))
-        })
-    }
-
-    fn imported(&self, finished: Finished) -> Result<Imported, StoreError> {
-        Ok(Imported {
-            importer: self.clone(),
-            loaded: load(finished.database())?,
-            disk_use: DiskUse::default(),
-            finished,
         })
     }
 }

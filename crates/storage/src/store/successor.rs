@@ -50,7 +50,7 @@ impl Drop for NewFile {
 }
 
 impl Finished {
-    /// Opens a successor that a previous process finished.
+    /// Opens a finished successor, also that of a previous process.
     pub(super) fn open(paths: &DatabasePaths, cache_bytes: usize) -> Result<Self, StoreError> {
         let database = Database::open(paths.open_new()?, paths, cache_bytes)?;
         Ok(Self {

@@ -397,9 +397,7 @@ impl Repairer {
         });
         let installed = read_blocking(transfer.count(body), move |input| {
             let snapshot = StreamReader::open(input).map_err(failed)?;
-            rebuild
-                .lock()
-                .install(snapshot, term, &importer.in_parallel(), &suffix())
+            rebuild.lock().install(snapshot, term, &importer, &suffix())
         });
         tokio::pin!(installed);
         loop {

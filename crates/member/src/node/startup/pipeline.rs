@@ -137,13 +137,7 @@ pub(crate) fn assemble(
         diversion,
     });
     let peers = Peers::new(peer_settings(&settings, &identity), inbox.clone());
-    let (host, importer): (Arc<dyn Host>, _) = match simulated_host {
-        Some(host) => (host, opened.store.importer()),
-        None => (
-            Arc::new(peers.clone()),
-            opened.store.importer().in_parallel(),
-        ),
-    };
+    let host: Arc<dyn Host> = simulated_host.unwrap_or_else(|| Arc::new(peers.clone()));
     host.set_members(&opened.known_members);
     let token_ttl_milliseconds = settings.logins.token_ttl.as_millis() as u64;
     let repairs = Arc::new(Repairs::open(disk.clone(), &settings.member_dir));
@@ -163,7 +157,7 @@ pub(crate) fn assemble(
         reader: opened.store.reader(),
         repairs,
         disk_space: DiskSpace::default(),
-        importer,
+        importer: opened.store.importer(),
         raft: raft_sender,
         host,
         limits,
