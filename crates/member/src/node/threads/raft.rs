@@ -314,28 +314,21 @@ impl RaftStage {
 
     /// Passes on the progress of the other threads and performs raft's actions.
     fn act(&mut self) -> Result<(), Fatal> {
-        loop {
-            let applied = self.poll_progress()?;
-            while let Some(actions) = self.driver.take_actions() {
-                self.perform(actions);
-            }
-            // It also depends on what has been applied, which alone causes no actions.
-            self.publish_sole_leader();
-            self.publish_witness();
-            self.wal.flush();
-            self.fetches.flush();
-            let waits = !self.apply.flush() || self.driver.awaits_applied();
-            let status = &self.shared.raft_status;
-            status.awaits_apply.store(waits, Ordering::SeqCst);
-            // The apply thread may have advanced before it could see the flag.
-            if !waits || self.shared.published.is_still_at(applied) {
-                return Ok(());
-            }
+        self.poll_progress()?;
+        while let Some(actions) = self.driver.take_actions() {
+            self.perform(actions);
         }
+        // It also depends on what has been applied, which alone causes no actions.
+        self.publish_sole_leader();
+        self.publish_witness();
+        self.wal.flush();
+        self.fetches.flush();
+        self.apply.flush();
+        Ok(())
     }
 
-    /// Reads the progress of the other threads; returns the last applied index.
-    fn poll_progress(&mut self) -> Result<u64, Fatal> {
+    /// Reads the progress of the `wal` and `apply` stages, which wake this one after they have published it.
+    fn poll_progress(&mut self) -> Result<(), Fatal> {
         let state = self.shared.published.load();
         let applied = state.applied_index;
         if !Arc::ptr_eq(&state.membership, &self.membership) {
@@ -356,7 +349,7 @@ impl RaftStage {
             .core
             .persisted(self.shared.wal_status.persisted());
         self.driver.applied(applied);
-        Ok(applied)
+        Ok(())
     }
 
     fn perform(&mut self, mut actions: Actions<Box<Waiter>, ReadResponder>) {

@@ -370,7 +370,6 @@ impl Applier {
                 "index, term and revision went from {before:?} to {after:?}, with {committed} committed"
             )));
         }
-        let changes_members = !Arc::ptr_eq(&former.membership, &published.membership);
         // `former` keeps the old view from being freed while the watchers' lock is held.
         let published = Arc::new(published);
         self.shared
@@ -380,10 +379,8 @@ impl Applier {
                 status.state.store(published)
             });
         status.term.store(term, Ordering::Release);
-        status.applied_index.store(applied_index, Ordering::SeqCst);
-        if changes_members || self.shared.raft_status.awaits_apply() {
-            self.shared.wake_raft();
-        }
+        status.applied_index.store(applied_index, Ordering::Release);
+        self.shared.wake_raft();
         for effect in self.unpublished_effects.drain(..) {
             let _ = self.outputs.effects.send(effect);
         }

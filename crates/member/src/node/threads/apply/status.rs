@@ -40,12 +40,6 @@ impl ApplyStatus {
         self.applied_index.load(Ordering::Acquire)
     }
 
-    /// Whether nothing was applied after this index. If one thread requests a wake-up and then calls this, while the other
-    /// publishes and then checks for requests, at least one sees the other's write.
-    pub(crate) fn is_still_at(&self, index: u64) -> bool {
-        self.applied_index.load(Ordering::SeqCst) <= index
-    }
-
     /// Term of the last applied entry.
     pub(crate) fn term(&self) -> u64 {
         self.term.load(Ordering::Acquire)

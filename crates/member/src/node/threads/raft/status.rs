@@ -30,7 +30,6 @@ pub(crate) struct RaftStatus {
     pub(super) leader_commit_index: AtomicU64,
     pub(super) snapshot_index: AtomicU64,
     pub(super) sole_leader: AtomicBool,
-    pub(super) awaits_apply: AtomicBool,
     pub(super) rounds: AtomicU64,
     pub(super) witness: Mutex<Option<WitnessStatus>>,
 }
@@ -96,11 +95,6 @@ impl RaftStatus {
     /// then published before its response is sent, so reads need no read-index round.
     pub(crate) fn is_sole_leader(&self) -> bool {
         self.sole_leader.load(Ordering::Acquire)
-    }
-
-    /// Whether the thread is holding something back until more is applied, and must be woken then.
-    pub(crate) fn awaits_apply(&self) -> bool {
-        self.awaits_apply.load(Ordering::SeqCst)
     }
 
     pub(crate) fn witness(&self) -> Option<WitnessStatus> {
