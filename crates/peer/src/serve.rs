@@ -29,11 +29,8 @@ use etcd_platform::metrics;
 use etcd_platform::net::response::{self, HttpResponse, JSON, PLAIN_TEXT};
 
 impl Peers {
-    /// Serves a request whose path starts with `/raft`.
-    pub async fn serve<B>(&self, request: Request<B>) -> HttpResponse
-    where
-        B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
-    {
+    /// Serves a request whose path starts with `/raft`. Its body gets its read timeout from [`Peers::without_pauses`].
+    pub async fn serve(&self, request: Request<SnapshotBody>) -> HttpResponse {
         let (head, body) = request.into_parts();
         let path = head.uri.path();
         let stream = path.strip_prefix("/raft/stream/");
@@ -53,7 +50,6 @@ impl Peers {
             Ok(()) => match stream {
                 Some(stream) => self.begin_stream(stream, headers),
                 None => {
-                    let body = self.without_pauses(body);
                     let taken = match path {
                         "/raft" => self.take_message(body).await,
                         _ => {

@@ -242,6 +242,7 @@ async fn serve(listener: TcpListener, peers: Peers) {
         let peers = peers.clone();
         let response = service_fn(move |request: Request<Incoming>| {
             let peers = peers.clone();
+            let request = request.map(|body| peers.without_pauses(body));
             async move { Ok::<_, Infallible>(peers.serve(request).await) }
         });
         stream.set_nodelay(true).unwrap();
@@ -508,7 +509,7 @@ async fn requests_are_checked_as_in_etcd() {
             .header("X-Min-Cluster-Version", "3.0.0")
             .header("X-Etcd-Cluster-ID", cluster)
             .header("X-Raft-To", to)
-            .body(Full::<Bytes>::from(body))
+            .body(one.peers.without_pauses(Full::<Bytes>::from(body)))
             .unwrap();
         let result = one.peers.serve(request).await;
         let status = result.status().as_u16();

@@ -30,7 +30,7 @@ use etcd_member::node::{
     APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, LIVE_LEASES_PATH, NodeError, PROOF_PATH,
     ProofKey, REPORT_PATH, WITNESS_PATH, has_proof,
 };
-use etcd_peer::{Peers, RESTORE_ID};
+use etcd_peer::{Peers, RESTORE_ID, SnapshotBody};
 use etcd_platform::logging::RateLimit;
 use etcd_platform::net::response::{HttpResponse, JSON, error, method_not_allowed, not_found, ok};
 use etcd_platform::tls;
@@ -173,10 +173,7 @@ where
             let _ = tokio::time::timeout(EARLY_PROOF_TIMEOUT, confirming).await;
         }
     }
-    let request = request.map(|body| {
-        let pieces = endpoints.peers.without_pauses(body);
-        StreamBody::new(pieces.map_ok(http_body::Frame::data))
-    });
+    let request = request.map(|body| endpoints.peers.without_pauses(body));
     let response = respond(endpoints, remote, route, request).await;
     response.unwrap_or_else(|rejection| rejection)
 }
@@ -235,16 +232,12 @@ fn forbidden(
 }
 
 /// The error is the response that rejects the request.
-async fn respond<M, B>(
+async fn respond<M: ServedMember>(
     endpoints: &PeerEndpoints<M>,
     remote: &RemoteEnd,
     route: Route,
-    request: Request<B>,
-) -> Result<HttpResponse, HttpResponse>
-where
-    M: ServedMember,
-    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
-{
+    request: Request<SnapshotBody>,
+) -> Result<HttpResponse, HttpResponse> {
     let member = &endpoints.member;
     Ok(match route {
         Route::Version => version(member, endpoints.server_version, &request),
@@ -338,13 +331,10 @@ struct HashRequest {
     revision: i64,
 }
 
-async fn hash_kv<B>(
+async fn hash_kv(
     member: &impl ServedMember,
-    request: Request<B>,
-) -> Result<HttpResponse, HttpResponse>
-where
-    B: http_body::Body<Data = Bytes, Error: Into<BoxError>>,
-{
+    request: Request<SnapshotBody>,
+) -> Result<HttpResponse, HttpResponse> {
     check_method(&request, "GET")?;
     check_cluster(member, &request)?;
     let body = read(request).await?;
@@ -393,11 +383,7 @@ const PROTOBUF: HeaderValue = HeaderValue::from_static("application/protobuf");
 const LEASE_NOT_FOUND: &str = "lease not found";
 
 /// Reads and decodes the protobuf body of a POST request.
-async fn decode<Q, B>(request: Request<B>) -> Result<Q, HttpResponse>
-where
-    Q: Message + Default,
-    B: http_body::Body<Data = Bytes, Error: Into<BoxError>>,
-{
+async fn decode<Q: Message + Default>(request: Request<SnapshotBody>) -> Result<Q, HttpResponse> {
     if request.method() != Method::POST {
         return Err(method_not_allowed(None));
     }
@@ -429,10 +415,7 @@ async fn keep_alive(
     Ok(ok(PROTOBUF, response.encode_to_vec()))
 }
 
-async fn decode_leases<B>(request: Request<B>) -> Result<Vec<LeaseId>, HttpResponse>
-where
-    B: http_body::Body<Data = Bytes, Error: Into<BoxError>>,
-{
+async fn decode_leases(request: Request<SnapshotBody>) -> Result<Vec<LeaseId>, HttpResponse> {
     let asked: Renewals = decode(request).await?;
     Ok(asked.leases.into_iter().map(LeaseId).collect())
 }
@@ -464,11 +447,9 @@ async fn lease_left(
     Ok(ok(PROTOBUF, response.encode_to_vec()))
 }
 
-async fn read<B>(request: Request<B>) -> Result<Bytes, HttpResponse>
-where
-    B: http_body::Body<Data = Bytes, Error: Into<BoxError>>,
-{
-    let body = Limited::new(request.into_body(), BODY_BYTES_MAX)
+async fn read(request: Request<SnapshotBody>) -> Result<Bytes, HttpResponse> {
+    let frames = request.into_body().map_ok(http_body::Frame::data);
+    let body = Limited::new(StreamBody::new(frames), BODY_BYTES_MAX)
         .collect()
         .await;
     body.map(|body| body.to_bytes()).map_err(|reason| {
