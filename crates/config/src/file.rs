@@ -99,6 +99,14 @@ const NAME_LISTS: [[&str; 2]; 2] = [
     ["peer-cert-allowed-cn", "peer-cert-allowed-hostname"],
 ];
 
+/// Keys that only count in the last copy of a repeated section, as in etcd: from an earlier one they would weaken verification.
+const LAST_COPY_KEYS: [&str; 4] = [
+    "peer-transport-security.skip-client-san-verification",
+    "discovery-config.client.secure.insecure-skip-tls-verify",
+    "PeerTLSInfo.InsecureSkipVerify",
+    "PeerTLSInfo.ServerName",
+];
+
 /// Keys that etcd declares outside its main struct; only its errors show the difference.
 const OUTER_KEYS: [&str; 10] = [
     "listen-peer-urls",
@@ -130,6 +138,8 @@ pub(super) fn read(
         path,
         keys: KeyIndex::default(),
         decided: Vec::new(),
+        is_earlier_copy: false,
+        inherited: Vec::new(),
         settings,
         notes,
     };
@@ -154,12 +164,13 @@ pub(super) fn read(
             file.section("", entries)?;
             // As in etcd, a list that is not empty wins over `AllowedCN` and `AllowedHostname`.
             for [names, hosts] in NAME_LISTS {
-                if !file.settings.texts(names).is_empty() || !file.settings.texts(hosts).is_empty()
-                {
+                if file.has_own_list(names) || file.has_own_list(hosts) {
                     file.decided.extend([names, hosts]);
                 }
             }
-            file.section("", tls_fields)
+            file.section("", tls_fields)?;
+            file.drop_replaced_lists();
+            Ok(())
         }
         other => {
             let kind = other.json_kind();
@@ -174,6 +185,10 @@ struct File<'a> {
     keys: KeyIndex,
     /// Options that [`GO_FIELDS`] must not change.
     decided: Vec<&'static str>,
+    /// Whether the current key, or a section around it, is repeated later.
+    is_earlier_copy: bool,
+    /// Options whose value comes from such a key, which etcd does not read.
+    inherited: Vec<&'static str>,
     settings: &'a mut Settings,
     notes: &'a mut Vec<Line>,
 }
@@ -203,16 +218,52 @@ impl File<'_> {
             // etcd reads only the last one, so this one must not prevent a start. If it is valid it still applies, as in
             // earlier releases: dropping a repeated section could turn TLS off.
             let before = self.settings.clone();
+            let outer = std::mem::replace(&mut self.is_earlier_copy, true);
             if self.entry(&path, node).is_err() {
                 *self.settings = before;
             }
+            self.is_earlier_copy = outer;
         }
         Ok(())
     }
 
+    fn set(&mut self, at: usize, value: Value, origin: Origin) {
+        let name = OPTIONS[at].name;
+        self.inherited.retain(|it| *it != name);
+        if self.is_earlier_copy {
+            self.inherited.push(name);
+        }
+        self.settings.set(at, value, origin);
+    }
+
+    fn has_own_list(&self, name: &'static str) -> bool {
+        !self.settings.texts(name).is_empty() && !self.inherited.contains(&name)
+    }
+
+    /// Common names and host names exclude each other, so an inherited list yields to the one that etcd reads.
+    fn drop_replaced_lists(&mut self) {
+        for [names, hosts] in NAME_LISTS {
+            for (list, other) in [(names, hosts), (hosts, names)] {
+                if self.inherited.contains(&list) && self.has_own_list(other) {
+                    let how = "replaced by a later list of allowed names";
+                    self.settings.derive(list, Value::Texts(Vec::new()), how);
+                }
+            }
+        }
+    }
+
     fn entry(&mut self, path: &str, node: YamlNode) -> Result<(), LocatedFileError> {
         let mut sections = SECTIONS.into_iter();
-        if let Some(section) = sections.find(|(known, _)| known.eq_ignore_ascii_case(path)) {
+        if self.is_earlier_copy
+            && LAST_COPY_KEYS
+                .iter()
+                .any(|it| it.eq_ignore_ascii_case(path))
+        {
+            let line = Line::warn("key has no effect before a duplicate of it or its section")
+                .display("path", self.path.display())
+                .with("key", path);
+            self.notes.push(line.with("fix", "write it once"));
+        } else if let Some(section) = sections.find(|(known, _)| known.eq_ignore_ascii_case(path)) {
             self.enter(section, self.keys.resolve(path, node))?;
         } else if path == "CORS" && matches!(node, YamlNode::Map(_)) {
             // etcd adds this Go field to its default, which allows every origin.
@@ -240,7 +291,7 @@ impl File<'_> {
                         Value::Text(text)
                     };
                     let origin = Origin::File(self.path.to_owned(), self.line(path));
-                    self.settings.set(at, value, origin);
+                    self.set(at, value, origin);
                 }
                 _ => self.unknown(path),
             }
@@ -325,7 +376,7 @@ impl File<'_> {
                 })
                 .map_err(|error| self.reject(error, Some(path)))?,
         };
-        self.settings.set(at, value, origin);
+        self.set(at, value, origin);
         Ok(())
     }
 
@@ -617,6 +668,27 @@ mod tests {
         let text = "socket-options: {reuse-port: true}\nsocket-options: {}\n";
         assert_eq!(value(text, "socket-reuse-port"), ("true".to_owned(), 1));
         assert!(error("max-wals: 7\nmax-wals: x\n").contains("unmarshal string"));
+    }
+
+    #[test]
+    fn an_earlier_section_does_not_weaken_the_last() {
+        let peer = "peer-transport-security";
+        let first = format!(
+            "{peer}: {{skip-client-san-verification: true, client-cert-auth: true, allowed-cn: [a]}}\n"
+        );
+        let (names, hosts) = ("peer-cert-allowed-cn", "peer-cert-allowed-hostname");
+        for (last, name, expected) in [
+            ("{}", "peer-skip-client-san-verification", "false"),
+            ("{}", "peer-client-cert-auth", "true"),
+            ("{}", names, "a"),
+            ("{allowed-hostname: [h]}", names, ""),
+            ("{allowed-hostname: [h]}", hosts, "h"),
+            ("{}\nPeerTLSInfo: {AllowedCN: b}", names, "b"),
+            ("{}\nPeerTLSInfo: {AllowedHostname: h}", names, ""),
+        ] {
+            let text = format!("{first}{peer}: {last}\n");
+            assert_eq!(value(&text, name).0, expected, "{text}");
+        }
     }
 
     #[test]
