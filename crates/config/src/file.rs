@@ -299,7 +299,7 @@ impl File<'_> {
         Ok(())
     }
 
-    /// Applies a Go field that restricts TLS and has no option. Returns whether it did.
+    /// Applies a Go field of TLS that has no option. Returns whether it did.
     fn tls_field(&mut self, path: &str, node: &YamlNode) -> bool {
         let settings = &mut *self.settings;
         // etcd rejects the fields beside `cipher-suites`; earlier releases applied the latter.
@@ -311,6 +311,19 @@ impl File<'_> {
             ("peertlsinfo.ciphersuites", _, Some(ids)) if !has_suites => settings.peer_suites = ids,
             ("peertlsinfo.servername", YamlNode::Text(name), _) if !name.is_empty() => {
                 settings.peer_server_name = Some(name.clone());
+            }
+            ("peertlsinfo.insecureskipverify", _, _) => {
+                let YamlNode::Bool(skips) = self.keys.resolve(path, node.clone()) else {
+                    return false;
+                };
+                settings.skips_peer_verification = skips;
+                if skips {
+                    let line = Line::warn("outgoing connections do not verify peers' certificates, unless allowed names are set")
+                        .display("path", self.path.display())
+                        .with("key", path);
+                    self.notes
+                        .push(line.with("fix", "remove it, and set trusted-ca-file"));
+                }
             }
             _ => return false,
         }

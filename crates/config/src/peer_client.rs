@@ -49,13 +49,17 @@ fn http_options(
         let other = options.client_cert_file.clone();
         other.zip(options.client_key_file.clone()).or(own)
     };
+    // A name in an unverified certificate proves nothing: with both settings, etcd rejects every peer.
+    let skips_verification = config.settings.skips_peer_verification
+        && options.allowed_cns.is_empty()
+        && options.allowed_hostnames.is_empty();
     let tls = tls::Client::load(tls::ClientOptions {
         trusted_ca_file: options.trusted_ca_file.clone(),
         certificate,
         server_name: server_name.or_else(|| config.settings.peer_server_name.clone()),
         // Earlier releases required it in every run, so certificates may have no other name.
         alternative_name: certified_domain(config),
-        insecure_skip_verify: is_self_signed,
+        insecure_skip_verify: is_self_signed || skips_verification,
         allowed_common_names: options.allowed_cns.clone(),
         allowed_host_names: options.allowed_hostnames.clone(),
         protocol: options.protocol(),
@@ -169,6 +173,32 @@ mod tests {
                 is_rejected,
                 "{name}"
             );
+        }
+    }
+
+    #[test]
+    fn the_file_can_skip_verification_unless_names_are_restricted() {
+        let made = rcgen::generate_simple_self_signed(["b.test".to_owned()]).unwrap();
+        for (text, is_accepted) in [
+            ("PeerTLSInfo: {InsecureSkipVerify: true}", true),
+            ("PeerTLSInfo: {InsecureSkipVerify: yes}", true),
+            ("PeerTLSInfo: {InsecureSkipVerify: false}", false),
+            (
+                "PeerTLSInfo: {InsecureSkipVerify: true, AllowedCN: a}",
+                false,
+            ),
+            (
+                "PeerTLSInfo: {InsecureSkipVerify: true}\nPeerTLSInfo: {}",
+                false,
+            ),
+            ("ClientTLSInfo: {InsecureSkipVerify: true}", false),
+        ] {
+            let client = peer_http_options(&config_of_file(text))
+                .unwrap()
+                .tls
+                .unwrap();
+            let checked = client.check("a.test", std::slice::from_ref(made.cert.der()));
+            assert_eq!(checked.is_ok(), is_accepted, "{text}");
         }
     }
 

@@ -50,12 +50,14 @@ pub struct Setting {
 #[derive(Clone, Debug)]
 pub struct Settings {
     rows: Vec<Setting>,
-    /// `CipherSuites` of a file's `ClientTLSInfo`, by number. Like the next two, it has no option.
+    /// `CipherSuites` of a file's `ClientTLSInfo`, by number. Like the fields below, it has no option.
     pub(super) client_suites: Vec<u16>,
     /// `CipherSuites` of `PeerTLSInfo`.
     pub(super) peer_suites: Vec<u16>,
     /// `ServerName` of `PeerTLSInfo`.
     pub(super) peer_server_name: Option<String>,
+    /// `InsecureSkipVerify` of `PeerTLSInfo`.
+    pub(super) skips_peer_verification: bool,
 }
 
 /// Methods that return the value of an option of a certain type.
@@ -97,6 +99,7 @@ impl Settings {
             client_suites: Vec::new(),
             peer_suites: Vec::new(),
             peer_server_name: None,
+            skips_peer_verification: false,
         }
     }
 
