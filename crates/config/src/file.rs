@@ -10,7 +10,7 @@ use strsim::levenshtein;
 
 use super::gates::FeatureGates;
 use super::legacy;
-use super::settings::{Origin, Settings};
+use super::settings::{Origin, Settings, suite_name};
 use super::table::{OPTIONS, position};
 use super::value::{Kind, Value};
 use super::yaml::{self, KeyIndex, YamlNode};
@@ -304,7 +304,11 @@ impl File<'_> {
         let settings = &mut *self.settings;
         // etcd rejects the fields beside `cipher-suites`; earlier releases applied the latter.
         let has_suites = !settings.texts("cipher-suites").is_empty();
-        match (path.to_ascii_lowercase().as_str(), node, go_suites(node)) {
+        // A list that leaves no TLS version must not prevent a start: earlier releases ignored it.
+        let has_tls13 = settings.text("tls-max-version") != "TLS1.2";
+        let suites = go_suites(node)
+            .filter(|ids| has_tls13 || ids.iter().any(|id| suite_name(*id).is_some()));
+        match (path.to_ascii_lowercase().as_str(), node, suites) {
             ("clienttlsinfo.ciphersuites", _, Some(ids)) if !has_suites => {
                 settings.client_suites = ids
             }

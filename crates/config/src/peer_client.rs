@@ -212,6 +212,9 @@ mod tests {
             ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]
         );
         assert!(config.client_tls.tls12 && !config.peer_tls.tls12);
+        let config = config_of_file(&format!("{fields}tls-max-version: TLS1.2"));
+        assert_eq!(config.client_tls.cipher_suites.len(), 1);
+        assert!(config.peer_tls.tls12 && peer_http_options(&config).is_ok());
         let usual = "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384";
         let config = config_of_file(&format!("{fields}cipher-suites: [{usual}]"));
         assert_eq!(config.client_tls.cipher_suites, [usual]);

@@ -10,7 +10,7 @@ use super::model::{
     Cluster, Config, DiscoveryService, DiscoveryUrl, Http, Listen, Member, Raft, Rpc, Storage, Tls,
 };
 use super::secrets::concealed_words;
-use super::settings::Settings;
+use super::settings::{Settings, suite_name};
 use super::validate::{self, ConfigError};
 use super::value::Value;
 use crate::diagnostics::protection;
@@ -447,17 +447,13 @@ pub(super) fn auto_compaction(
 
 /// Allows only the suites with these numbers, if there are any. Without a supported one, only TLS 1.3 remains.
 fn restrict_suites(mut tls: Tls, ids: &[u16]) -> Tls {
-    let name = |id: &u16| match *id {
-        0xc02b => Some("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"),
-        0xc02c => Some("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"),
-        0xc02f => Some("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"),
-        0xc030 => Some("TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"),
-        0xcca8 => Some("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"),
-        0xcca9 => Some("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"),
-        _ => None,
-    };
     if !ids.is_empty() {
-        tls.cipher_suites = ids.iter().filter_map(name).map(str::to_owned).collect();
+        tls.cipher_suites = ids
+            .iter()
+            .copied()
+            .filter_map(suite_name)
+            .map(str::to_owned)
+            .collect();
         tls.tls12 &= !tls.cipher_suites.is_empty();
     }
     tls

@@ -60,6 +60,19 @@ pub struct Settings {
     pub(super) skips_peer_verification: bool,
 }
 
+/// The name of a TLS 1.2 cipher suite, if it is supported.
+pub(super) fn suite_name(id: u16) -> Option<&'static str> {
+    match id {
+        0xc02b => Some("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"),
+        0xc02c => Some("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"),
+        0xc02f => Some("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"),
+        0xc030 => Some("TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"),
+        0xcca8 => Some("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"),
+        0xcca9 => Some("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"),
+        _ => None,
+    }
+}
+
 /// Methods that return the value of an option of a certain type.
 macro_rules! getters {
     ($($(#[$doc:meta])* $getter:ident -> $type:ty: $kind:ident($value:ident) => $result:expr;)+) => {
