@@ -92,7 +92,11 @@ pub(crate) fn main(other_commands: fn() -> Vec<clap::Command>) -> ExitCode {
     let run = match config::of_this_process() {
         Start::Run(run) => *run,
         Start::Check(check) => return end(check::run(*check)),
-        Start::CheckDiscovery(config) => return end(discovery::check(&config)),
+        Start::CheckDiscovery(config, warnings) => {
+            let mut done = discovery::check(&config);
+            done.stderr.insert_str(0, &warnings);
+            return end(done);
+        }
         Start::Describe(description) => {
             return end(description.write([other_commands(), proxy::commands()].concat()));
         }

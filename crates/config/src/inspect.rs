@@ -27,14 +27,15 @@ use super::{command_line, sample};
 use crate::problem::Problem;
 use etcd_platform::logging::{Level, Line};
 
-/// Reads `etcd discovery check …`: returns what the member would read.
-pub(super) fn discovery<'a>(sources: &Sources<'a>) -> Result<Sources<'a>, Done> {
+/// Reads `etcd discovery check …`: returns what the member would read, and warnings for standard error.
+pub(super) fn discovery<'a>(sources: &Sources<'a>) -> Result<(Sources<'a>, String), Done> {
     let words = sources.words.iter().skip(1);
     let command = DiscoveryCommand::try_parse_from(words).map_err(|error| not_run(&error))?;
     let DiscoveryTask::Check(input) = command.task;
     let given = MemberSources::read(sources, &input);
     let given = given.map_err(|reason| Done::failed(EXIT_FAILURE, reason))?;
-    Ok(given.sources)
+    let warnings = given.warnings();
+    Ok((given.sources, warnings))
 }
 
 /// clap's output if it does not return arguments: an error, or help.
@@ -143,11 +144,9 @@ fn examined(sources: &Sources<'_>, input: &Input, print: impl Fn(&Report) -> Str
         Err(reason) => return Done::failed(EXIT_FAILURE, reason),
     };
     let (report, _) = examine(&given.sources);
-    let unit = given.unit.as_ref();
-    let unresolved = unit.and_then(|it| it.unresolved(&given.sources.variables, |_| true));
     Done {
         stdout: print(&report),
-        stderr: unresolved.map_or_else(String::new, |what| format!("warning: {what}\n")),
+        stderr: given.warnings(),
         exit_code: report.exit_code(),
         ..Done::default()
     }
@@ -189,6 +188,13 @@ impl<'a> MemberSources<'a> {
         }
         of.words.extend(input.flags.iter().cloned());
         Ok(given)
+    }
+
+    /// For commands whose output has no place for problems.
+    fn warnings(&self) -> String {
+        let unit = self.unit.as_ref();
+        let unresolved = unit.and_then(|it| it.unresolved(&self.sources.variables, |_| true));
+        unresolved.map_or_else(String::new, |what| format!("warning: {what}\n"))
     }
 
     /// What cannot be known about the unit.

@@ -115,8 +115,8 @@ pub enum Start {
     Run(Box<Run>),
     /// Report whether a member could start with a configuration, and exit.
     Check(Box<Check>),
-    /// Show the members that discovery returns, and exit.
-    CheckDiscovery(Box<Config>),
+    /// Print these warnings, show the members that discovery returns, and exit.
+    CheckDiscovery(Box<Config>, String),
     /// Describe all commands of the program, and exit.
     Describe(Description),
     /// Print this and exit.
@@ -144,9 +144,15 @@ pub fn start(sources: &Sources<'_>) -> Start {
             Inspected::Describe(description) => Start::Describe(description),
             Inspected::Done(done) => Start::Done(done),
         },
-        Some("discovery") => match inspect::discovery(sources).map(|given| start_member(&given)) {
-            Ok(Start::Run(run)) => Start::CheckDiscovery(Box::new(run.config)),
-            Ok(start) => start,
+        Some("discovery") => match inspect::discovery(sources) {
+            Ok((given, warnings)) => match start_member(&given) {
+                Start::Run(run) => Start::CheckDiscovery(Box::new(run.config), warnings),
+                Start::Done(mut done) => {
+                    done.stderr.insert_str(0, &warnings);
+                    Start::Done(done)
+                }
+                start => start,
+            },
             Err(done) => Start::Done(done),
         },
         _ => start_member(sources),

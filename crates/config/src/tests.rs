@@ -484,7 +484,8 @@ fn described(start: Start) -> String {
             }
         }
         Start::Check(check) => return described(Start::Done(check.done(Vec::new()))),
-        Start::CheckDiscovery(config) => {
+        Start::CheckDiscovery(config, warnings) => {
+            text.push_str(&warnings);
             let (name, cluster) = (&config.member.name, &config.cluster);
             let domain = &cluster.discovery_domain;
             let _ = writeln!(text, "{name} looks for members in {domain:?}");
