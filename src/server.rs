@@ -74,6 +74,11 @@ const TASKS_MAX: Duration = Duration::from_millis(500);
 /// After a leadership transfer this member keeps running for this time, because others send requests here until they know
 /// the new leader.
 const LEADERSHIP_TRANSFER_GRACE: Duration = Duration::from_millis(200);
+/// How long a stop during startup waits for the database to open, and then for the replay: they show whether a downgrade
+/// requires a conversion.
+const STARTUP_STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval for checking whether the replay has ended.
+const REPLAY_POLL: Duration = Duration::from_millis(10);
 /// The timeout extension requested from the service manager during startup.
 const START_EXTENSION: Duration = Duration::from_secs(30);
 /// Interval between timeout extensions during startup.
@@ -187,12 +192,15 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     let repairer = repair::repairer(config, &settings, &notifier);
     // Before the ports are open, so that clients and members do not wait for this one.
     tokio::select! {
+        // Unless there is something to wait for, a signal stays pending until the database is being opened.
+        biased;
         () = waiting(&notifier, Duration::MAX, || 0, Box::pin(repairer.wait_for_space())) => {}
         () = signals.stop() => return Ok(None),
     }
     let listeners = Listeners::bind(config, places)?;
     let resumed = Box::pin(repair::resume(&repairer, &settings, &listeners));
     settings.bootstrap = tokio::select! {
+        biased;
         resumed = waiting(&notifier, repair::TIMEOUT, || repairer.progress(), resumed) => resumed?,
         () = signals.stop() => return Ok(None),
     };
@@ -215,11 +223,19 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         announce::initial_cluster_ignored(config);
     }
     let peer_options = settings.http.clone();
-    // Opening migrates converted data, and only an orderly stop converts it again: a signal stays pending until then.
+    // Opening migrates converted data, and only an orderly stop converts it again.
+    let stop_timeout = if downgrade::is_converted(&config.member.member_dir()) {
+        Duration::MAX
+    } else {
+        STARTUP_STOP_TIMEOUT
+    };
     let may_exit = Notify::new();
-    if !downgrade::is_converted(&config.member.member_dir()) {
-        may_exit.notify_one();
-    }
+    let mut is_stopping = false;
+    let exiting = async {
+        signals.stop().await;
+        is_stopping = true;
+        let _ = tokio::time::timeout(stop_timeout, may_exit.notified()).await;
+    };
     let opening = Box::pin(repair::start(
         &repairer, settings, &listeners, &notifier, &may_exit,
     ));
@@ -228,7 +244,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         biased;
         started = waiting(&notifier, Duration::ZERO, || repairer.progress(), opening) => started?,
         // Neither replay nor a repair is affected by an exit in the middle.
-        () = async { may_exit.notified().await; signals.stop().await } => return Ok(None),
+        () = exiting => return Ok(None),
     };
     if pitfalls::is_locked_out(
         config,
@@ -245,6 +261,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     running.spawn_tasks();
     status::register_metrics(&running.handle, config);
     let node = running.handle.clone();
+    let replay_end = node.status().commit_index;
     let serving = listeners.serve_before_ready(config, &node, token_kind.clone());
     tls_metrics::register(config, serving.tls.clone());
     let joined = || {
@@ -267,8 +284,15 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
             return Err(Stop::Removed(config.member.member_dir()));
         }
         () = signals.stop() => true,
+        () = std::future::ready(()), if is_stopping => true,
     };
-    if is_stopped {
+    if is_stopped || is_stopping {
+        let replayed = async {
+            while node.status().applied_index < replay_end {
+                tokio::time::sleep(REPLAY_POLL).await;
+            }
+        };
+        let _ = tokio::time::timeout(STARTUP_STOP_TIMEOUT, replayed).await;
         return stop(running, &serving, &notifier, config).await;
     }
     serving.serve_clients(config, &node, token_kind, audit.clone());

@@ -182,6 +182,21 @@ fn during_a_downgrade_a_stop_during_startup_leaves_data_for_the_older_version() 
 }
 
 #[test]
+fn during_a_downgrade_a_stop_during_crash_recovery_leaves_data_for_the_older_version() {
+    let own = Path::new(env!("CARGO_BIN_EXE_etcd"));
+    let directory = unpack("3.7.1-downgrade");
+    let database = directory.path().join("m1/member/state.redb");
+    drop(Server::start(own, directory.path()));
+    assert!(database.exists());
+    let server = Server::spawn(own, directory.path(), &[]);
+    until("the startup", || {
+        server.log().contains("starting an etcd server")
+    });
+    server.stop();
+    assert!(!database.exists());
+}
+
+#[test]
 fn without_its_log_a_database_starts_no_new_cluster() {
     let directory = unpack("3.6.17-waldir");
     let mut server = Server::spawn(Path::new(env!("CARGO_BIN_EXE_etcd")), directory.path(), &[]);
