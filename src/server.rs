@@ -183,6 +183,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     }
     // On a slow disk, the first reads block this task before `waiting` can ask for more time.
     notifier.extend_timeout(START_EXTENSION);
+    settings::remove_empty_database(config)?;
     settings::check_data_dir(config)?;
     let has_begun = settings::has_begun(config)?;
     let mut settings = settings::node(config)?;

@@ -13,6 +13,8 @@ use etcd_base::disk::{RealDisk, create_dir_all};
 use etcd_config::{Config, EXIT_CONFIG, exit_code_of};
 use etcd_member::node;
 use etcd_platform::logging::AuditSink;
+use etcd_storage::store::{Mark, Store, Unfinished, database_path};
+use etcd_storage::wal;
 
 /// Initial size of the record cache, not counting records that are not durable yet.
 const VALUE_CACHE_BYTES: usize = 4 << 20;
@@ -60,7 +62,7 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
             Ok(count) => count,
         },
         catch_up_entries: config.raft.snapshot_catchup_entries,
-        wal_segment_bytes: etcd_storage::wal::SEGMENT_BYTES,
+        wal_segment_bytes: wal::SEGMENT_BYTES,
         wal_segments_max: usize::try_from(config.raft.wal_files_max).unwrap_or(usize::MAX),
         request_bytes_max: usize::try_from(config.rpc.request_bytes_max).unwrap_or(usize::MAX),
         warning_apply_duration: config.rpc.warning_apply_duration,
@@ -148,7 +150,41 @@ fn texts(urls: &[etcd_platform::net::Url]) -> Vec<String> {
 pub(super) fn check_data_dir(config: &Config) -> Result<(), Stop> {
     let directory = &config.member.data_dir;
     touch(directory).map_err(|error| unusable(directory, &error))?;
+    if has_empty_database(config) {
+        return Ok(());
+    }
     node::reject_foreign_data(&RealDisk, &config.member.member_dir()).map_err(Stop::from)
+}
+
+/// Whether `snap/db` is an empty file that counts as missing, as in etcd, which leaves one if it is killed while creating it.
+fn has_empty_database(config: &Config) -> bool {
+    let member_dir = config.member.member_dir();
+    let file = database_path(&member_dir).symlink_metadata();
+    // Snapshot files without a WAL mean that --wal-dir is wrong: no new cluster may start.
+    let is_alone = || {
+        member_dir
+            .join("snap")
+            .read_dir()
+            .is_ok_and(|it| it.count() == 1)
+    };
+    file.is_ok_and(|it| it.is_file() && it.len() == 0)
+        && !Store::exists(&RealDisk, &member_dir)
+        && matches!(
+            Unfinished::find(&RealDisk, &member_dir),
+            Ok(Mark::Interrupted)
+        )
+        && (is_alone() || matches!(wal::exists(&RealDisk, &config.member.wal_dir()), Ok(true)))
+}
+
+/// Lets the startup rebuild such a database from the WAL or the other members, or bootstrap a member without a WAL.
+pub(super) fn remove_empty_database(config: &Config) -> Result<(), Stop> {
+    if has_empty_database(config) {
+        let path = database_path(&config.member.member_dir());
+        tracing::warn!(path = %path.display(), "removing an empty database file");
+        std::fs::remove_file(&path)
+            .map_err(|error| Stop::Failure(format!("remove {}: {error}", path.display())))?;
+    }
+    Ok(())
 }
 
 /// Explains why a data directory is not writable, with a fix if there is one.
@@ -235,6 +271,36 @@ mod tests {
         }
         for errno in [libc::EACCES, libc::ENOTDIR, libc::ENAMETOOLONG] {
             assert!(matches!(stop(errno), Stop::Configuration(_)), "{errno}");
+        }
+    }
+
+    #[test]
+    fn an_empty_database_counts_as_missing_unless_the_log_is_lost() {
+        for (others, is_removed) in [
+            (&[][..], true),
+            (&["snap/1.snap"][..], false),
+            (
+                &["snap/1.snap", "wal/0000000000000000-0000000000000000.wal"][..],
+                true,
+            ),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            let config =
+                bootstrap::tests::config(&[format!("--data-dir={}", directory.path().display())]);
+            let member_dir = config.member.member_dir();
+            for name in others.iter().copied().chain(["snap/db"]) {
+                let path = member_dir.join(name);
+                std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+                std::fs::write(path, b"").unwrap();
+            }
+            assert_eq!(check_data_dir(&config).is_ok(), is_removed, "{others:?}");
+            assert!(database_path(&member_dir).exists());
+            assert!(remove_empty_database(&config).is_ok());
+            assert_eq!(
+                database_path(&member_dir).exists(),
+                !is_removed,
+                "{others:?}"
+            );
         }
     }
 
