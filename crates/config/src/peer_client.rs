@@ -49,13 +49,17 @@ fn http_options(
         let other = options.client_cert_file.clone();
         other.zip(options.client_key_file.clone()).or(own)
     };
+    // A name in an unverified certificate proves nothing: with both settings, etcd rejects every peer.
+    let skips_verification = config.settings.skips_peer_verification
+        && options.allowed_cns.is_empty()
+        && options.allowed_hostnames.is_empty();
     let tls = tls::Client::load(tls::ClientOptions {
         trusted_ca_file: options.trusted_ca_file.clone(),
         certificate,
         server_name: server_name.or_else(|| config.settings.peer_server_name.clone()),
         // Earlier releases required it in every run, so certificates may have no other name.
         alternative_name: certified_domain(config),
-        insecure_skip_verify: is_self_signed,
+        insecure_skip_verify: is_self_signed || skips_verification,
         allowed_common_names: options.allowed_cns.clone(),
         allowed_host_names: options.allowed_hostnames.clone(),
         protocol: options.protocol(),
@@ -173,6 +177,32 @@ mod tests {
     }
 
     #[test]
+    fn the_file_can_skip_verification_unless_names_are_restricted() {
+        let made = rcgen::generate_simple_self_signed(["b.test".to_owned()]).unwrap();
+        for (text, is_accepted) in [
+            ("PeerTLSInfo: {InsecureSkipVerify: true}", true),
+            ("PeerTLSInfo: {InsecureSkipVerify: yes}", true),
+            ("PeerTLSInfo: {InsecureSkipVerify: false}", false),
+            (
+                "PeerTLSInfo: {InsecureSkipVerify: true, AllowedCN: a}",
+                false,
+            ),
+            (
+                "PeerTLSInfo: {InsecureSkipVerify: true}\nPeerTLSInfo: {}",
+                false,
+            ),
+            ("ClientTLSInfo: {InsecureSkipVerify: true}", false),
+        ] {
+            let client = peer_http_options(&config_of_file(text))
+                .unwrap()
+                .tls
+                .unwrap();
+            let checked = client.check("a.test", std::slice::from_ref(made.cert.der()));
+            assert_eq!(checked.is_ok(), is_accepted, "{text}");
+        }
+    }
+
+    #[test]
     fn cipher_suites_in_go_fields_restrict_their_own_port() {
         let fields =
             "ClientTLSInfo: {CipherSuites: [0xc02f, 5]}\nPeerTLSInfo: {CipherSuites: [4865]}\n";
@@ -182,6 +212,9 @@ mod tests {
             ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]
         );
         assert!(config.client_tls.tls12 && !config.peer_tls.tls12);
+        let config = config_of_file(&format!("{fields}tls-max-version: TLS1.2"));
+        assert_eq!(config.client_tls.cipher_suites.len(), 1);
+        assert!(config.peer_tls.tls12 && peer_http_options(&config).is_ok());
         let usual = "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384";
         let config = config_of_file(&format!("{fields}cipher-suites: [{usual}]"));
         assert_eq!(config.client_tls.cipher_suites, [usual]);

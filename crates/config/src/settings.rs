@@ -50,12 +50,27 @@ pub struct Setting {
 #[derive(Clone, Debug)]
 pub struct Settings {
     rows: Vec<Setting>,
-    /// `CipherSuites` of a file's `ClientTLSInfo`, by number. Like the next two, it has no option.
+    /// `CipherSuites` of a file's `ClientTLSInfo`, by number. Like the fields below, it has no option.
     pub(super) client_suites: Vec<u16>,
     /// `CipherSuites` of `PeerTLSInfo`.
     pub(super) peer_suites: Vec<u16>,
     /// `ServerName` of `PeerTLSInfo`.
     pub(super) peer_server_name: Option<String>,
+    /// `InsecureSkipVerify` of `PeerTLSInfo`.
+    pub(super) skips_peer_verification: bool,
+}
+
+/// The name of a TLS 1.2 cipher suite, if it is supported.
+pub(super) fn suite_name(id: u16) -> Option<&'static str> {
+    match id {
+        0xc02b => Some("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"),
+        0xc02c => Some("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"),
+        0xc02f => Some("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"),
+        0xc030 => Some("TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"),
+        0xcca8 => Some("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"),
+        0xcca9 => Some("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"),
+        _ => None,
+    }
 }
 
 /// Methods that return the value of an option of a certain type.
@@ -97,6 +112,7 @@ impl Settings {
             client_suites: Vec::new(),
             peer_suites: Vec::new(),
             peer_server_name: None,
+            skips_peer_verification: false,
         }
     }
 
