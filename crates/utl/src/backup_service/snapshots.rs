@@ -72,7 +72,7 @@ pub(super) fn run(settings: &BackupSettings, is_once: bool) -> Result<(), Failur
 
 /// Keeps a second run from replacing the files of this one. It is a file, because a cron job may hold the directory's lock around
 /// the command.
-pub(super) struct RunLock {
+struct RunLock {
     path: PathBuf,
     _file: File,
 }
@@ -80,11 +80,7 @@ pub(super) struct RunLock {
 impl RunLock {
     /// Does not wait, so that a run that hangs is noticed.
     fn take(directory: &Path) -> Result<Self, Failure> {
-        Self::take_file(directory, ".unverified.lock", "backup to")
-    }
-
-    pub(super) fn take_file(directory: &Path, name: &str, run: &str) -> Result<Self, Failure> {
-        let path = directory.join(name);
+        let path = directory.join(".unverified.lock");
         let mut options = File::options();
         options
             .append(true)
@@ -100,7 +96,7 @@ impl RunLock {
         if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) || file.metadata()?.nlink() == 0
         {
             return Err(Failure::error(format!(
-                "another {run} {} is running: wait for it, or stop it if it hangs",
+                "another backup to {} is running: wait for it, or stop it if it hangs",
                 directory.display()
             )));
         }

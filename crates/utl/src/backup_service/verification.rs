@@ -8,7 +8,6 @@ use jiff::Timestamp;
 use nix::sys::statvfs::statvfs;
 
 use super::settings::BackupSettings;
-use super::snapshots::RunLock;
 use etcd_archive::Name;
 use etcd_base::go::{GoDuration, HumanBytes, path_error};
 use etcd_cli::exit::Failure;
@@ -22,9 +21,8 @@ const VERIFICATION_FREE_BYTES_MIN: u64 = 512 << 20;
 const START_MAX: Duration = Duration::from_secs(60);
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// `packaging/etcd-backup` holds the lock of the state directory, because runs share the scratch directory.
 pub(super) async fn run(settings: &BackupSettings, location: &str) -> Result<(), Failure> {
-    // Runs share the scratch directory.
-    let _exclusive = RunLock::take_file(&settings.directory, ".verify.lock", "verification in")?;
     let scratch = settings.directory.join(".verify");
     // A killed run leaves a decrypted database.
     let _ = std::fs::remove_dir_all(&scratch);
