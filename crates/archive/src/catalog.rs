@@ -1,5 +1,7 @@
 //! The contents of an archive, derived from file names and sizes.
 
+use std::collections::HashSet;
+
 use jiff::Timestamp;
 
 use super::clock::local;
@@ -26,17 +28,6 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Whether a snapshot or log file has been deleted since an earlier listing.
-    pub(crate) fn lacks_files_of(&self, earlier: &Self) -> bool {
-        earlier.timelines.iter().any(|old| {
-            let new = self.timelines.iter().find(|it| it.id == old.id);
-            new.is_none_or(|new| {
-                old.snapshots.iter().any(|it| !new.snapshots.contains(it))
-                    || old.logs.iter().any(|it| !new.logs.contains(it))
-            })
-        })
-    }
-
     /// Builds a catalog from paths below the archive's directory and their sizes.
     pub fn new(files: impl IntoIterator<Item = (String, u64)>) -> Self {
         let mut catalog = Self::default();
@@ -110,13 +101,25 @@ impl Catalog {
         ids.map(|id| id.generation).max().unwrap_or(0)
     }
 
-    /// Any snapshot or log file that is encrypted, or any that is not.
-    pub fn find_data(&self, is_encrypted: bool) -> Option<Name> {
-        let files = self.timelines.iter().flat_map(|it| {
+    /// The usable snapshots and log files.
+    fn files(&self) -> impl Iterator<Item = Name> {
+        self.timelines.iter().flat_map(|it| {
             let snapshots = it.snapshots.iter().copied().map(Name::Snapshot);
             snapshots.chain(it.logs.iter().copied().map(Name::Log))
-        });
-        files.into_iter().find(|name| name.is_data(is_encrypted))
+        })
+    }
+
+    /// Whether a snapshot or log file has been deleted since an earlier listing.
+    pub(super) fn lacks_files_of(&self, earlier: &Self) -> bool {
+        let paths: HashSet<_> = self.files().map(|name| name.to_string()).collect();
+        earlier
+            .files()
+            .any(|name| !paths.contains(&name.to_string()))
+    }
+
+    /// Any snapshot or log file that is encrypted, or any that is not.
+    pub fn find_data(&self, is_encrypted: bool) -> Option<Name> {
+        self.files().find(|name| name.is_data(is_encrypted))
     }
 
     /// Fails if a writer would mix encrypted and unencrypted files. An earlier release would then restore the last unencrypted
@@ -248,6 +251,18 @@ pub(super) mod tests {
     pub(crate) fn at(minute: i64) -> Timestamp {
         let hour: Timestamp = "2026-12-23T10:00:00Z".parse().unwrap();
         Timestamp::from_second(hour.as_second() + 60 * minute).unwrap()
+    }
+
+    #[test]
+    fn only_deleted_files_are_lacking() {
+        let files = ["a-0 00 s5", "a-0 01 6-8", "b-0 01 6-8"];
+        let all = catalog(&files);
+        for deleted in 0..files.len() {
+            let mut rest = files.to_vec();
+            rest.remove(deleted);
+            assert!(catalog(&rest).lacks_files_of(&all));
+            assert!(!all.lacks_files_of(&catalog(&rest)));
+        }
     }
 
     #[test]

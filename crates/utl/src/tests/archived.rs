@@ -1,10 +1,12 @@
 //! Restores recovery points of an archive of format 1 that begins with a snapshot of etcd.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use prost::Message;
 
 use super::*;
-use etcd_archive::{LogName, SnapshotName, TimelineId, index_and_revision, pack};
-use etcd_base::pb::archivepb::{Batch, LogFile};
+use etcd_archive::{Archive, Keyring, LogName, SnapshotName, TimelineId, index_and_revision, pack};
+use etcd_base::pb::archivepb::{Batch, KnownHash, LogFile};
 use etcd_base::pb::etcdserverpb::{LeaseGrantRequest, PutRequest, RequestHeader};
 use etcd_base::pb::raftpb::Entry;
 use etcd_base::types::RestoreId;
@@ -37,6 +39,8 @@ struct Written {
     directory: TempDir,
     /// Last entry in the snapshot.
     index: u64,
+    /// What log files record of the cluster.
+    hashes: Vec<KnownHash>,
 }
 
 impl Written {
@@ -44,7 +48,11 @@ impl Written {
         let directory = directory_with("snap.db", &unpack(SNAPSHOT));
         let (index, revision) = index_and_revision(&directory.path().join("snap.db")).unwrap();
         assert_eq!(revision, 98);
-        let this = Self { directory, index };
+        let this = Self {
+            directory,
+            index,
+            hashes: Vec::new(),
+        };
         this.snapshot(0, 0, &unpack(SNAPSHOT));
         this
     }
@@ -104,6 +112,7 @@ impl Written {
                 entries,
                 ..Batch::default()
             }],
+            hashes: self.hashes.clone(),
             ..LogFile::default()
         };
         self.write(&name.to_string(), &pack(&file).unwrap());
@@ -251,6 +260,38 @@ fn a_truncated_last_file_fails_the_restore_and_the_verification() {
     }
     let rejected = verify().unwrap_err().message.unwrap();
     assert!(rejected.contains("is truncated or damaged"), "{rejected}");
+}
+
+#[test]
+fn a_verification_starts_over_and_succeeds_if_retention_deletes_a_snapshot() {
+    static HAS_RESTARTED: AtomicBool = AtomicBool::new(false);
+    let mut written = Written::new();
+    let root = written.directory.path().join("archive");
+    let mut files = fs::read_dir(root.join(TIMELINE.to_string())).unwrap();
+    let expired = files.next().unwrap().unwrap().path();
+    written.snapshot(1, 0, &unpack(SNAPSHOT));
+    written.hashes.push(KnownHash {
+        hash: HASH,
+        revision: 98,
+        compact_revision: 40,
+    });
+    written.log(0, 2, vec![put("a1", 0)]);
+    etcd_member::test_support::runtime().block_on(async {
+        let notice = Arc::new(|_: &str| {});
+        let storage = etcd_archive::storage::open(root.to_str().unwrap(), &[], notice).unwrap();
+        let warn = |text: &str| {
+            let is_restart = text.ends_with("verifying the remaining files");
+            HAS_RESTARTED.fetch_or(is_restart, Ordering::Relaxed);
+        };
+        let archive = Archive::open(storage, Keyring::default(), warn)
+            .await
+            .unwrap();
+        fs::remove_file(&expired).unwrap();
+        let verified = etcd_archive::verify(&archive, None, written.directory.path());
+        let verified = verified.await.unwrap();
+        assert_eq!((verified.revision, verified.hashes), (99, 1));
+    });
+    assert!(HAS_RESTARTED.load(Ordering::Relaxed));
 }
 
 #[test]
