@@ -13,6 +13,9 @@ use super::position::DigestKey;
 use super::storage::Storage;
 use super::timeline::Timeline;
 
+/// How many failed comparisons the search for the earliest possible conflict gets past. Each may have been retried for minutes.
+const FAILED_COMPARISONS_MAX: usize = 2;
+
 /// The outcome of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Agreement {
@@ -111,11 +114,13 @@ fn find_stalled_log(timeline: &Timeline) -> Option<u64> {
     logs.map(|log| log.last_index).min()
 }
 
-/// The last entry on which the files of a timeline agree, if they do not agree throughout.
+/// The last entry on which the files of a timeline agree, if they do not agree throughout. Up to `failures_max` comparisons that cannot
+/// fetch a file count as differences.
 async fn find_conflict(
     storage: &dyn Storage,
     timeline: &Timeline,
     unchecked: &mut Vec<(u64, String)>,
+    mut failures_max: usize,
 ) -> Result<Option<u64>, FileError> {
     // The latest file for each position, and the positions from which a hash chain continues.
     let (mut ends, mut continued) = (BTreeMap::new(), BTreeMap::new());
@@ -142,9 +147,13 @@ async fn find_conflict(
         }
         let mut end = end;
         // Back along this hash chain, to where the others agree with it.
-        while compared.insert(end.to_string())
-            && compare(storage, (end, None), timeline, unchecked).await? == Agreement::Different
-        {
+        while compared.insert(end.to_string()) {
+            match compare(storage, (end, None), timeline, unchecked).await {
+                Ok(Agreement::Different) => {}
+                Ok(Agreement::Same | Agreement::Unknown) => break,
+                Err(_) if failures_max > 0 => failures_max -= 1,
+                Err(error) => return Err(error),
+            }
             let is_before = |log: &&LogName| !log.is_idle() && log.end() == end.end();
             let last = timeline.logs.iter().find(is_before).unwrap_or(end);
             let index = last.first_index - 1;
@@ -173,7 +182,7 @@ impl Catalog {
             return Ok(());
         };
         let mut unchecked = Vec::new();
-        let conflict = find_conflict(storage, timeline, &mut unchecked).await?;
+        let conflict = find_conflict(storage, timeline, &mut unchecked, 0).await?;
         timeline.unchecked = unchecked;
         let Some(index) = conflict else {
             return Ok(());
@@ -186,5 +195,22 @@ impl Catalog {
             timeline.unusable.push(name);
         }
         Ok(())
+    }
+
+    /// Records that [`Self::check_agreement`] has failed, and how far the timeline is one history whatever the unreadable file holds.
+    pub(super) async fn record_unreadable(
+        &mut self,
+        storage: &dyn Storage,
+        id: TimelineId,
+        why: String,
+    ) {
+        let Some(timeline) = self.timelines.iter_mut().find(|it| it.id == id) else {
+            return;
+        };
+        let mut unchecked = Vec::new();
+        let earliest =
+            find_conflict(storage, timeline, &mut unchecked, FAILED_COMPARISONS_MAX).await;
+        timeline.unchecked = unchecked;
+        timeline.unreadable = Some((earliest.ok().flatten().unwrap_or(0), why));
     }
 }

@@ -79,13 +79,14 @@ impl Archive {
         let mut catalog = Catalog::new(files);
         let ids: Vec<_> = catalog.timelines.iter().map(|it| it.id).collect();
         for id in ids {
-            let checked = catalog.check_agreement(&*storage, id).await;
-            checked.map_err(|error| {
-                failed(format!(
+            if let Err(error) = catalog.check_agreement(&*storage, id).await {
+                warn(&error.to_string());
+                let why = format!(
                     "{error}. That file is needed to check that only one cluster wrote to its timeline: retry or, if it stays \
                      unreadable, move it away and leave an empty file with its name"
-                ))
-            })?;
+                );
+                catalog.record_unreadable(&*storage, id, why).await;
+            }
         }
         for (name, why) in &catalog.unusable {
             warn(&format!("{name} {why}"));
@@ -105,7 +106,16 @@ impl Archive {
     ) -> Result<Vec<&Timeline>, RecoveryError> {
         let ids = self.catalog.select(&*self.storage, wanted).await?;
         let timeline = |id: &TimelineId| self.catalog.timeline(*id);
-        Ok(ids.iter().filter_map(timeline).collect())
+        let timelines: Vec<_> = ids.iter().filter_map(timeline).collect();
+        for timeline in &timelines {
+            // Several count as one history because of their last files, which a conflict would make unusable.
+            if let Some((agreed, why)) = &timeline.unreadable
+                && (timelines.len() > 1 || !timeline.passes_by(wanted.target, *agreed))
+            {
+                return Err(failed(why));
+            }
+        }
+        Ok(timelines)
     }
 
     /// The state of a target. Needs the directory for itself.
@@ -303,6 +313,12 @@ impl<S: Replayed> Replaying<'_, S> {
                 self.check_end(last_index).await?
             }
         };
+        // File names only bound a target. The change after it must be of the common history, too.
+        if let Some((agreed, why)) = &self.timeline.unreadable
+            && self.read_index >= *agreed
+        {
+            return Err(failed(why));
+        }
         let replayed = self.found.snapshot.index + 1..=self.read_index;
         let mut unchecked = self.timeline.unchecked.iter();
         if let Some((_, missing_key)) = unchecked.find(|(index, _)| replayed.contains(index)) {

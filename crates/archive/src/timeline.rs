@@ -33,6 +33,8 @@ pub struct Timeline {
     pub conflict: Option<u64>,
     /// Entries at which the files of two archivers were not compared, each with the error about the missing key.
     pub unchecked: Vec<(u64, String)>,
+    /// After this entry, a file that could not be fetched may show a conflict; with its error.
+    pub unreadable: Option<(u64, String)>,
 }
 
 /// The times of the first and the last file with a set of keys.
@@ -199,6 +201,23 @@ impl Timeline {
     pub(super) fn uncertainty_at(&self, time: Timestamp) -> Option<(Timestamp, Timestamp)> {
         let mut periods = self.uncertainties().map(|(from, to, _)| (from, to));
         periods.find(|(from, to)| *from < time && time < *to)
+    }
+
+    /// Whether the name of a file that ends by an entry is after the target.
+    pub(super) fn passes_by(&self, target: Target, index: u64) -> bool {
+        let is_past = |log: &LogName| match target {
+            Target::Latest => false,
+            Target::Revision(revision) => log.proof.is_some_and(|it| it.revision > revision),
+            Target::Time(time) => log.time > time,
+            Target::Index(entry) => log.last_index > entry,
+        };
+        self.snapshots
+            .iter()
+            .any(|it| it.index <= index && !target.is_after(it))
+            || self
+                .logs
+                .iter()
+                .any(|it| it.last_index <= index && is_past(it))
     }
 
     /// The log file that goes furthest.

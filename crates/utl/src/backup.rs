@@ -40,6 +40,14 @@ async fn list(invocation: Invocation) -> Result<(), Failure> {
     let from = BackupLocation::of(&invocation)?;
     let keys = ReaderKeys::for_listing(&from.variables);
     let catalog = from.open(&keys).await?.catalog;
+    // A conflict would shorten the recovery windows.
+    if let Some((_, why)) = catalog
+        .timelines
+        .iter()
+        .find_map(|it| it.unreadable.clone())
+    {
+        return Err(Failure::error(why));
+    }
     if catalog.timelines.is_empty() {
         log(Line::warn(
             "no archive at this location: specify the directory that contains the timelines",

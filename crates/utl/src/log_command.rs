@@ -144,6 +144,9 @@ impl History {
         selector: Option<String>,
     ) -> Result<Option<String>, BoxError> {
         let timelines = archive.catalog.selected(selector.as_deref())?;
+        if let Some((_, why)) = timelines.iter().find_map(|it| it.unreadable.clone()) {
+            return Err(why.into());
+        }
         if timelines
             .iter()
             .all(|timeline| timeline.snapshots.is_empty())

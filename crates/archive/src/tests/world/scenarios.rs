@@ -149,11 +149,75 @@ fn an_unreadable_log_file_that_may_show_a_conflict_fails_until_it_is_emptied() {
         world.add_foreign_log(9, ".log.gz");
         let mut files = world.files();
         let opened = open(&files, StoreFault::Busy, Keyring::default()).await;
-        let error = opened.err().unwrap().to_string();
+        let (_, error) = opened.unwrap().catalog.timelines[0]
+            .unreadable
+            .clone()
+            .unwrap();
         assert!(error.contains("leave an empty file"), "{error}");
         files.last_entry().unwrap().get_mut().clear();
         let opened = open(&files, StoreFault::Busy, Keyring::default()).await;
-        assert_eq!(opened.unwrap().catalog.timelines[0].last_index(), 9);
+        let timeline = opened.unwrap().catalog.timelines.remove(0);
+        assert_eq!((timeline.last_index(), timeline.unreadable), (9, None));
+    });
+}
+
+#[test]
+fn an_unreadable_log_file_fails_only_restores_after_the_conflict_that_it_may_show() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        let life = world.lives[0].clone();
+        world.start(0);
+        pass_seconds(20).await;
+        let mut states = Vec::new();
+        for value in [1001, 1003, 1005] {
+            life.borrow_mut().put(Some(0), value, world.clock.now());
+            pass_seconds(20).await;
+            states.push(life.borrow().state());
+        }
+        let timeline = world.open(&world.files()).await.catalog.timelines.remove(0);
+        let last = *timeline.logs.iter().rfind(|log| !log.is_idle()).unwrap();
+        let adjoining = LogName {
+            first_index: last.last_index + 1,
+            last_index: last.last_index + 1,
+            ..last
+        };
+        let restore = async |files: Files, unreadable: String, state: Model| {
+            let store = Memory::of(files, StoreFault::None);
+            store.shared.lock().unreadable = Some(unreadable);
+            let opening = Archive::open(Arc::new(store), Keyring::default(), |_| {});
+            let archive = opening.await.unwrap();
+            assert!(
+                archive
+                    .catalog
+                    .timelines
+                    .iter()
+                    .any(|it| it.unreadable.is_some())
+            );
+            let options = wanted(Target::Revision(state.revision), Some(timeline.id));
+            let found = archive
+                .recover::<Model>(&options, world.scratch.path())
+                .await;
+            assert_eq!(archive.coverage(&options).await.is_ok(), found.is_ok());
+            found.map(|found| found.state)
+        };
+        let mut files = world.files();
+        files.insert(adjoining.to_string(), files[&last.to_string()].clone());
+        let before = restore(files.clone(), adjoining.to_string(), states[0]).await;
+        assert_eq!(before, Ok(states[0]));
+        let after = restore(files, adjoining.to_string(), states[2]).await;
+        let error = after.unwrap_err().to_string();
+        assert!(error.contains("leave an empty file"), "{error}");
+
+        world.add_foreign_log(5, ".log.gz");
+        world.add_foreign_log(9, ".log.gz");
+        let mut names = world.files().into_keys();
+        let foreign = names
+            .rfind(|name| name.starts_with("c-0-t1.00000001/"))
+            .unwrap();
+        assert_eq!(
+            restore(world.files(), foreign, states[2]).await,
+            Ok(states[2])
+        );
     });
 }
 
