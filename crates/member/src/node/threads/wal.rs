@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
+use crate::node::disk_space::DiskSpace;
 use crate::node::messages::WalTask;
 use crate::node::queue::Receiver;
 use crate::node::shared::Shared;
@@ -167,21 +168,13 @@ impl WalStage {
         if self.purge.strong_count() > 0 {
             return Ok(());
         }
-        let obsolete = self.wal.obsolete(segments_max)?;
-        if obsolete.is_empty() {
+        let Some(job) = purge_job(&self.wal, segments_max, &self.shared.disk_space)? else {
             return Ok(());
-        }
+        };
         let running = Arc::new(());
         self.purge = Arc::downgrade(&running);
-        let space = &self.shared.disk_space;
-        let reclaim = space.state().is_tight.then(|| space.reclaimer());
         let purge = move || {
-            if let Err(error) = obsolete.delete() {
-                tracing::warn!(%error, "failed to purge log files");
-            }
-            if let Some(reclaim) = reclaim {
-                reclaim(u64::MAX);
-            }
+            job();
             drop(running);
         };
         // Without a thread, or after an error, the next snapshot record leads here again.
@@ -205,5 +198,70 @@ impl WalStage {
             );
         }
         Ok(())
+    }
+}
+
+/// Deletes the surplus segments, if there are any. On a tight disk, their space goes into the reserve.
+fn purge_job(
+    wal: &Wal,
+    segments_max: usize,
+    space: &DiskSpace,
+) -> Result<Option<impl FnOnce() + Send + use<>>, WalError> {
+    let obsolete = wal.obsolete(segments_max)?;
+    if obsolete.is_empty() {
+        return Ok(None);
+    }
+    let reclaim = space.state().is_tight.then(|| space.reclaimer());
+    Ok(Some(move || {
+        if let Err(error) = obsolete.delete() {
+            tracing::warn!(%error, "failed to purge log files");
+        }
+        if let Some(reclaim) = reclaim {
+            reclaim(u64::MAX);
+        }
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::disk_space::SpaceState;
+    use etcd_base::disk::{RESERVE_FILE, RealDisk, ReserveDisk};
+    use etcd_storage::wal::{Metadata, Options};
+
+    const SEGMENT_BYTES: u64 = 64 << 10;
+
+    #[test]
+    fn a_purge_refills_the_reserve_of_a_tight_disk() {
+        for (is_tight, expected_bytes) in [(false, 0), (true, SEGMENT_BYTES)] {
+            let directory = tempfile::tempdir().unwrap();
+            let root = directory.path();
+            let disk = ReserveDisk::new(Arc::new(RealDisk), root);
+            let options = Options {
+                segment_bytes: SEGMENT_BYTES,
+                sync: false,
+            };
+            let mut wal = Wal::create(
+                Arc::new(disk.clone()),
+                &root.join("wal"),
+                Metadata::default(),
+                options,
+            )
+            .unwrap();
+            wal.rotate().unwrap();
+            wal.release_to(u64::MAX);
+            let space = DiskSpace::default();
+            *space.wal_reserve.lock() = Some((disk, root.to_owned(), SEGMENT_BYTES));
+            space.set_state(SpaceState {
+                is_tight,
+                ..SpaceState::default()
+            });
+
+            let job = purge_job(&wal, 1, &space).unwrap().unwrap();
+            job();
+            assert!(wal.obsolete(1).unwrap().is_empty());
+            let reserve = root.join(RESERVE_FILE).metadata();
+            assert_eq!(reserve.map_or(0, |it| it.len()), expected_bytes);
+        }
     }
 }
