@@ -21,7 +21,7 @@ const VERIFICATION_FREE_BYTES_MIN: u64 = 512 << 20;
 const START_MAX: Duration = Duration::from_secs(60);
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// `packaging/etcd-backup` holds the lock of the state directory, because runs share the scratch directory.
+/// `packaging/etcd-backup` holds a lock, because runs share the scratch directory.
 pub(super) async fn run(settings: &BackupSettings, location: &str) -> Result<(), Failure> {
     let scratch = settings.directory.join(".verify");
     // A killed run leaves a decrypted database.
