@@ -109,12 +109,16 @@ impl Catalog {
         })
     }
 
-    /// Whether a snapshot or log file has been deleted since an earlier listing.
-    pub(super) fn lacks_files_of(&self, earlier: &Self) -> bool {
+    /// Whether one of a timeline's last two snapshots, or of the log files after them, has been deleted since it was listed.
+    pub(super) fn lacks_recent_files_of(&self, earlier: &Timeline) -> bool {
         let paths: HashSet<_> = self.files().map(|name| name.to_string()).collect();
-        earlier
-            .files()
-            .any(|name| !paths.contains(&name.to_string()))
+        let snapshots = &earlier.snapshots[earlier.snapshots.len().saturating_sub(2)..];
+        let start = snapshots.first().map_or(0, |it| it.index);
+        let logs = earlier.logs.iter().filter(|it| it.last_index >= start);
+        let snapshots = snapshots.iter().map(ToString::to_string);
+        snapshots
+            .chain(logs.map(ToString::to_string))
+            .any(|path| !paths.contains(&path))
     }
 
     /// Any snapshot or log file that is encrypted, or any that is not.
@@ -254,14 +258,21 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn only_deleted_files_are_lacking() {
-        let files = ["a-0 00 s5", "a-0 01 6-8", "b-0 01 6-8"];
-        let all = catalog(&files);
-        for deleted in 0..files.len() {
-            let mut rest = files.to_vec();
-            rest.remove(deleted);
-            assert!(catalog(&rest).lacks_files_of(&all));
-            assert!(!all.lacks_files_of(&catalog(&rest)));
+    fn only_files_that_a_verification_reads_are_lacking() {
+        let files = [
+            ("a-0 00 s5", false),
+            ("a-0 01 6-7", false),
+            ("a-0 02 8-9", true),
+            ("a-0 03 s8", true),
+            ("a-0 04 s9", true),
+            ("b-0 01 6-8", false),
+        ];
+        let all = catalog(&files.map(|it| it.0));
+        assert!(!all.lacks_recent_files_of(&all.timelines[0]));
+        for (deleted, is_read) in files {
+            let rest = Vec::from_iter(files.iter().map(|it| it.0).filter(|it| *it != deleted));
+            let lacks = catalog(&rest).lacks_recent_files_of(&all.timelines[0]);
+            assert_eq!(lacks, is_read, "{deleted}");
         }
     }
 

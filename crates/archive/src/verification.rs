@@ -32,29 +32,9 @@ pub struct Verified {
     pub keys: Option<KeySet>,
 }
 
-/// Starts over once if a file is deleted meanwhile. No lock could prevent that: the archivers of other hosts apply retention, too.
+/// Starts over once if a file that it reads is deleted meanwhile. No lock could prevent that: the archivers of other hosts apply
+/// retention, too. Other deletions are no reason, because the second run may start after the fault that the first has found.
 pub async fn verify(
-    archive: &Archive,
-    selector: Option<String>,
-    scratch: &Path,
-) -> Result<Verified, BoxError> {
-    let error = match verify_listed(archive, selector.clone(), scratch).await {
-        Ok(verified) => return Ok(verified),
-        Err(error) => error,
-    };
-    let (storage, keyring) = (archive.storage.clone(), archive.keyring.clone());
-    let current = Archive::list(storage, keyring, |_| {}).await.ok();
-    let Some(mut current) = current.filter(|it| it.catalog.lacks_files_of(&archive.catalog)) else {
-        return Err(error);
-    };
-    (archive.warn)(&format!("{error}: verifying the remaining files"));
-    current.warn = archive.warn;
-    verify_listed(&current, selector, scratch).await
-}
-
-/// Begins at the snapshot before the latest, so that the log that leads from one to the other is verified, too. The latest, which
-/// a restore uses, must equal the state that the log leads to.
-async fn verify_listed(
     archive: &Archive,
     selector: Option<String>,
     scratch: &Path,
@@ -64,9 +44,39 @@ async fn verify_listed(
         selector,
         accepts_earlier: false,
     };
-    let timelines = archive.timelines_of(&wanted).await?;
+    let timeline = latest_timeline(archive, &wanted).await?;
+    let error = match verify_timeline(archive, timeline, &wanted, scratch).await {
+        Ok(verified) => return Ok(verified),
+        Err(error) => error,
+    };
+    let (storage, keyring) = (archive.storage.clone(), archive.keyring.clone());
+    let current = Archive::list(storage, keyring, |_| {}).await.ok();
+    let Some(mut current) = current.filter(|it| it.catalog.lacks_recent_files_of(timeline)) else {
+        return Err(error);
+    };
+    (archive.warn)(&format!("{error}: verifying the remaining files"));
+    current.warn = archive.warn;
+    let timeline = latest_timeline(&current, &wanted).await?;
+    verify_timeline(&current, timeline, &wanted, scratch).await
+}
+
+async fn latest_timeline<'a>(
+    archive: &'a Archive,
+    wanted: &RecoveryOptions,
+) -> Result<&'a Timeline, BoxError> {
+    let timelines = archive.timelines_of(wanted).await?;
     let timeline = timelines.into_iter().find(|it| !it.snapshots.is_empty());
-    let timeline = timeline.ok_or("there is no snapshot")?;
+    Ok(timeline.ok_or("there is no snapshot")?)
+}
+
+/// Begins at the snapshot before the latest, so that the log that leads from one to the other is verified, too. The latest, which
+/// a restore uses, must equal the state that the log leads to.
+async fn verify_timeline(
+    archive: &Archive,
+    timeline: &Timeline,
+    wanted: &RecoveryOptions,
+    scratch: &Path,
+) -> Result<Verified, BoxError> {
     let window = timeline.windows().pop().ok_or("there is no snapshot")?;
     if let Some(name) = timeline.unusable.first() {
         return Err(format!("{name} cannot be used").into());
