@@ -64,10 +64,19 @@ impl ReserveDisk {
 
     /// Creates the reserve in a directory, or changes its size.
     pub fn refill(&self, directory: &Path, bytes: u64) -> io::Result<()> {
+        self.resize(directory, |_| Some(bytes))
+    }
+
+    /// Sets a size that depends on the current one, which no other thread changes in between.
+    fn resize(&self, directory: &Path, wanted: impl FnOnce(u64) -> Option<u64>) -> io::Result<()> {
         let resizing = self.0.resizing.lock();
         let path = directory.join(RESERVE_FILE);
         let reserve = self.0.disk.open(&path, Access::Create)?;
-        if reserve.size()? > bytes {
+        let size = reserve.size()?;
+        let Some(bytes) = wanted(size) else {
+            return Ok(());
+        };
+        if size > bytes {
             return reserve.set_size(bytes);
         }
         reserve.allocate(bytes)?;
@@ -78,14 +87,11 @@ impl ReserveDisk {
 
     /// Adds space that was just freed to a reserve, up to `size_max`, before another program takes it.
     pub fn reclaim(&self, directory: &Path, freed_bytes: u64, size_max: u64) -> io::Result<()> {
-        let path = directory.join(RESERVE_FILE);
-        let size = self.0.disk.open(&path, Access::Create)?.size()?;
-        let bytes = freed_bytes.min(self.free_bytes(directory).unwrap_or(0));
-        let grown = size_max.min(size + bytes - bytes % BLOCK_BYTES as u64);
-        if grown > size {
-            self.refill(directory, grown)?;
-        }
-        Ok(())
+        self.resize(directory, |size| {
+            let bytes = freed_bytes.min(self.free_bytes(directory).unwrap_or(0));
+            let grown = size_max.min(size + bytes - bytes % BLOCK_BYTES as u64);
+            (grown > size).then_some(grown)
+        })
     }
 
     /// Releases a step of the reserve for a file. Returns whether there was any above `kept_bytes`.
