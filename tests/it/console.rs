@@ -361,6 +361,34 @@ fn a_visitor_sees_what_the_user_may_see() {
     browser.finish();
 }
 
+#[test]
+fn the_first_login_keeps_unsaved_input() {
+    let member = Member::start(&[]);
+    let run = |command: &str| etcdctl(&member, &command.split(' ').collect::<Vec<_>>());
+    for command in [
+        "put diary a",
+        "user add root:secret",
+        "user grant-role root root",
+    ] {
+        run(command);
+    }
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    browser.open(&format!("http://{}/console/#keys", member.endpoint));
+    browser.click("diary");
+    browser.click("Edit");
+    browser.fill("textarea", "unsaved");
+    run("auth enable");
+    browser.shows("Unsaved input is preserved.");
+    browser.fill("[name=name]", "root");
+    browser.fill("[name=password]", "secret");
+    browser.click("Log in");
+    browser.shows("root (password)");
+    browser.until("document.querySelector('textarea')?.value === 'unsaved'");
+    browser.finish();
+}
+
 /// Writes the certificates of an authority, a server and the user `alice`.
 fn write_certificates(directory: &Path) {
     let write =

@@ -49,8 +49,11 @@ function Console() {
         document.title = mark + parts.filter(Boolean).join(' – ');
     });
     const enter = now => {
-        // Remounts the page, which would otherwise keep data that only the previous user may read.
-        if (now.user !== session.user) { forgetTree(); setSwitches(switches + 1); }
+        if (now.user !== session.user) {
+            forgetTree();
+            // Drops what only the previous user may read. Without one, authentication has just been enabled, and input is kept.
+            if (session.user) { overview.forget(); setSwitches(switches + 1); }
+        }
         setSession(now);
         needLogin(false);
         dispatchEvent(new Event('again'));

@@ -4,7 +4,7 @@ import { serverTime } from './api.js';
 
 /** Asks the server, again every `every` ms if given, and after a login. Keeps the last data when it fails.
  *  again() waits for a request in flight: discarding it would starve the page of a key that changes faster than the server responds.
- *  → { data, error, again() } */
+ *  → { data, error, again(), forget() } */
 export function useAnswer(ask, deps, every) {
     const [state, set] = useState({}), rerun = useRef();
     useEffect(() => {
@@ -29,7 +29,7 @@ export function useAnswer(ask, deps, every) {
         addEventListener('again', run);
         return () => { here = false; clearTimeout(timer); removeEventListener('again', run); };
     }, deps);
-    return { ...state, again: () => { rerun.current?.(); } };
+    return { ...state, again: () => { rerun.current?.(); }, forget: () => { set({}); } };
 }
 
 /** What to show for an answer: its data, why there is none, or that it is on its way. */
