@@ -405,12 +405,14 @@ impl Host {
     }
 }
 
+/// One host for each URL: of two that are enrolled at one address, one has been replaced.
 fn hosts_at(registry: &Registry, urls: &[String]) -> Vec<String> {
-    let hosts = registry.current_hosts();
-    hosts
-        .filter(|(_, it)| urls.iter().any(|url| authority_of(url) == it.peer_address))
-        .map(|(id, _)| id.clone())
-        .collect()
+    let host_at = |url: &String| {
+        let mut hosts = registry.current_hosts();
+        let found = hosts.find(|(_, it)| authority_of(url) == it.peer_address);
+        found.map(|(id, _)| id.clone())
+    };
+    urls.iter().filter_map(host_at).collect()
 }
 
 fn require_no_other_host(registry: &Registry, hosts: &[String]) -> Outcome {
@@ -451,5 +453,10 @@ mod tests {
         assert!(error.to_string().contains("hosts: joined."), "{error}");
         registry.remove_hosts(|id, _| id == "joined");
         require_no_other_host(&registry, &stored).unwrap();
+
+        let replacement = registry.hosts["old"].clone();
+        registry.hosts.insert("new".to_owned(), replacement);
+        let stored = hosts_at(&registry, &["https://old:2380".to_owned()]);
+        require_no_other_host(&registry, &stored).unwrap_err();
     }
 }
