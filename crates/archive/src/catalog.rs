@@ -268,10 +268,11 @@ pub(super) mod tests {
             ("b-0 01 6-8", false),
         ];
         let all = catalog(&files.map(|it| it.0));
-        assert!(!all.lacks_recent_files_of(&all.timelines[0]));
+        let verified = all.timelines.last().unwrap();
+        assert!(!all.lacks_recent_files_of(verified));
         for (deleted, is_read) in files {
             let rest = Vec::from_iter(files.iter().map(|it| it.0).filter(|it| *it != deleted));
-            let lacks = catalog(&rest).lacks_recent_files_of(&all.timelines[0]);
+            let lacks = catalog(&rest).lacks_recent_files_of(verified);
             assert_eq!(lacks, is_read, "{deleted}");
         }
     }
