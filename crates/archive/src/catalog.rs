@@ -278,6 +278,13 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn only_a_change_shows_that_a_time_has_passed() {
+        let catalog = catalog(&["a-0 00 s5", "a-0 10 s5", "a-0 20 s7"]);
+        let passes = |index| catalog.timelines[0].passes_by(crate::Target::Time(at(5)), index);
+        assert_eq!([5, 7].map(passes), [false, true]);
+    }
+
+    #[test]
     fn gaps_split_recovery_windows() {
         let catalog = catalog(&[
             "a-0 00 s5",

@@ -203,21 +203,28 @@ impl Timeline {
         periods.find(|(from, to)| *from < time && time < *to)
     }
 
-    /// Whether the name of a file that ends by an entry is after the target.
+    /// Whether the names of the files that end by an entry show a change after the target.
     pub(super) fn passes_by(&self, target: Target, index: u64) -> bool {
-        let is_past = |log: &LogName| match target {
-            Target::Latest => false,
-            Target::Revision(revision) => log.proof.is_some_and(|it| it.revision > revision),
-            Target::Time(time) => log.time > time,
-            Target::Index(entry) => log.last_index > entry,
-        };
-        self.snapshots
+        let snapshots = self
+            .snapshots
             .iter()
-            .any(|it| it.index <= index && !target.is_after(it))
-            || self
-                .logs
-                .iter()
-                .any(|it| it.last_index <= index && is_past(it))
+            .map(|it| (it.index, it.time, Some(it.revision)));
+        let logs = self
+            .logs
+            .iter()
+            .map(|it| (it.last_index, it.time, it.proof.map(|proof| proof.revision)));
+        let files = snapshots.chain(logs).filter(|(end, ..)| *end <= index);
+        let exceeds = |revision| files.clone().any(|(.., it)| it > Some(revision));
+        match target {
+            Target::Latest => false,
+            Target::Index(entry) => files.clone().any(|(end, ..)| end > entry),
+            Target::Revision(revision) => exceeds(revision),
+            // A later file shows no change if the cluster was idle.
+            Target::Time(target) => {
+                let later = files.clone().filter(|(_, time, _)| *time > target);
+                later.filter_map(|(.., it)| it).min().is_some_and(exceeds)
+            }
+        }
     }
 
     /// The log file that goes furthest.
