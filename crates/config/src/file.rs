@@ -201,6 +201,11 @@ impl File<'_> {
     ) -> Result<(), LocatedFileError> {
         let mut rest = entries.into_iter();
         while let Some((key, node)) = rest.next() {
+            // Written as one key, it is unknown to etcd, and must not turn verification off.
+            if key.eq_ignore_ascii_case("PeerTLSInfo.InsecureSkipVerify") {
+                self.unknown(&key);
+                continue;
+            }
             let is_repeated = rest.as_slice().iter().any(|(later, _)| *later == key);
             let path = if prefix.is_empty() {
                 key

@@ -192,6 +192,7 @@ mod tests {
                 false,
             ),
             ("ClientTLSInfo: {InsecureSkipVerify: true}", false),
+            ("PeerTLSInfo.InsecureSkipVerify: true", false),
         ] {
             let client = peer_http_options(&config_of_file(text))
                 .unwrap()
