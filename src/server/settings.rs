@@ -156,27 +156,21 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), Stop> {
     node::reject_foreign_data(&RealDisk, &config.member.member_dir()).map_err(Stop::from)
 }
 
-/// Whether `snap/db` is an empty file that counts as missing, as in etcd, which leaves one if it is killed while creating it.
+/// Whether `snap/db` is an empty file that counts as missing, as in etcd. Without a WAL, it may be what a failed restore has left,
+/// and no new cluster may start.
 fn has_empty_database(config: &Config) -> bool {
     let member_dir = config.member.member_dir();
     let file = database_path(&member_dir).symlink_metadata();
-    // Snapshot files without a WAL mean that --wal-dir is wrong: no new cluster may start.
-    let is_alone = || {
-        member_dir
-            .join("snap")
-            .read_dir()
-            .is_ok_and(|it| it.count() == 1)
-    };
     file.is_ok_and(|it| it.is_file() && it.len() == 0)
         && !Store::exists(&RealDisk, &member_dir)
         && matches!(
             Unfinished::find(&RealDisk, &member_dir),
             Ok(Mark::Interrupted)
         )
-        && (is_alone() || matches!(wal::exists(&RealDisk, &config.member.wal_dir()), Ok(true)))
+        && matches!(wal::exists(&RealDisk, &config.member.wal_dir()), Ok(true))
 }
 
-/// Lets the startup rebuild such a database from the WAL or the other members, or bootstrap a member without a WAL.
+/// Lets the startup rebuild such a database from the WAL or the other members.
 pub(super) fn remove_empty_database(config: &Config) -> Result<(), Stop> {
     if has_empty_database(config) {
         let path = database_path(&config.member.member_dir());
@@ -277,7 +271,7 @@ mod tests {
     #[test]
     fn an_empty_database_counts_as_missing_unless_the_log_is_lost() {
         for (others, is_removed) in [
-            (&[][..], true),
+            (&[][..], false),
             (&["snap/1.snap"][..], false),
             (
                 &["snap/1.snap", "wal/0000000000000000-0000000000000000.wal"][..],
