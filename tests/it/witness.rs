@@ -380,13 +380,24 @@ fn a_failover_works_with_each_providers_minimal_policy_and_slow_writes() {
     Store::each("witness", |store| {
         let mut pair = Pair::beside(store, &[]);
         assert_eq!(pair.add(0), "");
-        let (leader, follower) = pair.await_redundancy();
-        // Longer than any election timeout.
-        pair.store.set(json!({"write_ms": 1100}));
-        let id = pair.id(follower);
-        pair.members[leader].kill();
-        put(&pair.members[follower], "alone");
-        assert_eq!(pair.record()["holder"], id);
+        for _ in 0..3 {
+            let (leader, follower) = pair.await_redundancy();
+            let (leader_id, follower_id) = (pair.id(leader), pair.id(follower));
+            // Longer than any election timeout.
+            pair.store.set(json!({"write_ms": 1100}));
+            pair.members[leader].kill();
+            // On a busy machine, the leader may have engaged the witness before it was killed.
+            let has_written = wait_for("write", || {
+                let has_written = ctl(&pair.members[follower], "put alone 1").0;
+                (has_written || pair.record()["holder"] == leader_id).then_some(has_written)
+            });
+            if has_written {
+                return assert_eq!(pair.record()["holder"], follower_id);
+            }
+            pair.store.set(json!({"write_ms": 0}));
+            pair.members[leader].restart();
+        }
+        panic!("the leader was the holder in every attempt");
     });
 }
 

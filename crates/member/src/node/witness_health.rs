@@ -52,11 +52,35 @@ impl WitnessHealth {
         failure.or_else(|| outcomes.into_iter().collect())
     }
 
+    /// Whether the witness is usable, and how the claim was lost: unlike an outage before it, that needs an operator.
+    pub(super) fn condition(&self) -> (Option<bool>, Option<ClaimLost>) {
+        let is_usable = self.of(self.id).map(|it| it.is_ok());
+        (is_usable, self.lost_claim().map(|(lost, _)| lost))
+    }
+
     /// Why this member must not use the witness at all.
     pub(super) fn lost_claim(&self) -> Option<(ClaimLost, &str)> {
         match &self.claim {
             Some(Err(ClaimError::Lost(lost, text))) => Some((*lost, text)),
             _ => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revocation_during_an_outage_changes_the_condition() {
+        let condition = |error| {
+            let mut health = WitnessHealth::default();
+            health.claim = Some(Err(error));
+            health.condition()
+        };
+        let outage = |text: &str| condition(ClaimError::Unavailable(text.to_owned()));
+        assert_eq!(outage("timeout"), outage("connection refused"));
+        let revoked = condition(ClaimError::Lost(ClaimLost::Revoked, String::new()));
+        assert_ne!(outage("timeout"), revoked);
     }
 }

@@ -210,18 +210,21 @@ async fn renew(
     renewed.map_err(|_| CLAIM_RETRY)
 }
 
-/// Logs when the witness becomes usable or unusable.
+/// Logs each change of the condition.
 fn update(health: &watch::Sender<WitnessHealth>, change: impl FnOnce(&mut WitnessHealth)) {
     health.send_modify(|health| {
-        let before = health.of(health.id).map(|it| it.is_ok());
+        let before = health.condition();
         change(health);
-        match health.of(health.id) {
-            Some(Ok(())) if before != Some(true) => tracing::info!("the witness is available"),
-            Some(Err(error)) if before != Some(false) => tracing::warn!(
+        match health
+            .of(health.id)
+            .filter(|_| health.condition() != before)
+        {
+            Some(Ok(())) => tracing::info!("the witness is available"),
+            Some(Err(error)) => tracing::warn!(
                 error,
                 "the witness is unavailable: the cluster tolerates no failure"
             ),
-            _ => {}
+            None => {}
         }
     });
 }
