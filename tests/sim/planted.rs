@@ -23,7 +23,7 @@ pub(crate) fn expectation(fault: Fault) -> (&'static str, u64) {
         Fault::FailEarly => ("failed writes:", 19),
         Fault::RepeatAbandoned => ("failed writes:", 1),
         Fault::RepeatOutOfContact => ("was out of contact", 1),
-        Fault::ShortLeaseExtension => ("leases:", 285),
+        Fault::ShortLeaseExtension => ("leases:", 1),
         Fault::KeepLeaseCheckpoint => ("leases:", 104),
         Fault::ReadTooEarly => ("linearizable:", 1),
         Fault::ApplyTwice => ("invariant violated: entry", 1),

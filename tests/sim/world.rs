@@ -239,6 +239,11 @@ impl World {
             (swarm.voters, swarm.lease_holders, swarm.pre_vote) = (3, 3, true);
             swarm.faults = vec![FaultKind::IsolateLeader, FaultKind::Freeze];
         }
+        if fault == Some(Fault::ShortLeaseExtension) {
+            // A holder must stay with the deposed leader, and renew just before that steps down.
+            (swarm.clients, swarm.lease_holders) = (1, 16);
+            swarm.faults = vec![FaultKind::IsolateLeader];
+        }
         if let Some(Fault::RepeatAbandoned | Fault::RepeatOutOfContact) = fault {
             (swarm.other, swarm.voters) = (Implementation::Current, 3);
             swarm.faults = vec![FaultKind::IsolateLeader];

@@ -8,6 +8,7 @@
 //! - On the leader, the queue has every lease exactly once. On other members it is empty.
 //! - An expired lease cannot be renewed in the same term. It stays, and is returned again at intervals, until its
 //!   revocation is applied.
+//! - A renewal does not cancel the allowance for what an earlier leader may still acknowledge.
 //! - A checkpoint counts from the moment it is begun, so that no renewal overlooks one in flight.
 
 use std::collections::BTreeSet;
@@ -40,6 +41,8 @@ pub struct Expiry {
     armed: u64,
     /// Whether this member is the leader and tracks expiry.
     leading: bool,
+    /// Until when an earlier leader may renew the leases that this one has inherited.
+    overlap_end: Deadline,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +52,8 @@ struct Entry {
     remaining_seconds: i64,
     /// Checkpoints that this leader has proposed and that are not applied yet.
     checkpoints_pending: u8,
+    /// Whether it was granted before this member's election.
+    is_inherited: bool,
     deadline: Deadline,
     /// Number of the grant or renewal that set the deadline.
     armed: u64,
@@ -81,6 +86,7 @@ impl Expiry {
             ttl_seconds,
             remaining_seconds,
             checkpoints_pending: 0,
+            is_inherited: false,
             deadline,
             armed: self.armed,
             due: deadline,
@@ -124,7 +130,7 @@ impl Expiry {
     /// Starts tracking expiry on a new leader: every lease gets its remaining time plus `extend_milliseconds`, and
     /// large numbers of leases are spread out so that they do not expire all at once.
     pub fn lead(&mut self, now: Deadline, extend_milliseconds: u64) {
-        self.leading = true;
+        (self.leading, self.overlap_end) = (true, now + extend_milliseconds);
         let mut deadlines: Vec<_> = self
             .leases
             .iter_mut()
@@ -133,7 +139,7 @@ impl Expiry {
                     0 => entry.ttl_seconds,
                     left => left,
                 };
-                entry.checkpoints_pending = 0;
+                (entry.checkpoints_pending, entry.is_inherited) = (0, true);
                 if is_planted(Fault::LocalLeaseClock) {
                     return (entry.deadline, *id);
                 }
@@ -173,8 +179,13 @@ impl Expiry {
         }
         self.armed += 1;
         entry.armed = self.armed;
-        // This may be earlier than the deadline that a new leader has given it.
-        entry.deadline = now + milliseconds(entry.ttl_seconds);
+        // The holder may return to the earlier leader. The deadline may still be earlier than one that was spread out.
+        let overlap_end = if entry.is_inherited {
+            self.overlap_end
+        } else {
+            0
+        };
+        entry.deadline = now.max(overlap_end) + milliseconds(entry.ttl_seconds);
         if self.queue.remove(&(entry.due, id)) {
             self.queue.insert((entry.deadline, id));
         }

@@ -18,6 +18,8 @@ struct Lease {
     earliest: u64,
     latest: u64,
     is_expired: bool,
+    /// Until when an earlier leader may renew it.
+    overlap_end: u64,
 }
 
 #[derive(Default)]
@@ -77,9 +79,13 @@ impl Comparison {
             !lease.is_expired && now < lease.latest,
             "seed {seed}: {id} is renewed late"
         );
-        let end = now + lease.ttl * 1000;
-        let (is_shorter, was_postponed) = (end < lease.earliest, now >= lease.earliest);
+        let (end, overlaps) = (
+            now.max(lease.overlap_end) + lease.ttl * 1000,
+            now < lease.overlap_end,
+        );
+        let (is_shorter, was_postponed) = (end < lease.latest, now >= lease.earliest);
         (lease.earliest, lease.latest) = (end, end);
+        self.reach("renewal beside an earlier leader", overlaps);
         self.reach("renewal shortens", is_shorter);
         self.reach("renewal after a spread", was_postponed);
     }
@@ -103,7 +109,7 @@ impl Comparison {
             };
             lease.earliest = self.now + seconds * 1000 + extension;
             lease.latest = lease.earliest + spread;
-            lease.is_expired = false;
+            (lease.is_expired, lease.overlap_end) = (false, self.now + extension);
         }
     }
 
@@ -180,6 +186,7 @@ fn a_lease_ends_once_at_its_ttl() {
         "election during a revocation",
         "full tick",
         "renewal after a spread",
+        "renewal beside an earlier leader",
         "renewal refused",
         "renewal shortens",
         "revocation repeated",
