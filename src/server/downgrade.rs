@@ -41,7 +41,9 @@ pub(super) fn is_converted(member_dir: &Path) -> bool {
         let (_, value) = rows.next().ok()?.filter(|(key, _)| *key == b"downgrade")?;
         serde_json::from_slice::<Downgrade>(value).ok()
     };
-    read().is_some_and(|downgrade| downgrade.enabled)
+    // In our own database, bbolt would search for a meta page with 16 reads, which on a slow disk outlast the start timeout.
+    !store::Store::exists(&RealDisk, member_dir)
+        && read().is_some_and(|downgrade| downgrade.enabled)
 }
 
 /// Converts the data of the member, which has stopped. If that fails, this server can still use the data.

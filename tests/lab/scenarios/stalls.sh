@@ -81,7 +81,7 @@ scenario_start_timeout() {
     # At this level, systemd logs the notifications that it receives.
     run m1 systemd-analyze log-level debug
     local began=$EPOCHREALTIME extensions took
-    # The first two reads identify the database. Delaying them too would keep the replay from starting within 7 s.
+    # Each thread's first two reads are not delayed, which shortens the scenario.
     slow_start /var/lib/etcd/member/snap/db pread64,preadv2 4s:when=3+
     run m1 systemctl start etcd || fail "a slow start was killed: $(property Result)"
     took=$(ms_since "$began")
@@ -93,14 +93,15 @@ scenario_start_timeout() {
     assert_value a 1
 
     # SIGTERM in the middle of the replay.
-    sh_in m1 'systemctl stop etcd; systemctl start --no-block etcd; sleep 7'
-    [[ $(property StatusText) == *replaying* ]] || fail "not replaying"
+    sh_in m1 'systemctl stop etcd; systemctl start --no-block etcd'
+    until_in m1 'systemctl show -P StatusText etcd | grep -q replaying' 60 || fail "not replaying"
     began=$EPOCHREALTIME
     run m1 systemctl stop etcd
     took=$(ms_since "$began")
     note "stop during the replay: $took ms, exit status $(property ExecMainStatus)"
     assert_eq "$(property ExecMainStatus)/$(property Result)" 0/success "stop during the replay"
-    [[ $took -lt 5000 ]] || fail "the stop took $took ms"
+    # It waits 5 s for the database, in case of a downgrade, and the exit waits for a delayed read.
+    [[ $took -lt 15000 ]] || fail "the stop took $took ms"
 
     slow_start /var/lib/etcd/member/snap/db pread64,preadv2 600s:when=3+
     began=$EPOCHREALTIME
