@@ -278,6 +278,13 @@ impl World {
                 swarm.stress_pipeline();
                 (swarm.faults, swarm.overtakes_checkpoints) = (vec![FaultKind::Lag], true);
             }
+            Some(Fault::ConfigureAfterSnapshot) => {
+                // A change must wait for a stalled apply thread, while a snapshot with a later one arrives.
+                swarm.stress_pipeline();
+                (swarm.other, swarm.clients) = (Implementation::Current, 2);
+                swarm.faults = vec![FaultKind::Lag];
+                swarm.faults.extend([FaultKind::ChangeMembers; 6]);
+            }
             Some(Fault::StaleLeaseZones) => {
                 // The first entry after a snapshot must attach a key to a lease.
                 swarm.stress_pipeline();
