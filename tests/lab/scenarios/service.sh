@@ -128,7 +128,7 @@ scenario_quota() {
 scenario_profile() {
     install_and_start
     sh_in m1 'echo ETCD_ENABLE_PPROF=true >>/etc/etcd/config/etcd.conf; systemctl restart etcd'
-    sh_in m1 'timeout 6 sh -c "while etcdctl put a 1; do :; done" >/dev/null &
+    sh_in m1 'timeout 6 etcdctl check perf --load=l &>/dev/null &
         exec 3<>/dev/tcp/127.0.0.1/2379; printf "GET /debug/pprof/profile?seconds=5 HTTP/1.0\r\n\r\n" >&3
         LC_ALL=C sed "1,/^\r$/d" <&3 >/tmp/profile.gz' 60
     sh_in m1 'zcat /tmp/profile.gz | grep -aq etcd_member::' || fail "no function of etcd in the profile"
