@@ -129,7 +129,10 @@ fi
 pid=$(systemctl show --value --property MainPID etcd.service 2>/dev/null || :)
 # A first installation leaves an etcd that was installed by hand running, because a restart converts its data.
 if [ -e /run/etcd.upgraded ] && [ "${pid:-0}" -gt 0 ] && [ ! "/proc/$pid/exe" -ef %{_bindir}/etcd ]; then
-    if ! %{_bindir}/etcd cluster ok-to-stop -w json | grep -q '"needed": true'; then
+    # The unshare plugin of rpm 4.20 gives scriptlets no network, so every member would seem to be down.
+    enter=
+    [ /proc/self/ns/net -ef "/proc/$pid/ns/net" ] || enter="nsenter --target $pid --net"
+    if ! $enter %{_bindir}/etcd cluster ok-to-stop -w json | grep -q '"needed": true'; then
         # A member that has not been serving may be waiting for hosts that are installed after this one.
         if systemctl is-active --quiet etcd.service; then
             systemctl try-restart etcd.service || :

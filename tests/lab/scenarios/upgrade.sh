@@ -35,7 +35,8 @@ upgrade_at_once() {
     for number in 1 2; do before[number]=$(state $number InvocationID); done
     at_once "$1" 1 2 3
     for number in 1 2; do
-        assert_eq "$(state $number InvocationID)" "${before[number]}" "the process of m$number while m3 is down"
+        [[ $(state $number InvocationID) == "${before[number]}" ]] ||
+            fail "m$number was restarted while m3 is down: $(tail -n 5 "$work/output.$number")"
         grep -q 'lose the quorum.*m3' "$work/output.$number" || fail "m$number gives no reason: $(tail -n 5 "$work/output.$number")"
         later=$(sed -n 's/.*Later, run: //p' "$work/output.$number")
         [[ -n $later ]] || fail "m$number gives no command: $(tail -n 5 "$work/output.$number")"
