@@ -61,17 +61,17 @@ struct Runner {
 }
 
 fn replay(name: &str) {
+    // As in etcd, a timer lowers the cluster version after a downgrade is enabled. It may fire between two steps, but not every time.
+    let retries = if name == "errors/03-maintenance" {
+        2
+    } else {
+        0
+    };
+    if (0..retries).any(|_| differences(name).is_empty()) {
+        return;
+    }
     let wrong = differences(name);
     assert!(wrong.is_empty(), "{name}:\n{}", wrong.join("\n"));
-}
-
-/// As in etcd, a timer lowers the cluster version after a downgrade is enabled. It may fire between two steps, but not every time.
-#[test]
-fn maintenance_errors() {
-    let name = "errors/03-maintenance";
-    if (0..2).all(|_| !differences(name).is_empty()) {
-        replay(name);
-    }
 }
 
 /// Replays `tests/golden/<name>.jsonl` and compares every step.
@@ -595,5 +595,6 @@ scenarios! {
     auth: "requests/60-auth",
     kv_errors: "errors/01-kv",
     lease_errors: "errors/02-lease",
+    maintenance_errors: "errors/03-maintenance",
     order_of_checks: "errors/04-order",
 }
