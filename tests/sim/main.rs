@@ -53,7 +53,7 @@ use world::{Summary, World};
 /// Seeds of the smoke set.
 const SMOKE_SEEDS: u64 = 40;
 /// Seeds of leaders that stop.
-const STOPS_SEEDS: [u64; 2] = [1, 2];
+const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 /// Rare paths that the smoke set must reach, each with the seed at which its search starts.
 const PATHS: &[(&str, u64)] = &[
     ("torn_large_record", 118),
@@ -78,7 +78,7 @@ const PATHS: &[(&str, u64)] = &[
     ("orderly_stop", 1),
 ];
 /// Seeds of leaders that crash or go silent.
-const FAILOVER_SEEDS: u64 = 2;
+const FAILOVER_SEEDS: u64 = 4;
 /// Seeds of two members and a witness, with random faults and with single failures.
 const WITNESS_SEEDS: u64 = 12;
 const PAIR_SEEDS: u64 = 2;
