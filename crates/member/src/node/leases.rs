@@ -5,6 +5,7 @@
 //!
 //! A renewal is acknowledged only if:
 //! - this member has led the same term throughout, and had applied that term's first entry, which starts its lease clock;
+//! - the confirmation began at most an election timeout ago, which is what a later leader adds to the TTL;
 //! - the lease has no checkpoint, from which the next leader would restart it;
 //! - it was made or repeated just now, because clients count the TTL from the response.
 
@@ -220,13 +221,15 @@ impl Leases {
     }
 
     async fn prove_leadership(&self, needs_state: bool) -> Result<(), NodeError> {
-        let proof = async {
-            if needs_state {
+        // A repetition need not wait for the state again.
+        let prove = |is_first| async move {
+            if needs_state && is_first {
                 self.proposals.read_index().await
             } else {
                 self.proposals.confirm_leader().await
             }
         };
+        let proof = recent_proof(self.shared.settings.election_timeout, prove);
         self.in_time_for_failover(proof).await
     }
 
@@ -421,5 +424,52 @@ impl Leases {
         self.storage
             .ask(move |machine| machine.leases().get(lease).cloned())
             .await
+    }
+}
+
+/// Repeats a proof of leadership until one takes at most `age_max`. Its argument says whether it is the first.
+async fn recent_proof<F: Future<Output = Result<(), NodeError>>>(
+    age_max: Duration,
+    mut prove: impl FnMut(bool) -> F,
+) -> Result<(), NodeError> {
+    let mut is_first = true;
+    loop {
+        let began = tokio::time::Instant::now();
+        prove(is_first).await?;
+        if began.elapsed() <= age_max {
+            return Ok(());
+        }
+        is_first = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_proof_of_leadership_is_repeated() {
+        let run = async |script: &[(u64, bool)]| {
+            let mut calls = Vec::new();
+            let prove = |is_first| {
+                let (milliseconds, leads) = script[calls.len()];
+                calls.push(is_first);
+                async move {
+                    tokio::time::sleep(Duration::from_millis(milliseconds)).await;
+                    leads.then_some(()).ok_or(NodeError::LeaderChanged)
+                }
+            };
+            let proof = recent_proof(Duration::from_secs(1), prove).await;
+            (proof.is_ok(), calls)
+        };
+        assert_eq!(run(&[(900, true)]).await, (true, vec![true]));
+        assert_eq!(
+            run(&[(1100, true), (5, true)]).await,
+            (true, vec![true, false])
+        );
+        assert_eq!(
+            run(&[(1100, true), (5, false)]).await,
+            (false, vec![true, false])
+        );
     }
 }
