@@ -132,6 +132,7 @@ if [ -e /run/etcd.upgraded ] && [ "${pid:-0}" -gt 0 ] && [ ! "/proc/$pid/exe" -e
     # The unshare plugin of rpm 4.20 gives scriptlets no network, so every member would seem to be down.
     enter=
     [ /proc/self/ns/net -ef "/proc/$pid/ns/net" ] || enter="nsenter --target $pid --net"
+    $enter true 2>/dev/null || enter=
     if ! $enter %{_bindir}/etcd cluster ok-to-stop -w json | grep -q '"needed": true'; then
         # A member that has not been serving may be waiting for hosts that are installed after this one.
         if systemctl is-active --quiet etcd.service; then

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use super::data;
 use super::host::{Host, Outcome};
 use super::peers::PeerPorts;
+use super::service;
 use etcd_config::Config;
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
@@ -48,6 +49,7 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
     let mut peers = PeerPorts::new(host, config)?;
     peers.timeout = PROBE_TIMEOUT;
     let (mut quorum_seen, mut witness_probed) = (Instant::now(), None);
+    let mut response_seen = quorum_seen;
     // By ID, so that all hosts agree on the slots.
     let voters: Vec<_> = stored.membership.voters().collect();
     let wire: Vec<_> = voters.iter().copied().map(Member::to_wire).collect();
@@ -60,6 +62,9 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
         };
         let (probed, (reports, dependents)) =
             tokio::join!(join_all(voters.iter().map(|it| peers.probe(it))), reports);
+        if reports.iter().any(Result::is_ok) {
+            response_seen = Instant::now();
+        }
         let metrics = voters.iter().zip(reports);
         let metrics: HashMap<_, _> = metrics
             .filter_map(|(it, report)| Some((it.id, Metrics::new(report.ok()?.0.metrics))))
@@ -67,6 +72,14 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
         let ahead = probed.iter().flatten().next().copied();
         let Some(ahead) = ahead else {
             if quorum_seen.elapsed() >= OUTAGE_MIN {
+                // A running member responds even without a quorum, so the fault may be that of this process.
+                if response_seen <= quorum_seen
+                    && service::is_serving(service::MEMBER).await.unwrap_or(true)
+                {
+                    host.report.field("needed", true);
+                    return Err("cannot tell whether the cluster needs this member: it is running, but all peer ports are unreachable, \
+                        even its own; run this in the member's network namespace, or see etcd cluster status".into());
+                }
                 return Ok(host
                     .report
                     .line("No member serves reads, so the cluster has no quorum to lose."));

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use etcd_harness::wait_for;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 
 use super::host::{Host, text};
@@ -44,6 +46,25 @@ fn column(host: &Host, name: &str) -> String {
         .iter()
         .map(|it| it[name].as_str().unwrap());
     cells.collect::<Vec<_>>().join("/")
+}
+
+#[test]
+fn ok_to_stop_tells_a_lost_quorum_from_an_unreachable_cluster() {
+    let ([a, b, c], _) = cluster();
+    b.power_off();
+    c.power_off();
+    let output = a.run("cluster ok-to-stop");
+    assert!(
+        output.status.success() && text(&output).contains("no quorum to lose"),
+        "{output:?}"
+    );
+    let pid = fs::read_to_string(a.path("run/etcd.service.pid")).unwrap();
+    kill(Pid::from_raw(pid.trim().parse().unwrap()), Signal::SIGSTOP).unwrap();
+    let output = a.run("cluster ok-to-stop -w json");
+    assert!(
+        !output.status.success() && text(&output).contains(r#""needed": true"#),
+        "{output:?}"
+    );
 }
 
 #[test]
