@@ -74,9 +74,8 @@ const TASKS_MAX: Duration = Duration::from_millis(500);
 /// After a leadership transfer this member keeps running for this time, because others send requests here until they know
 /// the new leader.
 const LEADERSHIP_TRANSFER_GRACE: Duration = Duration::from_millis(200);
-/// How long a stop during startup waits for the database to open, and then for the replay: they show whether a downgrade
-/// requires a conversion.
-const STARTUP_STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a stop during startup waits for the replay if a downgrade is enabled. Below the unit's `TimeoutStopSec=`.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval for checking whether the replay has ended.
 const REPLAY_POLL: Duration = Duration::from_millis(10);
 /// The timeout extension requested from the service manager during startup.
@@ -224,18 +223,16 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         announce::initial_cluster_ignored(config);
     }
     let peer_options = settings.http.clone();
-    // Opening migrates converted data, and only an orderly stop converts it again.
-    let stop_timeout = if downgrade::is_converted(&config.member.member_dir()) {
-        Duration::MAX
-    } else {
-        STARTUP_STOP_TIMEOUT
-    };
+    // Only an orderly stop converts the data, and that needs an open database.
+    let is_downgrading = downgrade::was_enabled(&config.member.member_dir());
     let may_exit = Notify::new();
     let mut is_stopping = false;
     let exiting = async {
         signals.stop().await;
         is_stopping = true;
-        let _ = tokio::time::timeout(stop_timeout, may_exit.notified()).await;
+        if is_downgrading {
+            may_exit.notified().await;
+        }
     };
     let opening = Box::pin(repair::start(
         &repairer, settings, &listeners, &notifier, &may_exit,
@@ -263,6 +260,12 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     status::register_metrics(&running.handle, config);
     let node = running.handle.clone();
     let replay_end = node.status().commit_index;
+    downgrade::track(
+        &node,
+        config.member.member_dir(),
+        is_downgrading,
+        replay_end,
+    );
     let serving = listeners.serve_before_ready(config, &node, token_kind.clone());
     tls_metrics::register(config, serving.tls.clone());
     let joined = || {
@@ -293,7 +296,9 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
                 tokio::time::sleep(REPLAY_POLL).await;
             }
         };
-        let _ = tokio::time::timeout(STARTUP_STOP_TIMEOUT, replayed).await;
+        if is_downgrading {
+            let _ = tokio::time::timeout(REPLAY_TIMEOUT, replayed).await;
+        }
         return stop(running, &serving, &notifier, config).await;
     }
     serving.serve_clients(config, &node, token_kind, audit.clone());

@@ -1,8 +1,10 @@
 //! Converts the data for the older upstream etcd on shutdown, while a downgrade is enabled.
 //!
-//! Upstream etcd needs no conversion step in a downgrade, so operators expect to simply start the older binary.
+//! Upstream etcd needs no conversion step in a downgrade, so operators expect to simply start the older binary. A marker file
+//! tells the next startup that a downgrade is enabled, so that only then a stop has to wait for the database to open.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
@@ -14,6 +16,7 @@ use etcd_base::disk::{self, RealDisk};
 use etcd_config::Config;
 use etcd_core::membership::{Downgrade, Membership};
 use etcd_datadir::migration;
+use etcd_member::node::NodeHandle;
 use etcd_platform::systemd::Notifier;
 use etcd_storage::{bbolt, store};
 
@@ -21,6 +24,10 @@ use etcd_storage::{bbolt, store};
 const EXTENSION: Duration = Duration::from_secs(30);
 /// Interval between timeout extensions during the conversion.
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(10);
+/// An empty file in the member directory. It is only a hint: the membership decides whether the data is converted.
+const MARKER: &str = "downgrade-enabled";
+/// Interval for updating the marker.
+const MARKER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The version for which a member that stops now has to convert its data.
 pub(super) fn target(members: &Membership) -> Option<Version> {
@@ -32,8 +39,55 @@ pub(super) fn target(members: &Membership) -> Option<Version> {
         .filter(|target| is_ready && (migration::OLDEST..=migration::NEWEST).contains(target))
 }
 
+/// Whether a downgrade was enabled when the member last ran. Does not open the member's own database.
+pub(super) fn was_enabled(member_dir: &Path) -> bool {
+    // Opening migrates converted data, so a crash would lose the evidence.
+    if is_converted(member_dir) {
+        mark(member_dir, true);
+        return true;
+    }
+    member_dir.join(MARKER).exists()
+}
+
+/// Updates the marker now, and then whenever a downgrade is enabled or ends.
+pub(super) fn track(node: &NodeHandle, member_dir: PathBuf, was_enabled: bool, replay_end: u64) {
+    let node = node.clone();
+    let is_enabled = move || {
+        // During the replay, the membership may predate the downgrade.
+        (was_enabled && node.status().applied_index < replay_end)
+            || node.view().membership.downgrade().enabled
+    };
+    let mut marked = is_enabled();
+    mark(&member_dir, marked);
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(MARKER_INTERVAL).await;
+            if is_enabled() != marked {
+                marked = !marked;
+                let member_dir = member_dir.clone();
+                let _ = tokio::task::spawn_blocking(move || mark(&member_dir, marked)).await;
+            }
+        }
+    });
+}
+
+fn mark(member_dir: &Path, is_enabled: bool) {
+    let path = member_dir.join(MARKER);
+    if path.exists() == is_enabled {
+        return;
+    }
+    let updated = if is_enabled {
+        disk::replace_file(&RealDisk, &path, &[])
+    } else {
+        fs::remove_file(&path)
+    };
+    if let Err(error) = updated {
+        tracing::warn!(path = %path.display(), %error, "failed to update the downgrade marker");
+    }
+}
+
 /// Whether the data is in etcd's format, with a downgrade enabled. Errors are left to the startup, which reads the same file.
-pub(super) fn is_converted(member_dir: &Path) -> bool {
+fn is_converted(member_dir: &Path) -> bool {
     let read = || {
         let file = bbolt::File::open(&RealDisk, &store::database_path(member_dir)).ok()?;
         let bucket = file.find_bucket("cluster").ok()??;
@@ -76,6 +130,7 @@ pub(super) fn write(config: &Config, target: &Version) -> Result<(), Stop> {
             "the data was not converted for etcd {text}: {error}; correct that, then run {fix}"
         ))
     })?;
+    mark(&config.member.member_dir(), false);
     if let Some(quota_bytes) = config.storage.quota_bytes
         && written.upstream_bytes >= quota_bytes
     {

@@ -192,8 +192,24 @@ fn during_a_downgrade_a_stop_during_crash_recovery_leaves_data_for_the_older_ver
     until("the startup", || {
         server.log().contains("starting an etcd server")
     });
+    let marker = directory.path().join("m1/member/downgrade-enabled");
     server.stop();
-    assert!(!database.exists());
+    assert!(!database.exists() && !marker.exists());
+}
+
+#[test]
+fn the_marker_of_a_downgrade_follows_its_state() {
+    let directory = unpack("3.7.1-downgrade");
+    let marker = directory.path().join("m1/member/downgrade-enabled");
+    let server = Server::start(Path::new(env!("CARGO_BIN_EXE_etcd")), directory.path());
+    assert!(marker.exists());
+    server.ask("downgrade cancel");
+    until("the removal of the marker", || !marker.exists());
+    until("the upgrade", || {
+        server.log().contains("updated cluster version")
+    });
+    server.ask("downgrade enable 3.6");
+    until("the marker", || marker.exists());
 }
 
 #[test]

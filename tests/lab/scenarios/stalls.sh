@@ -100,8 +100,7 @@ scenario_start_timeout() {
     took=$(ms_since "$began")
     note "stop during the replay: $took ms, exit status $(property ExecMainStatus)"
     assert_eq "$(property ExecMainStatus)/$(property Result)" 0/success "stop during the replay"
-    # It waits 5 s for the database, in case of a downgrade, and the exit waits for a delayed read.
-    [[ $took -lt 15000 ]] || fail "the stop took $took ms"
+    [[ $took -lt 5000 ]] || fail "the stop took $took ms"
 
     slow_start /var/lib/etcd/member/snap/db pread64,preadv2 600s:when=3+
     began=$EPOCHREALTIME
