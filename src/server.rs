@@ -190,19 +190,20 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     *audit = settings::audit(config)?;
     let places = listeners::connection_limits().map_err(Stop::Configuration)?;
     let repairer = repair::repairer(config, &settings, &notifier);
+    let member_dir = config.member.member_dir();
     // Before the ports are open, so that clients and members do not wait for this one.
     tokio::select! {
         // Unless there is something to wait for, a signal stays pending until the database is being opened.
         biased;
         () = waiting(&notifier, Duration::MAX, || 0, Box::pin(repairer.wait_for_space())) => {}
-        () = signals.stop() => return Ok(None),
+        () = signals.stop() => return downgrade::stop_unconverted(&member_dir),
     }
     let listeners = Listeners::bind(config, places)?;
     let resumed = Box::pin(repair::resume(&repairer, &settings, &listeners));
     settings.bootstrap = tokio::select! {
         biased;
         resumed = waiting(&notifier, repair::TIMEOUT, || repairer.progress(), resumed) => resumed?,
-        () = signals.stop() => return Ok(None),
+        () = signals.stop() => return downgrade::stop_unconverted(&member_dir),
     };
     if !has_begun && settings.bootstrap.is_none() {
         notifier.status("discovering the other members");
@@ -215,7 +216,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         };
         let found = tokio::select! {
             found = waiting(&notifier, QUORUM_TIMEOUT, || 0, bootstrap) => found?,
-            () = signals.stop() => return Ok(None),
+            () = signals.stop() => return downgrade::stop_unconverted(&member_dir),
         };
         settings.bootstrap = Some(found);
     } else {
@@ -224,7 +225,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     }
     let peer_options = settings.http.clone();
     // Only an orderly stop converts the data, and that needs an open database.
-    let is_downgrading = downgrade::was_enabled(&config.member.member_dir());
+    let is_downgrading = downgrade::restore_marker(&member_dir);
     let may_exit = Notify::new();
     let mut is_stopping = false;
     let exiting = async {
@@ -242,7 +243,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         biased;
         started = waiting(&notifier, Duration::ZERO, || repairer.progress(), opening) => started?,
         // Neither replay nor a repair is affected by an exit in the middle.
-        () = exiting => return Ok(None),
+        () = exiting => return downgrade::stop_unconverted(&member_dir),
     };
     if pitfalls::is_locked_out(
         config,
@@ -260,12 +261,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     status::register_metrics(&running.handle, config);
     let node = running.handle.clone();
     let replay_end = node.status().commit_index;
-    downgrade::track(
-        &node,
-        config.member.member_dir(),
-        is_downgrading,
-        replay_end,
-    );
+    downgrade::track(&node, member_dir, is_downgrading, replay_end);
     let serving = listeners.serve_before_ready(config, &node, token_kind.clone());
     tls_metrics::register(config, serving.tls.clone());
     let joined = || {

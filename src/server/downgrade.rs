@@ -28,6 +28,8 @@ const EXTENSION_INTERVAL: Duration = Duration::from_secs(10);
 const MARKER: &str = "downgrade-enabled";
 /// Interval for updating the marker.
 const MARKER_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval after a failed update, which is longer because each failure is logged.
+const MARKER_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The version for which a member that stops now has to convert its data.
 pub(super) fn target(members: &Membership) -> Option<Version> {
@@ -39,14 +41,27 @@ pub(super) fn target(members: &Membership) -> Option<Version> {
         .filter(|target| is_ready && (migration::OLDEST..=migration::NEWEST).contains(target))
 }
 
-/// Whether a downgrade was enabled when the member last ran. Does not open the member's own database.
-pub(super) fn was_enabled(member_dir: &Path) -> bool {
+/// Writes the marker again if the data is converted, and returns whether a downgrade was enabled when the member last ran.
+/// Does not open the member's own database.
+pub(super) fn restore_marker(member_dir: &Path) -> bool {
     // Opening migrates converted data, so a crash would lose the evidence.
     if is_converted(member_dir) {
         mark(member_dir, true);
         return true;
     }
     member_dir.join(MARKER).exists()
+}
+
+/// The result of a stop before the database is open, which converts nothing.
+pub(super) fn stop_unconverted(member_dir: &Path) -> Result<Option<Version>, Stop> {
+    if member_dir.join(MARKER).exists() && !is_converted(member_dir) {
+        return Err(Stop::Ended(
+            "a downgrade is enabled, but the data was not converted because its database was not open yet; \
+             before you start the older etcd, start this member and stop it once it is ready"
+                .to_owned(),
+        ));
+    }
+    Ok(None)
 }
 
 /// Updates the marker now, and then whenever a downgrade is enabled or ends.
@@ -57,24 +72,25 @@ pub(super) fn track(node: &NodeHandle, member_dir: PathBuf, was_enabled: bool, r
         (was_enabled && node.status().applied_index < replay_end)
             || node.view().membership.downgrade().enabled
     };
-    let mut marked = is_enabled();
-    mark(&member_dir, marked);
+    let mut marked = mark(&member_dir, is_enabled());
     tokio::spawn(async move {
         loop {
-            tokio::time::sleep(MARKER_INTERVAL).await;
-            if is_enabled() != marked {
-                marked = !marked;
+            tokio::time::sleep(marked.map_or(MARKER_RETRY_INTERVAL, |_| MARKER_INTERVAL)).await;
+            let wanted = is_enabled();
+            if marked != Some(wanted) {
                 let member_dir = member_dir.clone();
-                let _ = tokio::task::spawn_blocking(move || mark(&member_dir, marked)).await;
+                let update = tokio::task::spawn_blocking(move || mark(&member_dir, wanted));
+                marked = update.await.unwrap_or(None);
             }
         }
     });
 }
 
-fn mark(member_dir: &Path, is_enabled: bool) {
+/// Returns the new state of the marker, or none if the update failed.
+fn mark(member_dir: &Path, is_enabled: bool) -> Option<bool> {
     let path = member_dir.join(MARKER);
     if path.exists() == is_enabled {
-        return;
+        return Some(is_enabled);
     }
     let updated = if is_enabled {
         disk::replace_file(&RealDisk, &path, &[])
@@ -83,7 +99,9 @@ fn mark(member_dir: &Path, is_enabled: bool) {
     };
     if let Err(error) = updated {
         tracing::warn!(path = %path.display(), %error, "failed to update the downgrade marker");
+        return None;
     }
+    Some(is_enabled)
 }
 
 /// Whether the data is in etcd's format, with a downgrade enabled. Errors are left to the startup, which reads the same file.

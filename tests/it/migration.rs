@@ -1,6 +1,7 @@
 //! Migrates directories of upstream etcd, and rolls them back. `tests/upstream-data` has the directories.
 
 use std::fs::File;
+use std::net::TcpListener;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -198,6 +199,34 @@ fn during_a_downgrade_a_stop_during_crash_recovery_leaves_data_for_the_older_ver
 }
 
 #[test]
+fn during_a_downgrade_a_stop_during_a_repair_is_an_error() {
+    let own = Path::new(env!("CARGO_BIN_EXE_etcd"));
+    let directory = unpack("3.7.1-downgrade");
+    drop(Server::start(own, directory.path()));
+    // An interrupted replacement resumes, and waits for this peer, which never responds.
+    let peer = TcpListener::bind("127.0.0.1:0").expect("bind");
+    peer.set_nonblocking(true).expect("non-blocking");
+    let address = peer.local_addr().expect("address");
+    let request = serde_json::json!({"replacement": {
+        "cluster_id": 1, "old_id": 2, "new_id": 3, "is_voter": true,
+        "peer_urls": ["http://localhost:2380"], "others": [format!("http://{address}")],
+    }});
+    let path = directory.path().join("m1/member/repair-request.json");
+    std::fs::write(path, request.to_string()).expect("write");
+    let mut server = Server::spawn(own, directory.path(), &[]);
+    until("the repair", || {
+        let ended = server.child.0.try_wait().expect("wait");
+        assert!(ended.is_none(), "{}", server.log());
+        peer.accept().is_ok()
+    });
+    server.child.signal(nix::sys::signal::Signal::SIGTERM);
+    let status = server.child.0.wait().expect("wait");
+    let log = server.log();
+    assert_eq!(status.code(), Some(1), "{log}");
+    assert!(log.contains("the data was not converted"), "{log}");
+}
+
+#[test]
 fn the_marker_of_a_downgrade_follows_its_state() {
     let directory = unpack("3.7.1-downgrade");
     let marker = directory.path().join("m1/member/downgrade-enabled");
@@ -208,7 +237,13 @@ fn the_marker_of_a_downgrade_follows_its_state() {
     until("the upgrade", || {
         server.log().contains("updated cluster version")
     });
+    let obstacle = marker.with_extension("tmp");
+    std::fs::create_dir(&obstacle).expect("directory");
     server.ask("downgrade enable 3.6");
+    until("a failed update", || {
+        server.log().contains("failed to update the downgrade")
+    });
+    std::fs::remove_dir(obstacle).expect("directory");
     until("the marker", || marker.exists());
 }
 
