@@ -121,13 +121,9 @@ pub(super) async fn is_down(unit: &str) -> Outcome<bool> {
 }
 
 /// Whether a unit has reported readiness, and is not stopping.
-pub(super) async fn is_serving(unit: &str) -> Outcome<bool> {
+pub(super) async fn is_ready(unit: &str) -> Outcome<bool> {
     let state = property(unit, "ActiveState").await?;
     Ok(matches!(&*state, "active" | "reloading"))
-}
-
-pub(super) async fn is_ready(unit: &str) -> Outcome<bool> {
-    Ok(property(unit, "ActiveState").await? == "active")
 }
 
 pub(super) async fn is_enabled(unit: &str) -> Outcome<bool> {

@@ -73,12 +73,8 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
         let Some(ahead) = ahead else {
             if quorum_seen.elapsed() >= OUTAGE_MIN {
                 // A running member responds even without a quorum, so the fault may be that of this process.
-                if response_seen <= quorum_seen
-                    && service::is_serving(service::MEMBER).await.unwrap_or(true)
-                {
-                    host.report.field("needed", true);
-                    return Err("cannot tell whether the cluster needs this member: it is running, but all peer ports are unreachable, \
-                        even its own; run this in the member's network namespace, or see etcd cluster status".into());
+                if response_seen <= quorum_seen {
+                    require_stopped(host).await?;
                 }
                 return Ok(host
                     .report
@@ -123,6 +119,21 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// With all peer ports unreachable, only a member that is known not to serve can be restarted safely.
+async fn require_stopped(host: &Host) -> Outcome {
+    let state = match service::is_ready(service::MEMBER).await {
+        Ok(false) => return Ok(()),
+        Ok(true) => "it is running".to_owned(),
+        Err(error) => format!("its state is unknown ({error})"),
+    };
+    host.report.field("needed", true);
+    Err(format!(
+        "cannot tell whether the cluster needs this member: {state}, but all peer ports are unreachable, even its own; \
+         run this in the member's network namespace with a valid peer certificate, or see etcd cluster status"
+    )
+    .into())
 }
 
 /// It is unknown which links the `dependents` lack, so none of theirs counts.
