@@ -1,12 +1,13 @@
 //! Migrates directories of upstream etcd, and rolls them back. `tests/upstream-data` has the directories.
 
 use std::fs::File;
-use std::net::TcpListener;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use etcd_harness::{Capture, KEEP_NOSPACE, Running, etcdctl_at, free_port, until};
+use etcd_harness::{
+    Capture, KEEP_NOSPACE, Member, Running, etcdctl_at, free_port, silent_listener, until,
+};
 use tempfile::TempDir;
 
 fn unpack(state: &str) -> TempDir {
@@ -199,17 +200,45 @@ fn during_a_downgrade_a_stop_during_crash_recovery_leaves_data_for_the_older_ver
 }
 
 #[test]
+fn a_member_that_was_ready_to_downgrade_converts_its_data_after_a_crash_without_a_quorum() {
+    let mut members = Member::start_cluster(&[Path::new(env!("CARGO_BIN_EXE_etcd")); 3], &[]);
+    until("the cluster version", || {
+        let mut enable = members[0].etcdctl();
+        let (is_enabled, _) = enable
+            .args(["downgrade", "enable", "3.6"])
+            .capture()
+            .combined();
+        is_enabled
+    });
+    for member in &members {
+        until("readiness to downgrade", || {
+            member.log().contains("The server is ready to downgrade")
+                && member.data_dir().join("member/downgrade-enabled").exists()
+        });
+    }
+    members.iter_mut().for_each(Member::kill);
+    for member in &mut members {
+        member.start_again();
+        until("the startup", || {
+            member.log().contains("starting an etcd server")
+        });
+        assert!(member.terminate().success(), "{}", member.log());
+        let database = member.data_dir().join("member/state.redb");
+        assert!(!database.exists(), "{}", member.log());
+    }
+}
+
+#[test]
 fn during_a_downgrade_a_stop_during_a_repair_is_an_error() {
     let own = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let directory = unpack("3.7.1-downgrade");
     drop(Server::start(own, directory.path()));
     // An interrupted replacement resumes, and waits for this peer, which never responds.
-    let peer = TcpListener::bind("127.0.0.1:0").expect("bind");
+    let (peer, port) = silent_listener();
     peer.set_nonblocking(true).expect("non-blocking");
-    let address = peer.local_addr().expect("address");
     let request = serde_json::json!({"replacement": {
         "cluster_id": 1, "old_id": 2, "new_id": 3, "is_voter": true,
-        "peer_urls": ["http://localhost:2380"], "others": [format!("http://{address}")],
+        "peer_urls": ["http://localhost:2380"], "others": [format!("http://127.0.0.1:{port}")],
     }});
     let path = directory.path().join("m1/member/repair-request.json");
     std::fs::write(path, request.to_string()).expect("write");

@@ -81,6 +81,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         Box::pin(channels.responses.deliver()),
         Box::pin(background::follow_effects(
             proposals(),
+            storage(),
             channels.effects,
             removed.clone(),
         )),

@@ -10,6 +10,7 @@ use crate::node::messages::RaftInput;
 use crate::node::proposals::Proposals;
 use crate::node::shared::Shared;
 use crate::node::startup::lines;
+use crate::node::storage::Storage;
 use crate::node::tasks::versions;
 use etcd_base::pb::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use etcd_base::types::MemberId;
@@ -108,6 +109,7 @@ pub(crate) async fn fast_forward_first_election(shared: Arc<Shared>) {
 /// Handles effects that require a proposal by this member.
 pub(crate) async fn follow_effects(
     proposals: Proposals,
+    storage: Arc<Storage>,
     mut effects: mpsc::UnboundedReceiver<Effect>,
     removed: watch::Sender<bool>,
 ) {
@@ -128,7 +130,7 @@ pub(crate) async fn follow_effects(
                 }
             }
             Effect::ClusterVersionChanged { former } => {
-                versions::announce(&proposals.shared, former.as_deref());
+                versions::announce(&storage, former.as_deref());
             }
             _ => {}
         }

@@ -8,6 +8,7 @@
 //! then can this server lead at the end of a downgrade.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use crate::node::proposals::Proposals;
 use crate::node::shared::Shared;
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::lines::minor;
+use crate::node::storage::Storage;
 use etcd_base::pb::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use etcd_core::machine::Command;
 use etcd_core::membership::{FIRST_STORAGE_VERSION, Member, Membership, storage_version};
@@ -162,7 +164,8 @@ async fn version_of(shared: &Shared, member: &Member) -> Option<Version> {
 }
 
 /// Logs that the cluster version has changed from `former`, as every etcd member does.
-pub(crate) fn announce(shared: &Shared, former: Option<&str>) {
+pub(crate) fn announce(storage: &Arc<Storage>, former: Option<&str>) {
+    let shared = &storage.shared;
     let membership = shared.view().membership.clone();
     let Some(version) = membership.version() else {
         return;
@@ -201,10 +204,19 @@ pub(crate) fn announce(shared: &Shared, former: Option<&str>) {
         tracing::info!("new-storage-version" = "3.6.0", "updated storage version");
     }
     tracing::info!("new-storage-version" = stored, "updated storage version");
-    if membership.downgrade().enabled {
+    let downgrade = membership.downgrade();
+    if downgrade.enabled && downgrade.target_version == version {
+        tokio::spawn(announce_downgrade(storage.clone(), version.to_owned()));
+    }
+}
+
+/// Makes the older version durable first. The WAL's commit index may lag, so after a crash a member without a quorum would not
+/// apply the change again, and would not convert its data.
+async fn announce_downgrade(storage: Arc<Storage>, version: String) {
+    if storage.with_store(|_| ()).await.is_ok() {
         tracing::info!(
             "target-version" = version,
-            "server-version" = shared.settings.server_version,
+            "server-version" = storage.shared.settings.server_version,
             fix = "stop this etcd, and start the target version on its data directory",
             "The server is ready to downgrade"
         );
