@@ -236,3 +236,11 @@ fn an_encrypted_archive_of_d6e76ab_is_restored() {
     assert_eq!(keys(&archive, &[&identity]), "b c");
     assert_eq!(keys(&archive, &[&identity, "--revision=23"]), "a b c");
 }
+
+#[test]
+fn a_compressed_archive_of_0_3_0_is_restored() {
+    let stored = crate::released::v0_3_0();
+    let archive = format!("--from={}/archive", stored.path().display());
+    assert_eq!(keys(&archive, &[]), "b c");
+    assert_eq!(keys(&archive, &["--revision=4"]), "a b c");
+}
