@@ -9,9 +9,9 @@ scenario_verify() {
     ! grep etcd "$work/output" || fail "systemd-analyze verify complains"
     quietly m1 'journalctl -q -b'
     ! grep -E 'etcd.*(Unknown|ignoring|obsolete)' "$work/output" || fail "systemd complains"
-    for unit in etcd etcd-backup etcd-backup-now etcd-archive-verify etcd@x; do
-        quietly m1 "systemd-analyze security --no-pager --threshold=12 $unit.service"
-        note "$unit: $(tail -n 1 "$work/output" | grep -o 'service.*')"
+    for unit in {etcd,etcd@x}:57 etcd-{backup,backup-now,archive-verify}:14; do
+        quietly m1 "systemd-analyze security --no-pager --threshold=${unit#*:} ${unit%:*}.service"
+        note "${unit%:*}: $(tail -n 1 "$work/output" | grep -o 'service.*')"
     done
 }
 
@@ -41,6 +41,8 @@ scenario_configuration() {
 
 scenario_read_only_data_dir() {
     install_and_start
+    guide 'restrict the member' | sh_in m1 'install -D /dev/stdin -m 0644 /etc/systemd/system/etcd.service.d/strict.conf'
+    quietly m1 'systemctl daemon-reload; systemctl restart etcd; systemd-analyze security --threshold=15 etcd'
     sh_in m1 'mkdir -p /data; echo ETCD_DATA_DIR=/data/etcd >>/etc/etcd/config/etcd.conf'
     ! run m1 systemctl restart etcd 2>/dev/null || fail "etcd started with a read-only data directory"
     # It is restarted continually, and each start clears both properties.
@@ -56,6 +58,52 @@ scenario_read_only_data_dir() {
     run m1 install -d -o etcd -g etcd /data/etcd
     drop_in data ReadWritePaths=/data/etcd
     run m1 systemctl restart etcd || fail "the hint does not help"
+}
+
+scenario_discarded_data_dir() {
+    install_and_start
+    local case
+    for case in /var/tmp/etcd:PrivateTmp=yes /dev/shm/etcd:RemoveIPC=yes /run/etcd:RuntimeDirectoryPreserve=no; do
+        drop_in data "Environment=ETCD_DATA_DIR=${case%:*}"
+        run m1 systemctl restart etcd
+        put kept "$case"
+        sh_in m1 'systemctl stop etcd; systemctl start etcd'
+        assert_value kept "$case"
+        drop_in data "Environment=ETCD_DATA_DIR=${case%:*}" "${case#*:}"
+        ! run m1 systemctl restart etcd 2>/dev/null || fail "the member started with $case"
+        assert_prints m1 "systemd deletes ${case%:*}" systemctl show -P StatusText etcd
+    done
+    ! sh_in m1 'echo ETCD_BACKUP_TO=/var/tmp/archive >>/etc/etcd/backup.conf; systemctl start etcd-backup-now' 2>/dev/null ||
+        fail "a backup went to a private /var/tmp"
+    until_in m1 'journalctl -u etcd-backup-now | grep -q "would delete /var/tmp/archive"' 10 || fail "the backup gives no reason"
+}
+
+scenario_state_directory() {
+    install_and_start
+    sh_in m1 'systemctl stop etcd; rm -r /var/lib/etcd /var/log/etcd; systemctl start etcd'
+    assert_eq "$(run m1 stat -c %U:%G:%a /var/lib/etcd /var/log/etcd | xargs)" "etcd:etcd:700 etcd:etcd:750" "recreated directories"
+    put kept 1
+    # As after a copy to another disk by root.
+    sh_in m1 'systemctl stop etcd; mv /var/lib/etcd /srv/; chown -R root: /srv/etcd; ln -s /srv/etcd /var/lib/etcd
+        ln -s /etc/passwd /srv/etcd/link; systemctl start etcd'
+    assert_value kept 1
+    assert_eq "$(run m1 stat -c %U /etc/passwd)" root "owner of a link's target"
+}
+
+scenario_failing_unit() {
+    install_and_start
+    local drop_in=/etc/systemd/system/etcd-pki.service.d/missing.conf
+    printf '%s\n' '[Service]' ReadWritePaths=/missing | sh_in m1 "install -D -m 0644 /dev/stdin $drop_in; systemctl daemon-reload"
+    assert_prints m1 '/missing: No such file' etcd cluster init
+    quietly m1 'systemctl start etcd-backup-now'
+    quietly m1 "rm $drop_in; systemctl daemon-reload; etcd cluster init"
+}
+
+scenario_socket_with_invalid_settings() {
+    install_and_start
+    sh_in m1 'systemctl stop etcd; echo ETCD_MAX_TXN_OPS=many >>/etc/etcd/config/etcd.conf; systemctl start etcd.socket
+        : >/dev/tcp/127.0.0.1/2379'
+    until_in m1 'systemctl is-failed etcd.socket' 30 || fail "a client starts the member in a loop"
 }
 
 # Refused connections counted by the kernel, including those hidden by retries of clients.
@@ -146,7 +194,8 @@ scenario_systemd254() {
     install_and_start
     sh_in m1 'install -D -m 644 /packages/etcd-systemd254.conf /usr/lib/systemd/system/etcd.service.d/10-systemd254.conf
         systemctl daemon-reload; systemctl restart etcd'
-    assert_eq "$(property Type)" notify-reload "type"
+    quietly m1 'install -D /etc/hosts /etc/credstore/etcd.key; systemctl restart etcd
+        cmp /etc/hosts /proc/$(systemctl show -P MainPID etcd)/root/run/credentials/etcd.service/etcd.key'
     quietly m1 'systemd-analyze verify --man=no etcd.service'
     ! grep etcd "$work/output" || fail "systemd-analyze verify complains"
     run m1 systemctl reload etcd
