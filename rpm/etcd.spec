@@ -7,6 +7,8 @@
 # Supported by the rpm of every supported release.
 %global _binary_payload w6.xzdio
 %global homepage %(packaging/identity url)
+# Runs `etcd package` in the host's namespaces: the unshare plugin of rpm 4.20 hides the network, /tmp and /home from scriptlets.
+%global etcd_package $([ /proc/1/root -ef / ] && nsenter -t 1 -m -n true 2>/dev/null && echo nsenter -t 1 -m -n) %{_libexecdir}/etcd/etcd package
 
 Name:           etcd
 Version:        %(packaging/identity version)
@@ -62,7 +64,8 @@ make install DESTDIR=%{buildroot} PREFIX=%{_prefix} SYSCONF_DIR=%{_sysconfdir} \
 %{__strip} %{buildroot}%{_bindir}/etcdctl %{buildroot}%{_bindir}/etcdutl
 # The server keeps its symbol table, from which --enable-pprof names the functions.
 %{__strip} --strip-debug %{buildroot}%{_bindir}/etcd
-# It is still there when another etcd has replaced the programs, but not yet this package.
+# These are still there when another etcd has replaced the programs, but not yet this package.
+ln %{buildroot}%{_bindir}/etcd %{buildroot}%{_libexecdir}/etcd/
 mv %{buildroot}%{_bindir}/etcdutl %{buildroot}%{_libexecdir}/etcd/
 ln -rs %{buildroot}%{_libexecdir}/etcd/etcdutl %{buildroot}%{_bindir}/etcdutl
 [ ! -d %{buildroot}%{_docdir}/etcd-server/html ] || ln -sf ../console.webp %{buildroot}%{_docdir}/etcd-server/html/
@@ -75,6 +78,35 @@ install -d -m 0750 %{buildroot}%{_sysconfdir}/etcd/pki %{buildroot}%{_localstate
 systemd-sysusers --replace=%{_sysusersdir}/etcd.conf - <<'SYSUSERS' || :
 u etcd - "etcd key-value store" /var/lib/etcd /usr/sbin/nologin
 SYSUSERS
+set -e
+# A removal has renamed the settings, without which the member may not find its data.
+for file in /etc/default/etcd /etc/sysconfig/etcd /etc/etcd/etcd.conf /etc/etcd/config/etcd.conf; do
+    [ $1 -gt 1 ] || [ -e $file ] || [ ! -e $file.rpmsave ] || mv -v $file.rpmsave $file
+done
+# Saves the units for `etcd package install`, unless an unfinished installation has. debian/etcd-server.preinst does the same.
+state=/var/lib/etcd-package units=/lib/systemd/system drop_in=/etc/systemd/system/etcd.service.d/00-etcd-package.conf
+is_foreign() { [ -e $units/etcd.service ] && ! grep -q ETCD_DEFAULT_ $units/etcd.service; }
+if is_foreign || [ ! -e $state/unfinished ]; then
+    rm -rf $state
+    install -d -m 0700 $state
+    for unit in etcd.service etcd@.service; do
+        [ ! -e $units/$unit ] || install -D -m 0644 $units/$unit $state/usr$units/$unit
+    done
+    install -D -m 0644 /dev/null $state$drop_in
+    [ ! -e $drop_in ] || cp $drop_in $state$drop_in
+    ! is_foreign || touch $state/unfinished
+fi
+find $state -exec sync /var/lib {} +
+
+# Another etcd package is about to be unpacked. Saves the files of settings that it may create or replace.
+%triggerprein -- etcd
+if [ -x %{_libexecdir}/etcd/etcd ] && [ ! -e /var/lib/etcd-package ]; then
+    for file in /etc/default/etcd /etc/sysconfig/etcd /etc/etcd/etcd.conf; do
+        [ -e $file ] || source=/dev/null
+        install -D -m 0600 "${source:-$file}" /var/lib/etcd-package$file
+        source=
+    done
+fi
 
 %post
 %tmpfiles_create etcd.conf
@@ -85,28 +117,39 @@ SYSUSERS
 [ $1 -eq 1 ] || [ ! -d /run/systemd/system ] || touch /run/etcd.upgraded || :
 
 %preun
+# Upstream etcd or an earlier release has been unpacked. A later release replaces both files, and has its own %%posttrans.
+if [ $1 -ge 1 ] && [ ! %{_bindir}/etcd -ef %{_libexecdir}/etcd/etcd ]; then
+    version=$(%{_bindir}/etcd --version | sed -n 's/^etcd Version: //p; s/^Release: .*(Rust)$/+rs/p' | tr -d '\n')
+    state=$(systemctl is-active etcd.service 2>/dev/null || :)
+    %{etcd_package} rollback --unpacked "$version" || {
+        echo "etcd: the data is unchanged. Correct that and run rpm -e %{name}-%{version}, or install this package again with rpm -U --force" >&2
+        exit 1
+    }
+    case $version in *+rs) ;; *)
+        [ ! -d /run/systemd/system ] || systemctl stop etcd-backup.timer etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service || :
+        case $state in active | activating | reloading) touch /run/etcd.rolled-back ;; esac
+        ;;
+    esac
+    rm -rf /var/lib/etcd-package
+fi
+# rpm renames edited settings, but the next package needs them.
+settings=%{_sysconfdir}/etcd/config/etcd.conf
+[ ! -e $settings ] || cmp -s $settings %{_datadir}/etcd/etcd.conf || cp -a $settings $settings.rpmkeep || exit 1
 # The next version may lack these units, and a timer fails if its unit vanishes. Otherwise its %%posttrans starts the timer again.
 [ ! -d /run/systemd/system ] || systemctl stop etcd-archive-verify.timer etcd-archive-verify.service || :
 [ ! -d /run/systemd/system ] || systemctl reset-failed etcd-archive-verify.service 2>/dev/null || :
+[ $1 -ge 1 ] || [ ! -d /run/systemd/system ] || systemctl stop 'etcd@*.service' || :
 %systemd_preun etcd.service etcd.socket etcd-backup.timer etcd-backup-boot.service etcd-backup-now.service etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
-# If upstream etcd takes this one's place, it finds the data in its own format.
-case $1:$(%{_bindir}/etcd --version 2>/dev/null) in
-    *Rust*) ;;
-    1:"etcd Version: 3."*)
-        minor=$(%{_bindir}/etcd --version | sed -n 's/^etcd Version: 3\.\([0-9]*\).*/\1/p')
-        active=$(systemctl is-active etcd.service || :)
-        systemctl stop etcd-backup.timer etcd-backup.service || :
-        systemctl stop etcd.service || :
-        for data in %{_sharedstatedir}/etcd %{_sharedstatedir}/etcd/*; do
-            [ ! -e "$data/member/state.redb" ] ||
-                runuser -u etcd -- %{_libexecdir}/etcd/etcdutl migrate --data-dir="$data" --to="3.$minor" ||
-                echo "etcd 3.$minor cannot read the data in $data" >&2
-        done
-        [ "$active" != active ] || { systemctl daemon-reload && systemctl start etcd.service; } || :
-        ;;
-esac
 
 %postun
+settings=%{_sysconfdir}/etcd/config/etcd.conf
+[ -e $settings ] || [ ! -e $settings.rpmkeep ] || { mv $settings.rpmkeep $settings && rm -f $settings.rpmsave; }
+rm -f $settings.rpmkeep
+if [ -e /run/etcd.rolled-back ]; then
+    rm /run/etcd.rolled-back
+    systemctl daemon-reload && systemctl start etcd.service || exit 1
+    exit 0
+fi
 %systemd_postun_with_restart etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
 # The installed release does not know encryption, and neither does its member, which would serve its archiver.
 if [ $1 -ge 1 ] && systemctl show -P Environment etcd-backup.service 2>/dev/null |
@@ -126,25 +169,14 @@ fi
 [ ! -d /run/systemd/system ] || systemctl daemon-reload || :
 # Earlier packages have marked the member for an unconditional restart, or have restarted it.
 [ ! -d /run/systemd/system ] || systemctl set-property etcd.service Markers=-needs-restart 2>/dev/null || :
-pid=$(systemctl show --value --property MainPID etcd.service 2>/dev/null || :)
 # A first installation leaves an etcd that was installed by hand running, because a restart converts its data.
-if [ -e /run/etcd.upgraded ] && [ "${pid:-0}" -gt 0 ] && [ ! "/proc/$pid/exe" -ef %{_bindir}/etcd ]; then
-    # The unshare plugin of rpm 4.20 gives scriptlets no network, so every member would seem to be down.
-    enter=
-    [ /proc/self/ns/net -ef "/proc/$pid/ns/net" ] || enter="nsenter --target $pid --net"
-    $enter true 2>/dev/null || enter=
-    if ! $enter %{_bindir}/etcd cluster ok-to-stop -w json | grep -q '"needed": true'; then
-        # A member that has not been serving may be waiting for hosts that are installed after this one.
-        if systemctl is-active --quiet etcd.service; then
-            systemctl try-restart etcd.service || :
-        else
-            systemctl try-restart --no-block etcd.service || :
-        fi
-    else
-        echo "etcd still runs the previous release. Later, run: etcd cluster ok-to-stop && systemctl restart etcd" >&2
-    fi
-fi
-rm -f /run/etcd.upgraded || :
+restart=
+[ ! -e /run/etcd.upgraded ] || restart=--restart
+rm -f /run/etcd.upgraded
+%{etcd_package} install $restart || {
+    echo "etcd: correct that and reinstall this package, or install the previous one again" >&2
+    exit 1
+}
 %{_libexecdir}/etcd/etcd-backup-setup restart || :
 
 %files
@@ -152,6 +184,7 @@ rm -f /run/etcd.upgraded || :
 %{_bindir}/etcdctl
 %{_bindir}/etcdutl
 %dir %{_libexecdir}/etcd
+%{_libexecdir}/etcd/etcd
 %{_libexecdir}/etcd/etcd-backup
 %{_libexecdir}/etcd/etcd-backup-setup
 %{_libexecdir}/etcd/etcdutl
@@ -162,8 +195,10 @@ rm -f /run/etcd.upgraded || :
 %dir %{_sysconfdir}/etcd
 %dir %{_sysconfdir}/etcd/config
 %config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/config/etcd.conf
-# Settings of Fedora's package, which etcd.service reads as well. An upgrade would otherwise take them away.
+# Settings of other etcd packages, which etcd.service reads as well. An upgrade would otherwise take them away.
 %ghost %attr(0644, root, root) %config(noreplace) %{_sysconfdir}/etcd/etcd.conf
+%ghost %attr(0644, root, root) %config(noreplace) %{_sysconfdir}/default/etcd
+%ghost %attr(0644, root, root) %config(noreplace) %{_sysconfdir}/sysconfig/etcd
 %config(noreplace) %attr(0600, root, root) %{_sysconfdir}/etcd/backup.conf
 %config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/gateway.conf
 %config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/grpc-proxy.conf

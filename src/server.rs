@@ -21,6 +21,7 @@ mod quota_warning;
 mod repair;
 mod running_cluster;
 mod running_unit;
+mod second_directory;
 mod settings;
 mod status;
 mod tls_metrics;
@@ -82,8 +83,8 @@ const REPLAY_POLL: Duration = Duration::from_millis(10);
 const START_EXTENSION: Duration = Duration::from_secs(30);
 /// Interval between timeout extensions during startup.
 const START_EXTENSION_INTERVAL: Duration = Duration::from_secs(10);
-/// After this time a startup that only waits for other members no longer extends the timeout, so that the unit's start
-/// job ends.
+/// After this time a startup that only waits for other members or for disk space no longer extends the timeout, so that
+/// the unit's start job ends.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The server program: reads the configuration, sets up logging, runs a member. `other_commands` are for its man page and
@@ -182,6 +183,9 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     }
     // On a slow disk, the first reads block this task before `waiting` can ask for more time.
     notifier.extend_timeout(START_EXTENSION);
+    if let Some(unit) = config::own_unit() {
+        settings::check_persistence(&unit, config)?;
+    }
     settings::remove_empty_database(config)?;
     settings::check_data_dir(config)?;
     let has_begun = settings::has_begun(config)?;
@@ -195,7 +199,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     tokio::select! {
         // Unless there is something to wait for, a signal stays pending until the database is being opened.
         biased;
-        () = waiting(&notifier, Duration::MAX, || 0, Box::pin(repairer.wait_for_space())) => {}
+        () = waiting(&notifier, QUORUM_TIMEOUT, || 0, Box::pin(repairer.wait_for_space())) => {}
         () = signals.stop() => return downgrade::stop_unconverted(&member_dir),
     }
     let listeners = Listeners::bind(config, places)?;

@@ -16,6 +16,7 @@ use nix::unistd::{Gid, Group, Uid, User, geteuid, getgrouplist, setgid, setgroup
 
 use super::peer_check::{PeerCheck, peer_urls};
 use super::running_unit::RunningUnit;
+use super::second_directory::SecondDirectory;
 use super::{Stop, bootstrap, listeners, memory, port_check, settings};
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
@@ -94,6 +95,7 @@ fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
     found
         .chain(warnings.map(Warnings::finish).unwrap_or_default())
         .chain(abandoned_data(&host, &running))
+        .chain(SecondDirectory::find(&host).map(|it| it.problem))
         .chain(after_start)
         .chain(of_peers)
         .collect()
@@ -175,6 +177,7 @@ async fn startup_errors(
     match &check.unit {
         Some(unit) => {
             let data_dir = &config.member.data_dir;
+            step(settings::check_persistence(unit, &config));
             in_sandbox(unit, &config).into_iter().for_each(&mut step);
             if unit.can_write(data_dir) && !is_made_by_systemd(data_dir, unit) {
                 step(settings::check_data_dir(&config));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::peer_check::{PeerCheck, peer_urls};
+use super::second_directory::SecondDirectory;
 use etcd_config::diagnostics::pitfalls;
 use etcd_config::{Config, Problem, unread_files_of_this_process};
 use etcd_member::node::NodeHandle;
@@ -19,6 +20,12 @@ const INTERVAL_WHILE_REJECTED: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(config: Config, node: NodeHandle, peers: PeerCheck) {
     let (config, mut known) = (Arc::new(config), Vec::new());
+    let find = {
+        let config = config.clone();
+        move || SecondDirectory::find(&config)
+    };
+    // Once, because it reads both WALs.
+    let mut second = tokio::task::spawn_blocking(find).await.unwrap_or_default();
     loop {
         let (config, id) = (config.clone(), node.identity().member_id);
         let membership = node.view().membership.clone();
@@ -44,6 +51,12 @@ pub(super) async fn run(config: Config, node: NodeHandle, peers: PeerCheck) {
         let open_port = open_port.filter(|it| !found.contains(it));
         found.extend(open_port);
         found.extend(rejections);
+        second = second.filter(|it| it.member_dir.exists());
+        found.extend(second.iter().map(|it| it.problem.clone()));
+        let labels = second
+            .iter()
+            .map(|it| vec![it.member_dir.display().to_string(), it.contents.clone()]);
+        metrics::global().second_data_directory.set_ones(labels);
         // A problem's text may contain the time.
         let key = |problem: &Problem| (problem.kind, problem.fix.clone());
         for Problem { text, fix, .. } in found.iter().filter(|it| !known.contains(&key(it))) {

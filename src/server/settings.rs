@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Stop, bootstrap, memory_budget};
+use super::{Stop, bootstrap, memory_budget, second_directory};
 use etcd_api::rpc::Audit;
 use etcd_base::disk::{RealDisk, create_dir_all};
-use etcd_config::{Config, EXIT_CONFIG, exit_code_of};
+use etcd_config::{Config, EXIT_CONFIG, Unit, exit_code_of};
 use etcd_member::node;
 use etcd_platform::logging::AuditSink;
 use etcd_storage::store::{Mark, Store, Unfinished, database_path};
@@ -153,7 +153,23 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), Stop> {
     if has_empty_database(config) {
         return Ok(());
     }
-    node::reject_foreign_data(&RealDisk, &config.member.member_dir()).map_err(Stop::from)
+    node::reject_foreign_data(&RealDisk, &config.member.member_dir())?;
+    second_directory::reject_bootstrap(config)
+}
+
+/// Rejects directories that systemd deletes when the unit stops, because the next start would serve an empty store.
+pub(super) fn check_persistence(unit: &Unit, config: &Config) -> Result<(), Stop> {
+    for path in config.member.canonical_dirs() {
+        if let Some((setting, remedy)) = unit.discards(&path) {
+            return Err(Stop::Configuration(format!(
+                "systemd deletes {} when the unit stops, because of {setting}: use another directory, or add {remedy} with \
+                 systemctl edit {}",
+                path.display(),
+                unit.stem
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Whether `snap/db` is an empty file that counts as missing, as in etcd. Without a WAL, it may be what a failed restore has left,
@@ -185,8 +201,8 @@ pub(super) fn remove_empty_database(config: &Config) -> Result<(), Stop> {
 pub(super) fn unusable(directory: &Path, error: &io::Error) -> Stop {
     let hint = match error.kind() {
         ErrorKind::ReadOnlyFilesystem => format!(
-            "; if the kernel has remounted it after an error (see dmesg), check the disk and mount it read-write; otherwise, under \
-             systemd, add a drop-in with ReadWritePaths={} to the unit",
+            "; if the kernel has remounted it after an error (see dmesg), check the disk and mount it read-write; if the unit has \
+             ProtectSystem=, add ReadWritePaths={} in a drop-in",
             directory.display()
         ),
         ErrorKind::PermissionDenied => {

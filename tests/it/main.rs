@@ -26,6 +26,7 @@ mod metrics;
 mod migration;
 mod one_connection;
 mod options;
+mod package;
 mod peer_check;
 mod proxy;
 mod released;

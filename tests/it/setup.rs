@@ -143,6 +143,14 @@ fn a_cluster_grows_replaces_a_member_and_recovers() {
 }
 
 #[test]
+fn a_unit_in_a_restart_loop_ends_the_wait() {
+    let host = Host::installed("a");
+    fs::write(host.path("run/etcd-pki.service.failing"), "").unwrap();
+    let output = text(&host.run(INIT));
+    assert!(output.contains("etcd-pki.service is failed"), "{output}");
+}
+
+#[test]
 fn credentials_are_issued_rotated_and_revoked_on_all_members() {
     let (a, b) = (Host::installed("a"), Host::installed("b"));
     let plaintext = |host: &Host, key| {
@@ -439,7 +447,10 @@ fn recover_skips_corruption_that_the_database_has_applied() {
     a.etcdctl("put after 1");
     b.power_off();
     disks::punch_hole(&a.path("var/lib/etcd/member"));
-    a.rejects("cluster recover", "run systemctl stop etcd, and repeat");
+    a.rejects(
+        "cluster recover",
+        "run systemctl stop etcd.socket etcd, and repeat",
+    );
     a.systemctl("stop etcd.service");
     a.etcd("cluster recover");
     assert!(a.etcdctl("get after l --print-value-only") == format!("1\n{}\n", disks::precious()));

@@ -107,6 +107,15 @@ fn a_running_member_is_recognized_by_its_data_or_its_process() {
 }
 
 #[test]
+fn a_directory_that_the_unit_deletes_is_an_error() {
+    let client = format!("127.0.0.1:{}", free_port());
+    let directory = tempfile::tempdir_in("/tmp").expect("directory");
+    let flag = format!("--data-dir={}", directory.path().display());
+    check_with("PrivateTmp=yes", "", &client, &flag, "add PrivateTmp=no");
+    check_with("PrivateTmp=no", "", &client, &flag, "");
+}
+
+#[test]
 fn the_check_has_the_credentials_of_the_unit() {
     let client = format!("127.0.0.1:{}", free_port());
     let text = check_with("User=etcd-dynamic\nDynamicUser=yes", "", &client, "", "");

@@ -28,6 +28,14 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: CertCommand,
     },
+    /// For the scripts of the packages
+    #[command(hide = true)]
+    Package {
+        #[command(flatten)]
+        common: Common,
+        #[command(subcommand)]
+        command: PackageCommand,
+    },
 }
 
 impl Command {
@@ -39,6 +47,7 @@ impl Command {
                 command,
                 Status | OkToStop | Repair(_) | Leave { force: true }
             ),
+            Self::Package { .. } => false,
             Self::Cert { command, .. } => {
                 !matches!(command, CertCommand::List | CertCommand::Agent)
             }
@@ -64,6 +73,29 @@ pub(super) struct Common {
 pub(super) enum Format {
     Simple,
     Json,
+}
+
+#[derive(Subcommand)]
+pub(super) enum PackageCommand {
+    /// After unpacking: keep the settings of the previous unit
+    Install {
+        /// Restart the members that run the previous program
+        #[arg(long)]
+        restart: bool,
+        /// Start etcd.service if it is enabled
+        #[arg(long)]
+        start: bool,
+    },
+    /// Prepare the host for upstream etcd or an earlier release
+    Rollback {
+        /// The version of that package
+        version: String,
+        /// Its files have already replaced these; otherwise it is a .deb
+        #[arg(long)]
+        unpacked: bool,
+    },
+    /// Keep Debian's etcd from starting empty if it is installed later
+    Remove,
 }
 
 #[derive(Subcommand)]

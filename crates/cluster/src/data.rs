@@ -53,7 +53,7 @@ pub(super) fn salvaged(config: &Config) -> Outcome<Option<StoredMember>> {
     );
     let advice = match &read {
         Err(error) if matches!(error.downcast_ref(), Some(StoreError::InUse(_))) => {
-            "If the cluster has a quorum, run etcdctl scrub. Otherwise run systemctl stop etcd, and repeat this command".to_owned()
+            "If the cluster has a quorum, run etcdctl scrub. Otherwise run systemctl stop etcd.socket etcd, and repeat this command".to_owned()
         }
         _ => format!(
             "Recover on another member, or save what is readable with etcdutl snapshot save FILE --data-dir {} --wal-dir {} \

@@ -17,7 +17,7 @@ const CLAIM_POLL: Duration = Duration::from_secs(3);
 /// How long reads of the store must fail before the recovery continues without it.
 const OUTAGE_MIN: Duration = Duration::from_secs(20);
 const OVERRIDE: &str =
-    "power off the other host, run systemctl stop etcd here, and repeat this command";
+    "power off the other host, run systemctl stop etcd.socket etcd here, and repeat this command";
 
 pub(super) struct Fence {
     peers: PeerPorts,

@@ -26,6 +26,7 @@ mod issue;
 mod join;
 mod leave;
 mod network;
+mod package;
 mod peers;
 mod plan;
 mod recover;
@@ -58,12 +59,16 @@ use host::{Host, Outcome};
 use plan::execute;
 
 pub fn is_command(word: &str) -> bool {
-    matches!(word, "cluster" | "cert")
+    matches!(word, "cluster" | "cert" | "package")
 }
 
 /// The command definitions, for completions and the man page.
 pub fn commands() -> Vec<clap::Command> {
-    Command::command().get_subcommands().cloned().collect()
+    Command::command()
+        .get_subcommands()
+        .filter(|it| !it.is_hide_set())
+        .cloned()
+        .collect()
 }
 
 pub fn main() -> ExitCode {
@@ -78,7 +83,9 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let (Command::Cluster { common, .. } | Command::Cert { common, .. }) = &command;
+    let (Command::Cluster { common, .. }
+    | Command::Cert { common, .. }
+    | Command::Package { common, .. }) = &command;
     let Common {
         dry_run,
         write_out,
@@ -116,6 +123,7 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
             ClusterCommand::Witness(action) => execute(host, witness::plan(host, action)),
             ClusterCommand::Secure(options) => execute(host, secure::plan(host, options)),
         },
+        Command::Package { command, .. } => Box::pin(package::run(host, command)),
         Command::Cert { command, .. } => match command {
             CertCommand::Issue(options) => Box::pin(issue::run(host, options)),
             CertCommand::List => Box::pin(async { certificates::list(host) }),

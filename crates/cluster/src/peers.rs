@@ -153,6 +153,24 @@ impl PeerPorts {
         Err(String::from_utf8_lossy(response.body()).trim().to_owned())
     }
 
+    /// Like [`Self::probe`]. etcd 3.4 offers no read on its peer port, so it counts as healthy if it responds.
+    pub(super) async fn probe_any_version(&self, member: &Member) -> Result<f64, String> {
+        let sent = seconds_now();
+        let response = self
+            .get(member, "/version")
+            .await
+            .map_err(|error| error.text)?;
+        if version_field(&response, "etcdserver").is_some_and(|it| it.starts_with("3.4.")) {
+            return Ok(clock_ahead(&response, sent).unwrap_or(0.0));
+        }
+        self.probe(member).await
+    }
+
+    /// `None`: the member is unreachable.
+    pub(super) async fn cluster_version(&self, member: &Member) -> Option<String> {
+        version_field(&self.get(member, "/version").await.ok()?, "etcdcluster")
+    }
+
     /// A member's report, which is empty for upstream etcd, and how many seconds its clock is ahead.
     pub(super) async fn report(
         &self,
@@ -239,6 +257,11 @@ impl PeerPorts {
         }
         stored.membership.members().cloned().collect()
     }
+}
+
+fn version_field(response: &Response<Bytes>, name: &str) -> Option<String> {
+    let versions: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
+    Some(versions.get(name)?.as_str()?.to_owned())
 }
 
 /// The smallest offset that explains the date of a response.

@@ -318,7 +318,7 @@ async fn prove_loss(
         if !running.is_empty() {
             return Err(format!(
                 "{names} survived too. Recover on the survivor with the highest RAFT INDEX in etcdctl endpoint status -w table, after \
-                 systemctl stop etcd on the others"
+                 systemctl stop etcd.socket etcd on the others"
             )
             .into());
         }

@@ -196,7 +196,7 @@ async fn require_repair_benefit(host: &Host, config: &Config, is_log_corrupt: bo
     {
         (true, true) => return Ok(()),
         (false, true) => {
-            "the other members have no quorum without this one. To repair it anyway, run systemctl stop etcd first"
+            "the other members have no quorum without this one. To repair it anyway, run systemctl stop etcd.socket etcd first"
         }
         (_, false) => {
             "no other member can help. If only values are damaged, write or delete their keys and compact; otherwise see \"When no member can help\" in /usr/share/doc/etcd-server/disks.md"

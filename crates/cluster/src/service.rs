@@ -14,6 +14,7 @@ pub(super) const SOCKET: &str = "etcd.socket";
 /// The journal entry that says that the member runs with outdated settings.
 const RESTART: &str = "restart";
 const POLL: Duration = Duration::from_millis(200);
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -72,7 +73,12 @@ impl StartWait {
     }
 }
 
-async fn systemctl(arguments: &[&str]) -> Outcome<String> {
+/// False in a chroot, and while an image is built.
+pub(super) fn has_systemd(host: &Host) -> bool {
+    host.path("/run/systemd/system").is_dir()
+}
+
+pub(super) async fn systemctl(arguments: &[&str]) -> Outcome<String> {
     let output = Command::new("systemctl")
         .args(arguments)
         .stdin(Stdio::null())
@@ -94,8 +100,37 @@ async fn systemctl(arguments: &[&str]) -> Outcome<String> {
     }
 }
 
-async fn property(unit: &str, name: &str) -> Outcome<String> {
+pub(super) async fn property(unit: &str, name: &str) -> Outcome<String> {
     systemctl(&["show", "--value", "--property", name, unit]).await
+}
+
+/// The end of a unit's journal, to be appended to an error.
+pub(super) async fn journal(unit: &str) -> String {
+    let run = |arguments: &[&str]| {
+        let output = Command::new("journalctl")
+            .args(arguments)
+            .kill_on_drop(true)
+            .output();
+        tokio::time::timeout(JOURNAL_TIMEOUT, output)
+    };
+    // The error stands without these lines.
+    let _ = run(&["--sync"]).await;
+    let Ok(Ok(output)) = run(&["--quiet", "--output=cat", "--lines=8", "--unit", unit]).await
+    else {
+        return String::new();
+    };
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .flat_map(|line| ["\n  ", line])
+        .collect()
+}
+
+/// Whether a unit waits for its restart after a failure, which systemd reports as activating.
+async fn is_failing(unit: &str) -> Outcome<bool> {
+    Ok(property(unit, "SubState")
+        .await?
+        .starts_with("auto-restart")
+        && property(unit, "Result").await? != "success")
 }
 
 /// Whether a unit is active or activating.
@@ -158,7 +193,9 @@ impl Host {
 
     /// Starts a unit without waiting for it.
     pub(super) async fn start(&self, unit: &str) -> Outcome {
-        if is_started(unit).await? {
+        if is_failing(unit).await? {
+            self.stop(unit).await?;
+        } else if is_started(unit).await? {
             return Ok(());
         }
         self.step(format!("start {unit}"), async {
@@ -190,10 +227,15 @@ impl Host {
 
     /// One round of a wait for a starting unit: fails if it has, or if the timeout has expired.
     pub(super) async fn check_start(&self, unit: &str, wait: &mut StartWait) -> Outcome {
-        let (state, status) = (
+        // Before the state, which changes when the job ends.
+        let has_job = !property(unit, "Job").await?.is_empty();
+        let (mut state, status) = (
             property(unit, "ActiveState").await?,
             property(unit, "StatusText").await?,
         );
+        if is_failing(unit).await? {
+            state = "failed".to_owned();
+        }
         let has_progress = wait.has_progress(Instant::now(), &status, self.long_timeout());
         let start = if unit == MEMBER
             && state == "activating"
@@ -204,11 +246,14 @@ impl Host {
         } else {
             None
         };
+        // A unit stays inactive if a condition or a dependency has failed.
         if state == "failed"
+            || state == "inactive" && !has_job
             || wait.is_over(Instant::now(), start, self.long_timeout(), self.timeout())
         {
             return Err(format!(
-                "{unit} is {state} ({status}): see journalctl -u {unit}, then repeat this command"
+                "{unit} is {state} ({status}): see journalctl -u {unit}, then repeat this command{}",
+journal(unit).await
             )
             .into());
         }

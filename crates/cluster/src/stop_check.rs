@@ -14,7 +14,6 @@ use super::peers::PeerPorts;
 use super::service;
 use etcd_config::Config;
 use etcd_core::membership::Member;
-use etcd_datadir::migration::StoredMember;
 use etcd_doctor::prometheus::Metrics;
 use etcd_doctor::{StopVerdict, is_cut, judge_stop, seconds_now};
 
@@ -27,24 +26,32 @@ const OUTAGE_MIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(host: &Host) -> Outcome {
-    let inputs = host
-        .service_config()
-        .and_then(|it| Ok((data::stored(&it.config)?, it.config)));
-    match inputs {
-        Ok((Some(stored), config)) => wait(host, &config, &stored).await,
-        Ok((None, _)) => Ok(host.report.line("This host's member has no data.")),
-        Err(error) => {
-            Err(format!("cannot tell whether the cluster needs this member: {error}").into())
-        }
-    }
+    let config = host.service_config().map_err(unknown)?.config;
+    Ok(host
+        .report
+        .line(Box::pin(wait_for_turn(host, service::MEMBER, &config)).await?))
 }
 
-async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
+fn unknown(error: impl std::fmt::Display) -> String {
+    format!("cannot tell whether the cluster needs this member: {error}")
+}
+
+/// Returns why the member of a unit can stop now.
+pub(super) async fn wait_for_turn(
+    host: &Host,
+    unit: &str,
+    config: &Config,
+) -> Outcome<&'static str> {
+    let Some(stored) = &data::stored(config).map_err(unknown)? else {
+        return Ok("This host's member has no data.");
+    };
     let (own, began) = (stored.member_id.0, Instant::now());
     let has_witness = stored.membership.witness().is_some();
     let is_small = stored.membership.voters().count() + usize::from(has_witness) < 3;
     if is_small || !stored.membership.voters().any(|it| it.id == own) {
-        return Ok(host.report.line("The cluster is too small to keep a quorum without any member, or this one does not vote."));
+        return Ok(
+            "The cluster is too small to keep a quorum without any member, or this one does not vote.",
+        );
     }
     let mut peers = PeerPorts::new(host, config)?;
     peers.timeout = PROBE_TIMEOUT;
@@ -60,8 +67,10 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
             // Upgraded members withhold their reports while this one runs an earlier release.
             (reports, peers.dependents(stored).await)
         };
-        let (probed, (reports, dependents)) =
-            tokio::join!(join_all(voters.iter().map(|it| peers.probe(it))), reports);
+        let (probed, (reports, dependents)) = tokio::join!(
+            join_all(voters.iter().map(|it| peers.probe_any_version(it))),
+            reports
+        );
         if reports.iter().any(Result::is_ok) {
             response_seen = Instant::now();
         }
@@ -74,11 +83,9 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
             if quorum_seen.elapsed() >= OUTAGE_MIN {
                 // A running member responds even without a quorum, so the fault may be that of this process.
                 if response_seen <= quorum_seen {
-                    require_stopped(host).await?;
+                    require_stopped(host, unit).await?;
                 }
-                return Ok(host
-                    .report
-                    .line("No member serves reads, so the cluster has no quorum to lose."));
+                return Ok("No member serves reads, so the cluster has no quorum to lose.");
             }
             tokio::time::sleep(POLL).await;
             continue;
@@ -105,15 +112,12 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
         };
         match missing {
             Some(names) if began.elapsed() >= host.timeout() => {
-                // The packages look for it. After any other error, they restart the member.
                 host.report.field("needed", true);
                 return Err(format!("stopping this member would lose the quorum, because these are partitioned or not healthy: {names}").into());
             }
             Some(names) => host.report.waiting(format!("for {names}")),
             None if is_turn(seconds_now() + ahead, rank, voters.len()) => {
-                return Ok(host
-                    .report
-                    .line("The cluster keeps its quorum without this member."));
+                return Ok("The cluster keeps its quorum without this member.");
             }
             None => host.report.waiting("for this member's turn".to_owned()),
         }
@@ -122,8 +126,8 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
 }
 
 /// With all peer ports unreachable, only a member that is known not to serve can be restarted safely.
-async fn require_stopped(host: &Host) -> Outcome {
-    let state = match service::is_ready(service::MEMBER).await {
+async fn require_stopped(host: &Host, unit: &str) -> Outcome {
+    let state = match service::is_ready(unit).await {
         Ok(false) => return Ok(()),
         Ok(true) => "it is running".to_owned(),
         Err(error) => format!("its state is unknown ({error})"),

@@ -28,6 +28,8 @@ pub(super) struct Assignment {
     pub(super) line: usize,
     /// Whether the value begins with a quote that is never closed, and so takes the rest of the file.
     pub(super) is_open: bool,
+    /// Whether a `#` follows a closing quote. The blanks before it are dropped, so the value does not show that.
+    pub(super) has_comment: bool,
 }
 
 /// A line that sets nothing.
@@ -74,7 +76,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Parsed, Unreadable> {
         }
         let (name, value) = reader.entry();
         let is_broken = |text: &str| !is_unicode && text.contains(char::REPLACEMENT_CHARACTER);
-        if let Some((value, is_open)) = value {
+        if let Some((value, end)) = value {
             if is_broken(&name) || is_broken(&value) {
                 return Err(Unreadable::Line(line));
             }
@@ -83,7 +85,8 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Parsed, Unreadable> {
                     name,
                     value,
                     line,
-                    is_open,
+                    is_open: end == End::OpenQuote,
+                    has_comment: end == End::Comment,
                 });
                 continue;
             }
@@ -107,6 +110,14 @@ pub(super) fn is_name(name: &str) -> bool {
 
 fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\r' | '\n')
+}
+
+/// How a value ends.
+#[derive(PartialEq)]
+enum End {
+    Plain,
+    OpenQuote,
+    Comment,
 }
 
 struct Scanner<'a> {
@@ -136,8 +147,8 @@ impl Scanner<'_> {
         self.rest.peek().copied()
     }
 
-    /// A name and, after `=`, a value and whether a quote in it is not closed.
-    fn entry(&mut self) -> (String, Option<(String, bool)>) {
+    /// A name and, after `=`, a value.
+    fn entry(&mut self) -> (String, Option<(String, End)>) {
         let mut name = String::new();
         while let Some(c) = self.next_in_line() {
             if c == '=' {
@@ -149,19 +160,23 @@ impl Scanner<'_> {
         (name, None)
     }
 
-    fn value(&mut self) -> (String, bool) {
+    fn value(&mut self) -> (String, End) {
         let mut text = String::new();
         // The length without blanks at the end, which do not count unless they are quoted.
         let mut kept = 0;
         // After the first character outside of quotes, further quotes are ordinary characters.
         let mut is_bare = false;
+        let mut end = End::Plain;
         while let Some(c) = self.next_in_line() {
             match c {
                 '"' | '\'' if !is_bare => {
                     if !self.quoted(c, &mut text) {
-                        return (text, true);
+                        return (text, End::OpenQuote);
                     }
                     kept = text.len();
+                    if self.rest.clone().find(|c| !matches!(c, ' ' | '\t')) == Some('#') {
+                        end = End::Comment;
+                    }
                 }
                 '\\' => {
                     text.extend(self.next().filter(|c| !matches!(c, '\r' | '\n')));
@@ -175,7 +190,7 @@ impl Scanner<'_> {
             }
         }
         text.truncate(kept);
-        (text, false)
+        (text, end)
     }
 
     /// Reads up to the closing quote, across lines. Returns whether there is one.

@@ -91,6 +91,24 @@ impl Member {
         self.data_dir.join("member")
     }
 
+    /// Resolves relative directories from the working directory of a service.
+    pub(crate) fn resolve_from(&mut self, directory: &std::path::Path) {
+        self.data_dir = directory.join(&self.data_dir);
+        self.dedicated_wal_dir = self.dedicated_wal_dir.take().map(|it| directory.join(it));
+    }
+
+    /// The member directory and the WAL directory, with symbolic links resolved as far as they exist.
+    pub fn canonical_dirs(&self) -> [PathBuf; 2] {
+        [self.member_dir(), self.wal_dir()].map(|path| {
+            let path = std::path::absolute(&path).unwrap_or(path);
+            let resolved = path.ancestors().find_map(|parent| {
+                let rest = path.strip_prefix(parent).ok()?;
+                Some(parent.canonicalize().ok()?.iter().chain(rest).collect())
+            });
+            resolved.unwrap_or(path)
+        })
+    }
+
     pub fn wal_dir(&self) -> PathBuf {
         self.dedicated_wal_dir
             .clone()

@@ -26,6 +26,7 @@ pub enum Pitfall {
     PeerPortUnauthenticated,
     PeerRejected,
     PeerScheme,
+    SecondDataDirectory,
     SettingsNotRead,
     ClientUrlOnPeerPort,
     SharedClientUrl,
@@ -33,12 +34,13 @@ pub enum Pitfall {
 }
 
 impl Pitfall {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::CertificateRejected,
         Self::PeerPortOpen,
         Self::PeerPortUnauthenticated,
         Self::PeerRejected,
         Self::PeerScheme,
+        Self::SecondDataDirectory,
         Self::SettingsNotRead,
         Self::ClientUrlOnPeerPort,
         Self::SharedClientUrl,
@@ -53,6 +55,7 @@ impl Pitfall {
             Self::PeerPortUnauthenticated => "peer-port-unauthenticated",
             Self::PeerRejected => "peer-rejected",
             Self::PeerScheme => "peer-scheme",
+            Self::SecondDataDirectory => "second-data-directory",
             Self::SettingsNotRead => "settings-not-read",
             Self::ClientUrlOnPeerPort => "client-url-on-peer-port",
             Self::SharedClientUrl => "shared-client-url",
@@ -71,7 +74,7 @@ impl Pitfall {
         }
     }
 
-    /// What `doctor` says about the member; `None` if it finds the problem in the member list instead.
+    /// What `doctor` says about the member; `None` if it has the details from another source.
     pub fn summary(self) -> Option<&'static str> {
         Some(match self {
             Self::CertificateRejected => {
@@ -95,7 +98,9 @@ impl Pitfall {
             Self::SystemCasTrusted => {
                 "it has no CA file, so it accepts client or peer certificates of every CA that its host trusts"
             }
-            Self::ClientUrlOnPeerPort | Self::SharedClientUrl => return None,
+            Self::ClientUrlOnPeerPort | Self::SharedClientUrl | Self::SecondDataDirectory => {
+                return None;
+            }
         })
     }
 }
@@ -112,7 +117,7 @@ impl ProblemKind {
 }
 
 /// A mistake, or a setting without effect.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub kind: ProblemKind,
     pub is_error: bool,
@@ -147,7 +152,7 @@ impl Problem {
         }
     }
 
-    pub(crate) fn of_kind(kind: ProblemKind, text: String, fix: String) -> Self {
+    pub fn of_kind(kind: ProblemKind, text: String, fix: String) -> Self {
         Self {
             kind,
             fix: Some(fix),

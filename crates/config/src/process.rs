@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::PathBuf;
 
 use super::sources::Sources;
-use super::unit;
+use super::unit::{self, Unit};
 
 /// Where `/etc`, `/run` and `/var` of this host are. Tests set `ETCDROOT` to run several hosts side by side.
 pub fn host_root() -> PathBuf {
@@ -19,6 +19,11 @@ pub fn unread_files_of_this_process() -> Vec<PathBuf> {
     let unit = unit::of_this_process(&sources);
     unit.map(|unit| unit.unread_files(&sources))
         .unwrap_or_default()
+}
+
+/// The system unit whose main process this is. The descendants of other services, such as a CI runner, have none.
+pub fn own_unit() -> Option<Unit> {
+    (std::os::unix::process::parent_id() == 1).then(|| unit::of_this_process(&sources()))?
 }
 
 pub(super) fn sources() -> Sources<'static> {

@@ -27,6 +27,15 @@ pub(super) struct Shown {
 }
 
 impl Report {
+    /// One line for each error.
+    pub(super) fn errors_text(&self) -> String {
+        let errors = self.problems.iter().filter(|it| it.is_error);
+        errors
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("\n")
+    }
+
     pub(super) fn exit_code(&self) -> u8 {
         let failed = self.problems.iter().any(|problem| problem.is_error);
         match (self.is_usage, failed) {

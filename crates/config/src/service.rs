@@ -39,17 +39,13 @@ impl ServiceConfig {
         sources.words.extend(flags.ok_or(wrapped)?);
         let (report, config) = examine(&sources);
         let Some(mut config) = config else {
-            let errors = report.problems.iter().filter(|it| it.is_error);
-            let errors: Vec<_> = errors.map(ToString::to_string).collect();
             return Err(format!(
                 "the configuration of etcd.service is not valid: {}",
-                errors.join("\n")
+                report.errors_text()
             ));
         };
         let base = unit.working_directory.unwrap_or_else(|| PathBuf::from("/"));
-        let member = &mut config.member;
-        member.data_dir = base.join(&member.data_dir);
-        member.dedicated_wal_dir = member.dedicated_wal_dir.take().map(|it| base.join(it));
+        config.member.resolve_from(&base);
         Ok(Self {
             config,
             variables: sources.variables,

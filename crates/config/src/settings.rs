@@ -153,6 +153,12 @@ impl Settings {
         self.get(name).is_set
     }
 
+    /// Whether an option was set, and not by a unit's `ETCD_DEFAULT_*`.
+    pub fn is_explicit(&self, name: &'static str) -> bool {
+        self.is_set(name)
+            && !matches!(&self.get(name).origin, Origin::Variable(it) if it.starts_with("ETCD_DEFAULT_"))
+    }
+
     /// Whether an option has its default, given or not.
     pub(super) fn is_default(&self, name: &'static str) -> bool {
         let at = position(name);

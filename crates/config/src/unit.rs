@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use super::environment::lookup;
 use super::environment_file;
 use super::sources::Sources;
-use syntax::{expand_variables, joined_lines, split, words};
+use syntax::{expand_variables, joined_lines, simple_command, split, split_prefixes, words};
 
 /// Where systemd looks for units; the first file of a name wins.
 const DIRECTORIES: [&str; 9] = [
@@ -30,7 +30,7 @@ const DIRECTORIES: [&str; 9] = [
 ];
 
 /// The unit of the packages, for hosts where it is not installed.
-const PACKAGED: &str = include_str!("../../../systemd/etcd.service");
+pub(super) const PACKAGED: &str = include_str!("../../../systemd/etcd.service");
 
 /// The parts of a service that matter to a member.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -70,6 +70,20 @@ pub struct Unit {
     is_read_only: bool,
     /// Paths that are writable despite `ProtectSystem=strict`.
     writable: Vec<PathBuf>,
+    /// `PrivateTmp=`
+    has_private_tmp: bool,
+    /// `RemoveIPC=`
+    removes_ipc: bool,
+    /// `RuntimeDirectoryPreserve=yes`
+    preserves_runtime_directories: bool,
+    /// `TemporaryFileSystem=`
+    temporary_file_systems: Vec<PathBuf>,
+    /// The mount points of `BindPaths=`.
+    bound: Vec<PathBuf>,
+    /// `PermissionsStartOnly=`
+    has_privileged_hooks: bool,
+    /// Whether a command runs before or after the member, without a prefix that makes it privileged.
+    has_hooks: bool,
     /// A file that systemd can read and this user cannot.
     secret_file: Option<PathBuf>,
     /// Specifiers that were left as they are, such as `%m`.
@@ -93,7 +107,9 @@ const BIND_CAPABILITY: &str = "CAP_NET_BIND_SERVICE";
 /// Directories that `ProtectHome=` hides.
 const HOMES: [&str; 3] = ["/home", "/root", "/run/user"];
 /// Directories that `ProtectSystem=strict` leaves writable.
-const ALWAYS_WRITABLE: [&str; 4] = ["/dev", "/proc", "/sys", "/tmp"];
+const ALWAYS_WRITABLE: [&str; 3] = ["/dev", "/proc", "/sys"];
+/// Directories that `PrivateTmp=` replaces.
+const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
 
 impl Unit {
     /// Reads a unit with its drop-ins. `name` may lack `.service`.
@@ -142,6 +158,12 @@ impl Unit {
             read(path);
         }
         unit.secret_file = secret_file;
+        // The packaged unit creates these itself.
+        let created = |name| Some(lookup(&unit.variables, name)).filter(|it| !it.is_empty());
+        unit.state_directories
+            .extend(created("STATE_DIRECTORY").map(PathBuf::from));
+        unit.logs_directories
+            .extend(created("LOGS_DIRECTORY").map(PathBuf::from));
         Ok(unit)
     }
 
@@ -216,6 +238,28 @@ impl Unit {
                 "SupplementaryGroups" => self.supplementary_groups.extend(words()),
                 "DynamicUser" => self.has_dynamic_user = is_enabled(value),
                 "PrivateUsers" => self.has_private_users = is_enabled(value),
+                "PrivateTmp" => self.has_private_tmp = is_enabled(value),
+                "RemoveIPC" => self.removes_ipc = is_enabled(value),
+                "RuntimeDirectoryPreserve" => {
+                    self.preserves_runtime_directories = is_enabled(value) && value != "restart";
+                }
+                "TemporaryFileSystem" if value.is_empty() => self.temporary_file_systems.clear(),
+                "TemporaryFileSystem" => self
+                    .temporary_file_systems
+                    .extend(directories().map(PathBuf::from)),
+                "BindPaths" if value.is_empty() => self.bound.clear(),
+                "BindPaths" => self.bound.extend(words().map(|word| {
+                    PathBuf::from(
+                        word.split(':')
+                            .nth(1)
+                            .unwrap_or(word.trim_start_matches('-')),
+                    )
+                })),
+                "PermissionsStartOnly" => self.has_privileged_hooks = is_enabled(value),
+                "ExecStartPre" | "ExecStartPost" | "ExecStop" | "ExecStopPost" => {
+                    self.has_hooks |=
+                        !value.is_empty() && !split_prefixes(value).0.contains(['+', '!']);
+                }
                 "AmbientCapabilities" if value.is_empty() => self.ambient_set_binds = None,
                 "AmbientCapabilities" => merge_capabilities(&mut self.ambient_set_binds, value),
                 "CapabilityBoundingSet" => merge_capabilities(&mut self.bounding_set_binds, value),
@@ -266,14 +310,50 @@ impl Unit {
 
     /// Whether the service could write to a path if its user could.
     pub fn can_write(&self, path: &Path) -> bool {
-        let mut writable = self.writable.iter().chain(&self.state_directories);
-        let always = ALWAYS_WRITABLE
-            .iter()
-            .any(|always| path.starts_with(always));
         !self.is_read_only
-            || always
             || path.is_relative()
-            || writable.any(|writable| path.starts_with(writable))
+            || is_below(path, ALWAYS_WRITABLE)
+            || self.has_private_tmp && is_below(path, TEMPORARY)
+            || is_below(path, self.writable.iter().chain(&self.bound))
+            || is_below(path, self.managed("STATE_DIRECTORY"))
+    }
+
+    /// Whether a setting such as `ReadWritePaths=` names a path, which is not in a temporary directory.
+    pub(super) fn is_declared_writable(&self, path: &Path) -> bool {
+        is_below(path, self.writable.iter().chain(&self.state_directories))
+            && !is_below(path, TEMPORARY.iter().chain(&["/run", "/dev"]))
+    }
+
+    /// The directories that systemd creates and passes in a variable.
+    fn managed(&self, variable: &str) -> impl Iterator<Item = &str> {
+        lookup(&self.directory_variables, variable).split_terminator(':')
+    }
+
+    /// The setting that makes systemd delete a path when the service stops, and the one that prevents it. `path` is canonical.
+    pub fn discards(&self, path: &Path) -> Option<(&'static str, &'static str)> {
+        let (is_temporary, is_shared_memory) =
+            (is_below(path, TEMPORARY), path.starts_with("/dev/shm"));
+        let is_root = matches!(&*self.user, "" | "root" | "0");
+        if is_below(path, &self.bound) || is_below(path, self.managed("STATE_DIRECTORY")) {
+            None
+        } else if self.has_dynamic_user && (is_temporary || is_shared_memory) {
+            Some(("DynamicUser=", "DynamicUser=no"))
+        } else if self.has_private_tmp && is_temporary {
+            Some(("PrivateTmp=", "PrivateTmp=no"))
+        } else if self.removes_ipc && is_shared_memory && !is_root {
+            Some(("RemoveIPC=", "RemoveIPC=no"))
+        } else if is_below(path, self.managed("RUNTIME_DIRECTORY")) {
+            (!self.preserves_runtime_directories)
+                .then_some(("RuntimeDirectory=", "RuntimeDirectoryPreserve=yes"))
+        } else {
+            is_below(path, &self.temporary_file_systems)
+                .then_some(("TemporaryFileSystem=", "BindPaths="))
+        }
+    }
+
+    /// Whether commands such as `ExecStartPre=` run as root without saying so, as in Debian's unit.
+    pub(super) fn runs_hooks_as_root(&self) -> bool {
+        self.has_privileged_hooks && self.has_hooks
     }
 
     /// Fails if this user knows less of the unit than systemd does.
@@ -388,29 +468,39 @@ impl Unit {
 
     /// The arguments after the program name, as in the service; `None` if another program starts etcd.
     pub(super) fn flags(&self, variables: &[(String, String)]) -> Option<Vec<String>> {
-        let (program, arguments) = self.command.split_first()?;
-        let path = program.trim_start_matches(['-', '@', ':', '+', '!']);
-        // After `@`, the first argument is the name of the process.
-        let prefixes = &program[..program.len() - path.len()];
-        let has_name = prefixes.contains('@');
-        let is_etcd = Path::new(path)
-            .file_name()
-            .is_some_and(|name| name == "etcd");
-        let variables = [variables, self.directory_variables.as_slice()].concat();
-        is_etcd.then(|| {
-            arguments
-                .iter()
-                .skip(usize::from(has_name))
-                .flat_map(|word| {
-                    if prefixes.contains(':') {
-                        vec![word.clone()]
-                    } else {
-                        expand_variables(word, &variables)
-                    }
-                })
-                .collect()
-        })
+        self.command_line(variables).map(|(_, flags)| flags)
     }
+
+    /// The path of etcd, and [`Self::flags`].
+    pub(super) fn command_line(
+        &self,
+        variables: &[(String, String)],
+    ) -> Option<(PathBuf, Vec<String>)> {
+        let (program, arguments) = self.command.split_first()?;
+        let (prefixes, path) = split_prefixes(program);
+        let variables = [variables, self.directory_variables.as_slice()].concat();
+        // After `@`, the first argument is the name of the process.
+        let arguments = arguments.iter().skip(usize::from(prefixes.contains('@')));
+        let arguments: Vec<_> = if prefixes.contains(':') {
+            arguments.cloned().collect()
+        } else {
+            arguments
+                .flat_map(|word| expand_variables(word, &variables))
+                .collect()
+        };
+        let is_shell = ["sh", "bash"]
+            .iter()
+            .any(|it| Path::new(path).ends_with(it));
+        let (path, flags) = match &arguments[..] {
+            [option, script] if is_shell && option == "-c" => simple_command(script, &variables)?,
+            _ => (path.into(), arguments),
+        };
+        path.ends_with("etcd").then_some((path, flags))
+    }
+}
+
+fn is_below(path: &Path, parents: impl IntoIterator<Item = impl AsRef<Path>>) -> bool {
+    parents.into_iter().any(|parent| path.starts_with(parent))
 }
 
 fn is_enabled(value: &str) -> bool {
@@ -625,6 +715,81 @@ mod tests {
             &Names::of(r"a-b@c-d\x2de.service", ""),
         );
         unit
+    }
+
+    #[test]
+    fn settings_that_delete_a_directory_are_named() {
+        for (lines, path, expected) in [
+            ("PrivateTmp=yes", "/var/tmp/a", "PrivateTmp="),
+            ("PrivateTmp=yes", "/tmpfs/a", ""),
+            ("PrivateTmp=yes\nBindPaths=/srv:/tmp/a", "/tmp/a", ""),
+            ("DynamicUser=yes", "/tmp/a", "DynamicUser="),
+            ("User=etcd\nRemoveIPC=yes", "/dev/shm/a", "RemoveIPC="),
+            ("RemoveIPC=yes", "/dev/shm/a", ""),
+            ("RuntimeDirectory=b a", "/run/a/c", "RuntimeDirectory="),
+            ("RuntimeDirectory=a\nRuntimeDirectory=", "/run/a", ""),
+            (
+                "RuntimeDirectory=a\nRuntimeDirectoryPreserve=restart",
+                "/run/a",
+                "RuntimeDirectory=",
+            ),
+            (
+                "TemporaryFileSystem=/var:mode=777",
+                "/var/lib/a",
+                "TemporaryFileSystem=",
+            ),
+            (
+                "TemporaryFileSystem=/var\nStateDirectory=a",
+                "/var/lib/a",
+                "",
+            ),
+        ] {
+            let found = unit_of(lines).discards(Path::new(path));
+            assert_eq!(found.unwrap_or_default().0, expected, "{lines}");
+        }
+    }
+
+    #[test]
+    fn the_packaged_units_keep_data_anywhere() {
+        for text in [PACKAGED, include_str!("../../../systemd/etcd@.service")] {
+            let mut unit = Unit::default();
+            unit.read(text, &Names::of("etcd@a.service", ""));
+            for path in [
+                "/tmp/a",
+                "/var/tmp/a",
+                "/dev/shm/a",
+                "/run/etcd/a",
+                "/home/a",
+                "/srv/a",
+            ]
+            .map(Path::new)
+            {
+                assert!(
+                    unit.discards(path).is_none() && unit.can_write(path) && !unit.hides(path),
+                    "{path:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_simple_shell_command_is_understood() {
+        let variables = [("V".to_owned(), "--a  --b".to_owned())];
+        for (script, expected) in [
+            ("GOMAXPROCS=$(nproc) /usr/bin/etcd", Some("")),
+            ("exec etcd $V --c=1", Some("--a|--b|--c=1")),
+            ("ETCD_DATA_DIR=/srv/etcd etcd", None),
+            ("etcd --name=$(hostname)", None),
+            ("etcd $HOSTNAME", None),
+            ("cd /srv; etcd", None),
+        ] {
+            let flags = unit_of(&format!("ExecStart=/bin/bash -c '{script}'")).flags(&variables);
+            assert_eq!(
+                flags.map(|it| it.join("|")).as_deref(),
+                expected,
+                "{script}"
+            );
+        }
     }
 
     #[test]

@@ -488,6 +488,10 @@ fn faults_that_members_report() {
         with(code, &text);
     }
     with(
+        "second-data-directory",
+        r#"etcd_server_second_data_directory{path="/a",contents="b"} 1"#,
+    );
+    with(
         "certificate-reload-failed",
         r#"etcd_tls_files_rejected{usage="peer"} 1"#,
     );

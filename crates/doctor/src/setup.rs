@@ -1,6 +1,6 @@
 //! Rules about how the members are set up: addresses, certificates and settings.
 
-use super::facts::{Facts, seconds_now};
+use super::facts::{EndpointFacts, Facts, seconds_now};
 use super::finding::{Finding, Severity};
 use super::prometheus::Metrics;
 use etcd_base::pb::etcdserverpb as pb;
@@ -19,6 +19,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
         {
             seen.push(endpoint.member_id());
             findings.extend(reported(&endpoint.endpoint, metrics));
+            findings.extend(second_directory(endpoint, metrics));
         }
     }
     // All members have the same registry.
@@ -94,6 +95,29 @@ fn reported(endpoint: &str, metrics: &Metrics) -> Vec<Finding> {
         warning("certificate-reload-failed", endpoint, problem, fix)
     });
     problems.chain(rejected).collect()
+}
+
+fn second_directory(endpoint: &EndpointFacts, metrics: &Metrics) -> Option<Finding> {
+    let (labels, _) = metrics
+        .samples("etcd_server_second_data_directory")
+        .find(|it| it.1 > 0.0)?;
+    let (header, kind) = (
+        endpoint.status.as_ref()?.header.as_ref()?,
+        Pitfall::SecondDataDirectory,
+    );
+    let problem = format!(
+        "it serves cluster {:x} at revision {}, but its host also has {}, with {}",
+        header.cluster_id,
+        header.revision,
+        labels.get("path")?,
+        labels.get("contents")?
+    );
+    Some(warning(
+        kind.code(),
+        &endpoint.endpoint,
+        problem,
+        kind.advice(),
+    ))
 }
 
 fn application_certificates(metrics: &Metrics) -> impl Iterator<Item = Finding> {

@@ -75,6 +75,21 @@ fn lost_in(path: &Path, parsed: &Parsed) -> Vec<Line> {
         );
         line(assignment.line, text, "close the quote".to_owned())
     });
+    let commented = parsed
+        .assignments
+        .iter()
+        .filter(|it| it.has_comment)
+        .map(|assignment| {
+            let text = format!(
+                "the value of {} includes a trailing comment",
+                assignment.name
+            );
+            line(
+                assignment.line,
+                text,
+                "move the comment to a line of its own".to_owned(),
+            )
+        });
     let comments = parsed.open_comments.iter().map(|number| {
         let text =
             "this comment ends in a backslash: before systemd 254, it continues on the next line";
@@ -83,6 +98,7 @@ fn lost_in(path: &Path, parsed: &Parsed) -> Vec<Line> {
     skipped
         .chain(misnamed)
         .chain(open)
+        .chain(commented)
         .chain(comments)
         .collect()
 }
@@ -252,7 +268,8 @@ fn suspicious_value(option: &Opt, value: &str, origin: &Origin) -> Option<(Strin
         let fix = "use a host name or address that other hosts can reach";
         return Some((text, fix.to_owned()));
     }
-    if let Some((before, _)) = value.split_once(" #") {
+    let comment = value.split_once(" #").or(value.split_once("\t#"));
+    if let Some((before, _)) = comment.or(value.starts_with("# ").then_some(("", value))) {
         let text = format!("the value of {name} includes a trailing comment: {value:?}");
         return Some((text, write(before.trim_end())));
     }

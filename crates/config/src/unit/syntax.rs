@@ -1,5 +1,7 @@
 //! The syntax of unit files: continuation lines, quoting, escape sequences and variables.
 
+use std::path::PathBuf;
+
 use crate::environment::lookup;
 
 /// The lines of a unit file without comments; a backslash at the end joins a line with the next.
@@ -130,4 +132,33 @@ pub(super) fn expand_variables(word: &str, variables: &[(String, String)]) -> Ve
         };
     }
     vec![expanded + rest]
+}
+
+/// Separates the special prefixes of a command from the rest.
+pub(super) fn split_prefixes(command: &str) -> (&str, &str) {
+    let rest = command.trim_start_matches(['-', '@', ':', '+', '!']);
+    command.split_at(command.len() - rest.len())
+}
+
+/// The program and the arguments of a shell script like that of Fedora's unit; `None` if only a shell can tell.
+pub(super) fn simple_command(
+    script: &str,
+    variables: &[(String, String)],
+) -> Option<(PathBuf, Vec<String>)> {
+    let script = script
+        .strip_prefix("GOMAXPROCS=$(nproc) ")
+        .unwrap_or(script);
+    let script = script.strip_prefix("exec ").unwrap_or(script);
+    let is_literal = |c: char| c.is_alphanumeric() || "-_=/.,:".contains(c);
+    let mut command = Vec::new();
+    for word in script.split(' ').filter(|it| !it.is_empty()) {
+        let value = match word.strip_prefix('$') {
+            Some(name) => &variables.iter().find(|it| it.0 == name)?.1,
+            None if word.chars().all(is_literal) => word,
+            None => return None,
+        };
+        command.extend(value.split_whitespace().map(str::to_owned));
+    }
+    let (program, arguments) = command.split_first()?;
+    (!program.contains('=')).then(|| (program.into(), arguments.to_vec()))
 }

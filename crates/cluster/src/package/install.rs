@@ -1,0 +1,238 @@
+//! An installation or upgrade, after unpacking.
+
+use std::time::Duration;
+
+use etcd_base::disk::RealDisk;
+use etcd_config::Config;
+use etcd_config::replacement::{DROP_IN, Installation, VENDOR_UNIT, carry_over};
+use etcd_datadir::migration::{self, Found};
+use etcd_storage::store::{Store, database_path};
+use tokio::process::Command;
+
+use super::former::{self, STATE};
+use super::running::{self, Running};
+use crate::host::{Host, Outcome};
+use crate::service::{self, MEMBER, has_systemd, systemctl};
+use crate::{data, stop_check};
+
+/// Upstream etcd may overwrite pages while they are read.
+const READ_ATTEMPTS: usize = 3;
+const READ_PAUSE: Duration = Duration::from_millis(300);
+
+pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outcome {
+    let former = former::installation(host)?;
+    if let Err(error) = keep_settings(host, &former).await {
+        former::block_starts(host).await?;
+        return Err(format!("{MEMBER} was not restarted: {error}").into());
+    }
+    former::forget(host)?;
+    if !has_systemd(host) {
+        return Ok(());
+    }
+    for unit in [vec![MEMBER.to_owned()], running::instances(host).await?].concat() {
+        match Running::of(host, &unit).await? {
+            Some(process) if may_restart && !process.is_current(host) => {
+                Box::pin(restart(host, &former, &unit, &process)).await?
+            }
+            None if may_start && unit == MEMBER => start(host).await?,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Makes the new `etcd.service` find the data of the previous one.
+async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
+    let way_out = format!(
+        "Correct the settings, or keep the previous unit by copying {STATE}{VENDOR_UNIT} to /etc/systemd/system. To accept the new \
+         settings instead, stop the member and delete {STATE}"
+    );
+    let old = match former.service(MEMBER) {
+        Ok(old) => old,
+        Err(error) if former.is_upstream() => return Err(format!("{error}. {way_out}").into()),
+        // Our units read the same files, so the new one cannot start with these either.
+        Err(_) => return Ok(()),
+    };
+    if Running::of(host, MEMBER).await?.is_some() && !running::runs_other_program(host, &old) {
+        running::require_persistence(&old)?;
+    }
+    let current = Installation::current(&host.root);
+    if former.is_upstream()
+        && let Ok(new) = current.clone().with(DROP_IN, "").service(MEMBER)
+    {
+        let is_used = |config: &Config| {
+            data::stored(config).map_or(true, |it| it.is_some_and(|it| !it.is_unused))
+        };
+        if is_used(&new.config) && !is_used(&old.config) {
+            let [old, new] = [&old, &new].map(|it| it.config.member.data_dir.display());
+            return Err(format!(
+                "the previous unit has no keys in {old}, but {new} has data. To serve that, stop the member and delete {STATE}; \
+                 otherwise rename {new}/member"
+            )
+            .into());
+        }
+    }
+    let drop_in = match carry_over(&old, &[current]) {
+        Ok(drop_in) => drop_in,
+        Err(_) if old.program.is_some() && !old.config.member.member_dir().exists() => {
+            String::new()
+        }
+        Err(differences) => return Err(format!("{differences}. {way_out}").into()),
+    };
+    former::write_drop_in(host, &drop_in).await
+}
+
+/// Restarts a member after all checks have passed. A failed one is an error only for a migration, which the operator must resolve
+/// before upstream etcd stops. A member of this server can keep running, and waiting for a quorum is routine.
+async fn restart(host: &Host, former: &Installation, unit: &str, process: &Running) -> Outcome {
+    let defer = |reason: &dyn std::fmt::Display| {
+        let check = if unit == MEMBER {
+            "etcd cluster ok-to-stop && "
+        } else {
+            ""
+        };
+        let unit = unit.trim_end_matches(".service");
+        Ok(host.report.note(format!("{unit} still runs the previous program: {reason}. Later, run: {check}systemctl restart {unit}")))
+    };
+    let config = match process.is_packaged(host) {
+        Ok(true) => process.config(host),
+        Ok(false) => {
+            return Ok(host.report.note(format!(
+                "{unit} was not restarted: its main process is not /usr/bin/etcd"
+            )));
+        }
+        Err(error) => Err(error),
+    };
+    let config = match config {
+        Ok(config) => config,
+        Err(error) => return defer(&error),
+    };
+    if !running::is_permitted(host, unit, "restart") {
+        return defer(&"policy-rc.d forbids a restart");
+    }
+    let config = match Box::pin(check(host, former, unit, process, &config)).await {
+        Ok(next) => next,
+        Err(error) if needs_migration(&config) || former.is_upstream() => {
+            return Err(format!(
+                "{unit} still runs upstream etcd, and may not survive a restart: {error}"
+            )
+            .into());
+        }
+        Err(error) => return defer(&error),
+    };
+    if let Err(error) = Box::pin(stop_check::wait_for_turn(host, unit, &config)).await {
+        return defer(&error);
+    }
+    // The quorum of a member that has not been serving may need hosts that are installed after this one.
+    invoke(host, "restart", unit, service::is_ready(unit).await?).await
+}
+
+/// Checks that the next start succeeds, with the same data. Returns its configuration.
+async fn check(
+    host: &Host,
+    former: &Installation,
+    unit: &str,
+    process: &Running,
+    running: &Config,
+) -> Outcome<Config> {
+    let next = Installation::current(&host.root).service(unit)?;
+    running::require_persistence(&former.service(unit)?)?;
+    let config = if next.program.is_some() {
+        next.config
+    } else {
+        running.clone()
+    };
+    process.require_same_data(&config)?;
+    check_migration(&config).await?;
+    if next.program.is_some() {
+        // In another process, because it switches to the unit's user.
+        let mut command = Command::new(std::env::current_exe()?);
+        let output = command
+            .args(["config", "check", &format!("--unit={unit}")])
+            .output()
+            .await?;
+        if !output.status.success() {
+            let text =
+                String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            return Err(format!(
+                "etcd config check --unit={unit} fails:\n{}",
+                text.trim_end()
+            )
+            .into());
+        }
+    }
+    Ok(config)
+}
+
+fn needs_migration(config: &Config) -> bool {
+    let member_dir = config.member.member_dir();
+    database_path(&member_dir).exists() && !Store::exists(&RealDisk, &member_dir)
+}
+
+async fn check_migration(config: &Config) -> Outcome {
+    let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+    let dry_run = || -> Outcome {
+        if needs_migration(config)
+            && let Found::Member(member) = migration::read(&RealDisk, &member_dir, &wal_dir)?
+        {
+            member.check_snapshot(config.cluster.force_new)?;
+            member.check_v2_keys(config.storage.drops_v2_keys)?;
+            member.check_space(&RealDisk, &member_dir)?;
+        }
+        Ok(())
+    };
+    for _ in 1..READ_ATTEMPTS {
+        if dry_run().is_ok() {
+            return Ok(());
+        }
+        tokio::time::sleep(READ_PAUSE).await;
+    }
+    dry_run()
+}
+
+async fn start(host: &Host) -> Outcome {
+    if !service::is_enabled(MEMBER).await? || !running::is_permitted(host, MEMBER, "start") {
+        return Ok(());
+    }
+    let config = Installation::current(&host.root)
+        .service(MEMBER)
+        .ok()
+        .map(|it| it.config);
+    let is_waited_for =
+        !config.as_ref().is_some_and(awaits_other_members) && !service::is_started(MEMBER).await?;
+    match invoke(host, "start", MEMBER, is_waited_for).await {
+        // Configuration management may deploy certificates and settings after the package.
+        Err(error) if !config.as_ref().is_some_and(needs_migration) => {
+            Ok(host.report.note(error.to_string()))
+        }
+        started => started,
+    }
+}
+
+/// Whether the member has no data yet, and cannot form its cluster alone.
+fn awaits_other_members(config: &Config) -> bool {
+    let text = |name| config.settings.text(name);
+    let mut names = text("initial-cluster")
+        .split(',')
+        .map(|it| it.split('=').next());
+    let first = names.next().flatten();
+    let discovers = ["discovery-srv", "discovery-token"]
+        .into_iter()
+        .any(|it| !text(it).is_empty());
+    !config.member.member_dir().exists() && (discovers || names.any(|it| it != first))
+}
+
+async fn invoke(host: &Host, verb: &str, unit: &str, is_waited_for: bool) -> Outcome {
+    host.step(format!("{verb} {unit}"), async {
+        if !is_waited_for {
+            systemctl(&[verb, "--no-block", unit]).await?;
+            host.report.note(format!(
+                "{unit} is ready once a majority of its cluster runs; see systemctl status {unit}"
+            ));
+        } else if let Err(error) = systemctl(&[verb, unit]).await {
+            return Err(format!("{error}{}", service::journal(unit).await).into());
+        }
+        Ok(())
+    })
+    .await
+}

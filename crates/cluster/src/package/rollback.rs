@@ -1,0 +1,231 @@
+//! The replacement of this package by upstream etcd or an earlier release, and its removal.
+
+use std::os::unix::fs::MetadataExt;
+
+use etcd_base::disk::{Disk, RealDisk};
+use etcd_config::Config;
+use etcd_config::replacement::{DEBIAN_UNIT, Installation, Service, VENDOR_UNIT, carry_over};
+use etcd_datadir::migration::{NEWEST, OLDEST};
+use etcd_storage::store::{Store, locate};
+use tokio::process::Command;
+
+use super::former;
+use super::running::{self, Running};
+use crate::host::{Host, Outcome};
+use crate::peers::PeerPorts;
+use crate::service::{self, MEMBER, SOCKET, has_systemd};
+use crate::{data, stop_check};
+
+pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcome {
+    let (former, current) = (
+        former::installation(host)?,
+        Installation::current(&host.root),
+    );
+    let is_upstream = !version.contains("+rs");
+    let old = match former.service(MEMBER) {
+        Ok(old) => old,
+        // The previous program may accept what this one rejects, and gets its unit back.
+        Err(_) if former.is_upstream() == is_upstream => return Ok(()),
+        Err(error) => return Err(error.into()),
+    };
+    let mut installations = vec![match (is_unpacked, is_upstream) {
+        (true, _) => current.clone(),
+        (false, true) => current.clone().with(VENDOR_UNIT, DEBIAN_UNIT),
+        (false, false) => current.clone().with_earlier_unit(),
+    }];
+    // If dpkg is interrupted, this package's unit stays.
+    installations.extend((!is_unpacked && !former::is_unfinished(host)).then_some(current));
+    // First, because upstream etcd refuses unconverted data, but starts empty in another directory.
+    former::write_drop_in(host, &carry_over(&old, &installations)?).await?;
+    let process = Running::of(host, MEMBER).await?;
+    let is_affected = !running::runs_other_program(host, &old);
+    if process.is_some() && is_affected {
+        running::require_persistence(&old)?;
+    }
+    for unit in running::instances(host).await? {
+        let instance = former.service(&unit)?;
+        if !running::runs_other_program(host, &instance)
+            && (is_upstream || !instance.fits_earlier_sandbox())
+        {
+            return Err(format!(
+                "{unit} would not keep its data under that package: stop it, give it a unit of its own, and for upstream etcd convert \
+                 its data with etcdutl migrate --to"
+            )
+            .into());
+        }
+    }
+    if is_upstream && is_affected {
+        Box::pin(convert(host, old, process, version, is_unpacked)).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn remove(host: &Host) -> Outcome {
+    let current = Installation::current(&host.root);
+    let old = current.service(MEMBER)?;
+    if former::is_unfinished(host)
+        || matches!(data::stored(&old.config), Ok(it) if it.as_ref().is_none_or(|it| it.is_unused))
+    {
+        return Ok(());
+    }
+    let installations = [current.clone().with(VENDOR_UNIT, DEBIAN_UNIT), current];
+    former::write_drop_in(host, &carry_over(&old, &installations)?).await
+}
+
+/// The minor version to convert to, for the version of a package.
+fn target_minor(version: &str) -> Option<u64> {
+    let without_epoch = version.split_once(':').map_or(version, |it| it.1);
+    let minor: u64 = without_epoch
+        .strip_prefix("3.")?
+        .split(|c: char| !c.is_ascii_digit())
+        .next()?
+        .parse()
+        .ok()?;
+    // Each version of etcd reads the data of its predecessor.
+    (OLDEST.minor..=NEWEST.minor + 1)
+        .contains(&minor)
+        .then_some(minor.min(NEWEST.minor))
+}
+
+async fn convert(
+    host: &Host,
+    old: Service,
+    process: Option<Running>,
+    version: &str,
+    is_unpacked: bool,
+) -> Outcome {
+    let flags = old.extension_flags();
+    if !flags.is_empty() {
+        return Err(format!(
+            "upstream etcd does not start with {}: set a variable instead of the flag",
+            flags.join(" and ")
+        )
+        .into());
+    }
+    let config = match &process {
+        _ if old.program.is_some() => old.config,
+        Some(process) if process.is_packaged(host)? => process.config(host)?,
+        _ => {
+            return Err("the data directory is unknown, because etcd.service uses a wrapper program or a specifier: start the \
+                member, or convert its data with etcdutl migrate --to and remove this package first"
+                .into());
+        }
+    };
+    process
+        .iter()
+        .try_for_each(|it| it.require_same_data(&config))?;
+    let member_dir = config.member.member_dir();
+    if !Store::exists(&RealDisk, &member_dir) {
+        return Ok(());
+    }
+    let minor = target_minor(version).ok_or_else(|| {
+        format!(
+            "etcd {version} cannot read the data in {}: install etcd 3.5 to 3.7, or stop the member and move that directory away to \
+             start without data",
+            member_dir.display()
+        )
+    })?;
+    Box::pin(check(host, &config, minor)).await?;
+    let started = if has_systemd(host) {
+        service::started(&[SOCKET, MEMBER]).await?
+    } else {
+        Vec::new()
+    };
+    if !started.is_empty() && !running::is_permitted(host, MEMBER, "stop") {
+        return Err(
+            "policy-rc.d forbids stopping the member: run systemctl stop etcd.socket etcd".into(),
+        );
+    }
+    if process.is_some() {
+        Box::pin(stop_check::wait_for_turn(host, MEMBER, &config)).await?;
+    }
+    for unit in &started {
+        host.stop(unit).await?;
+    }
+    let what = format!("convert {} for etcd 3.{minor}", member_dir.display());
+    let converted = host.step(what, migrate(&config, minor)).await;
+    if converted.is_err() && !is_unpacked {
+        for unit in &started {
+            host.start(unit).await?;
+        }
+    }
+    converted
+}
+
+/// What can be known about the conversion while the member runs.
+async fn check(host: &Host, config: &Config, minor: u64) -> Outcome {
+    let member_dir = config.member.member_dir();
+    let needed_bytes = locate(&RealDisk, &member_dir).metadata()?.blocks() * 512;
+    if RealDisk
+        .free_bytes(&member_dir)
+        .is_some_and(|free| free < needed_bytes)
+    {
+        return Err(format!(
+            "the conversion needs {needed_bytes} free bytes in {}: free some space",
+            member_dir.display()
+        )
+        .into());
+    }
+    let stored = data::stored(config)?.ok_or("the member has no WAL: correct its WAL directory")?;
+    if stored.membership.witness().is_some() {
+        return Err(
+            "upstream etcd does not support the witness: run etcd cluster witness remove".into(),
+        );
+    }
+    let peers = PeerPorts::new(host, config)?;
+    for member in stored
+        .membership
+        .members()
+        .filter(|it| it.id != stored.member_id.0)
+    {
+        let version = peers.cluster_version(member).await;
+        if let Some(version) = version.filter(|it| target_minor(it) > Some(minor)) {
+            return Err(format!(
+                "etcd 3.{minor} cannot join a cluster of version {version}: downgrade the cluster version first, as \
+                 /usr/share/doc/etcd-server/migration.md describes"
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
+/// Runs as the owner of the data, who could otherwise redirect root's writes with links.
+async fn migrate(config: &Config, minor: u64) -> Outcome {
+    let member = &config.member;
+    // During a downgrade of the cluster, the stop has converted it.
+    if !Store::exists(&RealDisk, &member.member_dir()) {
+        return Ok(());
+    }
+    let owner = member.member_dir().metadata()?;
+    let mut command = Command::new(std::env::current_exe()?.with_file_name("etcdutl"));
+    command
+        .args(["migrate", &format!("--to=3.{minor}"), "--data-dir"])
+        .arg(&member.data_dir);
+    command.arg("--wal-dir").arg(member.wal_dir());
+    let status = command.uid(owner.uid()).gid(owner.gid()).status().await?;
+    Ok(status
+        .success()
+        .then_some(())
+        .ok_or(format!("etcdutl migrate failed ({status})"))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_versions_that_can_read_a_conversion_are_targets() {
+        for (version, minor) in [
+            ("3.4.23-4+b4", None),
+            ("3.5.16-4", Some(5)),
+            ("1:3.6~rc1", Some(6)),
+            ("3.8.0", Some(7)),
+            ("3.50.1", None),
+            ("4.5.0", None),
+            ("", None),
+        ] {
+            assert_eq!(target_minor(version), minor, "{version}");
+        }
+    }
+}

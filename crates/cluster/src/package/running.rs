@@ -1,0 +1,147 @@
+//! The members that run on this host. Their processes, not their units' files, tell which data they serve.
+
+use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use etcd_base::disk::RealDisk;
+use etcd_config::Config;
+use etcd_config::replacement::{Installation, Service};
+use etcd_storage::store::{database_path, locate};
+use procfs::process::{FDTarget, Process};
+
+use crate::host::{Host, Outcome};
+use crate::service::{has_systemd, property, systemctl};
+
+const PROGRAM: &str = "/usr/bin/etcd";
+
+/// The main process of a unit.
+pub(super) struct Running(Process);
+
+impl Running {
+    pub(super) async fn of(host: &Host, unit: &str) -> Outcome<Option<Self>> {
+        if !has_systemd(host) {
+            return Ok(None);
+        }
+        let pid = property(unit, "MainPID").await?.parse()?;
+        Ok(Process::new(pid).ok().map(Self))
+    }
+
+    fn entry(&self, name: &str) -> PathBuf {
+        format!("/proc/{}/{name}", self.0.pid).into()
+    }
+
+    /// Whether it was started from the packages' path.
+    pub(super) fn is_packaged(&self, host: &Host) -> Outcome<bool> {
+        let path = self.0.exe()?.display().to_string();
+        Ok(Path::new(path.trim_end_matches(" (deleted)")) == host.path(PROGRAM))
+    }
+
+    pub(super) fn is_current(&self, host: &Host) -> bool {
+        is_same_file(&self.entry("exe"), &host.path(PROGRAM))
+    }
+
+    pub(super) fn config(&self, host: &Host) -> Outcome<Config> {
+        let text = |it: OsString| it.to_string_lossy().into_owned();
+        let variables = self
+            .0
+            .environ()?
+            .into_iter()
+            .map(|(name, value)| (text(name), text(value)));
+        // procfs drops empty arguments.
+        let words = std::fs::read_to_string(self.entry("cmdline"))?;
+        let flags = words
+            .split_terminator('\0')
+            .skip(1)
+            .map(str::to_owned)
+            .collect();
+        Ok(Installation::current(&host.root).config(flags, variables.collect(), &self.0.cwd()?)?)
+    }
+
+    /// Fails if its open database or WAL is not that of `config`, as after an edit that no restart has followed.
+    pub(super) fn require_same_data(&self, config: &Config) -> Outcome {
+        let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+        for descriptor in self.0.fd()?.flatten() {
+            let FDTarget::Path(path) = descriptor.target else {
+                continue;
+            };
+            let expected = match path.file_name().and_then(|it| it.to_str()) {
+                Some("db") => database_path(&member_dir),
+                Some("state.redb") => locate(&RealDisk, &member_dir),
+                Some(name) if name.ends_with(".wal") => wal_dir.join(name),
+                _ => continue,
+            };
+            let open = self.entry(&format!("fd/{}", descriptor.fd));
+            // The member may have closed or replaced it meanwhile.
+            if !is_same_file(&open, &expected) && open.read_link().is_ok_and(|it| it == path) {
+                let (path, expected) = (path.display(), expected.display());
+                return Err(format!("it has {path} open, but its next start would use another file, {expected}: correct the settings").into());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_same_file(a: &Path, b: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    identity(a).is_some_and(|it| Some(it) == identity(b))
+}
+
+/// Whether a unit is known to run an etcd that no package owns, such as that of a tarball.
+pub(super) fn runs_other_program(host: &Host, service: &Service) -> bool {
+    // systemd's search path. An absolute program replaces the directory.
+    let path = |program: &PathBuf| {
+        let paths = ["/usr/local/bin", "/usr/bin"]
+            .map(|it| host.path(&Path::new(it).join(program).to_string_lossy()));
+        paths.into_iter().find(|it| it.exists())
+    };
+    service
+        .program
+        .as_ref()
+        .and_then(path)
+        .is_some_and(|it| !is_same_file(&it, &host.path(PROGRAM)))
+}
+
+/// Fails if the unit under which a member was started deletes its data at a stop. A reload does not lift that.
+pub(super) fn require_persistence(service: &Service) -> Outcome {
+    for path in service.config.member.canonical_dirs() {
+        if let Some((setting, _)) = service.unit.discards(&path) {
+            return Err(format!(
+                "systemd deletes {} when the member stops, because it was started with {setting}: save a snapshot with \
+                 etcdctl snapshot save, stop the member, and restore the snapshot",
+                path.display()
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
+/// The instances of `etcd@.service` that are started.
+pub(super) async fn instances(host: &Host) -> Outcome<Vec<String>> {
+    if !has_systemd(host) {
+        return Ok(Vec::new());
+    }
+    let states = "--state=active,activating,reloading";
+    let listed = systemctl(&[
+        "list-units",
+        "--plain",
+        "--full",
+        "--no-legend",
+        states,
+        "etcd@*.service",
+    ])
+    .await?;
+    Ok(listed
+        .lines()
+        .filter_map(|it| Some(it.split_whitespace().next()?.to_owned()))
+        .collect())
+}
+
+/// Whether Debian's `policy-rc.d` lets packages take an action.
+pub(super) fn is_permitted(host: &Host, unit: &str, action: &str) -> bool {
+    let status = std::process::Command::new(host.path("/usr/sbin/policy-rc.d"))
+        .args([unit, action])
+        .status();
+    status.map_or(true, |it| matches!(it.code(), Some(0 | 104)))
+}

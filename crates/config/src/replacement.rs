@@ -1,0 +1,345 @@
+//! What becomes of a member's settings when a package replaces its unit (ADR 55).
+//!
+//! Both units are evaluated with the host's drop-ins, environment files and YAML file. [`carry_over`] then finds the smallest
+//! drop-in with which the new unit has the settings of the old one. Nothing here changes the host.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use super::environment::DEFAULT_PREFIX;
+use super::inspect::examine;
+use super::model::Config;
+use super::process;
+use super::service::SETTINGS_FILE;
+use super::settings::Origin;
+use super::sources::Sources;
+use super::table::OPTIONS;
+use super::unit::{PACKAGED, Unit};
+
+/// Sorts first, so that the operator's drop-ins override it.
+pub const DROP_IN: &str = "/etc/systemd/system/etcd.service.d/00-etcd-package.conf";
+pub const VENDOR_UNIT: &str = "/usr/lib/systemd/system/etcd.service";
+/// The environment files of the packaged unit.
+pub const ENVIRONMENT_FILES: [&str; 4] = [
+    "/etc/default/etcd",
+    "/etc/sysconfig/etcd",
+    "/etc/etcd/etcd.conf",
+    SETTINGS_FILE,
+];
+/// The settings of Debian's and Ubuntu's unit. dpkg runs `prerm` before it unpacks the real one.
+pub const DEBIAN_UNIT: &str = "[Service]\nUser=etcd\nPermissionsStartOnly=yes\nEnvironmentFile=-/etc/default/etcd\n\
+    Environment=ETCD_NAME=%H ETCD_DATA_DIR=/var/lib/etcd/default\nExecStart=/usr/bin/etcd $DAEMON_ARGS\n";
+/// How the units up to 0.3.0 restrict the file system, and the settings that undo it.
+const FORMER_SANDBOX: &str = "[Service]\nProtectSystem=strict\nProtectHome=yes\nPrivateTmp=yes\nRemoveIPC=yes\n\
+    RuntimeDirectoryPreserve=no\nStateDirectory=etcd\nLogsDirectory=etcd\n";
+const RELAXED_SANDBOX: &str = "ProtectSystem=no\nProtectHome=no\nPrivateTmp=no\nRemoveIPC=no\nRuntimeDirectoryPreserve=yes\n\
+    StateDirectory=\n";
+
+/// The files of a host, before or after a package operation.
+#[derive(Clone)]
+pub struct Installation {
+    root: PathBuf,
+    /// Contents that differ from those on disk; the last one wins. An empty file counts as missing.
+    files: Vec<(PathBuf, Vec<u8>)>,
+}
+
+/// A member as a unit would start it.
+pub struct Service {
+    pub unit: Unit,
+    /// With absolute data and WAL directories.
+    pub config: Config,
+    /// The path of etcd. `None`: a wrapper or systemd may pass other directories than those in `config`.
+    pub program: Option<PathBuf>,
+    environment_files: Vec<PathBuf>,
+}
+
+impl Installation {
+    pub fn current(root: &Path) -> Self {
+        Self {
+            root: root.to_owned(),
+            files: Vec::new(),
+        }
+    }
+
+    pub fn with(mut self, path: &str, contents: impl Into<Vec<u8>>) -> Self {
+        self.files.push((path.into(), contents.into()));
+        self
+    }
+
+    pub fn with_own_unit(self) -> Self {
+        self.with(VENDOR_UNIT, PACKAGED)
+    }
+
+    /// With the most restrictive unit that an earlier release may have.
+    pub fn with_earlier_unit(self) -> Self {
+        self.with(VENDOR_UNIT, [PACKAGED, FORMER_SANDBOX].concat())
+    }
+
+    /// Whether the vendor unit was written for upstream etcd.
+    pub fn is_upstream(&self) -> bool {
+        self.read(Path::new(VENDOR_UNIT))
+            .is_ok_and(|it| !String::from_utf8_lossy(&it).contains(DEFAULT_PREFIX))
+    }
+
+    fn below(&self, path: &Path) -> PathBuf {
+        self.root.join(path.strip_prefix("/").unwrap_or(path))
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let (bytes, may_be_empty) = match self.files.iter().rfind(|it| it.0 == path) {
+            Some((_, bytes)) => (bytes.clone(), false),
+            // A masked unit is evaluated as it will be once it is unmasked.
+            None => (
+                std::fs::read(self.below(path))?,
+                path.extension().is_none_or(|it| it != "service"),
+            ),
+        };
+        Some(bytes)
+            .filter(|it| may_be_empty || !it.is_empty())
+            .ok_or(ErrorKind::NotFound.into())
+    }
+
+    pub fn service(&self, name: &str) -> Result<Service, String> {
+        let host = process::sources();
+        let list_directory = |path: &Path| {
+            let replaced = self.files.iter().filter(|it| it.0.parent() == Some(path));
+            let mut names = (host.list_directory)(&self.below(path));
+            names.extend(replaced.filter_map(|it| Some(it.0.file_name()?.to_str()?.to_owned())));
+            names
+        };
+        let sources = Sources {
+            read_file: &|path| self.read(path),
+            list_directory: &list_directory,
+            ..process::sources()
+        };
+        let unit = Unit::load(name, &sources)?;
+        unit.require_whole()?;
+        let mut variables = unit.environment(&sources)?;
+        if self.is_upstream() && unit.stem == "etcd" {
+            variables.retain(|it| !it.0.starts_with(DEFAULT_PREFIX));
+        }
+        let (program, flags) = unit.command_line(&variables).unzip();
+        let is_resolved = unit
+            .unresolved(&variables, |it| it.ends_with("_DIR"))
+            .is_none();
+        let directory = unit.working_directory.as_deref().unwrap_or(Path::new("/"));
+        Ok(Service {
+            config: self.config(flags.unwrap_or_default(), variables, directory)?,
+            program: program.filter(|_| is_resolved),
+            environment_files: unit.environment_files(&sources),
+            unit,
+        })
+    }
+
+    /// The configuration of a process with these arguments, environment and working directory.
+    pub fn config(
+        &self,
+        flags: Vec<String>,
+        variables: Vec<(String, String)>,
+        directory: &Path,
+    ) -> Result<Config, String> {
+        let (report, config) = examine(&Sources {
+            words: [vec!["etcd".to_owned()], flags].concat(),
+            variables,
+            environment_files: Vec::new(),
+            read_file: &|path| self.read(&directory.join(path)),
+            ..process::sources()
+        });
+        let mut config = config
+            .ok_or_else(|| format!("the configuration is not valid: {}", report.errors_text()))?;
+        config.member.resolve_from(directory);
+        Ok(config)
+    }
+}
+
+impl Service {
+    /// Flags with which upstream etcd would not start. It ignores unknown variables and YAML keys.
+    pub fn extension_flags(&self) -> Vec<String> {
+        let rows = OPTIONS.iter().zip(self.config.settings.rows());
+        rows.filter(|(option, row)| option.beyond && row.origin == Origin::Flag)
+            .map(|(option, _)| format!("--{}", option.name))
+            .collect()
+    }
+
+    /// Whether the data is where the units up to 0.3.0 can write it and keep it.
+    pub fn fits_earlier_sandbox(&self) -> bool {
+        self.config
+            .member
+            .canonical_dirs()
+            .iter()
+            .all(|it| self.unit.is_declared_writable(it))
+    }
+
+    fn working_directory(&self) -> &Path {
+        self.unit
+            .working_directory
+            .as_deref()
+            .unwrap_or(Path::new("/"))
+    }
+
+    /// Everything that must survive the replacement, in a fixed order.
+    fn properties(&self) -> Vec<(&'static str, String)> {
+        let rows = OPTIONS.iter().zip(self.config.settings.rows());
+        let options = rows
+            .filter(|(option, _)| !option.beyond)
+            .map(|(option, row)| {
+                let mut value = option.shown(&row.value);
+                if !value.is_empty()
+                    && (option.name.ends_with("-dir") || option.name.ends_with("-file"))
+                {
+                    value = self
+                        .working_directory()
+                        .join(value)
+                        .iter()
+                        .collect::<PathBuf>()
+                        .display()
+                        .to_string();
+                }
+                (option.name, value)
+            });
+        let (unit, is_wrapped) = (&self.unit, self.program.is_none());
+        let user = if unit.user.is_empty() {
+            "root"
+        } else {
+            &unit.user
+        };
+        options
+            .chain([
+                ("User=", user.to_owned()),
+                ("the use of a wrapper program", is_wrapped.to_string()),
+            ])
+            .collect()
+    }
+
+    /// Whether the sandbox lets the member write its data, and keeps it.
+    fn keeps_data(&self) -> bool {
+        let (unit, directories) = (&self.unit, self.config.member.canonical_dirs());
+        directories
+            .iter()
+            .all(|it| unit.can_write(it) && !unit.hides(it) && unit.discards(it).is_none())
+    }
+
+    /// The parts from which a drop-in is chosen, in the order in which they must apply.
+    fn directives(&self) -> Vec<String> {
+        let literal = |text: &str| text.replace('%', "%%");
+        let variable = |name: &str, option| {
+            let value = literal(self.config.settings.text(option));
+            format!("Environment={}\n", quoted(&format!("{name}={value}")))
+        };
+        let read = ENVIRONMENT_FILES
+            .iter()
+            .filter(|it| self.environment_files.contains(&it.into()));
+        vec![
+            // Debian's defaults would conflict with flags.
+            "Environment=\n".to_owned(),
+            variable("ETCD_DEFAULT_NAME", "name"),
+            variable("ETCD_DEFAULT_DATA_DIR", "data-dir"),
+            variable("ETCD_NAME", "name"),
+            variable("ETCD_DATA_DIR", "data-dir"),
+            "EnvironmentFile=\n".to_owned(),
+            read.map(|it| format!("EnvironmentFile=-{it}\n")).collect(),
+            "ExecStart=\nExecStart=/usr/bin/etcd $DAEMON_ARGS $ETCD_OPTIONS\n".to_owned(),
+            format!(
+                "WorkingDirectory=-{}\n",
+                literal(&self.working_directory().to_string_lossy())
+            ),
+        ]
+    }
+}
+
+fn quoted(word: &str) -> String {
+    if word.contains(|c: char| c.is_whitespace() || "\"'\\".contains(c)) {
+        format!(
+            "\"{}\"",
+            word.replace('\\', "\\\\")
+                .replace('"', "\\\"")
+                .replace('\n', "\\n")
+        )
+    } else {
+        word.to_owned()
+    }
+}
+
+/// The contents of [`DROP_IN`] with which `etcd.service` is `old` in each of the installations; empty if none is needed. The
+/// error names what differs even with the best one.
+pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<String, String> {
+    let mut directives = old.directives();
+    if !installations.iter().any(Installation::is_upstream) {
+        // Only defaults, so that this server's settings keep working as the manual says.
+        directives.retain(|it| it.contains(DEFAULT_PREFIX) || it.starts_with("WorkingDirectory="));
+    }
+    let text = |lines: &str| match lines {
+        "" => String::new(),
+        _ => format!(
+            "# Written by the etcd package, which replaces it. Without it, the member may not find its data.\n[Service]\n{lines}"
+        ),
+    };
+    let mut subsets: Vec<u32> = (0..1 << directives.len()).collect();
+    // Of equal sizes, prefer later directives: reading a file is better than copying a value from it.
+    subsets.sort_by_key(|it| (it.count_ones(), u32::MAX - it));
+    let mut closest: Option<Result<Vec<String>, String>> = None;
+    for subset in subsets {
+        let chosen = directives
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| subset >> at & 1 == 1);
+        let mut lines: String = chosen.map(|it| it.1.as_str()).collect();
+        let compared = installations
+            .iter()
+            .map(|it| compare(old, it.clone().with(DROP_IN, text(&lines))));
+        let differences = match compared.collect::<Result<(Vec<_>, Vec<_>), _>>() {
+            Ok((services, differences)) if differences.iter().all(Vec::is_empty) => {
+                if old.keeps_data() && !services.iter().all(Service::keeps_data) {
+                    lines += RELAXED_SANDBOX;
+                }
+                if old.unit.runs_hooks_as_root() {
+                    lines += "PermissionsStartOnly=yes\n";
+                }
+                return Ok(text(&lines));
+            }
+            compared => compared.map(|(_, differences)| differences.concat()),
+        };
+        closest = closest
+            .into_iter()
+            .chain([differences])
+            .min_by_key(|it| it.as_ref().map_or(usize::MAX, Vec::len));
+    }
+    Err(closest.transpose()?.unwrap_or_default().join("; "))
+}
+
+/// The service of an installation, and how it differs from `old`.
+fn compare(old: &Service, installation: Installation) -> Result<(Service, Vec<String>), String> {
+    let new = installation.service("etcd")?;
+    let newly_read = new
+        .environment_files
+        .iter()
+        .filter(|it| !old.environment_files.contains(it));
+    let newly_read: Vec<_> = newly_read.map(|it| it.display().to_string()).collect();
+    // What the operator has prepared in this server's own file is intended, unless it abandons the data.
+    let is_prepared = newly_read.iter().any(|it| it == SETTINGS_FILE);
+    let unprepared = is_prepared
+        .then(|| installation.with(SETTINGS_FILE, "").service("etcd").ok())
+        .flatten();
+    let unprepared = unprepared.as_ref().unwrap_or(&new).properties();
+    let properties = old
+        .properties()
+        .into_iter()
+        .zip(new.properties())
+        .zip(unprepared);
+    let mut differences: Vec<_> = properties
+        .filter(|((old, new), unprepared)| {
+            old != new && (new == unprepared || new.0.ends_with("-dir"))
+        })
+        .map(|(((name, old), (_, new)), _)| format!("{name} would change from {old:?} to {new:?}"))
+        .collect();
+    if !differences.is_empty() && !newly_read.is_empty() {
+        differences.push(format!(
+            "only the new unit reads {}",
+            newly_read.join(" and ")
+        ));
+    }
+    Ok((new, differences))
+}
+
+#[cfg(test)]
+mod tests;

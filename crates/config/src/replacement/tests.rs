@@ -1,0 +1,146 @@
+use super::*;
+
+const DEBIANS: &str = ENVIRONMENT_FILES[0];
+const FEDORAS: &str = ENVIRONMENT_FILES[2];
+const OVERRIDE: &str = "/etc/systemd/system/etcd.service.d/override.conf";
+const OWN_UNIT: &str = "/etc/systemd/system/etcd.service";
+const FEDORA_UNIT: &str = "[Service]\nUser=etcd\nWorkingDirectory=/var/lib/etcd/\nEnvironmentFile=-/etc/etcd/etcd.conf\n\
+    ExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/bin/etcd\"";
+const PIN: &str = "Environment=ETCD_DEFAULT_DATA_DIR=/var/lib/etcd/default";
+
+fn host(path: &str, contents: &str) -> Installation {
+    Installation::current(Path::new("/nonexistent"))
+        .with("/c.yml", "data-dir: /var/lib/etcd/default")
+        .with(path, contents)
+}
+
+/// The directives of the drop-in, or the error.
+fn outcome(old: &Installation, new: &[Installation]) -> String {
+    match carry_over(&old.service("etcd").unwrap(), new) {
+        Ok(text) => text.lines().skip(2).collect::<Vec<_>>().join("|"),
+        Err(error) => error,
+    }
+}
+
+#[test]
+fn an_installation_over_debians_keeps_the_settings_or_names_the_difference() {
+    let moved =
+        "data-dir would change from \"/var/lib/etcd/default\" to \"/srv\"; only the new unit reads";
+    for (path, contents, expected) in [
+        (DEBIANS, "", PIN),
+        (DEBIANS, "ETCD_DATA_DIR=/var/lib/etcd", ""),
+        (DEBIANS, "ETCD_DATA_DIR=data", "WorkingDirectory=-/"),
+        (DEBIANS, "DAEMON_ARGS=--config-file=/c.yml", ""),
+        (DEBIANS, "ETCD_CONFIG_FILE=c.yml", "WorkingDirectory=-/"),
+        (OWN_UNIT, "[Service]\nExecStart=/opt/wrapper", ""),
+        (
+            OVERRIDE,
+            "[Service]\nExecStartPre=/bin/chown etcd /srv",
+            &format!("{PIN}|PermissionsStartOnly=yes"),
+        ),
+        (SETTINGS_FILE, "ETCD_MAX_TXN_OPS=7", PIN),
+        (
+            SETTINGS_FILE,
+            "ETCD_DATA_DIR=/srv",
+            &format!("{moved} {SETTINGS_FILE}"),
+        ),
+        (FEDORAS, "ETCD_DATA_DIR=/srv", &format!("{moved} {FEDORAS}")),
+        (
+            FEDORAS,
+            "ETCD_FORCE_NEW_CLUSTER=true",
+            &format!(
+                "force-new-cluster would change from \"false\" to \"true\"; only the new unit reads {FEDORAS}"
+            ),
+        ),
+    ] {
+        let old = host(path, contents).with(VENDOR_UNIT, DEBIAN_UNIT);
+        assert_eq!(
+            outcome(&old, &[old.clone().with_own_unit()]),
+            expected,
+            "{path}: {contents}"
+        );
+    }
+}
+
+#[test]
+fn a_rollback_to_debians_adds_only_what_its_unit_lacks() {
+    for (path, contents, expected) in [
+        (
+            SETTINGS_FILE,
+            "ETCD_CLUSTER_VERSION_MAX=3.5",
+            "Environment=ETCD_DATA_DIR=/var/lib/etcd",
+        ),
+        (DEBIANS, "ETCD_DATA_DIR=/var/lib/etcd", ""),
+        (
+            SETTINGS_FILE,
+            "ETCD_DATA_DIR=/srv",
+            "EnvironmentFile=-/etc/etcd/config/etcd.conf",
+        ),
+    ] {
+        let old = host(path, contents).with_own_unit();
+        let new = [old.clone().with(VENDOR_UNIT, DEBIAN_UNIT), old.clone()];
+        assert_eq!(outcome(&old, &new), expected, "{path}: {contents}");
+    }
+}
+
+#[test]
+fn every_way_to_name_the_directory_survives_a_round_trip() {
+    let settings = [
+        ("", "/var/lib/etcd"),
+        ("ETCD_DATA_DIR='/srv/a \"b\" 5%'", "/srv/a \"b\" 5%"),
+        ("ETCD_DATA_DIR=nested", "/var/lib/etcd/nested"),
+        ("ETCD_OPTIONS=--data-dir=/srv", "/srv"),
+        ("ETCD_CONFIG_FILE=/c.yml", "/var/lib/etcd/default"),
+    ];
+    for (path, (setting, directory)) in [DEBIANS, SETTINGS_FILE]
+        .into_iter()
+        .flat_map(|path| settings.map(|it| (path, it)))
+    {
+        for (unit, shipped) in [
+            (DEBIAN_UNIT, ""),
+            (FEDORA_UNIT, "ETCD_DATA_DIR=/var/lib/etcd/default.etcd"),
+        ] {
+            let ours = host(path, setting).with_own_unit();
+            let theirs = ours.clone().with(VENDOR_UNIT, unit).with(FEDORAS, shipped);
+            let mut old = ours.service("etcd").unwrap();
+            for new in [theirs, ours] {
+                let drop_in = carry_over(&old, std::slice::from_ref(&new)).unwrap();
+                old = new.with(DROP_IN, &*drop_in).service("etcd").unwrap();
+                assert_eq!(
+                    old.config.member.data_dir,
+                    Path::new(directory),
+                    "{path}: {setting}\n{drop_in}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn the_sandbox_of_an_earlier_release_is_relaxed_only_if_the_data_needs_it() {
+    for (directory, is_relaxed) in [
+        ("/var/lib/etcd/a", false),
+        ("/srv/a", true),
+        ("/dev/shm/a", true),
+        ("/run/etcd", true),
+    ] {
+        let old = host(DEBIANS, &format!("ETCD_DATA_DIR={directory}")).with_own_unit();
+        let new = [old.clone().with_earlier_unit()];
+        let drop_in = carry_over(&old.service("etcd").unwrap(), &new).unwrap();
+        assert_eq!(!drop_in.is_empty(), is_relaxed, "{directory}");
+        assert!(
+            new[0]
+                .clone()
+                .with(DROP_IN, drop_in)
+                .service("etcd")
+                .unwrap()
+                .keeps_data()
+        );
+    }
+}
+
+#[test]
+fn a_wrapper_in_the_replaced_unit_is_not_guessed_at() {
+    let old = host(VENDOR_UNIT, "[Service]\nUser=etcd\nExecStart=/opt/wrapper");
+    assert!(outcome(&old, &[old.clone().with_own_unit()]).contains("wrapper"));
+}

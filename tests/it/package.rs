@@ -1,0 +1,216 @@
+//! `etcd package` on a host that is a directory, and hosts with two data directories. `tests/lab` has dpkg, rpm and systemd.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+use std::process::Command;
+
+use etcd_config::replacement::{DROP_IN, VENDOR_UNIT};
+use etcd_harness::{Capture, Member, program, wait_for};
+use tempfile::TempDir;
+
+const SAVED_UNIT: &str = "/var/lib/etcd-package/usr/lib/systemd/system/etcd.service";
+const UNFINISHED: &str = "/var/lib/etcd-package/unfinished";
+const SETTINGS: &str = "/etc/etcd/config/etcd.conf";
+
+struct Host(TempDir);
+
+impl Host {
+    fn new() -> Self {
+        let host = Self(tempfile::tempdir().unwrap());
+        host.write(VENDOR_UNIT, include_str!("../../systemd/etcd.service"));
+        host.write(DROP_IN, "");
+        host
+    }
+
+    fn path(&self, path: &str) -> PathBuf {
+        self.0.path().join(&path[1..])
+    }
+
+    fn write(&self, path: &str, contents: &str) {
+        fs::create_dir_all(self.path(path).parent().unwrap()).unwrap();
+        fs::write(self.path(path), contents).unwrap();
+    }
+
+    /// Makes a member the unit's main process. `systemctl VERB` runs the script `VERB`.
+    fn run_as_service(&self, member: &Member) {
+        self.write("/run/systemd/system/empty", "");
+        symlink("/bin/sh", self.path("/systemctl")).unwrap();
+        self.write(
+            "/show",
+            &format!(
+                "MainPID={} ActiveState=active; eval echo \\$$3",
+                member.pid()
+            ),
+        );
+        self.write("/daemon-reload", "");
+        self.write("/list-units", "");
+        self.write("/stop", "echo stopped >&2; exit 1");
+    }
+
+    /// Expects the error, or success if that is empty.
+    #[track_caller]
+    fn package(&self, arguments: &str, error: &str) {
+        let mut command = Command::new(program("etcd"));
+        command
+            .env_clear()
+            .env("ETCDROOT", self.0.path())
+            .env("PATH", self.0.path());
+        command
+            .current_dir(&self.0)
+            .arg("package")
+            .args(arguments.split(' '));
+        let (is_success, text) = command.capture().combined();
+        assert!(
+            is_success == error.is_empty() && text.contains(error),
+            "{text}"
+        );
+    }
+}
+
+fn used_member() -> Member {
+    let member = Member::start(&[]);
+    member
+        .etcdctl()
+        .args(["put", "a", "1"])
+        .capture()
+        .expect_success();
+    member
+}
+
+fn setting(member: &Member) -> String {
+    format!("ETCD_DATA_DIR={}", member.data_dir().display())
+}
+
+#[test]
+fn the_unit_cannot_start_until_it_finds_the_data_of_the_previous_one() {
+    let (host, member) = (Host::new(), used_member());
+    host.write(
+        SAVED_UNIT,
+        &format!(
+            "[Service]\nUser=etcd\nEnvironment={}\nExecStart=/usr/bin/etcd",
+            setting(&member)
+        ),
+    );
+    host.write("/etc/sysconfig/etcd", "ETCD_DATA_DIR=/leftover");
+    host.package("install", "only the new unit reads /etc/sysconfig/etcd");
+    assert!(host.path(UNFINISHED).exists());
+    host.write("/etc/sysconfig/etcd", "");
+    for _ in 0..2 {
+        host.package("install", "");
+        let drop_in = fs::read_to_string(host.path(DROP_IN)).unwrap();
+        assert!(
+            drop_in.contains(&setting(&member).replace("ETCD_", "ETCD_DEFAULT_")),
+            "{drop_in}"
+        );
+        assert!(!host.path(UNFINISHED).exists());
+    }
+}
+
+#[test]
+fn a_rollback_converts_the_configured_directory_in_place() {
+    let (host, mut member) = (Host::new(), used_member());
+    host.write(SETTINGS, &setting(&member));
+    member.terminate();
+    let converted = member.data_dir().join("member/state.redb.before-migrate");
+    host.package("rollback 3.7.1+rs0.3.0", "");
+    host.package("rollback 3.5.16-4 --dry-run", "");
+    assert!(!converted.exists());
+    for _ in 0..2 {
+        host.package("rollback 3.5.16-4", "");
+        assert!(
+            converted.exists()
+                && fs::read_to_string(host.path(DROP_IN))
+                    .unwrap()
+                    .contains(SETTINGS)
+        );
+    }
+    member.restart();
+    assert_eq!(
+        member
+            .etcdctl()
+            .args(["get", "a"])
+            .capture()
+            .expect_success(),
+        "a\n1\n"
+    );
+}
+
+#[test]
+fn a_rollback_stops_the_member_only_after_every_check() {
+    let etcd = program("etcd");
+    let mut members = Member::start_cluster(&[&etcd, &etcd, &etcd], &[]);
+    let (host, own) = (Host::new(), setting(&members[0]));
+    host.run_as_service(&members[0]);
+    for (settings, version, error) in [
+        (own.clone(), "3.4.23", "cannot read the data"),
+        (
+            own.clone(),
+            "3.5.16",
+            "cannot join a cluster of version 3.7",
+        ),
+        (format!("{own}.typo"), "3.7.1", "would use another file"),
+        (
+            format!("{own}\nETCD_WAL_DIR=/typo"),
+            "3.7.1",
+            "would use another file",
+        ),
+        (
+            format!("{own}\nDAEMON_ARGS=--drop-v2-keys"),
+            "3.7.1",
+            "does not start with --drop-v2-keys",
+        ),
+        (own, "3.7.1", "cannot stop etcd.socket"),
+    ] {
+        host.write(SETTINGS, &settings);
+        host.package(&format!("rollback {version}"), error);
+    }
+    members[2].terminate();
+    host.package("rollback 3.7.1 --timeout=1s", "would lose the quorum");
+}
+
+#[test]
+fn data_that_an_earlier_package_has_moved_is_reported() {
+    let mut member = used_member();
+    member.terminate();
+    let data = member.data_dir().canonicalize().unwrap();
+    fs::create_dir(data.join("default")).unwrap();
+    fs::rename(data.join("member"), data.join("default/member")).unwrap();
+    let check = |variable: &str, directory: &PathBuf| {
+        let mut command = Command::new(program("etcd"));
+        command
+            .env_clear()
+            .env(variable, directory)
+            .args(["config", "check"])
+            .capture()
+            .stdout
+    };
+    let text = check("ETCD_DEFAULT_DATA_DIR", &data);
+    assert!(
+        text.contains("error: the configured") && text.contains("has no data"),
+        "{text}"
+    );
+
+    member.restart();
+    let text = check("ETCD_DATA_DIR", &data);
+    let (own, other) = text.split_once("/default/member has cluster").expect(&text);
+    assert!(
+        own.contains("no client writes") && other.contains("with client writes"),
+        "{text}"
+    );
+    assert!(!check("ETCD_DATA_DIR", &data.join("default")).contains("client writes"));
+    let found = wait_for("the finding", || {
+        Some(
+            member
+                .etcdctl()
+                .args(["doctor", "-w", "json"])
+                .capture()
+                .stdout,
+        )
+        .filter(|it| it.contains("second-data-directory"))
+    });
+    assert!(
+        found.contains("at revision 1,") && found.contains("/default/member, with cluster"),
+        "{found}"
+    );
+}
