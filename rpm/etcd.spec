@@ -7,6 +7,7 @@
 # Supported by the rpm of every supported release.
 %global _binary_payload w6.xzdio
 %global homepage %(packaging/identity url)
+%global upgrade_drop_in /run/systemd/system/etcd.service.d/etcd-upgrade.conf
 # Runs `etcd package` in the host's namespaces: the unshare plugin of rpm 4.20 hides the network, /tmp and /home from scriptlets.
 %global etcd_package $([ /proc/1/root -ef / ] && nsenter -t 1 -m -n true 2>/dev/null && echo nsenter -t 1 -m -n) %{_libexecdir}/etcd/etcd package
 
@@ -79,10 +80,6 @@ systemd-sysusers --replace=%{_sysusersdir}/etcd.conf - <<'SYSUSERS' || :
 u etcd - "etcd key-value store" /var/lib/etcd /usr/sbin/nologin
 SYSUSERS
 set -e
-# A removal has renamed the settings, without which the member may not find its data.
-for file in /etc/default/etcd /etc/sysconfig/etcd /etc/etcd/etcd.conf /etc/etcd/config/etcd.conf; do
-    [ $1 -gt 1 ] || [ -e $file ] || [ ! -e $file.rpmsave ] || mv -v $file.rpmsave $file
-done
 # Saves the units for `etcd package install`, unless an unfinished installation has. debian/etcd-server.preinst does the same.
 state=/var/lib/etcd-package units=/lib/systemd/system drop_in=/etc/systemd/system/etcd.service.d/00-etcd-package.conf
 is_foreign() { [ -e $units/etcd.service ] && ! grep -q ETCD_DEFAULT_ $units/etcd.service; }
@@ -109,14 +106,31 @@ if [ -x %{_libexecdir}/etcd/etcd ] && [ ! -e /var/lib/etcd-package ]; then
 fi
 
 %post
+# The removal of 0.3.0 or of another etcd package has renamed the settings, without which the member may not find its data.
+if [ $1 -eq 1 ]; then
+    file=%{_sysconfdir}/etcd/config/etcd.conf
+    if [ -e $file.rpmsave ] && [ "$(cat $file)" = "$(cat %{_datadir}/etcd/etcd.conf)" ]; then
+        mv -v $file.rpmsave $file
+    elif [ ! -e %{_sharedstatedir}/etcd/member ]; then
+        for file in /etc/default/etcd /etc/sysconfig/etcd /etc/etcd/etcd.conf; do
+            [ -e $file ] || [ ! -e $file.rpmsave ] || mv -v $file.rpmsave $file
+        done
+    fi
+fi
 %tmpfiles_create etcd.conf
 %journal_catalog_update
 %{_libexecdir}/etcd/etcd-backup-setup protect || :
 %systemd_post etcd.service etcd.socket etcd-backup.timer etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
-# For %%posttrans, whose argument does not tell an upgrade from an installation in older versions of rpm.
-[ $1 -eq 1 ] || [ ! -d /run/systemd/system ] || touch /run/etcd.upgraded || :
+# The scriptlets of the previous package would restart the member before any check. The file also tells %%posttrans that this is
+# an upgrade, which its argument does not in older versions of rpm.
+if [ $1 -gt 1 ] && [ -d /run/systemd/system ]; then
+    printf '[Unit]\nRefuseManualStop=yes\n' | install -D -m 0644 /dev/stdin %{upgrade_drop_in}
+    systemctl daemon-reload || :
+fi
 
 %preun
+# After an interrupted upgrade, it would keep a removal or a rollback from stopping the member.
+[ $1 -ge 1 ] && [ %{_bindir}/etcd -ef %{_libexecdir}/etcd/etcd ] || ! rm %{upgrade_drop_in} 2>/dev/null || systemctl daemon-reload || :
 # Upstream etcd or an earlier release has been unpacked. A later release replaces both files, and has its own %%posttrans.
 if [ $1 -ge 1 ] && [ ! %{_bindir}/etcd -ef %{_libexecdir}/etcd/etcd ]; then
     version=$(%{_bindir}/etcd --version | sed -n 's/^etcd Version: //p; s/^Release: .*(Rust)$/+rs/p' | tr -d '\n')
@@ -132,7 +146,8 @@ if [ $1 -ge 1 ] && [ ! %{_bindir}/etcd -ef %{_libexecdir}/etcd/etcd ]; then
     esac
     rm -rf /var/lib/etcd-package
 fi
-# rpm renames edited settings, but the next package needs them.
+# rpm renames edited settings and deletes a link to the data, but the next package needs them.
+[ ! -L %{_sharedstatedir}/etcd ] || cp -aT %{_sharedstatedir}/etcd %{_sharedstatedir}/etcd.rpmkeep || exit 1
 settings=%{_sysconfdir}/etcd/config/etcd.conf
 [ ! -e $settings ] || cmp -s $settings %{_datadir}/etcd/etcd.conf || cp -a $settings $settings.rpmkeep || exit 1
 # The next version may lack these units, and a timer fails if its unit vanishes. Otherwise its %%posttrans starts the timer again.
@@ -142,9 +157,10 @@ settings=%{_sysconfdir}/etcd/config/etcd.conf
 %systemd_preun etcd.service etcd.socket etcd-backup.timer etcd-backup-boot.service etcd-backup-now.service etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
 
 %postun
-settings=%{_sysconfdir}/etcd/config/etcd.conf
-[ -e $settings ] || [ ! -e $settings.rpmkeep ] || { mv $settings.rpmkeep $settings && rm -f $settings.rpmsave; }
-rm -f $settings.rpmkeep
+for path in %{_sysconfdir}/etcd/config/etcd.conf %{_sharedstatedir}/etcd; do
+    [ -e $path ] || ! mv -T $path.rpmkeep $path 2>/dev/null || rm -f $path.rpmsave
+    rm -f $path.rpmkeep
+done
 if [ -e /run/etcd.rolled-back ]; then
     rm /run/etcd.rolled-back
     systemctl daemon-reload && systemctl start etcd.service || exit 1
@@ -166,15 +182,15 @@ fi
 
 # Not in %%postun, which is that of the package being replaced, and whose macro would wait for the store.
 %posttrans
+# A first installation leaves an etcd that was installed by hand running, because a restart converts its data.
+restart=
+[ ! -e %{upgrade_drop_in} ] || restart=--restart
+rm -f %{upgrade_drop_in}
 [ ! -d /run/systemd/system ] || systemctl daemon-reload || :
 # Earlier packages have marked the member for an unconditional restart, or have restarted it.
 [ ! -d /run/systemd/system ] || systemctl set-property etcd.service Markers=-needs-restart 2>/dev/null || :
-# A first installation leaves an etcd that was installed by hand running, because a restart converts its data.
-restart=
-[ ! -e /run/etcd.upgraded ] || restart=--restart
-rm -f /run/etcd.upgraded
 %{etcd_package} install $restart || {
-    echo "etcd: correct that and reinstall this package, or install the previous one again" >&2
+    echo "etcd: correct that, and reinstall this package" >&2
     exit 1
 }
 %{_libexecdir}/etcd/etcd-backup-setup restart || :

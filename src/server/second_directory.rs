@@ -1,4 +1,4 @@
-//! Detects a `member` directory both in a directory and in its subdirectory `default`, where Debian's etcd keeps it.
+//! Detects a `member` directory both in a directory and in the subdirectory where a distribution's etcd keeps it.
 //!
 //! The packages up to 0.3.0 moved data between the two, after which a service could bootstrap an empty cluster at the old path.
 
@@ -13,6 +13,9 @@ use etcd_datadir::migration::summarize;
 use etcd_storage::store::database_path;
 use etcd_storage::wal;
 
+/// The subdirectories of Debian's and Fedora's packages.
+const NESTED: [&str; 2] = ["default", "default.etcd"];
+
 pub(super) struct SecondDirectory {
     pub(super) member_dir: PathBuf,
     pub(super) contents: String,
@@ -22,19 +25,27 @@ pub(super) struct SecondDirectory {
 impl SecondDirectory {
     /// Ignores a member that no client has written to, such as the one that Debian's package starts.
     pub(super) fn find(config: &Config) -> Option<Self> {
-        // Then `default` belongs to etcd@default.service.
-        if host_root().join("etc/etcd/default.conf").exists() {
-            return None;
-        }
         let [own, wal_dir] = config.member.canonical_dirs();
         let data_dir = own.parent()?;
-        let other = if data_dir.ends_with("default") {
-            data_dir.with_file_name("member")
-        } else {
-            data_dir.join("default/member")
-        };
-        let other = other.canonicalize().ok().filter(|it| *it != own)?;
-        let (contents, _) = describe(config, &other, &other.join("wal")).filter(|it| it.1)?;
+        // A file of settings makes it the directory of an instance of etcd@.service.
+        let nested = NESTED
+            .iter()
+            .filter(|it| !host_root().join(format!("etc/etcd/{it}.conf")).exists());
+        let (other, (contents, _)) = nested
+            .map(|name| {
+                if data_dir.ends_with(name) {
+                    data_dir.with_file_name("member")
+                } else {
+                    data_dir.join(name).join("member")
+                }
+            })
+            .filter_map(|it| it.canonicalize().ok().filter(|it| *it != own))
+            .find_map(|it| {
+                Some((
+                    it.clone(),
+                    describe(config, &it, &it.join("wal")).filter(|it| it.1)?,
+                ))
+            })?;
         let text = format!(
             "the configured {} has {}, but {} has {contents}",
             own.display(),
@@ -57,13 +68,9 @@ impl SecondDirectory {
     }
 }
 
-/// Refuses to bootstrap in the parent of Debian's directory, as after `systemctl revert` has deleted the packages' drop-in.
+/// Refuses to bootstrap in a unit's default directory beside the data, as after `systemctl revert` or a restore into the other one.
 pub(super) fn reject_bootstrap(config: &Config) -> Result<(), Stop> {
-    let member = &config.member;
-    if member.member_dir().exists()
-        || !member.data_dir.join("default").exists()
-        || config.settings.is_explicit("data-dir")
-    {
+    if config.member.member_dir().exists() || config.settings.is_explicit("data-dir") {
         return Ok(());
     }
     SecondDirectory::find(config).map_or(Ok(()), |it| {

@@ -174,8 +174,6 @@ fn data_that_an_earlier_package_has_moved_is_reported() {
     let mut member = used_member();
     member.terminate();
     let data = member.data_dir().canonicalize().unwrap();
-    fs::create_dir(data.join("default")).unwrap();
-    fs::rename(data.join("member"), data.join("default/member")).unwrap();
     let check = |variable: &str, directory: &PathBuf| {
         let mut command = Command::new(program("etcd"));
         command
@@ -185,6 +183,13 @@ fn data_that_an_earlier_package_has_moved_is_reported() {
             .capture()
             .stdout
     };
+    for nested in ["default", "default.etcd"] {
+        assert!(
+            check("ETCD_DEFAULT_DATA_DIR", &data.join(nested)).contains("error: the configured")
+        );
+    }
+    fs::create_dir(data.join("default")).unwrap();
+    fs::rename(data.join("member"), data.join("default/member")).unwrap();
     let text = check("ETCD_DEFAULT_DATA_DIR", &data);
     assert!(
         text.contains("error: the configured") && text.contains("has no data"),

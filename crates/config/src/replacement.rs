@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 use super::environment::DEFAULT_PREFIX;
 use super::inspect::examine;
 use super::model::Config;
+use super::options::Opt;
 use super::process;
 use super::service::SETTINGS_FILE;
-use super::settings::Origin;
 use super::sources::Sources;
 use super::table::OPTIONS;
 use super::unit::{PACKAGED, Unit};
+use super::value::Kind;
 
 /// Sorts first, so that the operator's drop-ins override it.
 pub const DROP_IN: &str = "/etc/systemd/system/etcd.service.d/00-etcd-package.conf";
@@ -34,6 +35,8 @@ const FORMER_SANDBOX: &str = "[Service]\nProtectSystem=strict\nProtectHome=yes\n
     RuntimeDirectoryPreserve=no\nStateDirectory=etcd\nLogsDirectory=etcd\n";
 const RELAXED_SANDBOX: &str = "ProtectSystem=no\nProtectHome=no\nPrivateTmp=no\nRemoveIPC=no\nRuntimeDirectoryPreserve=yes\n\
     StateDirectory=\n";
+const MANAGED_DIRECTORIES: &str =
+    "StateDirectory=etcd\nStateDirectoryMode=0700\nLogsDirectory=etcd\nLogsDirectoryMode=0750\n";
 
 /// The files of a host, before or after a package operation.
 #[derive(Clone)]
@@ -50,6 +53,7 @@ pub struct Service {
     pub config: Config,
     /// The path of etcd. `None`: a wrapper or systemd may pass other directories than those in `config`.
     pub program: Option<PathBuf>,
+    flags: Vec<String>,
     environment_files: Vec<PathBuf>,
 }
 
@@ -124,6 +128,7 @@ impl Installation {
             .is_none();
         let directory = unit.working_directory.as_deref().unwrap_or(Path::new("/"));
         Ok(Service {
+            flags: flags.clone().unwrap_or_default(),
             config: self.config(flags.unwrap_or_default(), variables, directory)?,
             program: program.filter(|_| is_resolved),
             environment_files: unit.environment_files(&sources),
@@ -153,11 +158,32 @@ impl Installation {
 }
 
 impl Service {
-    /// Flags with which upstream etcd would not start. It ignores unknown variables and YAML keys.
-    pub fn extension_flags(&self) -> Vec<String> {
-        let rows = OPTIONS.iter().zip(self.config.settings.rows());
-        rows.filter(|(option, row)| option.beyond && row.origin == Origin::Flag)
-            .map(|(option, _)| format!("--{}", option.name))
+    /// Flags with which upstream etcd 3.`minor` would not start. It ignores unknown variables and YAML keys.
+    pub fn unknown_flags(&self, minor: u64) -> Vec<String> {
+        let rows = include_str!("earlier-flags.txt")
+            .lines()
+            .filter(|it| !it.starts_with('#'))
+            .filter_map(|it| it.split_once(" | --"));
+        let rows = rows.filter(|(versions, _)| versions.contains(&format!("3.{minor}")));
+        let earlier: Vec<_> = rows
+            .filter_map(|(_, rest)| rest.split(['=', ' ']).next())
+            .collect();
+        let is_known = |option: &Opt| match option.name {
+            _ if earlier.is_empty() => !option.beyond && !option.support.is_legacy(),
+            name => {
+                name == "config-file" || option.kind == Kind::Ignored || earlier.contains(&name)
+            }
+        };
+        let names = self.flags.iter().filter_map(|it| {
+            it.strip_prefix('-')?
+                .trim_start_matches('-')
+                .split('=')
+                .next()
+        });
+        let options = names.filter_map(|name| OPTIONS.iter().find(|it| it.name == name));
+        options
+            .filter(|it| !is_known(it))
+            .map(|it| format!("--{}", it.name))
             .collect()
     }
 
@@ -289,7 +315,9 @@ pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<Strin
             .map(|it| compare(old, it.clone().with(DROP_IN, text(&lines))));
         let differences = match compared.collect::<Result<(Vec<_>, Vec<_>), _>>() {
             Ok((services, differences)) if differences.iter().all(Vec::is_empty) => {
-                if old.keeps_data() && !services.iter().all(Service::keeps_data) {
+                if services.iter().any(|it| it.unit.lacks_state_directory()) {
+                    lines += MANAGED_DIRECTORIES;
+                } else if old.keeps_data() && !services.iter().all(Service::keeps_data) {
                     lines += RELAXED_SANDBOX;
                 }
                 if old.unit.runs_hooks_as_root() {

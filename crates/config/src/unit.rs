@@ -158,7 +158,7 @@ impl Unit {
             read(path);
         }
         unit.secret_file = secret_file;
-        // The packaged unit creates these itself.
+        // etcd-directories.service creates these for the packaged unit.
         let created = |name| Some(lookup(&unit.variables, name)).filter(|it| !it.is_empty());
         unit.state_directories
             .extend(created("STATE_DIRECTORY").map(PathBuf::from));
@@ -322,6 +322,13 @@ impl Unit {
     pub(super) fn is_declared_writable(&self, path: &Path) -> bool {
         is_below(path, self.writable.iter().chain(&self.state_directories))
             && !is_below(path, TEMPORARY.iter().chain(&["/run", "/dev"]))
+    }
+
+    /// Whether a drop-in for the packaged unit relies on the `StateDirectory=` that it had up to 0.3.0.
+    pub(super) fn lacks_state_directory(&self) -> bool {
+        let path = Path::new(lookup(&self.variables, "STATE_DIRECTORY"));
+        path.is_absolute()
+            && (self.has_dynamic_user || !self.can_write(path) || self.discards(path).is_some())
     }
 
     /// The directories that systemd creates and passes in a variable.

@@ -83,11 +83,12 @@ scenario_state_directory() {
     sh_in m1 'systemctl stop etcd; rm -r /var/lib/etcd /var/log/etcd; systemctl start etcd'
     assert_eq "$(run m1 stat -c %U:%G:%a /var/lib/etcd /var/log/etcd | xargs)" "etcd:etcd:700 etcd:etcd:750" "recreated directories"
     put kept 1
-    # As after a copy to another disk by root.
-    sh_in m1 'systemctl stop etcd; mv /var/lib/etcd /srv/; chown -R root: /srv/etcd; ln -s /srv/etcd /var/lib/etcd
-        ln -s /etc/passwd /srv/etcd/link; systemctl start etcd'
+    # As after a restore by root.
+    sh_in m1 'systemctl stop etcd; chown -R root: /var/lib/etcd; ln -s /etc/passwd /var/lib/etcd/link; systemctl start etcd'
+    sh_in m1 'systemctl stop etcd; mv /var/lib/etcd /srv/; ln -s /srv/etcd /var/lib/etcd
+        rmdir /var/log/etcd; ln -s /opt /var/log/etcd; systemctl start etcd'
     assert_value kept 1
-    assert_eq "$(run m1 stat -c %U /etc/passwd)" root "owner of a link's target"
+    assert_eq "$(run m1 stat -c %U /etc/passwd /opt | xargs)" "root root" "owners of the links' targets"
 }
 
 scenario_failing_unit() {

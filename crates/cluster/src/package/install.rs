@@ -86,13 +86,13 @@ async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
 /// before upstream etcd stops. A member of this server can keep running, and waiting for a quorum is routine.
 async fn restart(host: &Host, former: &Installation, unit: &str, process: &Running) -> Outcome {
     let defer = |reason: &dyn std::fmt::Display| {
-        let check = if unit == MEMBER {
-            "etcd cluster ok-to-stop && "
-        } else {
-            ""
-        };
-        let unit = unit.trim_end_matches(".service");
-        Ok(host.report.note(format!("{unit} still runs the previous program: {reason}. Later, run: {check}systemctl restart {unit}")))
+        Ok(host
+            .report
+            .note(format!("{unit} still runs the previous program: {reason}")))
+    };
+    let later = match unit {
+        MEMBER => "Later, run: etcd cluster ok-to-stop && systemctl restart etcd".to_owned(),
+        _ => format!("When its cluster can spare it, run: systemctl restart {unit}"),
     };
     let config = match process.is_packaged(host) {
         Ok(true) => process.config(host),
@@ -107,9 +107,6 @@ async fn restart(host: &Host, former: &Installation, unit: &str, process: &Runni
         Ok(config) => config,
         Err(error) => return defer(&error),
     };
-    if !running::is_permitted(host, unit, "restart") {
-        return defer(&"policy-rc.d forbids a restart");
-    }
     let config = match Box::pin(check(host, former, unit, process, &config)).await {
         Ok(next) => next,
         Err(error) if needs_migration(&config) || former.is_upstream() => {
@@ -120,8 +117,11 @@ async fn restart(host: &Host, former: &Installation, unit: &str, process: &Runni
         }
         Err(error) => return defer(&error),
     };
+    if !running::is_permitted(host, unit, "restart") {
+        return defer(&format!("policy-rc.d forbids a restart. {later}"));
+    }
     if let Err(error) = Box::pin(stop_check::wait_for_turn(host, unit, &config)).await {
-        return defer(&error);
+        return defer(&format!("{error}. {later}"));
     }
     // The quorum of a member that has not been serving may need hosts that are installed after this one.
     invoke(host, "restart", unit, service::is_ready(unit).await?).await

@@ -68,6 +68,10 @@ pub(super) async fn remove(host: &Host) -> Outcome {
     {
         return Ok(());
     }
+    host.report.note(format!(
+        "the data in {} is kept, but upstream etcd cannot read it. For a rollback, install its package over this one",
+        old.config.member.data_dir.display()
+    ));
     let installations = [current.clone().with(VENDOR_UNIT, DEBIAN_UNIT), current];
     former::write_drop_in(host, &carry_over(&old, &installations)?).await
 }
@@ -94,10 +98,12 @@ async fn convert(
     version: &str,
     is_unpacked: bool,
 ) -> Outcome {
-    let flags = old.extension_flags();
+    let flags = target_minor(version)
+        .map(|minor| old.unknown_flags(minor))
+        .unwrap_or_default();
     if !flags.is_empty() {
         return Err(format!(
-            "upstream etcd does not start with {}: set a variable instead of the flag",
+            "etcd {version} does not start with {}: set a variable instead of the flag",
             flags.join(" and ")
         )
         .into());
@@ -148,6 +154,13 @@ async fn convert(
         for unit in &started {
             host.start(unit).await?;
         }
+    }
+    if converted.is_ok()
+        && !is_unpacked
+        && process.is_some()
+        && !service::is_enabled(MEMBER).await?
+    {
+        host.report.note("etcd.service is disabled, so Debian's package leaves it stopped: run systemctl start etcd");
     }
     converted
 }

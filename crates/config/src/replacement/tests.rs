@@ -144,3 +144,36 @@ fn a_wrapper_in_the_replaced_unit_is_not_guessed_at() {
     let old = host(VENDOR_UNIT, "[Service]\nUser=etcd\nExecStart=/opt/wrapper");
     assert!(outcome(&old, &[old.clone().with_own_unit()]).contains("wrapper"));
 }
+
+#[test]
+fn a_drop_in_that_relies_on_the_former_state_directory_keeps_it() {
+    for line in [
+        "ProtectSystem=strict",
+        "DynamicUser=yes",
+        "TemporaryFileSystem=/var",
+    ] {
+        let old = host(OVERRIDE, &format!("[Service]\n{line}")).with_earlier_unit();
+        assert!(
+            outcome(&old, &[old.clone().with_own_unit()]).starts_with("StateDirectory=etcd|"),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn flags_are_compared_with_those_of_the_target_version() {
+    let flags =
+        "DAEMON_ARGS=-name a --warning-apply-duration=1s --experimental-compaction-batch-limit 5";
+    let service = host(DEBIANS, flags)
+        .with_own_unit()
+        .service("etcd")
+        .unwrap();
+    assert_eq!(
+        [5, 6, 7].map(|minor| service.unknown_flags(minor).concat()),
+        [
+            "--warning-apply-duration",
+            "",
+            "--experimental-compaction-batch-limit"
+        ]
+    );
+}

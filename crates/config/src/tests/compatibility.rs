@@ -8,7 +8,7 @@ use super::*;
 
 #[test]
 fn every_flag_of_earlier_versions_is_accepted_or_rejected_with_a_reason() {
-    let table = include_str!("../testdata/earlier-flags.txt");
+    let table = include_str!("../earlier-flags.txt");
     for line in table.lines().filter(|line| !line.starts_with('#')) {
         let [_versions, flags, expected] =
             line.split(" | ").collect::<Vec<_>>().try_into().unwrap();
