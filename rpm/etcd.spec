@@ -98,6 +98,8 @@ find $state -exec sync /var/lib {} +
 # Another etcd package is about to be unpacked. Saves the files of settings that it may create or replace.
 %triggerprein -- etcd
 if [ -x %{_libexecdir}/etcd/etcd ] && [ ! -e /var/lib/etcd-package ]; then
+    # If it is an earlier release, its %%post reloads the unit, and systemd never forgets RemoveIPC=. %%preun reports any error.
+    %{etcd_package} rollback +rs >/dev/null 2>&1 || :
     for file in /etc/default/etcd /etc/sysconfig/etcd /etc/etcd/etcd.conf; do
         [ -e $file ] || source=/dev/null
         install -D -m 0600 "${source:-$file}" /var/lib/etcd-package$file
@@ -136,7 +138,8 @@ if [ $1 -ge 1 ] && [ ! %{_bindir}/etcd -ef %{_libexecdir}/etcd/etcd ]; then
     version=$(%{_bindir}/etcd --version | sed -n 's/^etcd Version: //p; s/^Release: .*(Rust)$/+rs/p' | tr -d '\n')
     state=$(systemctl is-active etcd.service 2>/dev/null || :)
     %{etcd_package} rollback --unpacked "$version" || {
-        echo "etcd: the data is unchanged. Correct that and run rpm -e %{name}-%{version}, or install this package again with rpm -U --force" >&2
+        echo "etcd: the data is unchanged, but the member may not survive a restart. First install %{name}-%{version} again with" \
+            "rpm -U --force, and run systemctl start etcd. Then correct that, and repeat the rollback" >&2
         exit 1
     }
     case $version in *+rs) ;; *)

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use etcd_config::replacement::{DROP_IN, VENDOR_UNIT};
-use etcd_harness::{Capture, Member, program, wait_for};
+use etcd_harness::{Capture, Member, wait_for};
 use tempfile::TempDir;
 
+const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
 const SAVED_UNIT: &str = "/var/lib/etcd-package/usr/lib/systemd/system/etcd.service";
 const UNFINISHED: &str = "/var/lib/etcd-package/unfinished";
 const SETTINGS: &str = "/etc/etcd/config/etcd.conf";
@@ -51,7 +52,7 @@ impl Host {
     /// Expects the error, or success if that is empty.
     #[track_caller]
     fn package(&self, arguments: &str, error: &str) {
-        let mut command = Command::new(program("etcd"));
+        let mut command = Command::new(ETCD);
         command
             .env_clear()
             .env("ETCDROOT", self.0.path())
@@ -138,7 +139,7 @@ fn a_rollback_converts_the_configured_directory_in_place() {
 
 #[test]
 fn a_rollback_stops_the_member_only_after_every_check() {
-    let etcd = program("etcd");
+    let etcd = PathBuf::from(ETCD);
     let mut members = Member::start_cluster(&[&etcd, &etcd, &etcd], &[]);
     let (host, own) = (Host::new(), setting(&members[0]));
     host.run_as_service(&members[0]);
@@ -175,7 +176,7 @@ fn data_that_an_earlier_package_has_moved_is_reported() {
     member.terminate();
     let data = member.data_dir().canonicalize().unwrap();
     let check = |variable: &str, directory: &PathBuf| {
-        let mut command = Command::new(program("etcd"));
+        let mut command = Command::new(ETCD);
         command
             .env_clear()
             .env(variable, directory)

@@ -233,7 +233,8 @@ impl Host {
             property(unit, "ActiveState").await?,
             property(unit, "StatusText").await?,
         );
-        if is_failing(unit).await? {
+        // One restart is allowed, because a join corrects an outdated member list meanwhile.
+        if is_failing(unit).await? && property(unit, "NRestarts").await? != "0" {
             state = "failed".to_owned();
         }
         let has_progress = wait.has_progress(Instant::now(), &status, self.long_timeout());

@@ -65,6 +65,23 @@ pub struct Config {
 }
 
 impl Config {
+    /// Resolves the relative paths that commands open on behalf of a service, from its working directory.
+    pub(crate) fn resolve_from(&mut self, directory: &std::path::Path) {
+        let (member, tls) = (&mut self.member, &mut self.peer_tls);
+        let optional = [
+            &mut member.dedicated_wal_dir,
+            &mut tls.cert_file,
+            &mut tls.key_file,
+            &mut tls.client_cert_file,
+            &mut tls.client_key_file,
+            &mut tls.trusted_ca_file,
+            &mut tls.crl_file,
+        ];
+        for path in optional.into_iter().flatten().chain([&mut member.data_dir]) {
+            *path = directory.join(&*path);
+        }
+    }
+
     /// Whether the member uses the certificates of `etcd cluster`.
     pub fn is_enrolled(&self) -> bool {
         let file = self.peer_tls.cert_file.as_ref();
@@ -89,12 +106,6 @@ pub struct Member {
 impl Member {
     pub fn member_dir(&self) -> PathBuf {
         self.data_dir.join("member")
-    }
-
-    /// Resolves relative directories from the working directory of a service.
-    pub(crate) fn resolve_from(&mut self, directory: &std::path::Path) {
-        self.data_dir = directory.join(&self.data_dir);
-        self.dedicated_wal_dir = self.dedicated_wal_dir.take().map(|it| directory.join(it));
     }
 
     /// The member directory and the WAL directory, with symbolic links resolved as far as they exist.

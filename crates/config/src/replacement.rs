@@ -152,7 +152,7 @@ impl Installation {
         });
         let mut config = config
             .ok_or_else(|| format!("the configuration is not valid: {}", report.errors_text()))?;
-        config.member.resolve_from(directory);
+        config.resolve_from(directory);
         Ok(config)
     }
 }
@@ -290,7 +290,8 @@ fn quoted(word: &str) -> String {
 /// error names what differs even with the best one.
 pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<String, String> {
     let mut directives = old.directives();
-    if !installations.iter().any(Installation::is_upstream) {
+    let is_upstream = installations.iter().any(Installation::is_upstream);
+    if !is_upstream {
         // Only defaults, so that this server's settings keep working as the manual says.
         directives.retain(|it| it.contains(DEFAULT_PREFIX) || it.starts_with("WorkingDirectory="));
     }
@@ -309,21 +310,15 @@ pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<Strin
             .iter()
             .enumerate()
             .filter(|(at, _)| subset >> at & 1 == 1);
-        let mut lines: String = chosen.map(|it| it.1.as_str()).collect();
+        let lines: String = chosen.map(|it| it.1.as_str()).collect();
         let compared = installations
             .iter()
             .map(|it| compare(old, it.clone().with(DROP_IN, text(&lines))));
         let differences = match compared.collect::<Result<(Vec<_>, Vec<_>), _>>() {
             Ok((services, differences)) if differences.iter().all(Vec::is_empty) => {
-                if services.iter().any(|it| it.unit.lacks_state_directory()) {
-                    lines += MANAGED_DIRECTORIES;
-                } else if old.keeps_data() && !services.iter().all(Service::keeps_data) {
-                    lines += RELAXED_SANDBOX;
-                }
-                if old.unit.runs_hooks_as_root() {
-                    lines += "PermissionsStartOnly=yes\n";
-                }
-                return Ok(text(&lines));
+                return Ok(text(
+                    &(lines + &execution_settings(old, &services, is_upstream)),
+                ));
             }
             compared => compared.map(|(_, differences)| differences.concat()),
         };
@@ -333,6 +328,35 @@ pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<Strin
             .min_by_key(|it| it.as_ref().map_or(usize::MAX, Vec::len));
     }
     Err(closest.transpose()?.unwrap_or_default().join("; "))
+}
+
+/// What the old unit provided besides the settings, as far as the member relies on it.
+fn execution_settings(old: &Service, new: &[Service], is_upstream: bool) -> String {
+    let lacks_directories = new.iter().any(|it| it.unit.lacks_state_directory());
+    let loses = |directory| {
+        is_upstream
+            && old
+                .properties()
+                .iter()
+                .any(|it| format!("{}/", it.1).contains(directory))
+    };
+    let settings = [
+        (lacks_directories, MANAGED_DIRECTORIES),
+        (
+            !lacks_directories && old.keeps_data() && !new.iter().all(Service::keeps_data),
+            RELAXED_SANDBOX,
+        ),
+        (old.unit.runs_hooks_as_root(), "PermissionsStartOnly=yes\n"),
+        (
+            loses("/run/etcd/"),
+            "RuntimeDirectory=etcd\nRuntimeDirectoryPreserve=yes\n",
+        ),
+        (
+            loses("/run/credentials/etcd.service/etcd."),
+            "ImportCredential=etcd.*\n",
+        ),
+    ];
+    settings.iter().filter(|it| it.0).map(|it| it.1).collect()
 }
 
 /// The service of an installation, and how it differs from `old`.

@@ -45,7 +45,7 @@ impl ServiceConfig {
             ));
         };
         let base = unit.working_directory.unwrap_or_else(|| PathBuf::from("/"));
-        config.member.resolve_from(&base);
+        config.resolve_from(&base);
         Ok(Self {
             config,
             variables: sources.variables,

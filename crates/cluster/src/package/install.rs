@@ -12,6 +12,7 @@ use tokio::process::Command;
 use super::former::{self, STATE};
 use super::running::{self, Running};
 use crate::host::{Host, Outcome};
+use crate::peers::PeerPorts;
 use crate::service::{self, MEMBER, has_systemd, systemctl};
 use crate::{data, stop_check};
 
@@ -34,7 +35,12 @@ pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outc
             Some(process) if may_restart && !process.is_current(host) => {
                 Box::pin(restart(host, &former, &unit, &process)).await?
             }
-            None if may_start && unit == MEMBER => start(host).await?,
+            None if unit == MEMBER => {
+                check_stopped(host).await?;
+                if may_start {
+                    start(host).await?;
+                }
+            }
             _ => {}
         }
     }
@@ -53,8 +59,12 @@ async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
         // Our units read the same files, so the new one cannot start with these either.
         Err(_) => return Ok(()),
     };
-    if Running::of(host, MEMBER).await?.is_some() && !running::runs_other_program(host, &old) {
-        running::require_persistence(&old)?;
+    for unit in [vec![MEMBER.to_owned()], running::instances(host).await?].concat() {
+        if let (Some(_), Ok(service)) = (Running::of(host, &unit).await?, former.service(&unit))
+            && !running::runs_other_program(host, &service)
+        {
+            running::require_persistence(&service)?;
+        }
     }
     let current = Installation::current(&host.root);
     if former.is_upstream()
@@ -107,7 +117,7 @@ async fn restart(host: &Host, former: &Installation, unit: &str, process: &Runni
         Ok(config) => config,
         Err(error) => return defer(&error),
     };
-    let config = match Box::pin(check(host, former, unit, process, &config)).await {
+    let config = match Box::pin(check(host, unit, process, &config)).await {
         Ok(next) => next,
         Err(error) if needs_migration(&config) || former.is_upstream() => {
             return Err(format!(
@@ -120,23 +130,32 @@ async fn restart(host: &Host, former: &Installation, unit: &str, process: &Runni
     if !running::is_permitted(host, unit, "restart") {
         return defer(&format!("policy-rc.d forbids a restart. {later}"));
     }
+    // A cluster without a quorum may need hosts that are upgraded after this one, so that restart is not waited for.
+    let is_serving =
+        service::is_ready(unit).await? && Box::pin(has_quorum(host, &config)).await.unwrap_or(true);
     if let Err(error) = Box::pin(stop_check::wait_for_turn(host, unit, &config)).await {
         return defer(&format!("{error}. {later}"));
     }
-    // The quorum of a member that has not been serving may need hosts that are installed after this one.
-    invoke(host, "restart", unit, service::is_ready(unit).await?).await
+    invoke(host, "restart", unit, is_serving).await
+}
+
+/// Whether the member is alone, or any member serves reads.
+async fn has_quorum(host: &Host, config: &Config) -> Outcome<bool> {
+    let Some(stored) = data::stored(config)?.filter(|it| it.membership.members().count() > 1)
+    else {
+        return Ok(true);
+    };
+    let peers = PeerPorts::new(host, config)?;
+    let probes = stored
+        .membership
+        .members()
+        .map(|it| Box::pin(peers.probe_any_version(it)));
+    Ok(futures_util::future::select_ok(probes).await.is_ok())
 }
 
 /// Checks that the next start succeeds, with the same data. Returns its configuration.
-async fn check(
-    host: &Host,
-    former: &Installation,
-    unit: &str,
-    process: &Running,
-    running: &Config,
-) -> Outcome<Config> {
+async fn check(host: &Host, unit: &str, process: &Running, running: &Config) -> Outcome<Config> {
     let next = Installation::current(&host.root).service(unit)?;
-    running::require_persistence(&former.service(unit)?)?;
     let config = if next.program.is_some() {
         next.config
     } else {
@@ -162,6 +181,18 @@ async fn check(
         }
     }
     Ok(config)
+}
+
+/// Reports data that cannot be migrated now, rather than at the next start.
+async fn check_stopped(host: &Host) -> Outcome {
+    match Installation::current(&host.root).service(MEMBER) {
+        Ok(next) if next.program.is_some() && !running::runs_other_program(host, &next) => {
+            Ok(check_migration(&next.config)
+                .await
+                .map_err(|error| format!("{MEMBER} would not start: {error}"))?)
+        }
+        _ => Ok(()),
+    }
 }
 
 fn needs_migration(config: &Config) -> bool {

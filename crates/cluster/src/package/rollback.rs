@@ -69,7 +69,7 @@ pub(super) async fn remove(host: &Host) -> Outcome {
         return Ok(());
     }
     host.report.note(format!(
-        "the data in {} is kept, but upstream etcd cannot read it. For a rollback, install its package over this one",
+        "the data in {} is kept, but upstream etcd cannot read it. For a rollback, install this package again, and then upstream's over it",
         old.config.member.data_dir.display()
     ));
     let installations = [current.clone().with(VENDOR_UNIT, DEBIAN_UNIT), current];
@@ -162,6 +162,9 @@ async fn convert(
     {
         host.report.note("etcd.service is disabled, so Debian's package leaves it stopped: run systemctl start etcd");
     }
+    if converted.is_ok() && config.is_enrolled() {
+        host.report.note("upstream etcd does not renew the certificates of etcd cluster: replace them within six months");
+    }
     converted
 }
 
@@ -185,13 +188,12 @@ async fn check(host: &Host, config: &Config, minor: u64) -> Outcome {
             "upstream etcd does not support the witness: run etcd cluster witness remove".into(),
         );
     }
-    let peers = PeerPorts::new(host, config)?;
     for member in stored
         .membership
         .members()
         .filter(|it| it.id != stored.member_id.0)
     {
-        let version = peers.cluster_version(member).await;
+        let version = PeerPorts::new(host, config)?.cluster_version(member).await;
         if let Some(version) = version.filter(|it| target_minor(it) > Some(minor)) {
             return Err(format!(
                 "etcd 3.{minor} cannot join a cluster of version {version}: downgrade the cluster version first, as \

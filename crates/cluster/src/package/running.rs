@@ -108,7 +108,7 @@ pub(super) fn require_persistence(service: &Service) -> Outcome {
         if let Some((setting, _)) = service.unit.discards(&path) {
             return Err(format!(
                 "systemd deletes {} when the member stops, because it was started with {setting}: save a snapshot with \
-                 etcdctl snapshot save, stop the member, and restore the snapshot",
+                 etcdctl snapshot save, stop the member, and run etcdutl snapshot restore, but do not start it yet",
                 path.display()
             )
             .into());

@@ -70,6 +70,11 @@ fn a_rollback_to_debians_adds_only_what_its_unit_lacks() {
             "ETCD_CLUSTER_VERSION_MAX=3.5",
             "Environment=ETCD_DATA_DIR=/var/lib/etcd",
         ),
+        (
+            DEBIANS,
+            "ETCD_DATA_DIR=/run/etcd\nETCD_KEY_FILE=/run/credentials/etcd.service/etcd.key",
+            "RuntimeDirectory=etcd|RuntimeDirectoryPreserve=yes|ImportCredential=etcd.*",
+        ),
         (DEBIANS, "ETCD_DATA_DIR=/var/lib/etcd", ""),
         (
             SETTINGS_FILE,
@@ -175,5 +180,17 @@ fn flags_are_compared_with_those_of_the_target_version() {
             "",
             "--experimental-compaction-batch-limit"
         ]
+    );
+}
+
+#[test]
+fn relative_peer_certificates_are_found_from_any_directory() {
+    let service = host(DEBIANS, "ETCD_PEER_TRUSTED_CA_FILE=ca.pem")
+        .with_own_unit()
+        .service("etcd")
+        .unwrap();
+    assert_eq!(
+        service.config.peer_tls.trusted_ca_file,
+        Some("/var/lib/etcd/ca.pem".into())
     );
 }
