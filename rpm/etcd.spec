@@ -113,7 +113,8 @@ if [ $1 -eq 1 ]; then
     file=%{_sysconfdir}/etcd/config/etcd.conf
     if [ -e $file.rpmsave ] && [ "$(cat $file)" = "$(cat %{_datadir}/etcd/etcd.conf)" ]; then
         mv -v $file.rpmsave $file
-    elif [ ! -e %{_sharedstatedir}/etcd/member ]; then
+    elif [ ! -e %{_sharedstatedir}/etcd/member/state.redb ]; then
+        [ -e /etc/etcd/etcd.conf ] || [ ! -e /etc/etcd/etcd.conf.rpmsave ] || touch /var/lib/etcd-package/fedora
         for file in /etc/default/etcd /etc/sysconfig/etcd /etc/etcd/etcd.conf; do
             [ -e $file ] || [ ! -e $file.rpmsave ] || mv -v $file.rpmsave $file
         done
@@ -157,6 +158,7 @@ settings=%{_sysconfdir}/etcd/config/etcd.conf
 [ ! -d /run/systemd/system ] || systemctl stop etcd-archive-verify.timer etcd-archive-verify.service || :
 [ ! -d /run/systemd/system ] || systemctl reset-failed etcd-archive-verify.service 2>/dev/null || :
 [ $1 -ge 1 ] || [ ! -d /run/systemd/system ] || systemctl stop 'etcd@*.service' || :
+[ $1 -ge 1 ] || %{etcd_package} remove --rpm || echo "etcd: another etcd package may not find this one's data" >&2
 %systemd_preun etcd.service etcd.socket etcd-backup.timer etcd-backup-boot.service etcd-backup-now.service etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
 
 %postun

@@ -55,7 +55,7 @@ pub(super) async fn run(config: Config, node: NodeHandle, peers: PeerCheck) {
         found.extend(second.iter().map(|it| it.problem.clone()));
         let labels = second
             .iter()
-            .map(|it| vec![it.member_dir.display().to_string(), it.contents.clone()]);
+            .map(|it| vec![it.contents.clone(), it.member_dir.display().to_string()]);
         metrics::global().second_data_directory.set_ones(labels);
         // A problem's text may contain the time.
         let key = |problem: &Problem| (problem.kind, problem.fix.clone());

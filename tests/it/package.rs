@@ -138,6 +138,22 @@ fn a_rollback_converts_the_configured_directory_in_place() {
 }
 
 #[test]
+fn a_removal_points_the_next_package_at_the_data() {
+    let (host, member) = (Host::new(), used_member());
+    host.write(SETTINGS, &setting(&member));
+    for command in ["remove", "remove --rpm"] {
+        host.package(command, "");
+        assert!(
+            fs::read_to_string(host.path(DROP_IN))
+                .unwrap()
+                .contains(SETTINGS)
+        );
+        host.package("install", "");
+        assert!(!host.path(DROP_IN).exists());
+    }
+}
+
+#[test]
 fn a_rollback_stops_the_member_only_after_every_check() {
     let etcd = PathBuf::from(ETCD);
     let mut members = Member::start_cluster(&[&etcd, &etcd, &etcd], &[]);

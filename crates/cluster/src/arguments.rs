@@ -94,8 +94,12 @@ pub(super) enum PackageCommand {
         #[arg(long)]
         unpacked: bool,
     },
-    /// Keep Debian's etcd from starting empty if it is installed later
-    Remove,
+    /// Keep the distribution's etcd from starting empty if it is installed later
+    Remove {
+        /// Expect Fedora's package instead of Debian's
+        #[arg(long)]
+        rpm: bool,
+    },
 }
 
 #[derive(Subcommand)]

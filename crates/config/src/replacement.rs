@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::environment::DEFAULT_PREFIX;
+use super::environment::{DEFAULT_PREFIX, lookup};
 use super::inspect::examine;
 use super::model::Config;
 use super::options::Opt;
@@ -30,11 +30,15 @@ pub const ENVIRONMENT_FILES: [&str; 4] = [
 /// The settings of Debian's and Ubuntu's unit. dpkg runs `prerm` before it unpacks the real one.
 pub const DEBIAN_UNIT: &str = "[Service]\nUser=etcd\nPermissionsStartOnly=yes\nEnvironmentFile=-/etc/default/etcd\n\
     Environment=ETCD_NAME=%H ETCD_DATA_DIR=/var/lib/etcd/default\nExecStart=/usr/bin/etcd $DAEMON_ARGS\n";
+/// The same for Fedora's, for when its package is not installed.
+pub const FEDORA_UNIT: &str = "[Service]\nUser=etcd\nWorkingDirectory=/var/lib/etcd/\nEnvironmentFile=-/etc/etcd/etcd.conf\n\
+    ExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/bin/etcd\"";
 /// How the units up to 0.3.0 restrict the file system, and the settings that undo it.
 const FORMER_SANDBOX: &str = "[Service]\nProtectSystem=strict\nProtectHome=yes\nPrivateTmp=yes\nRemoveIPC=yes\n\
     RuntimeDirectoryPreserve=no\nStateDirectory=etcd\nLogsDirectory=etcd\n";
 const RELAXED_SANDBOX: &str = "ProtectSystem=no\nProtectHome=no\nPrivateTmp=no\nRemoveIPC=no\nRuntimeDirectoryPreserve=yes\n\
     StateDirectory=\n";
+const NO_FILES: &str = "EnvironmentFile=\n";
 const MANAGED_DIRECTORIES: &str =
     "StateDirectory=etcd\nStateDirectoryMode=0700\nLogsDirectory=etcd\nLogsDirectoryMode=0750\n";
 
@@ -54,6 +58,7 @@ pub struct Service {
     /// The path of etcd. `None`: a wrapper or systemd may pass other directories than those in `config`.
     pub program: Option<PathBuf>,
     flags: Vec<String>,
+    variables: Vec<(String, String)>,
     environment_files: Vec<PathBuf>,
 }
 
@@ -128,6 +133,7 @@ impl Installation {
             .is_none();
         let directory = unit.working_directory.as_deref().unwrap_or(Path::new("/"));
         Ok(Service {
+            variables: variables.clone(),
             flags: flags.clone().unwrap_or_default(),
             config: self.config(flags.unwrap_or_default(), variables, directory)?,
             program: program.filter(|_| is_resolved),
@@ -245,16 +251,17 @@ impl Service {
             .all(|it| unit.can_write(it) && !unit.hides(it) && unit.discards(it).is_none())
     }
 
+    /// Names the usual environment files that it reads, and this server's own.
+    fn file_directives(&self) -> String {
+        let read = ENVIRONMENT_FILES
+            .into_iter()
+            .filter(|it| *it == SETTINGS_FILE || self.environment_files.contains(&it.into()));
+        read.map(|it| format!("EnvironmentFile=-{it}\n")).collect()
+    }
+
     /// The parts from which a drop-in is chosen, in the order in which they must apply.
     fn directives(&self) -> Vec<String> {
-        let literal = |text: &str| text.replace('%', "%%");
-        let variable = |name: &str, option| {
-            let value = literal(self.config.settings.text(option));
-            format!("Environment={}\n", quoted(&format!("{name}={value}")))
-        };
-        let read = ENVIRONMENT_FILES
-            .iter()
-            .filter(|it| self.environment_files.contains(&it.into()));
+        let variable = |name, option| assignment(name, self.config.settings.text(option));
         vec![
             // Debian's defaults would conflict with flags.
             "Environment=\n".to_owned(),
@@ -262,15 +269,24 @@ impl Service {
             variable("ETCD_DEFAULT_DATA_DIR", "data-dir"),
             variable("ETCD_NAME", "name"),
             variable("ETCD_DATA_DIR", "data-dir"),
-            "EnvironmentFile=\n".to_owned(),
-            read.map(|it| format!("EnvironmentFile=-{it}\n")).collect(),
+            NO_FILES.to_owned(),
+            self.file_directives(),
             "ExecStart=\nExecStart=/usr/bin/etcd $DAEMON_ARGS $ETCD_OPTIONS\n".to_owned(),
             format!(
                 "WorkingDirectory=-{}\n",
-                literal(&self.working_directory().to_string_lossy())
+                self.working_directory()
+                    .to_string_lossy()
+                    .replace('%', "%%")
             ),
         ]
     }
+}
+
+fn assignment(name: &str, value: &str) -> String {
+    format!(
+        "Environment={}\n",
+        quoted(&format!("{name}={value}").replace('%', "%%"))
+    )
 }
 
 fn quoted(word: &str) -> String {
@@ -294,11 +310,19 @@ pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<Strin
     if !is_upstream {
         // Only defaults, so that this server's settings keep working as the manual says.
         directives.retain(|it| it.contains(DEFAULT_PREFIX) || it.starts_with("WorkingDirectory="));
+        // A file that a rollback has excluded still has the other package's defaults.
+        let mut drop_ins = installations
+            .iter()
+            .flat_map(|it| it.read(Path::new(DROP_IN)));
+        if drop_ins.any(|it| String::from_utf8_lossy(&it).contains(NO_FILES)) {
+            directives.push(format!("{NO_FILES}{}", old.file_directives()));
+        }
     }
+    // The postinst of 0.3.0 moves the data unless it finds that name outside of a `#` comment.
     let text = |lines: &str| match lines {
         "" => String::new(),
         _ => format!(
-            "# Written by the etcd package, which replaces it. Without it, the member may not find its data.\n[Service]\n{lines}"
+            "; Written by the etcd package, which replaces it. It preserves settings such as ETCD_DATA_DIR.\n[Service]\n{lines}"
         ),
     };
     let mut subsets: Vec<u32> = (0..1 << directives.len()).collect();
@@ -356,7 +380,17 @@ fn execution_settings(old: &Service, new: &[Service], is_upstream: bool) -> Stri
             "ImportCredential=etcd.*\n",
         ),
     ];
-    settings.iter().filter(|it| it.0).map(|it| it.1).collect()
+    let mut lines: String = settings.iter().filter(|it| it.0).map(|it| it.1).collect();
+    // Hooks and wrappers may read the variables that Debian's unit sets.
+    for name in ["ETCD_NAME", "ETCD_DATA_DIR"] {
+        let value = lookup(&old.variables, name);
+        let is_lost =
+            !value.is_empty() && new.iter().any(|it| lookup(&it.variables, name).is_empty());
+        if is_lost && (old.unit.has_hooks() || old.program.is_none()) {
+            lines += &assignment(name, value);
+        }
+    }
+    lines
 }
 
 /// The service of an installation, and how it differs from `old`.

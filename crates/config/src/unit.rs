@@ -82,8 +82,8 @@ pub struct Unit {
     bound: Vec<PathBuf>,
     /// `PermissionsStartOnly=`
     has_privileged_hooks: bool,
-    /// Whether a command runs before or after the member, without a prefix that makes it privileged.
-    has_hooks: bool,
+    /// The commands that run before or after the member.
+    hooks: Vec<String>,
     /// A file that systemd can read and this user cannot.
     secret_file: Option<PathBuf>,
     /// Specifiers that were left as they are, such as `%m`.
@@ -257,8 +257,8 @@ impl Unit {
                 })),
                 "PermissionsStartOnly" => self.has_privileged_hooks = is_enabled(value),
                 "ExecStartPre" | "ExecStartPost" | "ExecStop" | "ExecStopPost" => {
-                    self.has_hooks |=
-                        !value.is_empty() && !split_prefixes(value).0.contains(['+', '!']);
+                    self.hooks
+                        .extend((!value.is_empty()).then(|| value.to_owned()));
                 }
                 "AmbientCapabilities" if value.is_empty() => self.ambient_set_binds = None,
                 "AmbientCapabilities" => merge_capabilities(&mut self.ambient_set_binds, value),
@@ -360,7 +360,15 @@ impl Unit {
 
     /// Whether commands such as `ExecStartPre=` run as root without saying so, as in Debian's unit.
     pub(super) fn runs_hooks_as_root(&self) -> bool {
-        self.has_privileged_hooks && self.has_hooks
+        self.has_privileged_hooks
+            && self
+                .hooks
+                .iter()
+                .any(|it| !split_prefixes(it).0.contains(['+', '!']))
+    }
+
+    pub(super) fn has_hooks(&self) -> bool {
+        !self.hooks.is_empty()
     }
 
     /// Fails if this user knows less of the unit than systemd does.

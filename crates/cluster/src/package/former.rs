@@ -2,7 +2,7 @@
 
 use etcd_base::disk::parent_of;
 use etcd_config::replacement::{
-    DEBIAN_UNIT, DROP_IN, ENVIRONMENT_FILES, Installation, VENDOR_UNIT,
+    DEBIAN_UNIT, DROP_IN, ENVIRONMENT_FILES, FEDORA_UNIT, Installation, VENDOR_UNIT,
 };
 use etcd_pki::files::{self, FileAccess};
 
@@ -13,8 +13,8 @@ use crate::service::{has_systemd, systemctl};
 pub(super) const STATE: &str = "/var/lib/etcd-package";
 /// `etcd.service` does not start while this exists.
 pub(super) const UNFINISHED: &str = "/var/lib/etcd-package/unfinished";
-/// The previous package is Debian's, whose unit may already be gone.
-const DEBIAN: &str = "/var/lib/etcd-package/debian";
+/// Markers that name the previous package, whose unit may already be gone.
+const DISTRIBUTIONS: [(&str, &str); 2] = [("debian", DEBIAN_UNIT), ("fedora", FEDORA_UNIT)];
 const TEMPLATE: &str = "/usr/lib/systemd/system/etcd@.service";
 
 /// The host as it was before the package operation.
@@ -28,8 +28,10 @@ pub(super) fn installation(host: &Host) -> Outcome<Installation> {
             former = former.with(path, saved);
         }
     }
-    if host.path(DEBIAN).exists() && !former.is_upstream() {
-        former = former.with(VENDOR_UNIT, DEBIAN_UNIT);
+    for (marker, unit) in DISTRIBUTIONS {
+        if host.path(STATE).join(marker).exists() && !former.is_upstream() {
+            former = former.with(VENDOR_UNIT, unit);
+        }
     }
     Ok(former)
 }

@@ -10,7 +10,7 @@ use etcd_storage::store::{Store, database_path};
 use tokio::process::Command;
 
 use super::former::{self, STATE};
-use super::running::{self, Running};
+use super::running::{self, MainProcess};
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
 use crate::service::{self, MEMBER, has_systemd, systemctl};
@@ -31,7 +31,7 @@ pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outc
         return Ok(());
     }
     for unit in [vec![MEMBER.to_owned()], running::instances(host).await?].concat() {
-        match Running::of(host, &unit).await? {
+        match MainProcess::of(host, &unit).await? {
             Some(process) if may_restart && !process.is_current(host) => {
                 Box::pin(restart(host, &former, &unit, &process)).await?
             }
@@ -51,7 +51,7 @@ pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outc
 async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
     let way_out = format!(
         "Correct the settings, or keep the previous unit by copying {STATE}{VENDOR_UNIT} to /etc/systemd/system. To accept the new \
-         settings instead, stop the member and delete {STATE}"
+         settings instead, stop the member and delete {STATE} and {DROP_IN}"
     );
     let old = match former.service(MEMBER) {
         Ok(old) => old,
@@ -60,7 +60,7 @@ async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
         Err(_) => return Ok(()),
     };
     for unit in [vec![MEMBER.to_owned()], running::instances(host).await?].concat() {
-        if let (Some(_), Ok(service)) = (Running::of(host, &unit).await?, former.service(&unit))
+        if let (Some(_), Ok(service)) = (MainProcess::of(host, &unit).await?, former.service(&unit))
             && !running::runs_other_program(host, &service)
         {
             running::require_persistence(&service)?;
@@ -76,7 +76,7 @@ async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
         if is_used(&new.config) && !is_used(&old.config) {
             let [old, new] = [&old, &new].map(|it| it.config.member.data_dir.display());
             return Err(format!(
-                "the previous unit has no keys in {old}, but {new} has data. To serve that, stop the member and delete {STATE}; \
+                "the previous unit has no keys in {old}, but {new} has data. To serve that, stop the member and delete {STATE} and {DROP_IN}; \
                  otherwise rename {new}/member"
             )
             .into());
@@ -84,7 +84,12 @@ async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
     }
     let drop_in = match carry_over(&old, &[current]) {
         Ok(drop_in) => drop_in,
-        Err(_) if old.program.is_some() && !old.config.member.member_dir().exists() => {
+        // It has never run. Elsewhere, the disk may only be unmounted.
+        Err(_)
+            if old.program.is_some()
+                && old.config.member.data_dir.starts_with("/var/lib/etcd")
+                && !old.config.member.member_dir().exists() =>
+        {
             String::new()
         }
         Err(differences) => return Err(format!("{differences}. {way_out}").into()),
@@ -94,7 +99,7 @@ async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
 
 /// Restarts a member after all checks have passed. A failed one is an error only for a migration, which the operator must resolve
 /// before upstream etcd stops. A member of this server can keep running, and waiting for a quorum is routine.
-async fn restart(host: &Host, former: &Installation, unit: &str, process: &Running) -> Outcome {
+async fn restart(host: &Host, former: &Installation, unit: &str, process: &MainProcess) -> Outcome {
     let defer = |reason: &dyn std::fmt::Display| {
         Ok(host
             .report
@@ -154,7 +159,12 @@ async fn has_quorum(host: &Host, config: &Config) -> Outcome<bool> {
 }
 
 /// Checks that the next start succeeds, with the same data. Returns its configuration.
-async fn check(host: &Host, unit: &str, process: &Running, running: &Config) -> Outcome<Config> {
+async fn check(
+    host: &Host,
+    unit: &str,
+    process: &MainProcess,
+    running: &Config,
+) -> Outcome<Config> {
     let next = Installation::current(&host.root).service(unit)?;
     let config = if next.program.is_some() {
         next.config

@@ -19,6 +19,6 @@ pub(crate) async fn run(host: &Host, command: PackageCommand) -> Outcome {
         PackageCommand::Rollback { version, unpacked } => {
             Box::pin(rollback::run(host, &version, unpacked)).await
         }
-        PackageCommand::Remove => rollback::remove(host).await,
+        PackageCommand::Remove { rpm } => rollback::remove(host, rpm).await,
     }
 }

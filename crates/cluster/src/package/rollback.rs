@@ -4,17 +4,21 @@ use std::os::unix::fs::MetadataExt;
 
 use etcd_base::disk::{Disk, RealDisk};
 use etcd_config::Config;
-use etcd_config::replacement::{DEBIAN_UNIT, Installation, Service, VENDOR_UNIT, carry_over};
+use etcd_config::replacement::{
+    DEBIAN_UNIT, FEDORA_UNIT, Installation, Service, VENDOR_UNIT, carry_over,
+};
 use etcd_datadir::migration::{NEWEST, OLDEST};
 use etcd_storage::store::{Store, locate};
 use tokio::process::Command;
 
 use super::former;
-use super::running::{self, Running};
+use super::running::{self, MainProcess};
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
 use crate::service::{self, MEMBER, SOCKET, has_systemd};
 use crate::{data, stop_check};
+
+const FEDORA_SETTINGS: &str = "/etc/etcd/etcd.conf";
 
 pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcome {
     let (former, current) = (
@@ -25,7 +29,7 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
     let old = match former.service(MEMBER) {
         Ok(old) => old,
         // The previous program may accept what this one rejects, and gets its unit back.
-        Err(_) if former.is_upstream() == is_upstream => return Ok(()),
+        Err(_) if former.is_upstream() && is_upstream => return Ok(()),
         Err(error) => return Err(error.into()),
     };
     let mut installations = vec![match (is_unpacked, is_upstream) {
@@ -37,7 +41,7 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
     installations.extend((!is_unpacked && !former::is_unfinished(host)).then_some(current));
     // First, because upstream etcd refuses unconverted data, but starts empty in another directory.
     former::write_drop_in(host, &carry_over(&old, &installations)?).await?;
-    let process = Running::of(host, MEMBER).await?;
+    let process = MainProcess::of(host, MEMBER).await?;
     let is_affected = !running::runs_other_program(host, &old);
     if process.is_some() && is_affected {
         running::require_persistence(&old)?;
@@ -60,7 +64,7 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
     Ok(())
 }
 
-pub(super) async fn remove(host: &Host) -> Outcome {
+pub(super) async fn remove(host: &Host, is_rpm: bool) -> Outcome {
     let current = Installation::current(&host.root);
     let old = current.service(MEMBER)?;
     if former::is_unfinished(host)
@@ -68,11 +72,19 @@ pub(super) async fn remove(host: &Host) -> Outcome {
     {
         return Ok(());
     }
-    host.report.note(format!(
+    if Store::exists(&RealDisk, &old.config.member.member_dir()) {
+        host.report.note(format!(
         "the data in {} is kept, but upstream etcd cannot read it. For a rollback, install this package again, and then upstream's over it",
         old.config.member.data_dir.display()
     ));
-    let installations = [current.clone().with(VENDOR_UNIT, DEBIAN_UNIT), current];
+    }
+    let mut next = current
+        .clone()
+        .with(VENDOR_UNIT, if is_rpm { FEDORA_UNIT } else { DEBIAN_UNIT });
+    if is_rpm && !host.path(FEDORA_SETTINGS).exists() {
+        next = next.with(FEDORA_SETTINGS, "ETCD_DATA_DIR=/var/lib/etcd/default.etcd");
+    }
+    let installations = [next, current];
     former::write_drop_in(host, &carry_over(&old, &installations)?).await
 }
 
@@ -94,7 +106,7 @@ fn target_minor(version: &str) -> Option<u64> {
 async fn convert(
     host: &Host,
     old: Service,
-    process: Option<Running>,
+    process: Option<MainProcess>,
     version: &str,
     is_unpacked: bool,
 ) -> Outcome {

@@ -16,9 +16,9 @@ use crate::service::{has_systemd, property, systemctl};
 const PROGRAM: &str = "/usr/bin/etcd";
 
 /// The main process of a unit.
-pub(super) struct Running(Process);
+pub(super) struct MainProcess(Process);
 
-impl Running {
+impl MainProcess {
     pub(super) async fn of(host: &Host, unit: &str) -> Outcome<Option<Self>> {
         if !has_systemd(host) {
             return Ok(None);
@@ -107,9 +107,11 @@ pub(super) fn require_persistence(service: &Service) -> Outcome {
     for path in service.config.member.canonical_dirs() {
         if let Some((setting, _)) = service.unit.discards(&path) {
             return Err(format!(
-                "systemd deletes {} when the member stops, because it was started with {setting}: save a snapshot with \
-                 etcdctl snapshot save, stop the member, and run etcdutl snapshot restore, but do not start it yet",
-                path.display()
+                "systemd deletes {} when the member stops, because it was started with {setting}. In a cluster, \
+                 replace the member. For a single one, run etcdctl snapshot save, stop it, and run etcdutl snapshot restore \
+                 --data-dir {} with its name, peer URL and WAL directory, as its user",
+                path.display(),
+                service.config.member.data_dir.display()
             )
             .into());
         }

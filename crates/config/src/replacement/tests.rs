@@ -1,11 +1,11 @@
+//! Replacements of units on hosts whose files are in memory.
+
 use super::*;
 
 const DEBIANS: &str = ENVIRONMENT_FILES[0];
 const FEDORAS: &str = ENVIRONMENT_FILES[2];
 const OVERRIDE: &str = "/etc/systemd/system/etcd.service.d/override.conf";
 const OWN_UNIT: &str = "/etc/systemd/system/etcd.service";
-const FEDORA_UNIT: &str = "[Service]\nUser=etcd\nWorkingDirectory=/var/lib/etcd/\nEnvironmentFile=-/etc/etcd/etcd.conf\n\
-    ExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/bin/etcd\"";
 const PIN: &str = "Environment=ETCD_DEFAULT_DATA_DIR=/var/lib/etcd/default";
 
 fn host(path: &str, contents: &str) -> Installation {
@@ -35,8 +35,10 @@ fn an_installation_over_debians_keeps_the_settings_or_names_the_difference() {
         (OWN_UNIT, "[Service]\nExecStart=/opt/wrapper", ""),
         (
             OVERRIDE,
-            "[Service]\nExecStartPre=/bin/chown etcd /srv",
-            &format!("{PIN}|PermissionsStartOnly=yes"),
+            "[Service]\nEnvironment=ETCD_NAME=a\nExecStartPre=/bin/chown etcd ${ETCD_DATA_DIR}",
+            &format!(
+                "{PIN}|PermissionsStartOnly=yes|Environment=ETCD_DATA_DIR=/var/lib/etcd/default"
+            ),
         ),
         (SETTINGS_FILE, "ETCD_MAX_TXN_OPS=7", PIN),
         (
@@ -108,8 +110,10 @@ fn every_way_to_name_the_directory_survives_a_round_trip() {
             let ours = host(path, setting).with_own_unit();
             let theirs = ours.clone().with(VENDOR_UNIT, unit).with(FEDORAS, shipped);
             let mut old = ours.service("etcd").unwrap();
-            for new in [theirs, ours] {
-                let drop_in = carry_over(&old, std::slice::from_ref(&new)).unwrap();
+            let mut drop_in = String::new();
+            for new in [theirs, ours.with(FEDORAS, shipped)] {
+                let new = new.with(DROP_IN, drop_in);
+                drop_in = carry_over(&old, std::slice::from_ref(&new)).unwrap();
                 old = new.with(DROP_IN, &*drop_in).service("etcd").unwrap();
                 assert_eq!(
                     old.config.member.data_dir,

@@ -212,7 +212,7 @@ families! {
     registry_version: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_registry_version", "Number of changes in this host's PKI registry; equal on hosts that are in sync.";
     application_certificate_expiry: Labelled<Gauge> = Labelled::new(&["kind", "name"], Gauge::new), "etcd_tls_application_certificate_expiry_timestamp_seconds", "Unix time at which the newest certificate of an application expires.";
     configuration_problems: Labelled<Gauge> = Labelled::new(&["code"], Gauge::new), "etcd_server_configuration_problems", "1 for each kind of problem that etcd config check would report.";
-    second_data_directory: Labelled<Gauge> = Labelled::new(&["path", "contents"], Gauge::new), "etcd_server_second_data_directory", "1 if the host has another member directory, which may hold the real data.";
+    second_data_directory: Labelled<Gauge> = Labelled::new(&["contents", "path"], Gauge::new), "etcd_server_second_data_directory", "1 if the host has another member directory, which may hold the real data.";
     watcher_lag: Gauge = Gauge::new(), "etcd_watch_lag_revisions", "Lag of the slowest watcher in revisions.";
 }
 
