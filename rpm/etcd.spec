@@ -114,7 +114,7 @@ if [ $1 -eq 1 ]; then
     if [ -e $file.rpmsave ] && [ "$(cat $file)" = "$(cat %{_datadir}/etcd/etcd.conf)" ]; then
         mv -v $file.rpmsave $file
     elif [ ! -e %{_sharedstatedir}/etcd/member/state.redb ]; then
-        [ -e /etc/etcd/etcd.conf ] || [ ! -e /etc/etcd/etcd.conf.rpmsave ] || touch /var/lib/etcd-package/fedora
+        [ -e /etc/etcd/etcd.conf ] || [ ! -e /etc/etcd/etcd.conf.rpmsave ] || touch /var/lib/etcd-package/fedora /var/lib/etcd-package/unfinished
         for file in /etc/default/etcd /etc/sysconfig/etcd /etc/etcd/etcd.conf; do
             [ -e $file ] || [ ! -e $file.rpmsave ] || mv -v $file.rpmsave $file
         done

@@ -12,6 +12,7 @@ use super::model::Config;
 use super::options::Opt;
 use super::process;
 use super::service::SETTINGS_FILE;
+use super::settings::Origin;
 use super::sources::Sources;
 use super::table::OPTIONS;
 use super::unit::{PACKAGED, Unit};
@@ -382,11 +383,14 @@ fn execution_settings(old: &Service, new: &[Service], is_upstream: bool) -> Stri
     ];
     let mut lines: String = settings.iter().filter(|it| it.0).map(|it| it.1).collect();
     // Hooks and wrappers may read the variables that Debian's unit sets.
-    for name in ["ETCD_NAME", "ETCD_DATA_DIR"] {
+    for (name, option) in [("ETCD_NAME", "name"), ("ETCD_DATA_DIR", "data-dir")] {
+        let conflicts = new
+            .iter()
+            .any(|it| it.config.settings.get(option).origin == Origin::Flag);
         let value = lookup(&old.variables, name);
         let is_lost =
             !value.is_empty() && new.iter().any(|it| lookup(&it.variables, name).is_empty());
-        if is_lost && (old.unit.has_hooks() || old.program.is_none()) {
+        if is_lost && !conflicts && (old.unit.has_hooks() || old.program.is_none()) {
             lines += &assignment(name, value);
         }
     }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use etcd_base::disk::RealDisk;
-use etcd_config::Config;
 use etcd_config::replacement::{DROP_IN, Installation, VENDOR_UNIT, carry_over};
+use etcd_config::{Config, SETTINGS_FILE};
 use etcd_datadir::migration::{self, Found};
 use etcd_storage::store::{Store, database_path};
 use tokio::process::Command;
@@ -51,7 +51,7 @@ pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outc
 async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
     let way_out = format!(
         "Correct the settings, or keep the previous unit by copying {STATE}{VENDOR_UNIT} to /etc/systemd/system. To accept the new \
-         settings instead, stop the member and delete {STATE} and {DROP_IN}"
+         settings instead, stop the member, name its data directory in {SETTINGS_FILE}, and delete {STATE} and {DROP_IN}"
     );
     let old = match former.service(MEMBER) {
         Ok(old) => old,
@@ -81,6 +81,15 @@ async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
             )
             .into());
         }
+    }
+    let [member_dir, _] = old.config.member.canonical_dirs();
+    let usual = host.path("/var/lib/etcd/member").canonicalize();
+    // Settings that the scriptlet has recovered from an .rpmsave file may be obsolete.
+    if host.path(STATE).join("fedora").exists() && usual.is_ok_and(|it| it != member_dir) {
+        return Err(format!(
+            "the recovered /etc/etcd/etcd.conf leads to {}, but /var/lib/etcd/member has data: correct that file, or rename that directory",
+            member_dir.display()
+        ).into());
     }
     let drop_in = match carry_over(&old, &[current]) {
         Ok(drop_in) => drop_in,

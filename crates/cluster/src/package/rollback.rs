@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use etcd_base::disk::{Disk, RealDisk};
 use etcd_config::Config;
 use etcd_config::replacement::{
-    DEBIAN_UNIT, FEDORA_UNIT, Installation, Service, VENDOR_UNIT, carry_over,
+    DEBIAN_UNIT, DROP_IN, FEDORA_UNIT, Installation, Service, VENDOR_UNIT, carry_over,
 };
 use etcd_datadir::migration::{NEWEST, OLDEST};
 use etcd_storage::store::{Store, locate};
@@ -28,7 +28,7 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
     let is_upstream = !version.contains("+rs");
     let old = match former.service(MEMBER) {
         Ok(old) => old,
-        // The previous program may accept what this one rejects, and gets its unit back.
+        // Upstream etcd may accept what this one rejects, and gets its unit back.
         Err(_) if former.is_upstream() && is_upstream => return Ok(()),
         Err(error) => return Err(error.into()),
     };
@@ -84,8 +84,11 @@ pub(super) async fn remove(host: &Host, is_rpm: bool) -> Outcome {
     if is_rpm && !host.path(FEDORA_SETTINGS).exists() {
         next = next.with(FEDORA_SETTINGS, "ETCD_DATA_DIR=/var/lib/etcd/default.etcd");
     }
-    let installations = [next, current];
-    former::write_drop_in(host, &carry_over(&old, &installations)?).await
+    let drop_in = carry_over(&old, &[next, current])?;
+    if !drop_in.is_empty() {
+        host.report.note(format!("{DROP_IN} overrides the settings of any later etcd.service: delete it before you set up another member"));
+    }
+    former::write_drop_in(host, &drop_in).await
 }
 
 /// The minor version to convert to, for the version of a package.

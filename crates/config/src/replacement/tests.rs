@@ -198,3 +198,13 @@ fn relative_peer_certificates_are_found_from_any_directory() {
         Some("/var/lib/etcd/ca.pem".into())
     );
 }
+
+#[test]
+fn a_variable_for_hooks_never_conflicts_with_a_flag() {
+    let old = host(OVERRIDE, "[Service]\nExecStartPre=+/bin/true").with(VENDOR_UNIT, DEBIAN_UNIT);
+    let old = old.with(
+        SETTINGS_FILE,
+        "ETCD_OPTIONS=--name=a --data-dir=/var/lib/etcd/default",
+    );
+    assert_eq!(outcome(&old, &[old.clone().with_own_unit()]), "");
+}
