@@ -39,6 +39,8 @@ REQUIRED = """
     trixie.rpm.distro.etcd-conf.run.inside.upgrade
     trixie.deb.former.config.run.inside.install
     trixie.rpm.former.config.tmp.inside.install
+    bookworm.rpm.distro.none.top-link.inside.reinstall
+    bookworm.deb.distro.none.top-link.inside.downgrade
 """
 
 FILES = ("default", "sysconfig", "etcd-conf", "config")
@@ -55,6 +57,10 @@ def is_tarball(cell):
 
 def is_temporary(cell):
     return cell.data in ("tmp", "shm", "run") or cell.wal == "shm"
+
+
+def is_top_link(cell):
+    return cell.data == "top-link" or (cell.before, cell.setting, cell.data) == ("former", "none", "link")
 
 
 def needs_setting(cell):
@@ -81,6 +87,10 @@ INFEASIBLE = {
     "a first installation has no restart to interrupt": lambda c: is_tarball(c) and c.operation == "kill-late",
     "a rollback to 3.4 has no stop to interrupt": lambda c: c.root == "bookworm" and c.operation == "kill-rollback",
     "the removal of the other package deletes the setting": lambda c: c.operation == "replace" and removal_deletes_setting(c),
+    "the removal of the other rpm deletes the link": lambda c: c.operation == "replace" and c.format == "rpm" and is_top_link(c),
+    "0.3.0 does not start: systemd rejects a link as StateDirectory=": lambda c: (
+        c.before == "former" and c.setting != "own-unit" and is_top_link(c)
+    ),
     "0.3.0 deletes this data when it stops": lambda c: is_lost_at_stop(c) and c.operation != "install",
     "the private /tmp of 0.3.0 cannot be prepared": lambda c: is_lost_at_stop(c) and c.data == "tmp" and c.wal != "inside",
 }
