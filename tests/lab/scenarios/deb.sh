@@ -40,10 +40,10 @@ apt_install() {
     wait_active
 }
 
-# build_newer VERSION: a package of that version, whose settings files have another first line.
+# build_newer VERSION: a later release, whose settings files have another first line. Without +rs, it would be upstream's.
 build_newer() {
     quietly m1 "rm -rf /tmp/tree; dpkg-deb -R /packages/etcd-server_*.deb /tmp/tree
-        sed -i 's/^Version: .*/Version: $1/' /tmp/tree/DEBIAN/control
+        sed -i 's/^Version: .*/Version: $1+rs$1/' /tmp/tree/DEBIAN/control
         for name in etcd.conf backup.conf; do find /tmp/tree -name \$name -exec sed -i '1i# Version $1' {} +; done
         dpkg-deb -Znone -b /tmp/tree /tmp/newer-$1.deb"
 }
@@ -95,6 +95,8 @@ scenario_by_hand() {
     assert_value a 1
 }
 
+dpkg_rollback='dpkg -i --force-confold /tmp/debian/etcd-server_*.deb'
+
 scenario_upgrade_from_debian() {
     install_from_debian m1 etcd-server etcd-client
     sh_in m1 'echo "# mine" >>/etc/default/etcd'
@@ -107,22 +109,76 @@ scenario_upgrade_from_debian() {
     put new 2
     note "from $version: $(property ActiveState), Status: $(property StatusText)"
     assert_eq "$(run m1 tail -n 1 /etc/default/etcd)" "# mine" "settings of Debian's etcd"
-    # An explicit data directory is not migrated.
-    sh_in m1 'systemctl stop etcd; mv /var/lib/etcd/member /var/lib/etcd/default/member
-        echo ETCD_DATA_DIR=/var/lib/etcd/default >>/etc/etcd/config/etcd.conf'
+    assert_eq "$(run m1 find /var/lib/etcd -name member)" /var/lib/etcd/default/member "data directories"
+    run m1 test -s /etc/systemd/system/etcd.service.d/00-etcd-package.conf || fail "no drop-in keeps Debian's data directory"
     install_packages
     wait_active 30
     assert_value new 2
-    sh_in m1 'systemctl stop etcd; mv /var/lib/etcd/default/member /var/lib/etcd/member
-        sed -i /ETCD_DATA_DIR=.var/d /etc/etcd/config/etcd.conf; systemctl start etcd'
     run m1 test ! -e /etc/init.d/etcd || fail "/etc/init.d/etcd is left"
-    quietly m1 'dpkg -i --force-downgrade --force-confold /tmp/debian/*.deb'
     if [[ $version == 3.4.* ]]; then
-        grep -q "etcd $version cannot read the data" "$work/output" || fail "no warning about the data: $(tail -n 5 "$work/output")"
-        run m1 test -s /var/lib/etcd/member/state.redb || fail "the data is gone"
+        assert_refused 1 "$dpkg_rollback"
     else
-        wait_active 30
-        assert_value old 1
-        assert_value new 2
+        quietly m1 "$dpkg_rollback"
+        assert_runs_upstream 1
     fi
+    run m1 systemctl restart etcd
+    assert_value old 1
+    assert_value new 2
+}
+
+wait_healthy() { until_in m1 'etcdctl endpoint health --cluster' 90 || fail "the cluster is unhealthy $1"; }
+
+# Three members of Debian's etcd migrate and roll back, but only while the cluster can spare one.
+scenario_cluster_from_debian() {
+    local number version pid
+    boot m2 2
+    boot m3 3
+    for number in 1 2 3; do
+        install_from_debian m$number etcd-server etcd-client
+        printf '%s\n' ETCD_{LISTEN,INITIAL_ADVERTISE}_PEER_URLS="http://$network.1$number:2380" \
+            ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 "ETCD_ADVERTISE_CLIENT_URLS=http://$network.1$number:2379" \
+            "ETCD_INITIAL_CLUSTER=m1=http://$network.11:2380,m2=http://$network.12:2380,m3=http://$network.13:2380" |
+            sh_in m$number 'cat >>/etc/default/etcd; systemctl stop etcd; rm -r /var/lib/etcd/default'
+    done
+    at_once 'systemctl start etcd' 1 2 3
+    put old 1
+    version=$(run m1 dpkg-query -W -f '${Version}' etcd-server)
+    [[ $version == 3.4.* ]] || at_once 'mkdir -p /etc/etcd/config; echo ETCD_CLUSTER_VERSION_MAX=3.5 >/etc/etcd/config/etcd.conf' 1 2 3
+
+    run m3 systemctl stop etcd
+    pid=$(property MainPID)
+    quietly m1 "$dpkg_install"
+    assert_eq "$(property MainPID)" "$pid" "the process on m1 while m3 is down"
+    grep -q quorum "$work/output" || fail "m1 gives no reason: $(tail -n 5 "$work/output")"
+    run m3 systemctl start etcd
+    wait_healthy "after the start of m3"
+    for number in 1 2 3; do
+        at_once "$dpkg_install" $number
+        assert_runs_installed $number
+        wait_healthy "after the migration of m$number"
+    done
+    assert_value old 1
+    put new 2
+    [[ $version != 3.4.* ]] || return 0
+
+    run m3 systemctl stop etcd
+    assert_refused 1 "$dpkg_rollback"
+    run m3 systemctl start etcd
+    wait_healthy "after the start of m3"
+    for number in 1 2 3; do
+        quietly m$number "$dpkg_rollback"
+        assert_runs_upstream $number
+        wait_healthy "after the rollback of m$number"
+    done
+    assert_value old 1
+    assert_value new 2
+
+    # Without the pin, the cluster version rises.
+    for number in 1 2 3; do
+        quietly m$number "sed -i /VERSION_MAX/d /etc/etcd/config/etcd.conf; $dpkg_install"
+        wait_healthy "after the second migration of m$number"
+    done
+    until_in m1 "etcdctl endpoint status -w fields | grep -q 'StorageVersion.*3\.7'" 60 || fail "the cluster version does not rise"
+    assert_refused 1 "$dpkg_rollback"
+    assert_value new 2
 }

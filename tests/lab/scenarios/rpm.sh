@@ -1,6 +1,9 @@
 # shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
 # Installation, upgrade and removal of the RPM package.
 
+rpm_install='rpm -U --nodeps --force /packages/etcd-*.rpm'
+rpm_rollback='rpm -U --nodeps --oldpackage /tmp/upstream/etcd.rpm'
+
 scenario_rpm() {
     sh_in m1 'ls /packages/*.rpm' &>/dev/null || fail "no rpm in $packages"
     quietly m1 'mkdir -p /etc/etcd/config; echo "# before" >/etc/etcd/config/etcd.conf; rpm -i --nodeps /packages/etcd-*.rpm'
@@ -14,7 +17,7 @@ scenario_rpm() {
     quietly m1 'rpm -e etcd'
     ! run m1 pgrep -x etcd || fail "etcd still runs"
     run m1 test -d /var/lib/etcd/member || fail "rpm -e deleted the data"
-    run m1 grep -qx "# mine" /etc/etcd/config/etcd.conf.rpmsave || fail "rpm -e deleted the edited settings"
+    run m1 grep -qx "# mine" /etc/etcd/config/etcd.conf || fail "rpm -e deleted the edited settings"
 }
 
 # As on RHEL: only rpm manages packages, dependencies are resolved, and no service starts by itself. There is no mirror of
@@ -88,34 +91,9 @@ upstream_unit() {
 # Migrates from a distribution's package, here with Debian's program, and back; then from a hand-written unit.
 scenario_rpm_takes_over() {
     local version pid
-    install_from_debian m1 etcd-server etcd-client
-    version=$(run m1 etcd --version | sed -n 's/^etcd Version: //p')
-    quietly m1 'systemctl stop etcd; mkdir /tmp/upstream; cp /usr/bin/{etcd,etcdctl} /tmp/upstream/
-        apt-get purge -y etcd-server etcd-client'
-    upstream_unit | sh_in m1 'cat >/tmp/upstream/etcd.service'
-    sh_in m1 'cat >/tmp/upstream.spec' <<'SPEC'
-Name: etcd
-Version: 3.0
-Release: 1
-Summary: The package of a distribution
-License: none
-AutoReq: no
-%global __os_install_post %{nil}
-%description
-%install
-install -D -m 0755 /tmp/upstream/etcd %{buildroot}/usr/bin/etcd
-install -D -m 0644 /tmp/upstream/etcd.service %{buildroot}/usr/lib/systemd/system/etcd.service
-install -d %{buildroot}/etc/etcd %{buildroot}/var/lib/etcd
-printf '%s\n' ETCD_NAME=n1 ETCD_DATA_DIR=/var/lib/etcd/default.etcd >%{buildroot}/etc/etcd/etcd.conf
-%files
-/usr/bin/etcd
-/usr/lib/systemd/system/etcd.service
-%config(noreplace) /etc/etcd/etcd.conf
-%attr(0700, etcd, etcd) /var/lib/etcd
-SPEC
-    quietly m1 'id etcd || useradd -r etcd
-        rpmbuild -bb --quiet --define "_rpmdir /tmp" --define "_build_name_fmt upstream.rpm" /tmp/upstream.spec
-        rpm -i --nodeps /tmp/upstream.rpm; systemctl daemon-reload; systemctl start etcd'
+    copy_upstream_files
+    version=$(run m1 /tmp/upstream/etcd --version | sed -n 's/^etcd Version: //p')
+    quietly m1 'rpm -i --nodeps /tmp/upstream/etcd.rpm; systemctl start etcd'
     quietly m1 '/tmp/upstream/etcdctl put old 1'
     quietly m1 'rpm -U --nodeps /packages/etcd-*.rpm; systemctl daemon-reload'
     # The other package has no etcdctl.
@@ -124,18 +102,21 @@ SPEC
     assert_value old 1
     put new 2
     note "from $version: $(property StatusText)"
-    quietly m1 'rpm -U --nodeps --oldpackage /tmp/upstream.rpm'
     if [[ $version == 3.4.* ]]; then
-        grep -q "cannot read the data" "$work/output" || fail "no warning about the data: $(tail -n 3 "$work/output")"
+        assert_refused 1 "$rpm_rollback"
+        quietly m1 "$rpm_install"
     else
+        quietly m1 "$rpm_rollback"
         run m1 cp /tmp/etcdctl /usr/bin/
-        wait_active 30
-        assert_value old 1
-        assert_value new 2
+        assert_runs_upstream 1
     fi
+    run m1 systemctl restart etcd
+    assert_value old 1
+    assert_value new 2
 
     # A hand-written unit keeps its flags.
-    quietly m1 'systemctl stop etcd; rpm -e etcd; cp /tmp/upstream/etcd /usr/bin/; mkdir -p /srv/etcd; chown etcd /srv/etcd'
+    quietly m1 'systemctl stop etcd; rpm -e etcd; rm -f /etc/etcd/etcd.conf
+        cp /tmp/upstream/etcd /usr/bin/; mkdir -p /srv/etcd; chown etcd /srv/etcd'
     upstream_unit --name=own --data-dir=/srv/etcd |
         quietly m1 'cat >/etc/systemd/system/etcd.service; systemctl daemon-reload; systemctl start etcd'
     pid=$(property MainPID)

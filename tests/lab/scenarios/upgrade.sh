@@ -162,3 +162,70 @@ scenario_first_member() { install_configured_cluster "$dpkg_install"; }
 scenario_first_member_rpm() {
     install_configured_cluster 'rpm -U --nodeps --force /packages/etcd-*.rpm; systemctl enable --now --no-block etcd'
 }
+
+# package_instances INSTALLATION ROLLBACK REMOVAL: etcd@a runs, and etcd@b is stopped.
+package_instances() {
+    local pid
+    copy_upstream_files
+    quietly m1 "$1; systemctl stop etcd; systemctl start etcd.socket etcd"
+    printf '%s\n' ETCD_{LISTEN,ADVERTISE}_CLIENT_URLS=http://127.0.0.1:12379 ETCD_LISTEN_PEER_URLS=http://127.0.0.1:12380 |
+        quietly m1 'tee /etc/etcd/{a,b}.conf; systemctl start etcd@b; systemctl stop etcd@b; systemctl start etcd@a
+            etcdctl --endpoints=127.0.0.1:12379 put a 1'
+    quietly m1 "$1"
+    pid=$(property MainPID etcd@a)
+    run m1 test "/proc/$pid/exe" -ef /usr/bin/etcd || fail "etcd@a was not restarted: $(tail -n 5 "$work/output")"
+    assert_eq "$(run m1 etcdctl --endpoints=127.0.0.1:12379 get a --print-value-only)" 1 "value in etcd@a"
+    assert_eq "$(property ActiveState etcd@b)" inactive "etcd@b after an upgrade"
+    assert_refused 1 "$2"
+    assert_eq "$(property MainPID etcd@a)" "$pid" "the process of etcd@a after the refusal"
+    quietly m1 "$1; $3"
+    ! run m1 pgrep -x etcd || fail "etcd still runs"
+    assert_eq "$(property ActiveState etcd.socket)" inactive "the socket after the removal"
+}
+
+scenario_package_instances() {
+    package_instances "$dpkg_install" 'dpkg -i /tmp/upstream/etcd.deb' 'dpkg -r etcd-server'
+}
+
+scenario_package_instances_rpm() { package_instances "$rpm_install" "$rpm_rollback" 'rpm -e etcd'; }
+
+# upgrade_with_bad_setting COMMAND: a restart would end the service.
+upgrade_with_bad_setting() {
+    local pid
+    quietly m1 "$1; systemctl start etcd"
+    put a 1
+    pid=$(property MainPID)
+    quietly m1 "echo ETCD_HEARTBEAT_INTERVAL=often >>/etc/etcd/config/etcd.conf; $1"
+    grep -qi 'heartbeat.interval' "$work/output" || fail "no warning names the setting: $(tail -n 5 "$work/output")"
+    assert_eq "$(property MainPID)" "$pid" "the process after a failed check"
+    at_once "sed -i /=often/d /etc/etcd/config/etcd.conf; $1" 1
+    assert_runs_installed 1
+    assert_value a 1
+}
+
+scenario_failed_check() { upgrade_with_bad_setting "$dpkg_install"; }
+
+scenario_failed_check_rpm() { upgrade_with_bad_setting "$rpm_install"; }
+
+# downgrade_elsewhere COMMAND FILES: the sandbox of 0.3.0 makes /srv read-only, and empties /dev/shm at a stop.
+downgrade_elsewhere() {
+    local first directory
+    first=$(first_packages)
+    for directory in /srv/etcd /dev/shm/etcd; do
+        quietly m1 "$1 /packages/$2; install -d -m 0700 -o etcd -g etcd $directory
+            echo ETCD_DATA_DIR=$directory >>/etc/etcd/config/etcd.conf; systemctl restart etcd"
+        put a $directory
+        at_once "$1 $first/$2" 1
+        assert_runs_installed 1
+        assert_value a $directory
+        quietly m1 'systemctl stop etcd; systemctl start etcd'
+        assert_value a $directory
+    done
+    at_once "$1 /packages/$2" 1
+    assert_runs_installed 1
+    assert_value a $directory
+}
+
+scenario_downgrade_elsewhere() { downgrade_elsewhere 'dpkg -i' '*.deb'; }
+
+scenario_downgrade_elsewhere_rpm() { downgrade_elsewhere 'rpm -U --nodeps --force' '*.rpm'; }
