@@ -45,11 +45,8 @@ remove_package() {
     stage=removal
     if [[ $format == deb ]]; then manage 'dpkg -r etcd-server'; else manage 'rpm -e etcd'; fi
     [[ $outcome -eq 0 ]] || cell_fails "exit status $outcome"
-    if [[ $before == tarball-local ]]; then
-        assert_not_stopped
-    else
-        [[ $(property MainPID) -eq 0 ]] || cell_fails "etcd still runs"
-    fi
+    # Whichever program it runs, as with Debian's and Fedora's packages.
+    [[ $(property MainPID) -eq 0 ]] || cell_fails "etcd still runs"
 }
 
 # The service may fail to start, but must not serve other data.
