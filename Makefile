@@ -72,7 +72,7 @@ ETCD_MANUAL ?=
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim operator x509 crash power-cuts bit-flips watch lock doctor load soak fleet chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim operator x509 crash power-cuts bit-flips watch lock doctor load soak fleet chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test lab-matrix lab-vm lab-podman lab-installers deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -403,6 +403,24 @@ lab-test: deps
 	@packaging/deps minio
 	$(BUILD_RELEASE) --features bench --bin etcd-bench
 	PACKAGES=$(PACKAGES) ETCD_BENCH=$(RELEASE)/etcd-bench tests/lab/run test
+
+## lab-matrix install, upgrade, roll back and interrupt those packages with each kind of configuration; needs root, and 0.3.0 in
+##            FORMER_PACKAGES=directory; SCENARIO=cell
+lab-matrix:
+	@packaging/deps lab
+	@packaging/deps packages
+	PACKAGES=$(PACKAGES) tests/lab/run matrix $(SCENARIO)
+
+## lab-vm     test them on a virtual machine with SELinux, power failures and a kubelet; needs root; SCENARIO=name
+## lab-podman test the image and the Containerfile with Podman; needs root
+lab-vm lab-podman: lab-%:
+	@packaging/deps $*
+	PACKAGES=$(PACKAGES) tests/lab/$* test $(SCENARIO)
+
+## lab-installers  run the playbooks in the checkouts KUBESPRAY and AUTOBASE, starting from the etcd in UPSTREAM; needs root
+lab-installers:
+	@packaging/deps lab
+	PACKAGES=$(PACKAGES) tests/lab/installers $(SCENARIO)
 
 ## ci         the same as test, but no check may be skipped
 ci:
