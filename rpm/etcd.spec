@@ -82,7 +82,11 @@ SYSUSERS
 set -e
 # Saves the units for `etcd package install`, unless an unfinished installation has. debian/etcd-server.preinst does the same.
 state=/var/lib/etcd-package units=/lib/systemd/system drop_in=/etc/systemd/system/etcd.service.d/00-etcd-package.conf
-is_foreign() { [ -e $units/etcd.service ] && ! grep -q ETCD_DEFAULT_ $units/etcd.service; }
+# Another package's unit, or ours with edited directories.
+is_foreign() {
+    [ -e $units/etcd.service ] && { ! grep -q 'ETCD_DEFAULT_DATA_DIR=.S/etcd$' $units/etcd.service ||
+        grep -Eq '^[^#]*(ETCD_(DATA_DIR|WAL_DIR|CONFIG_FILE)|-(data-dir|wal-dir|config-file))' $units/etcd.service; }
+}
 if is_foreign || [ ! -e $state/unfinished ]; then
     rm -rf $state
     install -d -m 0700 $state

@@ -285,7 +285,22 @@ async fn join(
         return Err(already_bootstrapped(own));
     }
     let limit = Duration::from_secs(5) + 2 * config.raft.election_timeout;
-    if !running.accepts_this_version(own, http, limit).await {
+    let others = running
+        .members
+        .iter()
+        .filter(|it| it.id != own.0)
+        .flat_map(|it| &it.peer_urls);
+    let others: Vec<_> = others
+        .flat_map(|it| etcd_platform::net::Url::parse(it))
+        .collect();
+    let (old_peers, is_accepted) = tokio::join!(
+        Box::pin(super::old_peers::find(http, &others)),
+        running.accepts_this_version(own, http, limit)
+    );
+    if let Some(text) = old_peers {
+        return Err(failure(text, super::old_peers::FIX));
+    }
+    if !is_accepted {
         return Err(failure(
             "incompatible with current running cluster",
             "see the preceding warnings for the incompatible versions; a member can join a cluster of the same or an older \
@@ -392,7 +407,10 @@ pub(super) mod tests {
                     let body = match request.split(' ').nth(1) {
                         Some("/members") => responses.members.clone(),
                         Some("/version") => {
-                            format!("{{\"etcdcluster\":\"{}\"}}", responses.cluster_version)
+                            format!(
+                                "{{\"etcdserver\":\"{0}\",\"etcdcluster\":\"{0}\"}}",
+                                responses.cluster_version
+                            )
                         }
                         _ => responses.is_downgrading.to_string(),
                     };
@@ -603,6 +621,7 @@ pub(super) mod tests {
         };
         let own = "http://127.0.0.1:1";
         for (second, cluster_version, is_downgrading, text) in [
+            (Some(own), "3.4.23", false, "runs etcd 3.4".to_owned()),
             (None, "3.7.0", false, "member count is unequal".to_owned()),
             (
                 Some("http://127.0.0.1:9"),
@@ -632,10 +651,12 @@ pub(super) mod tests {
                 },
             );
             let expected = if text.is_empty() {
-"incompatible with current running cluster".to_owned()
-} else {
-cluster(&known.join(" ")) + &text
-};
+                "incompatible with current running cluster".to_owned()
+            } else if cluster_version.starts_with("3.4") {
+                format!("the member at {url} {text}")
+            } else {
+                cluster(&known.join(" ")) + &text
+            };
             let rejection = begin(&format!(",a={url}"), &[JOIN]).await.unwrap_err();
             assert!(rejection.text.starts_with(&expected), "{}\n{expected}", rejection.text);
             assert_eq!(rejection.exit_code, EXIT_FAILURE);

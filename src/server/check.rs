@@ -17,7 +17,7 @@ use nix::unistd::{Gid, Group, Uid, User, geteuid, getgrouplist, setgid, setgroup
 use super::peer_check::{PeerCheck, peer_urls};
 use super::running_unit::RunningUnit;
 use super::second_directory::SecondDirectory;
-use super::{Stop, bootstrap, listeners, memory, port_check, settings};
+use super::{Stop, bootstrap, listeners, memory, old_peers, port_check, settings};
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
 use etcd_config::diagnostics::contradictions::Expected;
@@ -227,6 +227,11 @@ async fn startup_errors(
     let Some(options) = options else {
         return (found, Vec::new());
     };
+    found.extend(
+        Box::pin(old_peers::reject_migration(&config, &options))
+            .await
+            .err(),
+    );
     let mut of_peers = PeerCheck::new(&config, options, listener)
         .problems(&peers)
         .await;

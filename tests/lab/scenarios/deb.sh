@@ -143,7 +143,11 @@ scenario_cluster_from_debian() {
     at_once 'systemctl start etcd' 1 2 3
     put old 1
     version=$(run m1 dpkg-query -W -f '${Version}' etcd-server)
-    [[ $version == 3.4.* ]] || at_once 'mkdir -p /etc/etcd/config; echo ETCD_CLUSTER_VERSION_MAX=3.5 >/etc/etcd/config/etcd.conf' 1 2 3
+    if [[ $version == 3.4.* ]]; then
+        migrate_stopped_cluster
+        return
+    fi
+    at_once 'mkdir -p /etc/etcd/config; echo ETCD_CLUSTER_VERSION_MAX=3.5 >/etc/etcd/config/etcd.conf' 1 2 3
 
     run m3 systemctl stop etcd
     pid=$(property MainPID)
@@ -159,7 +163,6 @@ scenario_cluster_from_debian() {
     done
     assert_value old 1
     put new 2
-    [[ $version != 3.4.* ]] || return 0
 
     run m3 systemctl stop etcd
     assert_refused 1 "$dpkg_rollback"
@@ -180,5 +183,19 @@ scenario_cluster_from_debian() {
     done
     until_in m1 "etcdctl endpoint status -w fields | grep -q 'StorageVersion.*3\.7'" 60 || fail "the cluster version does not rise"
     assert_refused 1 "$dpkg_rollback"
+    assert_value new 2
+}
+
+# etcd 3.4 cannot run beside this server.
+migrate_stopped_cluster() {
+    local number
+    assert_refused 1 "$dpkg_install"
+    grep -q 'runs etcd 3.4' "$work/output" || fail "m1 gives another reason: $(tail -n 5 "$work/output")"
+    ! run m1 systemctl restart etcd 2>/dev/null || fail "the member started beside etcd 3.4"
+    until_in m2 'etcdctl put new 2' 60 || fail "the other members do not serve"
+    at_once 'systemctl stop etcd' 1 2 3
+    for number in 1 2 3; do at_once "$dpkg_install" $number; done
+    wait_healthy "after the migration"
+    assert_value old 1
     assert_value new 2
 }

@@ -250,6 +250,13 @@ async fn start(host: &Host) -> Outcome {
         .map(|it| it.config);
     let is_waited_for =
         !config.as_ref().is_some_and(awaits_other_members) && !service::is_started(MEMBER).await?;
+    let is_waited_for = match &config {
+        // A cluster of etcd 3.4 is migrated while all of its members are stopped.
+        Some(config) if is_waited_for && needs_migration(config) => {
+            Box::pin(has_quorum(host, config)).await.unwrap_or(true)
+        }
+        _ => is_waited_for,
+    };
     match invoke(host, "start", MEMBER, is_waited_for).await {
         // Configuration management may deploy certificates and settings after the package.
         Err(error) if !config.as_ref().is_some_and(needs_migration) => {

@@ -1,0 +1,56 @@
+//! Keeps this member out of a cluster in which etcd 3.4 runs.
+//!
+//! That version panics at the entry with which a member publishes itself, and again at each of its starts.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::Stop;
+use super::peer_check::peer_urls;
+use etcd_base::disk::RealDisk;
+use etcd_config::Config;
+use etcd_datadir::migration::summarize;
+use etcd_platform::net::{HttpClient, HttpOptions, Url};
+use etcd_storage::store::Store;
+
+/// A peer that is silent for longer counts as stopped.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: usize = 4096;
+pub(super) const FIX: &str =
+    "upgrade all members to etcd 3.5 first, or stop all of them and then migrate each in place";
+
+/// Before the data is converted, so that etcd 3.4 can still start on it.
+pub(super) async fn reject_migration(config: &Config, options: &HttpOptions) -> Result<(), Stop> {
+    let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+    if Store::exists(&RealDisk, &member_dir) || config.cluster.force_new {
+        return Ok(());
+    }
+    // The migration itself reports data that it cannot read.
+    let Ok(Some(stored)) = summarize(&RealDisk, &member_dir, &wal_dir, config.learners_max())
+    else {
+        return Ok(());
+    };
+    let peers = peer_urls(stored.member_id, &stored.membership);
+    let found = find(&HttpClient::new(options.clone()), &peers).await;
+    // Not a configuration error: a restart succeeds once they have stopped.
+    found.map_or(Ok(()), |text| Err(Stop::Failure(format!("{text}: {FIX}"))))
+}
+
+/// Describes the first peer that runs etcd 3.4.
+pub(super) async fn find(http: &HttpClient, peers: &[Url]) -> Option<String> {
+    let probes = peers.iter().map(|url| async move {
+        let response = Box::pin(http.get(url, "/version", RESPONSE_BYTES_MAX));
+        let response = tokio::time::timeout(TIMEOUT, response).await.ok()?.ok()?;
+        let versions: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
+        versions
+            .get("etcdserver")?
+            .as_str()?
+            .starts_with("3.4.")
+            .then_some(url)
+    });
+    let url = join_all(probes).await.into_iter().flatten().next()?;
+    Some(format!(
+        "the member at {url} runs etcd 3.4, which would crash in a cluster with this server"
+    ))
+}
