@@ -194,7 +194,10 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     let token_kind = TokenKind::from_option(&config.auth_token).map_err(Stop::Configuration)?;
     *audit = settings::audit(config)?;
     let places = listeners::connection_limits().map_err(Stop::Configuration)?;
-    Box::pin(old_peers::reject_migration(config, &settings.http)).await?;
+    // Not a configuration error: a restart succeeds once those peers have stopped.
+    Box::pin(old_peers::reject_migration(config, &settings.http))
+        .await
+        .map_err(Stop::Failure)?;
     let repairer = repair::repairer(config, &settings, &notifier);
     let member_dir = config.member.member_dir();
     // Before the ports are open, so that clients and members do not wait for this one.

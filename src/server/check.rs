@@ -230,7 +230,8 @@ async fn startup_errors(
     found.extend(
         Box::pin(old_peers::reject_migration(&config, &options))
             .await
-            .err(),
+            .err()
+            .map(Stop::Failure),
     );
     let mut of_peers = PeerCheck::new(&config, options, listener)
         .problems(&peers)

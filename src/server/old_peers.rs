@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::Stop;
 use super::peer_check::peer_urls;
 use etcd_base::disk::RealDisk;
 use etcd_config::Config;
@@ -21,7 +20,7 @@ pub(super) const FIX: &str =
     "upgrade all members to etcd 3.5 first, or stop all of them and then migrate each in place";
 
 /// Before the data is converted, so that etcd 3.4 can still start on it.
-pub(super) async fn reject_migration(config: &Config, options: &HttpOptions) -> Result<(), Stop> {
+pub(super) async fn reject_migration(config: &Config, options: &HttpOptions) -> Result<(), String> {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     if Store::exists(&RealDisk, &member_dir) || config.cluster.force_new {
         return Ok(());
@@ -33,8 +32,7 @@ pub(super) async fn reject_migration(config: &Config, options: &HttpOptions) -> 
     };
     let peers = peer_urls(stored.member_id, &stored.membership);
     let found = find(&HttpClient::new(options.clone()), &peers).await;
-    // Not a configuration error: a restart succeeds once they have stopped.
-    found.map_or(Ok(()), |text| Err(Stop::Failure(format!("{text}: {FIX}"))))
+    found.map_or(Ok(()), |text| Err(format!("{text}: {FIX}")))
 }
 
 /// Describes the first peer that runs etcd 3.4.

@@ -254,10 +254,17 @@ impl Service {
 
     /// Names the usual environment files that it reads, and this server's own.
     fn file_directives(&self) -> String {
-        let read = ENVIRONMENT_FILES
-            .into_iter()
-            .filter(|it| *it == SETTINGS_FILE || self.environment_files.contains(&it.into()));
-        read.map(|it| format!("EnvironmentFile=-{it}\n")).collect()
+        let position = |file: &&str| {
+            self.environment_files
+                .iter()
+                .rposition(|it| it == Path::new(file))
+        };
+        let mut read = ENVIRONMENT_FILES.to_vec();
+        read.retain(|it| *it == SETTINGS_FILE || position(it).is_some());
+        read.sort_by_key(|it| position(it).unwrap_or(usize::MAX));
+        read.iter()
+            .map(|it| format!("EnvironmentFile=-{it}\n"))
+            .collect()
     }
 
     /// The parts from which a drop-in is chosen, in the order in which they must apply.
@@ -311,11 +318,11 @@ pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<Strin
     if !is_upstream {
         // Only defaults, so that this server's settings keep working as the manual says.
         directives.retain(|it| it.contains(DEFAULT_PREFIX) || it.starts_with("WorkingDirectory="));
-        // A file that a rollback has excluded still has the other package's defaults.
+        // A file that a rollback has excluded or overridden still has the other package's defaults.
         let mut drop_ins = installations
             .iter()
             .flat_map(|it| it.read(Path::new(DROP_IN)));
-        if drop_ins.any(|it| String::from_utf8_lossy(&it).contains(NO_FILES)) {
+        if drop_ins.any(|it| String::from_utf8_lossy(&it).contains("EnvironmentFile=")) {
             directives.push(format!("{NO_FILES}{}", old.file_directives()));
         }
     }
