@@ -355,6 +355,7 @@ impl World {
         protocol: Protocol,
         request: Request<Bytes>,
     ) -> (Outcome, String) {
+        let uri = request.uri().clone();
         let attempt = async {
             let stream = TcpStream::connect(&listener.address).await.unwrap();
             stream.set_nodelay(true).unwrap();
@@ -377,9 +378,10 @@ impl World {
                 let (mut sender, connection) =
                     http2::handshake(TokioExecutor::new(), io).await.ok()?;
                 tokio::spawn(connection);
-                return Some(
-                    first_part(sender.send_request(request.map(Full::new)).await.ok()?).await,
-                );
+                let response = sender.send_request(request.map(Full::new));
+                // A request that is queued while the connection closes only fails once its sender is gone.
+                drop(sender);
+                return Some(first_part(response.await.ok()?).await);
             }
             let (mut sender, connection) = http1::handshake(io).await.ok()?;
             tokio::spawn(connection.with_upgrades());
@@ -389,10 +391,9 @@ impl World {
             } else {
                 body.clone()
             };
-            let response = sender
-                .send_request(Request::from_parts(head, Full::new(sent)))
-                .await
-                .ok()?;
+            let response = sender.send_request(Request::from_parts(head, Full::new(sent)));
+            drop(sender);
+            let response = response.await.ok()?;
             if response.status() != 101 {
                 return Some(first_part(response).await);
             }
@@ -403,7 +404,12 @@ impl World {
         };
         let Some(text) = tokio::time::timeout(TIMEOUT, attempt)
             .await
-            .unwrap_or_else(|_| panic!("{listener:?} hangs"))
+            .unwrap_or_else(|_| {
+                panic!(
+                    "{protocol:?} {uri} hangs at {listener:?}: {}",
+                    self.member.log()
+                )
+            })
         else {
             return (Outcome::Absent, String::new());
         };
