@@ -270,10 +270,11 @@ impl DiskFile for RealFile {
             flags |= libc::SYNC_FILE_RANGE_WAIT_BEFORE;
         }
         // SAFETY: the call takes numbers only, and the file is open.
-        match unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, flags) } {
-            0 => Ok(()),
-            // Not every file system supports this, and the fallback also reports the error.
-            _ => self.sync_data(),
+        match Errno::result(unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, flags) }) {
+            Ok(_) => Ok(()),
+            Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => self.sync_data(),
+            // The kernel reports a writeback error only once, so a later sync would succeed.
+            Err(errno) => Err(errno.into()),
         }
     }
 
