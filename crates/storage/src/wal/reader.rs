@@ -48,8 +48,10 @@ impl LogReader {
     }
 
     /// Returns the entries `first..=last`, or fewer if they exceed `bytes_max`, or none if they have been deleted. They
-    /// must be committed and all have the given term; entries with the same indices but other terms were replaced by
-    /// them and are skipped.
+    /// must be committed and all have the given term.
+    ///
+    /// As in a replay, an entry replaces all from its index on. Index and term do not identify it: etcd's `--force-new-cluster`
+    /// replaces uncommitted entries within their term. So this reads on until a hard state commits them, or the log ends.
     pub fn read(
         &mut self,
         first: u64,
@@ -70,15 +72,20 @@ impl LogReader {
             Some(position) => names.iter().position(|name| *name == position.segment),
             None => names.iter().rposition(|name| name.first_index <= first),
         };
-        let mut entries = Vec::new();
-        let mut bytes = 0;
-        for name in names
+        // Each with the size so far, and the position after it.
+        let mut found: Vec<(Entry, usize, Position)> = Vec::new();
+        let is_enough = |found: &[(Entry, usize, Position)]| {
+            found
+                .last()
+                .is_some_and(|(entry, bytes, _)| entry.index == last || *bytes >= bytes_max)
+        };
+        'log: for name in names
             .get(start.unwrap_or(names.len())..)
             .unwrap_or_default()
         {
             let path = name.path(&self.dir);
             let file = match self.disk.open(&path, Access::Read) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => break,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
                 opened => opened.map_err(io_error("open", &path))?,
             };
             let source = SegmentReader::of_file(&*file).map_err(io_error("read", &path))?;
@@ -88,30 +95,39 @@ impl LogReader {
                 decoder.go_to(position.offset, position.crc);
             }
             while let Some((at, record)) = decoder.next()? {
-                if record.kind != RecordKind::Entry {
-                    continue;
-                }
-                let entry = record::decode_entry(record.data);
-                let entry = entry.ok_or_else(|| decoder.corrupt(at, "this is not an entry"))?;
-                if (entry.index, entry.term) != (first + entries.len() as u64, term) {
-                    continue;
-                }
-                bytes += entry.data.len();
-                let is_enough = entry.index == last || bytes >= bytes_max;
-                entries.push(entry);
-                if is_enough {
-                    let (offset, crc) = decoder.position();
-                    self.remember(Position {
-                        index: first + entries.len() as u64,
-                        segment: *name,
-                        offset,
-                        crc,
-                    });
-                    return Ok(entries);
+                if record.kind == RecordKind::State && is_enough(&found) {
+                    let state = record::decode_state(record.data);
+                    let state =
+                        state.ok_or_else(|| decoder.corrupt(at, "this is not a hard state"))?;
+                    if state.commit >= first + found.len() as u64 - 1 {
+                        break 'log;
+                    }
+                } else if record.kind == RecordKind::Entry {
+                    let entry = record::decode_entry(record.data);
+                    let entry = entry.ok_or_else(|| decoder.corrupt(at, "this is not an entry"))?;
+                    found.truncate(
+                        usize::try_from(entry.index.saturating_sub(first)).unwrap_or(usize::MAX),
+                    );
+                    if (entry.index, entry.term) == (first + found.len() as u64, term)
+                        && !is_enough(&found)
+                    {
+                        let bytes = found.last().map_or(0, |it| it.1) + entry.data.len();
+                        let (offset, crc) = decoder.position();
+                        let next = Position {
+                            index: entry.index + 1,
+                            segment: *name,
+                            offset,
+                            crc,
+                        };
+                        found.push((entry, bytes, next));
+                    }
                 }
             }
         }
-        Ok(entries)
+        if let Some((_, _, next)) = found.last() {
+            self.remember(*next);
+        }
+        Ok(found.into_iter().map(|(entry, ..)| entry).collect())
     }
 
     fn remember(&mut self, position: Position) {

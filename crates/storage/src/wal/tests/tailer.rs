@@ -17,6 +17,8 @@ enum Step {
     Read(usize),
     /// A checkpoint is recorded.
     Mark,
+    /// etcd's `--force-new-cluster`: replaces the uncommitted entries with this many of the same term.
+    Force(usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -26,6 +28,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (0_usize..6, any::<bool>()).prop_map(|(count, told)| Step::Commit(count, told)),
         3 => (0_usize..2000).prop_map(Step::Read),
         1 => Just(Step::Mark),
+        1 => (1_usize..4).prop_map(Step::Force),
     ]
 }
 
@@ -39,6 +42,7 @@ proptest! {
         let mut tailer = LogTailer::new(shared(&disk), dir(), 1);
         let (mut log, mut committed, mut term) = (Vec::<Entry>::new(), 0, 1);
         let mut seen = Vec::new();
+        let (mut reader, mut fetched) = (LogReader::new(shared(&disk), dir()), 0);
         for step in steps.into_iter().chain([Step::Read(usize::MAX)]) {
             match step {
                 Step::Elect(kept) => {
@@ -67,7 +71,24 @@ proptest! {
                     wal.append_snapshot(last.index, last.term, &conf_state()).unwrap();
                 }
                 Step::Mark => {}
+                Step::Force(count) => {
+                    log.truncate(committed);
+                    log.extend((committed as u64 + 1..).take(count).map(|index| entry(term, index, *b"forced")));
+                    wal.append(None, &log[committed..]).unwrap();
+                    // The member elects itself before it serves an archiver.
+                    term += 1;
+                    log.push(entry(term, log.len() as u64 + 1, []));
+                    wal.append(None, &log[log.len() - 1..]).unwrap();
+                    wal.sync().unwrap();
+                    committed = log.len();
+                }
                 Step::Read(bytes_max) => {
+                    while let Some(next) = log[..committed].get(fetched) {
+                        let last = log[..committed].iter().rfind(|it| it.term == next.term).unwrap();
+                        let read = reader.read(next.index, last.index, next.term, bytes_max).unwrap();
+                        prop_assert_eq!(&read[..], &log[fetched..][..read.len().max(1)]);
+                        fetched += read.len();
+                    }
                     let applied = match log[..committed].last() {
                         Some(last) => (last.index, last.term),
                         None => (0, 0),
@@ -86,6 +107,8 @@ proptest! {
             prop_assert_eq!(&seen[..], &log[..seen.len()]);
         }
         prop_assert_eq!(seen.len(), committed);
+        let replayed = crate::wal::read(&disk, dir(), &WalSnapshot::default()).unwrap();
+        prop_assert_eq!(&replayed.entries[..committed], &seen[..]);
     }
 }
 
