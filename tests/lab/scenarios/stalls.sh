@@ -42,9 +42,17 @@ scenario_watchdog() {
     assert_logged 1de6562e6a604a049697418e4f699f1a
     note "slow fsync, raft and apply: 0 restarts"
 
+    # A restart cannot cure a disk.
+    delay_thread wal fdatasync 600s
+    run m1 etcdctl --command-timeout=12s put stalled 1 &>/dev/null || :
+    [[ $(property StatusText) == *"waiting for the disk"* ]] || fail "the status text does not report the disk"
+    end_delay
+    put after 1
+    assert_eq "$(property NRestarts)" 0 "restarts with a hung disk"
+
     # Without progress it is killed and restarted, each time.
     local restarts=0 began timeouts="journalctl -u etcd -o cat | grep -c 'Watchdog timeout'"
-    for fault in raft:futex apply:futex wal:fdatasync; do
+    for fault in raft:futex apply:futex; do
         delay_thread ${fault//:/ } 600s
         # Gives the stalled thread something to do.
         run m1 etcdctl --command-timeout=2s put stalled 1 &>/dev/null || :

@@ -2,7 +2,8 @@
 //!
 //! Each component has a counter of loop iterations, including idle ones. If a counter has not changed since the last
 //! check, the component may have a legitimate reason to wait. If it has not changed for longer than the manager's limit
-//! permits, the component is hung: nothing more is reported, and the manager restarts the service.
+//! permits, the component is hung: nothing more is reported, and the manager restarts the service. A restart cannot
+//! cure a disk, and shared storage pauses for all members at once, so waiting for the disk only causes a warning.
 
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ pub struct Progress {
 pub enum Verdict {
     /// Notify the manager.
     Alive,
+    /// Notify it, and warn: this component waits for the disk.
+    WaitingForDisk(&'static str),
     /// Do not notify it: this component makes no progress.
     Stalled(&'static str),
 }
@@ -61,9 +64,6 @@ impl Part {
     }
 }
 
-/// How long work in progress may block the apply thread before this counts as a stall.
-const LONG_WORK_MAX: Duration = Duration::from_secs(600);
-
 impl Watchdog {
     /// Creates a watchdog for a manager with this timeout (`WatchdogSec=`).
     pub fn new(limit: Duration) -> Self {
@@ -82,7 +82,7 @@ impl Watchdog {
     /// Checks the counters, `since_last` after the last check.
     ///
     /// A component may stand still for a third of the limit; together with the silence that follows, the service is
-    /// restarted after about the configured time. A log write may take two thirds: slow disks are not hung.
+    /// restarted after about the configured time.
     pub fn look(&mut self, progress: Progress, since_last: Duration) -> Verdict {
         let works = self.long_work.look(progress.long_work, since_last) < self.interval()
             && progress.long_work > 0;
@@ -91,25 +91,19 @@ impl Watchdog {
             ("apply", progress.apply),
             ("log", progress.log),
         ];
-        let mut verdict = Verdict::Alive;
+        let mut stalled = None;
         for (part, (name, counter)) in self.parts.iter_mut().zip(counters) {
-            let standing = part.look(counter, since_last);
-            let writing = name == "log" && progress.log_write_age > Duration::ZERO;
-            let allowed = match name {
-                // Raft neither does long work nor waits for disks.
-                "raft" => self.limit / 3,
-                _ if works => LONG_WORK_MAX,
-                _ if writing => self.limit,
-                _ => self.limit / 3,
-            };
-            if standing > allowed && verdict == Verdict::Alive {
-                verdict = Verdict::Stalled(name);
+            if part.look(counter, since_last) > self.limit / 3 {
+                stalled = stalled.or(Some(name));
             }
         }
-        if progress.log_write_age > self.limit * 2 / 3 && verdict == Verdict::Alive {
-            verdict = Verdict::Stalled("log write");
+        let uses_disk = works || progress.log_write_age > Duration::ZERO;
+        match stalled {
+            None => Verdict::Alive,
+            // Raft does no I/O.
+            Some(name) if uses_disk && name != "raft" => Verdict::WaitingForDisk(name),
+            Some(name) => Verdict::Stalled(name),
         }
-        verdict
     }
 }
 
@@ -121,28 +115,35 @@ pub async fn feed_watchdog(notifier: &Notifier, progress: impl Fn() -> Progress)
     };
     let mut watchdog = Watchdog::new(limit);
     let mut last = tokio::time::Instant::now();
-    let mut stalled = None;
+    let mut before = Verdict::Alive;
     let mut ticks = tokio::time::interval(watchdog.interval());
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let now = ticks.tick().await;
-        match watchdog.look(progress(), now - last) {
-            Verdict::Alive => {
-                notifier.watchdog();
-                notifier.problem(None);
-                stalled = None;
+        let verdict = watchdog.look(progress(), now - last);
+        if !matches!(verdict, Verdict::Stalled(_)) {
+            notifier.watchdog();
+        }
+        match verdict {
+            _ if verdict == before => {}
+            Verdict::Alive => notifier.problem(None),
+            Verdict::WaitingForDisk(part) => {
+                tracing::warn!(
+                    part,
+                    fix = "check the disk and the kernel log",
+                    "a component is waiting for the disk"
+                );
+                notifier.problem(Some(format!("STALLED: {part} is waiting for the disk")));
             }
-            Verdict::Stalled(part) if stalled != Some(part) => {
+            Verdict::Stalled(part) => {
                 tracing::error!(
                     part,
                     "a component makes no progress; not feeding the watchdog"
                 );
                 notifier.problem(Some(format!("STALLED: {part} makes no progress")));
-                stalled = Some(part);
             }
-            Verdict::Stalled(_) => {}
         }
-        last = now;
+        (last, before) = (now, verdict);
     }
 }
 
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_sync_is_alive_and_an_endless_one_is_not() {
+    fn an_endless_sync_only_causes_a_warning() {
         let mut watchdog = Watchdog::new(LIMIT);
         watchdog.look(all(1), STEP);
         let mut look = |age, round| {
@@ -210,12 +211,13 @@ mod tests {
             )
         };
         assert_eq!(look(15, 2), Verdict::Alive);
-        assert_eq!(look(35, 3), Verdict::Alive);
-        assert_eq!(look(55, 4), Verdict::Stalled("log write"));
+        for round in 3..100 {
+            assert_eq!(look(20 * round, round), Verdict::WaitingForDisk("log"));
+        }
     }
 
     #[test]
-    fn long_work_may_block_apply_for_a_limited_time_but_not_raft() {
+    fn long_work_may_block_apply_but_not_raft() {
         let mut watchdog = Watchdog::new(LIMIT);
         watchdog.look(all(1), STEP);
         let mut look = |raft, long_work| {
@@ -228,10 +230,15 @@ mod tests {
                 STEP,
             )
         };
-        for step in 1..=30 {
-            assert_eq!(look(step + 1, step), Verdict::Alive, "{step}");
+        assert_eq!(look(2, 1), Verdict::Alive);
+        for step in 2..=50 {
+            assert_eq!(
+                look(step + 1, step),
+                Verdict::WaitingForDisk("apply"),
+                "{step}"
+            );
         }
-        assert_eq!(look(40, 31), Verdict::Stalled("apply"), "after ten minutes");
+        assert_eq!(look(60, 50), Verdict::Stalled("apply"), "after the work");
         let mut watchdog = Watchdog::new(LIMIT);
         watchdog.look(all(1), STEP);
         for (step, wanted) in [(1, Verdict::Alive), (2, Verdict::Stalled("raft"))] {
