@@ -23,43 +23,35 @@ use etcd_base::go::GoDuration;
 use etcd_base::pb::raftpb::{Snapshot, SnapshotMetadata};
 use etcd_base::types::{BoxError, MemberId};
 use etcd_core::membership::Membership;
-use etcd_platform::logging::HumanBytes;
+use etcd_platform::logging::{HumanBytes, RateLimit};
 use etcd_storage::bbolt::RowSource as _;
 use etcd_storage::store::{self, Bucket, Frozen, StreamWriter};
 
 /// Counts reads for other members separately from those of clients. No client has this address.
 const MEMBERS: ClientAddress = Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0));
-/// Minimum time between two snapshots for the same member.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// Maximum backoff for a member that cannot install snapshots, for instance because its disk is full.
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Minimum time between two snapshots for the same member. It does not grow: the quorum may be waiting for that member, and
+/// the leader cannot see when the cause of a failure ends.
+const PAUSE: Duration = Duration::from_secs(2);
 /// A member that needs another snapshot within this time has failed to install the last one.
-const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
+const REPEAT_WINDOW: Duration = Duration::from_secs(60);
+/// The operator is warned after this many failures.
+const FAILURES_MIN: u32 = 2;
 
-/// When a member got its last snapshot, and how long it waits for another one.
+/// A snapshot for a member.
 #[derive(Clone, Copy, Debug)]
-struct Backoff {
-    last: Instant,
-    pause: Duration,
+struct SnapshotAttempt {
+    begin: Instant,
+    /// The number of consecutive failures before it.
+    failures: u32,
 }
 
-impl Backoff {
-    fn new(now: Instant) -> Self {
+impl SnapshotAttempt {
+    fn after(last: Option<Self>, now: Instant) -> Self {
+        let failed = last.filter(|last| now < last.begin + REPEAT_WINDOW);
         Self {
-            last: now,
-            pause: PAUSE_MIN,
+            begin: failed.map_or(now, |last| now.max(last.begin + PAUSE)),
+            failures: failed.map_or(0, |last| last.failures.saturating_add(1)),
         }
-    }
-
-    /// Doubles the backoff if the member failed to install the last snapshot.
-    fn again(&mut self, now: Instant) {
-        let due = self.last + self.pause;
-        self.pause = if now < due + self.pause.max(BACKOFF_WINDOW) {
-            (2 * self.pause).min(PAUSE_MAX)
-        } else {
-            PAUSE_MIN
-        };
-        self.last = now.max(due);
     }
 }
 
@@ -80,13 +72,13 @@ pub(crate) struct Prepared {
 
 /// Serves the members for which raft wants a snapshot.
 pub(crate) async fn run(storage: Arc<Storage>, mut wanted: mpsc::UnboundedReceiver<u64>) {
-    let mut backoffs: HashMap<u64, Backoff> = HashMap::new();
+    let (mut attempts, warnings) = (HashMap::new(), RateLimit::default());
     while let Some(to) = wanted.recv().await {
         let now = Instant::now();
-        let backoff = backoffs.entry(to).and_modify(|backoff| backoff.again(now));
-        let backoff = *backoff.or_insert_with(|| Backoff::new(now));
-        let begin = backoff.last;
-        if backoff.pause > 2 * PAUSE_MIN {
+        let attempt = SnapshotAttempt::after(attempts.remove(&to), now);
+        attempts.insert(to, attempt);
+        let begin = attempt.begin;
+        if attempt.failures >= FAILURES_MIN && warnings.allow(to, now.into_std()).is_some() {
             tracing::warn!(
                 to = %MemberId(to),
                 "next-attempt-in" = %GoDuration::from(begin.saturating_duration_since(now)),
@@ -242,18 +234,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_snapshots_back_off_exponentially() {
-        let start = Instant::now();
-        let mut backoff = Backoff::new(start);
-        let mut waits = Vec::new();
-        for _ in 0..12 {
-            // It fails ten seconds after it was begun.
-            let now = backoff.last + Duration::from_secs(10);
-            backoff.again(now);
-            waits.push((backoff.last - now).as_secs());
+    fn the_pause_after_failed_snapshots_does_not_grow() {
+        let mut last = SnapshotAttempt::after(None, Instant::now());
+        for failures in 1..20 {
+            let next = SnapshotAttempt::after(Some(last), last.begin);
+            assert_eq!((next.begin - last.begin, next.failures), (PAUSE, failures));
+            last = next;
         }
-        assert_eq!(waits, [0, 0, 0, 0, 6, 22, 54, 118, 246, 290, 290, 290]);
-        backoff.again(backoff.last + Duration::from_secs(3600));
-        assert_eq!(backoff.pause, PAUSE_MIN);
+        let later = last.begin + REPEAT_WINDOW;
+        let next = SnapshotAttempt::after(Some(last), later);
+        assert_eq!((next.begin, next.failures), (later, 0));
     }
 }
