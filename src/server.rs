@@ -109,7 +109,7 @@ pub(crate) fn main(other_commands: fn() -> Vec<clap::Command>) -> ExitCode {
         Start::Done(done) => return end(done),
     };
     if let Err(error) = check::open_log(&run.config, logging::init) {
-        return end(check::log_rejected(&run.config, error));
+        return end(config::log_rejected(&run.config.settings, error));
     }
     run.notes.into_iter().for_each(logging::emit);
     serve(run.config)
@@ -191,7 +191,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     settings::check_data_dir(config)?;
     let has_begun = settings::has_begun(config)?;
     let mut settings = settings::node(config)?;
-    let token_kind = TokenKind::from_option(&config.auth_token).map_err(Stop::Configuration)?;
+    let token_kind = TokenKind::from_option(&config.auth_token)?;
     *audit = settings::audit(config)?;
     let places = listeners::connection_limits().map_err(Stop::Configuration)?;
     // Not a configuration error: a restart succeeds once those peers have stopped.

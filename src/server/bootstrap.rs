@@ -9,7 +9,7 @@ use super::running_cluster::{RunningCluster, ask_members};
 use crate::discovery::{self, Query, members_in_dns};
 use etcd_base::types::{MemberId, RestoreId};
 use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE, InitialCluster, Mismatch, same_addresses};
-use etcd_core::membership::Member;
+use etcd_core::membership::{Member, cluster_id};
 use etcd_member::node::Bootstrap;
 use etcd_platform::logging;
 use etcd_platform::net::{ForwardProxies, HttpClient, Resolver, Url};
@@ -20,8 +20,9 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a joining member waits for the others.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// What to do about a member without data that the cluster counts on.
-const REPLACE: &str = "this member belongs to a running cluster but has lost its data: replace it with etcdctl member \
-                       replace NAME NAME --peer-urls=URL, and start it with the settings that the command prints";
+const REPLACE: &str = "this member belongs to a running cluster but has no data: mount its data directory, or \
+                       replace it with etcdctl member replace NAME NAME --peer-urls=URL, and start it with the settings \
+                       that the command prints";
 
 /// Why a member cannot start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,8 +47,9 @@ impl StartRejection {
     }
 }
 
+/// The data directory may not be mounted yet.
 fn already_bootstrapped(own: MemberId) -> StartRejection {
-    mistake(
+    failure(
         format!("member {own} has already been bootstrapped"),
         REPLACE,
     )
@@ -200,9 +202,11 @@ async fn bootstrap_new_cluster(
         if itself.is_some_and(|member| !member.client_urls.is_empty()) {
             return Err(already_bootstrapped(own));
         }
-        restore_id = running.restore_id;
+        if running.id == cluster_id(members.iter().map(|member| MemberId(member.id))) {
+            restore_id = running.restore_id;
+        }
         if restore_id.is_some_and(RestoreId::is_of_snapshot) {
-            return Err(mistake(
+            return Err(failure(
                 "the other members were restored from a snapshot, and this member has no data",
                 "restore the same snapshot on this member as well, with etcdutl snapshot restore",
             ));
@@ -498,7 +502,7 @@ pub(super) mod tests {
             rejection.text,
             format!("member {own} has already been bootstrapped")
         );
-        assert_eq!(rejection.exit_code, EXIT_CONFIG);
+        assert_eq!(rejection.exit_code, EXIT_FAILURE);
     }
 
     const JOIN: &str = "--initial-cluster-state=existing";
@@ -578,7 +582,7 @@ pub(super) mod tests {
                 }
                 Err(rejection) => {
                     assert_eq!(rejection.text, "member 6 has already been bootstrapped");
-                    assert_eq!((rejection.exit_code, is_rejected), (EXIT_CONFIG, true));
+                    assert_eq!((rejection.exit_code, is_rejected), (EXIT_FAILURE, true));
                 }
             }
         }

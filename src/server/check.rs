@@ -22,7 +22,7 @@ use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
 use etcd_config::diagnostics::contradictions::Expected;
 use etcd_config::diagnostics::{ProblemKind, pitfalls};
-use etcd_config::{self as config, Check, Config, Done, Problem, Unit, exit_code_of};
+use etcd_config::{self as config, Check, Config, Done, Problem, Unit};
 use etcd_datadir::migration::summarize;
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
@@ -34,15 +34,6 @@ pub(super) fn run(mut check: Check) -> Done {
         None => Vec::new(),
     };
     check.done(found)
-}
-
-/// Why a member cannot log to the outputs of its configuration.
-pub(super) fn log_rejected(config: &Config, error: LogError) -> Done {
-    let exit_code = match &error {
-        LogError::Open { kind, .. } => exit_code_of(*kind),
-        _ => config::EXIT_FAILURE,
-    };
-    config::log_rejected(&config.settings, error, exit_code)
 }
 
 /// Opens the log's outputs with `open`. Those of the old option `log-output` fall back to the default.
@@ -162,7 +153,7 @@ async fn startup_errors(
     let mut found = Vec::new();
     let mut step = |result: Result<(), Stop>| found.extend(result.err());
     if let Err(error) = open_log(&config, logging::probe) {
-        let rejected = log_rejected(&config, error);
+        let rejected = config::log_rejected(&config.settings, error);
         step(Err(Stop::Failure(rejected.status)));
     }
     // A unit has limits of its own.
@@ -192,7 +183,7 @@ async fn startup_errors(
     step(
         TokenKind::from_option(&config.auth_token)
             .map(drop)
-            .map_err(Stop::Configuration),
+            .map_err(Stop::from),
     );
 
     let data_dir = config.member.data_dir.clone();

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use nix::errno::Errno;
 
 use super::bootstrap::StartRejection;
+use etcd_api::rpc::TokenOptionError;
 use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE};
 use etcd_member::node::{Exclusion, Failure, StartError};
 use etcd_platform::logging::{self, Line};
@@ -63,6 +64,15 @@ impl From<StartError> for Stop {
             StartError::Excluded(exclusion) => Self::Excluded(exclusion),
             StartError::Corrupt(_) => Self::Failure(error.to_string()),
             StartError::Failed(failure) => failure.into(),
+        }
+    }
+}
+
+impl From<TokenOptionError> for Stop {
+    fn from(error: TokenOptionError) -> Self {
+        match error {
+            TokenOptionError::Invalid(text) => Self::Configuration(text),
+            TokenOptionError::KeyFile(text) => Self::Failure(text),
         }
     }
 }

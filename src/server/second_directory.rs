@@ -74,7 +74,8 @@ pub(super) fn reject_bootstrap(config: &Config) -> Result<(), Stop> {
         return Ok(());
     }
     SecondDirectory::find(config).map_or(Ok(()), |it| {
-        Err(Stop::Configuration(it.problem.to_string()))
+        // The data directory may not be mounted yet.
+        Err(Stop::Failure(it.problem.to_string()))
     })
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::{Stop, bootstrap, memory_budget, second_directory};
 use etcd_api::rpc::Audit;
 use etcd_base::disk::{RealDisk, create_dir_all};
-use etcd_config::{Config, EXIT_CONFIG, Unit, exit_code_of};
+use etcd_config::{Config, Unit};
 use etcd_member::node;
 use etcd_platform::logging::AuditSink;
 use etcd_storage::store::{Mark, Store, Unfinished, database_path};
@@ -104,7 +104,7 @@ pub(super) fn audit(config: &Config) -> Result<Option<Arc<Audit>>, Stop> {
     let Some(audit) = &config.audit else {
         return Ok(None);
     };
-    let sink = AuditSink::open(&audit.output).map_err(Stop::Configuration)?;
+    let sink = AuditSink::open(&audit.output).map_err(Stop::Failure)?;
     Ok(Some(Audit::new(audit.filter.clone(), sink)))
 }
 
@@ -218,10 +218,8 @@ pub(super) fn unusable(directory: &Path, error: &io::Error) -> Stop {
         directory.display(),
         etcd_base::go::os_error_text(error)
     );
-    match exit_code_of(error.kind()) {
-        EXIT_CONFIG => Stop::Configuration(text),
-        _ => Stop::Failure(text),
-    }
+    // Even a denied permission may pass: an empty mount point belongs to root.
+    Stop::Failure(text)
 }
 
 /// Creates a directory accessible only to its owner, or warns if an existing one is accessible to others, and checks
@@ -276,11 +274,10 @@ mod tests {
             libc::ENOMEM,
             libc::ETIMEDOUT,
             libc::EEXIST,
+            libc::EACCES,
+            libc::ENOENT,
         ] {
             assert!(matches!(stop(errno), Stop::Failure(_)), "{errno}");
-        }
-        for errno in [libc::EACCES, libc::ENOTDIR, libc::ENAMETOOLONG] {
-            assert!(matches!(stop(errno), Stop::Configuration(_)), "{errno}");
         }
     }
 

@@ -188,10 +188,7 @@ fn a_database_is_rebuilt_without_a_quorum_but_only_once_a_day() {
     assert_eq!(stored.membership.members().count(), 3);
     destroy(member);
     let (code, log) = fails_to_start(member);
-    assert!(
-        code == Some(78) && log.contains("replace the disk"),
-        "{log}"
-    );
+    assert!(code == Some(1) && log.contains("replace the disk"), "{log}");
 }
 
 #[test]

@@ -43,11 +43,11 @@ pub fn restore(members: &[Member], number: usize, snapshot: &str) {
 }
 
 /// Starts a member that has to end by itself, and returns its log.
-fn is_rejected(member: &mut Member) -> String {
+fn is_rejected(member: &mut Member, code: i32) -> String {
     member.start_again();
     let status = member.wait();
     let log = member.log();
-    assert_eq!(status.code(), Some(EXIT_CONFIG), "{log}");
+    assert_eq!(status.code(), Some(code), "{log}");
     log
 }
 
@@ -66,7 +66,7 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     let old_data = directory.path().join("old");
     fs::rename(members[2].data_dir(), &old_data).expect("rename");
     restore(&members, 2, snapshot);
-    let log = is_rejected(&mut members[2]);
+    let log = is_rejected(&mut members[2], 1);
     assert!(log.contains("is still running at"), "{log}");
     assert!(log.contains("etcdctl member replace m2 m2"), "{log}");
     assert!(etcdctl(&members[0], &["get", "k"]).contains("later"));
@@ -83,12 +83,12 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     let restored_data = directory.path().join("restored");
     fs::rename(members[2].data_dir(), &restored_data).expect("rename");
     fs::rename(&old_data, members[2].data_dir()).expect("rename");
-    let log = is_rejected(&mut members[2]);
+    let log = is_rejected(&mut members[2], EXIT_CONFIG);
     assert!(log.contains("has diverged from that of"), "{log}");
 
     // Or it has none.
     fs::remove_dir_all(members[2].data_dir()).expect("remove");
-    let log = is_rejected(&mut members[2]);
+    let log = is_rejected(&mut members[2], 1);
     assert!(log.contains("etcdutl snapshot restore"), "{log}");
 
     // With the same snapshot it belongs to them, however late it comes.

@@ -1,6 +1,6 @@
 //! The output and exit status of a process that does not run a member.
 
-use std::{fmt, io};
+use std::fmt;
 
 use etcd_platform::logging::Line;
 
@@ -10,20 +10,6 @@ pub const EXIT_FAILURE: u8 = 1;
 pub const EXIT_USAGE: u8 = 2;
 /// Invalid configuration; a restart does not help (`EX_CONFIG`).
 pub const EXIT_CONFIG: u8 = 78;
-
-/// The exit status for an I/O error on a file or directory named by an option. Only errors that would recur at every
-/// start count as configuration errors: a full disk or a missing mount may be gone by then.
-pub fn exit_code_of(error: io::ErrorKind) -> u8 {
-    match error {
-        io::ErrorKind::NotFound
-        | io::ErrorKind::PermissionDenied
-        | io::ErrorKind::NotADirectory
-        | io::ErrorKind::IsADirectory
-        | io::ErrorKind::InvalidFilename
-        | io::ErrorKind::InvalidInput => EXIT_CONFIG,
-        _ => EXIT_FAILURE,
-    }
-}
 
 /// Output and exit status of a process that does not run a member.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::environment::EnvironmentError;
 use super::environment_file;
-use super::exit::{Done, EXIT_CONFIG, exit_code_of};
+use super::exit::{Done, EXIT_CONFIG, EXIT_FAILURE};
 use super::file::{FileError, LocatedFileError};
 use super::settings::{Origin, Settings};
 use super::sources::Sources;
@@ -42,8 +42,8 @@ impl Misconfiguration {
         matches!(self, Self::Environment(EnvironmentError::Conflict { .. }))
     }
 
-    /// Ends the process: logs the lines so far and the failure, and exits with status 78 unless a file was only
-    /// temporarily unreadable.
+    /// Ends the process: logs the lines so far and the failure, and exits with status 78 unless a file is unreadable:
+    /// it may not be mounted yet.
     pub(super) fn into_done(
         self,
         mut lines: Vec<Line>,
@@ -77,7 +77,7 @@ impl Misconfiguration {
         };
         if let Self::File(rejection) = &self {
             match &rejection.error {
-                FileError::Open { kind, .. } => done.exit_code = exit_code_of(*kind),
+                FileError::Open { .. } => done.exit_code = EXIT_FAILURE,
                 FileError::Urls { .. } => done.stderr = format!("{text}\n"),
                 _ => {}
             }
@@ -162,7 +162,7 @@ fn rejection_advice(rejection: &LocatedFileError) -> (Option<String>, String) {
 }
 
 /// The end of a process whose log cannot be opened: etcd's message, where the outputs were set, and what to do.
-pub fn log_rejected(settings: &Settings, error: impl fmt::Display, exit_code: u8) -> Done {
+pub fn log_rejected(settings: &Settings, error: impl fmt::Display) -> Done {
     let option = "log-outputs";
     let set_by = set_by(
         option,
@@ -178,7 +178,7 @@ pub fn log_rejected(settings: &Settings, error: impl fmt::Display, exit_code: u8
     Done {
         lines: vec![line.with("fix", fix)],
         status: Problem::error(&error.to_string(), set_by, fix).to_string(),
-        exit_code,
+        exit_code: EXIT_FAILURE,
         ..Done::default()
     }
 }

@@ -21,11 +21,7 @@ use etcd_platform::net::url;
 pub(super) enum FileError {
     /// It cannot be read.
     #[error("open {path}: {reason}")]
-    Open {
-        path: String,
-        reason: String,
-        kind: std::io::ErrorKind,
-    },
+    Open { path: String, reason: String },
     /// It is not YAML.
     #[error("error converting YAML to JSON: yaml: {0}")]
     Yaml(String),

@@ -110,7 +110,6 @@ fn read_file_into(
         error: file::FileError::Open {
             path: path.display().to_string(),
             reason: etcd_base::go::os_error_text(&error),
-            kind: error.kind(),
         },
         path: path.to_owned(),
         key: None,

@@ -65,7 +65,7 @@ mod yaml;
 mod yaml_events;
 
 pub use edit::edit;
-pub use exit::{Done, EXIT_CONFIG, EXIT_FAILURE, EXIT_USAGE, exit_code_of};
+pub use exit::{Done, EXIT_CONFIG, EXIT_FAILURE, EXIT_USAGE};
 pub use failure::log_rejected;
 pub use help::{COMPATIBLE_VERSION, COMPILER, RELEASE, release_text, version_text};
 pub use initial_cluster::{InitialCluster, Mismatch, same_addresses};

@@ -15,4 +15,5 @@ pub mod membership;
 pub mod mvcc;
 pub mod quota;
 pub mod raft;
+pub mod reaction;
 pub mod watch;

@@ -6,7 +6,7 @@ use http::header::HeaderName;
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 
-use etcd_base::types::MemberId;
+use etcd_base::types::{ClusterId, MemberId};
 use etcd_platform::net::{ConnectError, ConnectErrorKind, ResponseBody};
 use etcd_platform::tls::TlsFailure;
 
@@ -31,7 +31,7 @@ pub(super) const INCOMPATIBLE_VERSION: &str = "incompatible version";
 pub(super) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 /// The data of two members has diverged.
 pub(super) const OTHER_DATA: &str = "restore ID mismatch";
-/// The data of two members has diverged, and the responder has a leader, so the sender is the one that is wrong.
+/// The data of two members has diverged, and the responder has a leader.
 pub(super) const OTHER_DATA_THAN_CLUSTER: &str = "restore ID mismatch with the running cluster";
 pub(super) const REMOVED_SENDER: &str = "cannot process message from removed member";
 
@@ -77,30 +77,39 @@ impl From<&PeerError> for ConnectError {
     }
 }
 
+/// Whether a response comes from a member of this cluster, and not from whatever else listens at a peer URL.
+pub(super) fn is_from<B>(response: &Response<B>, cluster: ClusterId) -> bool {
+    let named = response.headers().get(CLUSTER_ID);
+    named.is_some_and(|id| *id == cluster.to_string())
+}
+
 impl PeerError {
     /// The meaning of an error response whose body has yet to be read.
-    pub(super) async fn read(response: Response<ResponseBody>) -> Self {
+    pub(super) async fn read(response: Response<ResponseBody>, cluster: ClusterId) -> Self {
         let (head, body) = response.into_parts();
         let text = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
         let text = text.map(|text| text.to_bytes()).unwrap_or_default();
-        Self::of(&Response::from_parts(head, text))
+        Self::of(&Response::from_parts(head, text), cluster)
     }
 
     /// The meaning of an error response.
     ///
     /// etcd returns 403 to removed members, but also if a request reached the wrong member. The latter must not stop
     /// this member, so the body decides.
-    pub(super) fn of(response: &Response<impl AsRef<[u8]>>) -> Self {
+    pub(super) fn of(response: &Response<impl AsRef<[u8]>>, cluster: ClusterId) -> Self {
         let text = String::from_utf8_lossy(response.body().as_ref());
         match response.status() {
-            StatusCode::GONE => Self::Removed,
-            StatusCode::FORBIDDEN if text.contains(REMOVED_SENDER) => Self::Removed,
             StatusCode::PRECONDITION_FAILED if text.trim_end() == INCOMPATIBLE_VERSION => {
                 Self::IncompatibleVersion
             }
             StatusCode::PRECONDITION_FAILED if text.trim_end() == CLUSTER_MISMATCH => {
                 Self::OtherCluster
             }
+            status if !is_from(response, cluster) => {
+                Self::Status(status, text.trim_end().to_owned())
+            }
+            StatusCode::GONE => Self::Removed,
+            StatusCode::FORBIDDEN if text.contains(REMOVED_SENDER) => Self::Removed,
             StatusCode::PRECONDITION_FAILED if text.trim_end() == OTHER_DATA => {
                 Self::OtherData { has_leader: false }
             }

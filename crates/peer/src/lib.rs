@@ -5,7 +5,7 @@
 //! responses (`writer`). While there is no stream, and to members not known yet, messages are sent by POST (`post`).
 //! Snapshots have a request of their own, in which the database follows the message (`snapshot_sender`).
 //!
-//! Members whose data has diverged reject each other (`restore_id`), and a member that has lost its data is rejected by
+//! Members whose data has diverged reject each other (`etcd_core::reaction::handshake`), and a member that has lost its data is rejected by
 //! those that have seen it run.
 //!
 //! Invariants: sending never blocks, and lost messages are reported; a misbehaving peer loses its connection and affects no

@@ -8,7 +8,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, StatusCode};
 use prost::Message as _;
 
-use super::handshake::{PeerError, RESPONSE_BYTES_MAX};
+use super::handshake::{PeerError, RESPONSE_BYTES_MAX, is_from};
 use super::queue::Receiver;
 use super::remote::Remote;
 use etcd_core::raft::eraftpb::Message;
@@ -30,9 +30,14 @@ async fn post(remote: &Remote, message: Message) {
     let bytes = body.len() as u64;
     let request = request(remote, "/raft", "application/protobuf", body);
     let response = remote.local.posts.ask(&url, request, RESPONSE_BYTES_MAX);
+    let cluster = remote.local.settings.cluster_id;
     let outcome = match response.await {
-        Ok(response) if response.status() == StatusCode::NO_CONTENT => Ok(()),
-        Ok(response) => Err(PeerError::of(&response)),
+        Ok(response)
+            if response.status() == StatusCode::NO_CONTENT && is_from(&response, cluster) =>
+        {
+            Ok(())
+        }
+        Ok(response) => Err(PeerError::of(&response, cluster)),
         Err(error) => Err(error.into()),
     };
     match outcome {

@@ -136,7 +136,7 @@ async fn ask(remote: &Remote) -> Result<Timestamp, PeerError> {
             *remote.clock_offset.lock() = ClockOffset::of_probe(asked.elapsed(), local, now);
             Ok(now)
         }
-        _ => Err(PeerError::of(&response)),
+        _ => Err(PeerError::of(&response, remote.local.settings.cluster_id)),
     }
 }
 

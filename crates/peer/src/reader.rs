@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::append_reorderer::AppendReorderer;
 use super::codec::{self, AppendDecoder, MESSAGE_BYTES_MAX, Malformed};
-use super::handshake::{PeerError, RAFT_TO};
+use super::handshake::{PeerError, RAFT_TO, is_from};
 use super::remote::Remote;
 use super::status::Direction;
 use super::stream_kind::StreamKind;
@@ -109,13 +109,14 @@ async fn dial(remote: &Remote, kind: StreamKind, url: &Url) -> Result<ResponseBo
     let to = HeaderValue::try_from(remote.id.to_string()).map_err(std::io::Error::other)?;
     request.headers_mut().insert(RAFT_TO, to);
     let response = local.streams.send(url, request).await?;
+    let cluster = local.settings.cluster_id;
     match response.status() {
-        StatusCode::OK => Ok(response.into_body()),
+        StatusCode::OK if is_from(&response, cluster) => Ok(response.into_body()),
         StatusCode::NOT_FOUND => Err(PeerError::NotKnown {
             peer: remote.id,
             local: local.settings.member_id,
         }),
-        _ => Err(PeerError::read(response).await),
+        _ => Err(PeerError::read(response, cluster).await),
     }
 }
 

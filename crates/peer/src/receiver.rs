@@ -8,6 +8,7 @@ use futures_util::stream::BoxStream;
 
 use etcd_base::types::MemberId;
 use etcd_core::raft::eraftpb::Message;
+use etcd_core::reaction::rejection::Objection;
 
 /// Handles what is received from other members. Only `snapshot` may take time.
 pub trait Receiver: Send + Sync + 'static {
@@ -18,8 +19,8 @@ pub trait Receiver: Send + Sync + 'static {
     fn dead(&self, member: MemberId);
     /// The outcome of [`Peers::send_snapshot`](super::Peers::send_snapshot), reported exactly once.
     fn snapshot_sent(&self, member: MemberId, is_delivered: bool);
-    /// This member was removed from the cluster, according to another one. May be called repeatedly.
-    fn removed(&self);
+    /// A member of this cluster has rejected a request. `None`: it has accepted a stream, or is gone. May be called repeatedly.
+    fn objection(&self, member: MemberId, objection: Option<Objection>);
     /// Whether this member follows or is a leader.
     fn has_leader(&self) -> bool;
     /// Whether a member has run in this member's cluster and published itself.
@@ -29,8 +30,6 @@ pub trait Receiver: Send + Sync + 'static {
     fn has_participated(&self, member: MemberId) -> Option<bool>;
     /// Whether this member has never taken part: all that it has is what it began with.
     fn is_new(&self) -> bool;
-    /// Another member has a leader, and other data than this one. May be called repeatedly.
-    fn has_other_data(&self, than: MemberId);
     /// Stores a snapshot with its database (a bbolt file) and passes the message to raft. The sender is told only
     /// after that. The future is dropped if the sender disconnects.
     fn snapshot(

@@ -15,13 +15,14 @@ use super::clock_offset::ClockOffset;
 use super::handshake::PeerError;
 use super::local::Local;
 use super::queue::{Outlet, Sender};
-use super::restore_id::Data;
 use super::status::PeerStatus;
 use super::stream_kind::StreamKind;
 use super::transfer::Transfer;
 use etcd_base::types::MemberId;
 use etcd_core::raft::eraftpb::{Message, MessageType};
 use etcd_core::raft::message_name;
+use etcd_core::reaction::handshake::History;
+use etcd_core::reaction::rejection::Objection;
 use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics::{self, Counter};
 use etcd_platform::net::Url;
@@ -35,7 +36,7 @@ pub(super) struct Remote {
     pub(super) outgoing_snapshot: Mutex<Weak<Transfer>>,
     urls: Mutex<Urls>,
     /// Whether it has the same history as this member, as far as it has reported.
-    data: Mutex<Data>,
+    data: Mutex<History>,
     appends: Outlet,
     messages: Outlet,
     posts: Sender,
@@ -83,7 +84,7 @@ impl Remote {
             clock_offset: Mutex::default(),
             outgoing_snapshot: Mutex::default(),
             urls: Mutex::new(urls),
-            data: Mutex::new(Data::Unknown),
+            data: Mutex::new(History::Unknown),
             appends: Outlet::default(),
             messages: Outlet::default(),
             posts,
@@ -107,6 +108,7 @@ impl Remote {
 
     pub(super) fn close(&self) {
         self.closed.cancel();
+        self.local.receiver.objection(self.id, None);
         self.appends.close();
         self.messages.close();
         tracing::info!("remote-peer-id" = %self.id, "stopped remote peer");
@@ -212,15 +214,16 @@ impl Remote {
     /// It has accepted this member.
     pub(super) fn accepted(&self) {
         self.status.activate();
-        *self.data.lock() = Data::Same;
+        *self.data.lock() = History::Same;
+        self.local.receiver.objection(self.id, None);
     }
 
     /// The connection is gone. Another process may respond next, with other data.
     pub(super) fn disconnected(&self) {
-        *self.data.lock() = Data::Unknown;
+        *self.data.lock() = History::Unknown;
     }
 
-    pub(super) fn data(&self) -> Data {
+    pub(super) fn data(&self) -> History {
         *self.data.lock()
     }
 
@@ -245,16 +248,17 @@ impl Remote {
 
     /// Handles a failed request: switches to the next URL, and reports if this member cannot take part or the other one is dead.
     pub(super) fn failed(&self, url: &Url, failure: &PeerError) {
+        let object = |objection| self.local.receiver.objection(self.id, Some(objection));
         match failure {
-            PeerError::Removed => self.local.receiver.removed(),
+            PeerError::Removed => object(Objection::Removed),
             PeerError::OtherCluster => self.log_rejected("cluster ID mismatch", failure),
             PeerError::IncompatibleVersion => {
                 self.log_rejected("server version incompatibility", failure)
             }
             PeerError::OtherData { has_leader } => {
-                *self.data.lock() = Data::Other;
+                *self.data.lock() = History::Other;
                 if *has_leader {
-                    self.local.receiver.has_other_data(self.id);
+                    object(Objection::Diverged);
                 }
             }
             // While its own streams are open, only the outbound direction is broken: a proxy or a firewall refuses.

@@ -1,18 +1,12 @@
-//! Decides whether another member has the same history as this one.
-//!
-//! Logs that continue from different snapshots have entries with the same indexes and terms, which raft treats as
-//! identical. Members therefore tell each other from which snapshot their cluster was restored, in a header that etcd
-//! ignores.
-//!
-//! Logs written by upstream etcd or an older release have no restore ID. Such a member belongs to the cluster if it has
-//! published itself there, because a restore clears what was published. Only members that know their own restore ID can
-//! check that, so the others trust them once they have been accepted.
+//! The header in which members tell each other from which snapshot their cluster was restored. etcd ignores it.
 
 use bytes::Bytes;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{Request, Uri};
 
+use super::handshake::IS_NEW;
 use etcd_base::types::RestoreId;
+use etcd_core::reaction::handshake::{History, Sender, compare};
 
 pub const RESTORE_ID: HeaderName = HeaderName::from_static("x-etcd-restore-id");
 /// Sent by a member that does not know.
@@ -38,39 +32,22 @@ pub fn known_restore_id(headers: &HeaderMap) -> Option<RestoreId> {
     u64::from_str_radix(text, 16).ok().map(RestoreId)
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Data {
-    Same,
-    Other,
-    /// Only the other member can decide.
-    Unknown,
-}
-
-/// Compares the data of this member with that of a sender. `is_published`: the sender has published itself in this member's
-/// cluster.
-pub(super) fn compare(own: Option<RestoreId>, sender: &HeaderMap, is_published: bool) -> Data {
-    // etcd does not know its own either.
-    if !sender.contains_key(RESTORE_ID) {
-        return Data::Same;
-    }
-    match (own, known_restore_id(sender)) {
-        (Some(RestoreId::ANY), _) | (_, Some(RestoreId::ANY)) => Data::Same,
-        (Some(own), Some(other)) if own == other => Data::Same,
-        (Some(_), None) if is_published => Data::Same,
-        (Some(_), _) => Data::Other,
-        (None, None) => Data::Same,
-        (None, Some(_)) => Data::Unknown,
+pub(super) fn sender(headers: &HeaderMap) -> Sender {
+    Sender {
+        is_upstream: !headers.contains_key(RESTORE_ID),
+        restore_id: known_restore_id(headers),
+        is_new: headers.contains_key(IS_NEW),
     }
 }
 
 /// Whether a sender is known to have the same history as this member.
-pub fn has_same_data(own: Option<RestoreId>, sender: &HeaderMap, is_published: bool) -> bool {
-    compare(own, sender, is_published) == Data::Same
+pub fn has_same_data(own: Option<RestoreId>, headers: &HeaderMap, is_published: bool) -> bool {
+    compare(own, sender(headers), is_published) == History::Same
 }
 
 /// Whether a member that has responded has a different history from this one, which has never run.
 pub fn has_other_data(own: Option<RestoreId>, headers: &HeaderMap) -> bool {
-    compare(own, headers, false) == Data::Other
+    compare(own, sender(headers), false) == History::Other
 }
 
 #[cfg(test)]
@@ -78,28 +55,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_members_of_one_restore_have_the_same_data() {
-        let restored = |id| Some(RestoreId(id));
-        let headers = |id| HeaderMap::from_iter([(RESTORE_ID, header(id))]);
-        assert_eq!(known_restore_id(&headers(restored(0xab))), restored(0xab));
-        for (own, other, is_published, expected) in [
-            (restored(7), restored(7), false, Data::Same),
-            (restored(0), restored(0), false, Data::Same),
-            (restored(7), restored(8), true, Data::Other),
-            (restored(0), restored(7), true, Data::Other),
-            (restored(7), None, true, Data::Same),
-            (restored(7), None, false, Data::Other),
-            (None, restored(7), true, Data::Unknown),
-            (None, None, false, Data::Same),
-            (Some(RestoreId::ANY), restored(7), false, Data::Same),
-            (restored(7), Some(RestoreId::ANY), false, Data::Same),
-            (Some(RestoreId::ANY), None, false, Data::Same),
-            (None, Some(RestoreId::ANY), false, Data::Same),
-        ] {
-            let found = compare(own, &headers(other), is_published);
-            assert_eq!(found, expected, "{own:?} {other:?} {is_published}");
+    fn an_unknown_restore_id_differs_from_a_missing_header() {
+        for id in [Some(RestoreId(0xab)), None] {
+            let sender = sender(&HeaderMap::from_iter([(RESTORE_ID, header(id))]));
+            assert_eq!((sender.restore_id, sender.is_upstream), (id, false));
         }
-        let etcd = HeaderMap::new();
-        assert_eq!(compare(restored(7), &etcd, false), Data::Same);
+        assert!(sender(&HeaderMap::new()).is_upstream);
     }
 }

@@ -13,18 +13,19 @@ use prost::Message as _;
 
 use super::codec::MESSAGE_BYTES_MAX;
 use super::handshake::{
-    CLUSTER_ID, CLUSTER_VERSION_MIN, IS_NEW, OLDEST_CLUSTER_VERSION, PEER_URLS, RAFT_TO,
-    SERVER_FROM, SERVER_VERSION, SNAPSHOT_BYTES, SNAPSHOT_PROGRESS,
+    CLUSTER_ID, CLUSTER_VERSION_MIN, OLDEST_CLUSTER_VERSION, PEER_URLS, RAFT_TO, SERVER_FROM,
+    SERVER_VERSION, SNAPSHOT_BYTES, SNAPSHOT_PROGRESS,
 };
 use super::peers::Peers;
 use super::receiver::SnapshotBody;
 use super::rejection::{self, Rejection};
-use super::restore_id::{self, Data, RESTORE_ID};
+use super::restore_id;
 use super::stream_kind::StreamKind;
 use super::writer::Writer;
 use super::{probe, snapshot_receiver, snapshot_sender};
 use etcd_base::types::{BoxError, MemberId};
 use etcd_core::raft::eraftpb::{Message, MessageType};
+use etcd_core::reaction::handshake::{self, Handshake, HandshakeFacts};
 use etcd_platform::metrics;
 use etcd_platform::net::response::{self, HttpResponse, JSON, PLAIN_TEXT};
 
@@ -45,7 +46,7 @@ impl Peers {
             return response::method_not_allowed(Some(allowed));
         }
         let headers = &head.headers;
-        let outcome = match self.check(headers) {
+        let outcome = match self.check(headers, stream.is_some()) {
             Err(rejection) => Err(rejection),
             Ok(()) => match stream {
                 Some(stream) => self.begin_stream(stream, headers),
@@ -85,7 +86,7 @@ impl Peers {
     }
 
     /// Checks version and cluster id of the sender.
-    fn check(&self, headers: &HeaderMap) -> Result<(), Rejection> {
+    fn check(&self, headers: &HeaderMap, is_stream: bool) -> Result<(), Rejection> {
         let settings = &self.local().settings;
         if !is_compatible(headers, settings.server_version) {
             return Err(rejection::INCOMPATIBLE);
@@ -94,43 +95,34 @@ impl Peers {
             return Err(rejection::OTHER_CLUSTER);
         }
         let from = parse_id(text(headers, &SERVER_FROM));
-        self.check_data(from.unwrap_or_default(), headers)?;
+        let has_leader = self.local().receiver.has_leader();
+        match self.judge(from.unwrap_or_default(), headers) {
+            Handshake::Accept => Ok(()),
+            Handshake::Defer => Err(rejection::OF_UNKNOWN_DATA),
+            Handshake::Removed if is_stream => Err(rejection::STREAM_OF_REMOVED),
+            Handshake::Removed => Err(rejection::MESSAGE_OF_REMOVED),
+            Handshake::LostData if has_leader => Err(rejection::WITHOUT_DATA_OF_CLUSTER),
+            Handshake::LostData => Err(rejection::WITHOUT_DATA),
+            Handshake::Diverged if has_leader => Err(rejection::OF_OTHER_DATA_THAN_CLUSTER),
+            Handshake::Diverged => Err(rejection::OF_OTHER_DATA),
+        }?;
         if let Some(from) = from {
             self.add_remote(from, text(headers, &PEER_URLS));
         }
         Ok(())
     }
 
-    /// Checks that the sender has the same history, and has not lost its data.
-    fn check_data(&self, from: MemberId, headers: &HeaderMap) -> Result<(), Rejection> {
-        let local = self.local();
-        let is_new = headers.contains_key(IS_NEW);
-        if is_new {
-            match local.receiver.has_participated(from) {
-                Some(false) => {}
-                Some(true) if local.receiver.has_leader() => {
-                    return Err(rejection::WITHOUT_DATA_OF_CLUSTER);
-                }
-                Some(true) => return Err(rejection::WITHOUT_DATA),
-                None => return Err(rejection::OF_UNKNOWN_DATA),
-            }
-        }
-        let own = local.settings.restore_id;
-        let mut data = restore_id::compare(own, headers, local.receiver.is_published(from));
-        // If this member has lost its data, a sender that has taken part may know, and reject it. etcd does not.
-        let is_judge = !is_new && headers.contains_key(&RESTORE_ID) && local.receiver.is_new();
-        if data == Data::Unknown || (data == Data::Same && is_judge) {
-            // A sender that is new to this member has joined the cluster after it.
-            data = self.member(from).map_or(Data::Same, |member| member.data());
-        }
-        match data {
-            Data::Same => Ok(()),
-            Data::Unknown => Err(rejection::OF_UNKNOWN_DATA),
-            Data::Other if local.receiver.has_leader() => {
-                Err(rejection::OF_OTHER_DATA_THAN_CLUSTER)
-            }
-            Data::Other => Err(rejection::OF_OTHER_DATA),
-        }
+    fn judge(&self, from: MemberId, headers: &HeaderMap) -> Handshake {
+        let receiver = &self.local().receiver;
+        let own = HandshakeFacts {
+            restore_id: self.local().settings.restore_id,
+            is_new: receiver.is_new(),
+            is_sender_removed: self.is_removed(from),
+            is_sender_published: receiver.is_published(from),
+            has_sender_participated: receiver.has_participated(from),
+            sender_verdict: self.member(from).map(|member| member.data()),
+        };
+        handshake::judge(own, restore_id::sender(headers))
     }
 
     fn reject(&self, headers: &HeaderMap, rejection: &Rejection) -> HttpResponse {

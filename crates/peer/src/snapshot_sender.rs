@@ -148,7 +148,7 @@ async fn post(
         let response = remote.local.snapshots.send(&url, request).await?;
         match response.status() {
             StatusCode::NO_CONTENT => Ok(()),
-            _ => Err(PeerError::read(response).await),
+            _ => Err(PeerError::read(response, remote.local.settings.cluster_id).await),
         }
     };
     let outcome = tokio::select! {

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use crate::{Peers, Receiver, Settings, SnapshotBody, SnapshotRejected};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::{ClusterId, MemberId};
+use etcd_core::reaction::rejection::Objection;
 use etcd_platform::net::HttpOptions;
 
 /// Raft that ignores everything.
@@ -18,7 +19,7 @@ impl Receiver for Discard {
     fn unreachable(&self, _: MemberId) {}
     fn dead(&self, _: MemberId) {}
     fn snapshot_sent(&self, _: MemberId, _: bool) {}
-    fn removed(&self) {}
+    fn objection(&self, _: MemberId, _: Option<Objection>) {}
     fn has_leader(&self) -> bool {
         true
     }
@@ -31,7 +32,6 @@ impl Receiver for Discard {
     fn is_new(&self) -> bool {
         false
     }
-    fn has_other_data(&self, _: MemberId) {}
     fn snapshot(&self, _: Message, _: SnapshotBody) -> BoxFuture<'_, Result<(), SnapshotRejected>> {
         Box::pin(async { Ok(()) })
     }

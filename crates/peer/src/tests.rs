@@ -26,6 +26,7 @@ use super::*;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::membership::{ConfigurationChange, Member, Membership};
 use etcd_core::raft::eraftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
+use etcd_core::reaction::rejection::Objection;
 use etcd_platform::net::{HttpOptions, response};
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -72,8 +73,12 @@ impl Receiver for Ear {
         self.hear(Heard::SnapshotSent(member, is_delivered));
     }
 
-    fn removed(&self) {
-        self.hear(Heard::Removed);
+    fn objection(&self, member: MemberId, objection: Option<Objection>) {
+        match objection {
+            Some(Objection::Removed) => self.hear(Heard::Removed),
+            Some(Objection::Diverged) => self.hear(Heard::OtherData(member)),
+            None => {}
+        }
     }
 
     fn has_leader(&self) -> bool {
@@ -90,10 +95,6 @@ impl Receiver for Ear {
 
     fn is_new(&self) -> bool {
         self.is_new
-    }
-
-    fn has_other_data(&self, than: MemberId) {
-        self.hear(Heard::OtherData(than));
     }
 
     /// Raft rejects the snapshot at index 13.
@@ -453,6 +454,29 @@ async fn a_removed_member_is_notified() {
 }
 
 #[tokio::test]
+async fn a_foreign_server_at_a_peer_url_is_only_unreachable() {
+    for head in ["410 Gone", "410 Gone\r\nX-Etcd-Cluster-ID: c2", "200 OK"] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut one = Node::start(1).await;
+        let dead = Member {
+            id: 2,
+            peer_urls: vec![url(listener.local_addr().unwrap().port())],
+            ..Member::default()
+        };
+        one.peers.set_members(&membership(&[dead], &[]));
+        // Each stream is dialed again after its response was handled.
+        for _ in 0..6 {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+            let response = format!("HTTP/1.1 {head}\r\nContent-Length: 0\r\n\r\n");
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+        assert!(one.heard.try_recv().is_err(), "{head}");
+        assert_eq!(one.peers.connected_since(MemberId(2)), None, "{head}");
+    }
+}
+
+#[tokio::test]
 async fn an_unknown_sender_gets_responses() {
     let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
     two.peers.set_members(&membership(&[one.member()], &[]));
@@ -478,7 +502,8 @@ async fn malformed_input_closes_the_connection() {
     let remote = one.peers.member(MemberId(0xbad)).unwrap();
     for _ in 0..2 {
         let (mut stream, _) = listener.accept().await.unwrap();
-        let head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\n";
+        let head =
+            b"HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: c1\r\nTransfer-Encoding: chunked\r\n\r\n9\r\n";
         let response = [&head[..], &[0xff; 9], b"\r\n"].concat();
         stream.write_all(&response).await.unwrap();
         // This member closes both kinds of streams.

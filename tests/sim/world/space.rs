@@ -12,6 +12,7 @@ use etcd_base::pb::etcdserverpb::{
 };
 use etcd_base::types::LeaseId;
 use etcd_core::machine::{Applied, Command, Effect};
+use etcd_core::reaction::disk_space::Growth;
 use etcd_member::node::simulation::{Notice, Space};
 
 use super::{Event, World};
@@ -106,10 +107,10 @@ impl World {
         if is_shortened && state.is_tight && self.swarm.voters > 1 {
             self.reach("shortened_wal");
         }
-        if now.free_bytes == 0 && !checked.stops_growth {
+        if now.free_bytes == 0 && checked.growth == Growth::Fits {
             self.reach("writes_on_full_disk");
         }
-        let needs_alarm = checked.stops_growth && is_needed;
+        let needs_alarm = checked.growth != Growth::Fits && is_needed;
         if needs_alarm != has_alarm {
             let action = if needs_alarm {
                 AlarmAction::Activate
@@ -123,7 +124,7 @@ impl World {
             };
             self.submit(id, Command::Alarm(alarm));
         }
-        if checked.stops_member && !is_needed {
+        if checked.growth == Growth::ExhaustsReserve && !is_needed {
             self.reach("stop_for_space");
             self.notify(id, Notice::Stop);
         }

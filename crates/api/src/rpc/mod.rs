@@ -48,6 +48,6 @@ pub(crate) use caller::token_user;
 pub use diagnose::Diagnose;
 pub use routes::Services;
 pub use server::Limits;
-pub use tokens::TokenKind;
 #[cfg(any(test, feature = "fuzz"))]
 pub use tokens::verify_token;
+pub use tokens::{TokenKind, TokenOptionError};

@@ -35,10 +35,20 @@ pub enum TokenKind {
     Jwt(Arc<Jwt>),
 }
 
+/// Why `--auth-token` cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum TokenOptionError {
+    #[error("{0}")]
+    Invalid(String),
+    /// The file may not be mounted or written yet.
+    #[error("{0}")]
+    KeyFile(String),
+}
+
 impl TokenKind {
     /// Parses the option and loads the keys it refers to. Errors have etcd's texts where these exist.
-    pub fn from_option(option: &str) -> Result<Self, String> {
-        let invalid = || "auth: invalid auth options".to_owned();
+    pub fn from_option(option: &str) -> Result<Self, TokenOptionError> {
+        let invalid = || TokenOptionError::Invalid("auth: invalid auth options".to_owned());
         let mut parts = option.split(',');
         let kind = parts.next().unwrap_or_default();
         let mut given: Vec<(&str, &str)> = Vec::new();
@@ -211,7 +221,8 @@ struct JwtHeader {
 }
 
 impl Jwt {
-    fn new(options: &[(&str, &str)]) -> Result<Self, String> {
+    fn new(options: &[(&str, &str)]) -> Result<Self, TokenOptionError> {
+        use TokenOptionError::{Invalid, KeyFile};
         let invalid = |reason: &dyn std::fmt::Display| {
             tracing::error!(error = %reason, "problem loading JWT options");
             "auth: invalid auth options".to_owned()
@@ -223,7 +234,7 @@ impl Jwt {
         let ttl = match option("ttl") {
             "" => TTL,
             text => {
-                let nanoseconds = parse_duration(text).map_err(|error| invalid(&error))?;
+                let nanoseconds = parse_duration(text).map_err(|error| Invalid(invalid(&error)))?;
                 Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0))
             }
         };
@@ -237,7 +248,7 @@ impl Jwt {
                     let shown = path
                         .to_str()
                         .map_or(path, |name| Path::new(file_name(name)));
-                    invalid(&TlsError::open(shown, &error))
+                    KeyFile(invalid(&TlsError::open(shown, &error)))
                 })
             }
         };
@@ -245,7 +256,7 @@ impl Jwt {
         let method = METHODS
             .iter()
             .find(|method| method.name == option("sign-method"))
-            .ok_or_else(|| invalid(&"auth: invalid auth signature method"))?;
+            .ok_or_else(|| Invalid(invalid(&"auth: invalid auth signature method")))?;
         let known = ["sign-method", "pub-key", "priv-key", "ttl"];
         let names = options.iter().map(|(name, _)| *name);
         let unknown: Vec<&str> = names.filter(|name| !known.contains(name)).collect();
@@ -254,27 +265,32 @@ impl Jwt {
         }
         let is_shared = matches!(method.scheme, Scheme::Hmac(_));
         if private.is_empty() && (public.is_empty() || is_shared) {
-            return Err("auth: missing key data".to_owned());
+            let is_named =
+                !option("priv-key").is_empty() || !is_shared && !option("pub-key").is_empty();
+            let kind = if is_named { KeyFile } else { Invalid };
+            return Err(kind("auth: missing key data".to_owned()));
         }
         let signer = if private.is_empty() {
             None
         } else {
-            Some(Signer::read(method.scheme, private_file, &private)?)
+            Some(Signer::read(method.scheme, private_file, &private).map_err(KeyFile)?)
         };
         let own = signer.as_ref().map(|signer| signer.public_key().to_vec());
         let public_key = match (own, public.is_empty() || is_shared) {
             (Some(own), true) => own,
             (own, _) => {
                 let given = tls::public_key(&public);
-                let given =
-                    given.map_err(|defect| format!("pub-key {}", defect.at(public_file)))?;
+                let given = given
+                    .map_err(|defect| KeyFile(format!("pub-key {}", defect.at(public_file))))?;
                 let bits =
                     tls::rsa_key_bits(&given).filter(|_| matches!(method.scheme, Scheme::Rsa(..)));
                 if bits.is_some_and(|bits| bits < JWT_RSA_BITS_MIN) {
-                    return Err(short_key("pub-key", public_file));
+                    return Err(KeyFile(short_key("pub-key", public_file)));
                 }
                 if own.is_some_and(|own| own != given) {
-                    return Err("auth: public and private keys don't match".to_owned());
+                    return Err(KeyFile(
+                        "auth: public and private keys don't match".to_owned(),
+                    ));
                 }
                 given
             }
@@ -376,7 +392,7 @@ mod tests {
     use super::*;
 
     fn jwt(options: &str) -> Result<Arc<Jwt>, String> {
-        match TokenKind::from_option(&format!("jwt,{options}"))? {
+        match TokenKind::from_option(&format!("jwt,{options}")).map_err(|it| it.to_string())? {
             TokenKind::Jwt(jwt) => Ok(jwt),
             other => panic!("{other:?}"),
         }
@@ -561,7 +577,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                TokenKind::from_option(&option).unwrap_err(),
+                TokenKind::from_option(&option).unwrap_err().to_string(),
                 error,
                 "{option}"
             );
@@ -570,6 +586,7 @@ mod tests {
         assert!(
             TokenKind::from_option(&wrong)
                 .unwrap_err()
+                .to_string()
                 .contains("invalid priv-key")
         );
         assert!(matches!(

@@ -154,6 +154,10 @@ impl Membership {
         self.members().filter(|member| !member.is_learner)
     }
 
+    pub fn voter_ids(&self) -> Vec<MemberId> {
+        self.voters().map(|it| MemberId(it.id)).collect()
+    }
+
     /// The voter that is an object in a store (ADR 46).
     pub fn witness(&self) -> Option<&Member> {
         self.witness.as_ref()

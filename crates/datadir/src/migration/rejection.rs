@@ -116,6 +116,10 @@ impl Rejection {
             self,
             Self::InUse(_)
                 | Self::Io { .. }
+                | Self::LogMissing { .. }
+                | Self::Forbidden { .. }
+                | Self::Log(WalError::Io { .. })
+                | Self::Database(BboltError::Io { .. })
                 | Self::Space { .. }
                 | Self::Store(
                     StoreError::InUse(_) | StoreError::NoSpace(_) | StoreError::Io { .. }

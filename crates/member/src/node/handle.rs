@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::node::disk_space::SpaceState;
 use crate::node::error::NodeError;
 use crate::node::leases::Leases;
 use crate::node::messages::RaftInput;
@@ -23,6 +22,7 @@ use etcd_base::pb::inspectpb::{UsageEntry, UsageRequest, UsageResponse};
 use etcd_base::types::MemberId;
 use etcd_core::auth::{Caller, Tokens};
 use etcd_core::machine::{Command, Published, Response};
+use etcd_core::reaction::disk_space::SpaceState;
 use etcd_peer::Peers;
 use etcd_platform::systemd::Progress;
 use etcd_storage::store::Values;

@@ -56,13 +56,13 @@ mod witness_store;
 pub use admission::{CHEAP_WORK_MAX, Permit};
 pub use apply_level::APPLY_LEVEL_PATH;
 pub use backups::{BackupTable, RejectedReport};
-pub use disk_space::SpaceState;
 pub use drain::DRAIN_PATH;
 pub use error::{Diagnosis, Exclusion, Failure, NodeError, StartError};
 pub use etcd_accounting::{
     BacklogShare, ClientAddress, Clients, Connection, MemoryUsage, Meter, OrderedWrite,
     RequestMemory, Reservation, UNCOUNTED_BYTES_MAX,
 };
+pub use etcd_core::reaction::disk_space::SpaceState;
 pub use etcd_witness::REVOKED_TOKEN;
 pub use handle::NodeHandle;
 pub use leases::{LeaseLeft, Leases};

@@ -145,7 +145,19 @@ impl Proposals {
                 "message exceeded backend quota; raising alarm"
             );
         }
-        let own = self.shared.identity.member_id;
+        self.activate_no_space().await;
+    }
+
+    /// Also records that the alarm is not the operator's, so that it ends with its cause.
+    pub(crate) async fn activate_no_space(&self) {
+        let (own, repairs) = (self.shared.identity.member_id, &self.shared.repairs);
+        // Held until the entry is applied, so that its absence is not taken for its end.
+        let _raising = repairs.raising_alarm.read().await;
+        repairs.update(|state| state.has_raised_no_alarm = false);
+        if repairs.needs_saving() {
+            let repairs = repairs.clone();
+            let _ = tokio::task::spawn_blocking(move || repairs.save()).await;
+        }
         self.set_alarm(AlarmAction::Activate, AlarmType::Nospace, own)
             .await;
     }

@@ -30,6 +30,7 @@ use crate::node::threads::wal::status::WalStatus;
 use crate::node::watches::Watches;
 use crate::node::witness_health::WitnessHealth;
 use etcd_accounting::Clients;
+use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::types::MemberId;
 use etcd_core::auth::Tokens;
 use etcd_core::lease::{Expiry, Zones};
@@ -121,6 +122,20 @@ impl Shared {
 
     pub(crate) fn is_connected(&self, id: MemberId) -> bool {
         self.peers.connected_since(id).is_some()
+    }
+
+    pub(crate) fn connected_voters(&self) -> Vec<MemberId> {
+        let voters = self.view().membership.voter_ids().into_iter();
+        voters.filter(|id| self.is_connected(*id)).collect()
+    }
+
+    /// Whether there is a NOSPACE alarm that this member has raised itself.
+    pub(crate) fn has_raised_no_space(&self) -> bool {
+        let alarms = self.view().alarms.list(AlarmType::Nospace as i32);
+        alarms
+            .iter()
+            .any(|it| it.member_id == self.identity.member_id.0)
+            && !self.repairs.state().has_raised_no_alarm
     }
 
     /// Not while the read pool is far behind: a read in place slows its caller down, as nothing else would.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::node::clock::Clock;
-pub use crate::node::disk_space::{Measurement, StartSpace};
+pub use crate::node::disk_space::StartSpace;
 use crate::node::error::{NodeError, StartError};
 use crate::node::handle::NodeHandle;
 pub use crate::node::host::Limits;
@@ -40,6 +40,7 @@ use etcd_core::membership::Membership;
 use etcd_core::raft::{
     Actions, Connectivity, Core, Proposal, Rejected, SoftState, WitnessRequest, Write,
 };
+pub use etcd_core::reaction::disk_space::Measurement;
 use etcd_peer::Receiver;
 use etcd_storage::bbolt;
 use etcd_storage::store::{self, Frozen, STREAM_MAGIC, Store, StreamReader, StreamWriter};

@@ -74,11 +74,7 @@ static WRITER: OnceLock<Arc<Writer>> = OnceLock::new();
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("open sink {path:?}: open {path}: {reason}")]
-    Open {
-        path: String,
-        reason: String,
-        kind: io::ErrorKind,
-    },
+    Open { path: String, reason: String },
     /// The journal is not available.
     #[error("{0}")]
     Journal(String),
@@ -191,6 +187,5 @@ fn open_file(
     opened.map_err(|error| LogError::Open {
         path: path.to_owned(),
         reason: os_error_text(&error),
-        kind: error.kind(),
     })
 }

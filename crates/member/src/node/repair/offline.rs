@@ -33,7 +33,7 @@ use http_body_util::BodyDataStream;
 
 use crate::node::disk_space::{StartSpace, Volume};
 use crate::node::error::{Diagnosis, StartError, failed};
-use crate::node::repair::protocol::{self, RepairClient, collect, number};
+use crate::node::repair::protocol::{self, MEMBERS_BYTES_MAX, RepairClient, collect, number};
 use crate::node::repair::rebuild::{Rebuild, log_start, set_member_aside};
 use crate::node::repair::state::{
     RepairKind, RepairRequest, RepairState, Repairs, Replacement, suffix,
@@ -45,6 +45,7 @@ use crate::node::tasks::snapshot_receiver::read_blocking;
 use etcd_base::disk::{Disk, RealDisk, ReserveDisk, create_dir_all, parent_of};
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_core::membership::{Member, member_id};
+use etcd_core::reaction::full_disk::Necessity;
 use etcd_datadir::migration::{StoredMember, snap_file, summarize};
 use etcd_peer::{Transfer, known_restore_id, question};
 use etcd_platform::logging::{HumanBytes, message_id};
@@ -61,13 +62,14 @@ const RETRY: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(3);
-const MEMBERS_BYTES_MAX: usize = 1 << 20;
 
 /// Why a repair was not made.
 enum RepairError {
     /// A rebuild needs an intact log.
     Log(String),
     Alone,
+    /// The database was rebuilt recently.
+    Repeated,
     /// The other members run etcd or an earlier release.
     Unsupported,
     /// All peers failed; holds the last error of each.
@@ -155,8 +157,7 @@ impl Repairer {
         let client = self.client((metadata.cluster_id, metadata.node_id), metadata.restore_id);
         let mut is_told = false;
         while space().is_short {
-            let others = client.others_have_quorum(&stored.membership, |_| true, |it| !it.is_full);
-            if !others.await.0 {
+            if client.necessity(&stored.membership, None).await != Necessity::Dispensable {
                 return;
             }
             let text = "DISK FULL: waiting for free space; the other members have a quorum";
@@ -171,7 +172,7 @@ impl Repairer {
     /// Makes the repair that was requested or interrupted, if any. Returns the cluster to join if the member is being replaced.
     pub async fn resume(&self) -> Result<Option<Bootstrap>, StartError> {
         let request = RepairRequest::load(&*self.disk, &self.settings.member_dir);
-        let outcome = match request.map_err(StartError::Rejected)? {
+        let outcome = match request.map_err(failed)? {
             None => return Ok(None),
             Some(RepairRequest::Replacement(replacement)) => {
                 let resumed = self.continue_replacement(replacement).await;
@@ -279,6 +280,12 @@ impl Repairer {
                 ),
             ),
             RepairError::Alone => (corruption, format!("There is no other member: {rescue}")),
+            RepairError::Repeated => (
+                corruption,
+                format!(
+                    "The database was already rebuilt within the last 24 hours: replace the disk of {data_dir}, then run etcd cluster repair"
+                ),
+            ),
             RepairError::Unsupported => (
                 corruption,
                 format!("The other members do not support repairs: {replace}"),
@@ -313,10 +320,7 @@ impl Repairer {
         }
         if RepairState::load(&*self.disk, member_dir).is_recent(RepairKind::Database) {
             self.begin().await?;
-            return Err(RepairError::Other(StartError::Rejected(format!(
-                "The database was already rebuilt within the last 24 hours: replace the disk of {}, then run etcd cluster repair",
-                member_dir.display()
-            ))));
+            return Err(RepairError::Repeated);
         }
         self.rebuild(reason).await
     }

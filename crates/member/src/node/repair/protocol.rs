@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::node::proof::ProofKey;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::membership::{Member, Membership, Votes};
+use etcd_core::reaction::full_disk::{self, Necessity, VoterReport};
 use etcd_peer::{RESTORE_ID, restore_id_header};
 use etcd_platform::net::{HttpClient, ResponseBody, Url};
 
@@ -34,11 +35,12 @@ pub(crate) const DATABASE_BYTES: HeaderName = HeaderName::from_static("x-etcd-da
 
 /// More than any record takes.
 const RESPONSE_BYTES_MAX: usize = 2 << 30;
+pub(crate) const MEMBERS_BYTES_MAX: usize = 1 << 20;
 /// A member that takes longer to report its health counts as unreachable.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What others need to know before they leave the cluster for a while.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct DiskHealth {
     pub(crate) is_full: bool,
@@ -50,6 +52,8 @@ pub(crate) struct DiskHealth {
     pub(crate) can_use_witness: bool,
     /// Without the member that asks, this one is not connected to a majority of the voters.
     pub(crate) needs_sender: bool,
+    /// The voters that it is connected to. etcd and releases before 0.4.0 do not say.
+    pub(crate) connected: Option<Vec<u64>>,
 }
 
 pub(crate) fn number(headers: &HeaderMap, name: &HeaderName, radix: u32) -> Option<u64> {
@@ -139,9 +143,54 @@ impl RepairClient {
             .ok()?
             .ok()?;
         match response.status() {
-            StatusCode::NOT_FOUND => Some(DiskHealth::default()),
-            _ => serde_json::from_slice(response.body()).ok(),
+            StatusCode::OK => serde_json::from_slice(response.body()).ok(),
+            // The response of etcd, but also of any web server at the URL of a dead member.
+            StatusCode::NOT_FOUND => self.is_in_cluster(member).await.then(DiskHealth::default),
+            _ => None,
         }
+    }
+
+    async fn is_in_cluster(&self, member: &Member) -> bool {
+        let urls = member.peer_urls.iter().flat_map(|url| Url::parse(url));
+        let checks = urls.map(|url| async move {
+            let asking = self.http.get(&url, "/members", MEMBERS_BYTES_MAX);
+            let response = tokio::time::timeout(HEALTH_TIMEOUT, asking).await;
+            matches!(response, Ok(Ok(it)) if it.headers().get(CLUSTER_ID) == self.headers.get(CLUSTER_ID))
+        });
+        join_all(checks).await.contains(&true)
+    }
+
+    fn wins_witness(&self, health: &DiskHealth) -> bool {
+        health.can_use_witness && (health.is_leader || self.has_eligible_partner)
+    }
+
+    /// Whether the cluster needs this member although its disk is full. `own`: its report, if it is running.
+    pub(crate) async fn necessity(
+        &self,
+        membership: &Membership,
+        own: Option<VoterReport>,
+    ) -> Necessity {
+        let is_asked =
+            |id| id != self.member_id && own.as_ref().is_none_or(|it| it.connected.contains(&id));
+        let asked = membership.voters().filter(|it| is_asked(MemberId(it.id)));
+        let asked =
+            asked.map(|it| async move { Some((MemberId(it.id), self.health_of(it).await?)) });
+        let healths: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        let voters = membership.voter_ids();
+        let reports = healths.iter().map(|(id, health)| VoterReport {
+            id: *id,
+            is_full: health.is_full,
+            is_leader: health.is_leader,
+            connected: match &health.connected {
+                Some(ids) => ids.iter().copied().map(MemberId).collect(),
+                None if health.needs_sender => Vec::new(),
+                None if health.is_leader => voters.clone(),
+                None => healths.iter().map(|(id, _)| *id).collect(),
+            },
+            wins_witness: self.wins_witness(health),
+        });
+        let reports: Vec<_> = own.into_iter().chain(reports).collect();
+        full_disk::necessity(self.member_id, &voters, &reports)
     }
 
     /// Whether the other voters have a quorum of members that are `wanted` and report a health that is `accepted`. Also returns
@@ -150,18 +199,16 @@ impl RepairClient {
         &self,
         membership: &Membership,
         wanted: impl Fn(MemberId) -> bool,
-        accepted: impl Fn(DiskHealth) -> bool,
+        accepted: impl Fn(&DiskHealth) -> bool,
     ) -> (bool, bool) {
         let others = membership.voters().filter(|it| it.id != self.member_id.0);
         let asked = others
             .filter(|it| wanted(MemberId(it.id)))
             .map(|it| self.health_of(it));
         let mut healths: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-        healths.retain(|health| accepted(*health));
-        let wins_witness =
-            |it: &DiskHealth| it.can_use_witness && (it.is_leader || self.has_eligible_partner);
+        healths.retain(accepted);
         let votes = Votes::new(healths.len(), membership.voters().count())
-            .with_witness(healths.iter().any(wins_witness));
+            .with_witness(healths.iter().any(|it| self.wins_witness(it)));
         (
             votes.have_quorum(),
             healths.iter().any(|health| health.can_repair),

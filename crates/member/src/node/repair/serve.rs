@@ -51,7 +51,7 @@ impl NodeHandle {
 
     fn disk_health(&self, sender: Option<u64>, can_repair: bool) -> Result<HttpResponse, BoxError> {
         let membership = self.view().membership.clone();
-        let voters: Vec<_> = membership.voters().map(|it| MemberId(it.id)).collect();
+        let voters = membership.voter_ids();
         let own = self.identity().member_id;
         let is_connected = |id| id == own || self.peers().connected_since(id).is_some();
         let health = DiskHealth {
@@ -62,6 +62,13 @@ impl NodeHandle {
             has_witness: self.witness().is_some(),
             can_use_witness: self.can_use_witness(),
             needs_sender: !has_majority(&voters, |id| Some(id.0) != sender && is_connected(id)),
+            connected: Some(
+                self.shared
+                    .connected_voters()
+                    .iter()
+                    .map(|id| id.0)
+                    .collect(),
+            ),
         };
         Ok(ok(JSON, serde_json::to_vec(&health)?))
     }

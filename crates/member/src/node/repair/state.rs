@@ -69,6 +69,8 @@ pub struct RepairState {
     pub has_corrupt_values: bool,
     /// A NOSPACE alarm is active because of this member's disk.
     pub has_disk_alarm: bool,
+    /// A NOSPACE alarm in this member's name would be the operator's. Unset in the data of etcd and of earlier releases.
+    pub has_raised_no_alarm: bool,
     /// Unrepaired corruption of the log. Each start checks the log anew.
     #[serde(skip)]
     pub log_corruption: Option<String>,
@@ -110,6 +112,8 @@ pub(crate) struct Repairs {
     pub(crate) changed: Notify,
     /// One scrub runs at a time.
     pub(crate) scrubbing: tokio::sync::Mutex<()>,
+    /// Shared while this member proposes a NOSPACE alarm.
+    pub(crate) raising_alarm: tokio::sync::RwLock<()>,
     /// Number of callers that wait for a scrub.
     pub(crate) waiting: AtomicU64,
     /// See [`Repairs::is_current`].
@@ -135,6 +139,7 @@ impl Repairs {
             state: state.into(),
             changed: Notify::new(),
             scrubbing: tokio::sync::Mutex::default(),
+            raising_alarm: tokio::sync::RwLock::default(),
             is_log_suspect: AtomicBool::default(),
             unreadable_blocks: Mutex::default(),
             unreadable_index: AtomicU64::default(),

@@ -9,12 +9,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use http::Response;
 
-use crate::node::error::{Exclusion, StartError, failed};
+use crate::node::error::{StartError, failed};
 use crate::node::settings::{Identity, Settings};
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::open::Opened;
 use etcd_base::types::{MemberId, RestoreId};
 use etcd_core::membership::Member;
+use etcd_core::reaction::rejection::{self, Objection, Standing};
 use etcd_peer as peer;
 use etcd_platform::net::{HttpClient, Url};
 
@@ -23,7 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Rejects a restored member if another one has diverged data, or has seen this one run. Blocks.
+/// Rejects a restored member if another one has diverged data, or has seen this one run. A restart succeeds once those have
+/// stopped, as when the members are restored one after another. Blocks.
 pub(crate) fn check(
     opened: &Opened,
     settings: &Settings,
@@ -34,16 +36,19 @@ pub(crate) fn check(
     let is_first_run = opened.restored.hard_state.term <= BOOTSTRAP_TERM;
     let others = opened.known_members.members();
     let others = others.filter(|member| member.id != own.member_id.0);
-    let urls = others.flat_map(|member| &member.peer_urls);
-    let urls: Vec<_> = urls.flat_map(|url| Url::parse(url)).collect();
+    let urls = others.flat_map(|member| {
+        let urls = member.peer_urls.iter().flat_map(|url| Url::parse(url));
+        urls.map(|url| (MemberId(member.id), url))
+    });
+    let urls: Vec<_> = urls.collect();
     if !is_restored || !is_first_run || settings.bootstrap.is_some() || urls.is_empty() {
         return Ok(());
     }
     let http = HttpClient::new(settings.http.clone());
-    let asked = urls.iter().map(|url| async {
+    let asked = urls.iter().map(|(id, url)| async {
         let asked = http.ask(url, peer::question("/members"), RESPONSE_BYTES_MAX);
         let response = tokio::time::timeout(TIMEOUT, asked).await.ok()?.ok()?;
-        has_diverged_from(own, &response).then(|| url.to_string())
+        has_diverged_from(own, &response).then(|| (*id, url.to_string()))
     });
     let asked = join_all(asked);
     // The caller may be a task, which must not block on another one.
@@ -56,16 +61,23 @@ pub(crate) fn check(
         scope.spawn(ask).join()
     });
     let responses = asking.map_err(|_| failed("failed to query the other members"))?;
-    match responses.map_err(failed)?.into_iter().flatten().next() {
-        None => Ok(()),
-        Some(url) => Err(StartError::Excluded(Exclusion::Diverged {
-            cause: format!(
-                "the cluster of member {} is still running at {url}, and its data has diverged from the restored snapshot: ",
-                own.member_id
-            ),
-            remedy: rejoin_advice.to_owned(),
-        })),
-    }
+    let running: Vec<_> = responses.map_err(failed)?.into_iter().flatten().collect();
+    let Some((_, url)) = running.first() else {
+        return Ok(());
+    };
+    let cause = format!(
+        "the cluster of member {} is still running at {url}, and its data has diverged from the restored snapshot: ",
+        own.member_id
+    );
+    let objections = running.iter().map(|(id, _)| (*id, Objection::Diverged));
+    Err(
+        match rejection::judge(&opened.known_members.voter_ids(), &objections.collect()) {
+            Standing::Diverged => failed(format!("{cause}{rejoin_advice}")),
+            _ => failed(format!(
+                "{cause}to restore the whole cluster, stop that member and restore the same snapshot there"
+            )),
+        },
+    )
 }
 
 /// Whether another member's response to `/members` shows that the cluster does not need this data.

@@ -121,7 +121,8 @@ fn convert(
     if let Err(error) = state.map(drop) {
         drop((values, reader));
         imported.discard();
-        return Err(StartError::Rejected(error.to_string()));
+        // Not as corruption, which would be repaired. The copy is at fault, or the disk, and a restart makes a new one.
+        return Err(failed(error));
     }
     drop((values, reader));
     // Before its record, which the next attempt would not write again. It is copied with etcd's own files.

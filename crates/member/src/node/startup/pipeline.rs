@@ -132,7 +132,9 @@ pub(crate) fn assemble(
         raft_status: raft_status.clone(),
         published: published.clone(),
         failures: failure_sender,
-        rejoin_advice: rejoin_advice(&settings),
+        known_members: opened.known_members.clone(),
+        objections: watch::Sender::default(),
+        is_suspended: AtomicBool::default(),
         snapshots: snapshots_incoming_sender,
         diversion,
     });
@@ -141,6 +143,9 @@ pub(crate) fn assemble(
     host.set_members(&opened.known_members);
     let token_ttl_milliseconds = settings.logins.token_ttl.as_millis() as u64;
     let repairs = Arc::new(Repairs::open(disk.clone(), &settings.member_dir));
+    if settings.bootstrap.is_some() {
+        repairs.update(|state| state.has_raised_no_alarm = true);
+    }
     let admission = Arc::default();
     let shared = Arc::new(Shared {
         watches: Watches(Arc::new(watch_inbox::Inbox::new(

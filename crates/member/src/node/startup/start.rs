@@ -23,7 +23,8 @@ use crate::node::startup::pipeline::{Stages, Surroundings, assemble, rejoin_advi
 use crate::node::startup::{first_run, open};
 use crate::node::tasks::{
     background, backup_reports, compaction, corruption, forwarded, full_disk, lease_clock,
-    promotion, renewals, snapshot_receiver, snapshot_sender, space, versions, witness_setting,
+    objections, promotion, renewals, snapshot_receiver, snapshot_sender, space, versions,
+    witness_setting,
 };
 use crate::node::threads::stage::run;
 use crate::node::{apply_level, witness};
@@ -94,6 +95,11 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         Box::pin(forwarded::run(shared.clone(), channels.diverted)),
         Box::pin(lease_clock::run(node.leases.clone())),
         Box::pin(renewals::run(shared.clone(), channels.renewals)),
+        Box::pin(objections::run(
+            channels.inbox.clone(),
+            shared.identity.member_id,
+            rejoin_advice(&shared.settings),
+        )),
         Box::pin(versions::run(proposals())),
         Box::pin(apply_level::learn(node.clone())),
         Box::pin(promotion::run(node.clone())),

@@ -22,6 +22,7 @@ use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 use etcd_core::mvcc::KvHash;
+use etcd_core::reaction::rejection::{self, Objection, Standing};
 use etcd_platform::logging::GoDuration;
 
 /// A hash shows no progress, so another member gets this many times as long as this one took, besides the request timeout.
@@ -65,10 +66,10 @@ pub(crate) async fn check_before_serving(storage: &Storage) -> Result<(), Failur
     let differs = |response: &PeerHash| {
         response.hash.compact_revision == ours.compact_revision && response.hash.hash != ours.hash
     };
-    let mut is_corrupt = false;
+    let mut objections = BTreeMap::new();
     for (member, response) in responses {
         if let Some(response) = response.filter(differs) {
-            is_corrupt = true;
+            objections.insert(member, Objection::Diverged);
             tracing::warn!(
                 "local-member-id" = %own,
                 "local-member-revision" = ours.revision,
@@ -82,10 +83,20 @@ pub(crate) async fn check_before_serving(storage: &Storage) -> Result<(), Failur
             );
         }
     }
-    if is_corrupt {
+    if !objections.is_empty() {
         let reason = format!("{own} found data inconsistency with peers");
         log(&reason);
-        return Err(Failure::rejected(format!("{reason}: {REBUILD}")));
+        return Err(
+            match rejection::judge(&shared.view().membership.voter_ids(), &objections) {
+                Standing::Diverged => Failure::rejected(format!("{reason}: {REBUILD}")),
+                _ => Failure::new(
+                    "start",
+                    format!(
+                        "{reason}: compare the others with etcdctl endpoint hashkv, and stop the member that differs from the majority"
+                    ),
+                ),
+            },
+        );
     }
     // etcd starts as well, but reports that the check has passed.
     if compared == 0 && others > 0 {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::node::disk_space::{Demand, Measurement, SpacePolicy, SpaceState, Verdict, Volume};
+use crate::node::disk_space::Volume;
 use crate::node::error::Failure;
 use crate::node::proposals::Proposals;
 use crate::node::shared::Shared;
@@ -18,6 +18,10 @@ use crate::node::storage::Storage;
 use etcd_base::disk::ReserveDisk;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
+use etcd_core::reaction::disk_space::{
+    Demand, Growth, Measurement, SpacePolicy, SpaceState, SpaceVerdict,
+};
+use etcd_core::reaction::full_disk::{self, FullDiskAction, VoterReport};
 use etcd_platform::logging::{HumanBytes, message_id};
 use etcd_platform::metrics;
 
@@ -41,20 +45,21 @@ pub(crate) async fn run(
             return;
         };
         keeper = returned;
-        let is_needed = checked.stops_growth && is_needed(&storage.shared).await;
-        storage.shared.disk_space.set_blocks_writes(is_needed);
-        if is_needed {
+        let action = decide(&storage.shared, checked.growth).await;
+        let blocks_writes = action == FullDiskAction::BlockWrites;
+        storage.shared.disk_space.set_blocks_writes(blocks_writes);
+        if blocks_writes {
             raise_alarm(&proposals).await;
-        } else if checked.stops_member {
+        } else if action == FullDiskAction::Stop {
             // A leader that runs etcd would never disarm it.
             let own = storage.shared.identity.member_id;
-            if has_own_alarm(&storage.shared) {
+            if storage.shared.has_raised_no_space() {
                 proposals
                     .set_alarm(AlarmAction::Deactivate, AlarmType::Nospace, own)
                     .await;
             }
             let repairs = storage.shared.repairs.clone();
-            repairs.update(|state| state.has_disk_alarm = has_own_alarm(&storage.shared));
+            repairs.update(|state| state.has_disk_alarm = storage.shared.has_raised_no_space());
             let _ = tokio::task::spawn_blocking(move || repairs.save()).await;
             let text = format!(
                 "no space left on the file system of {}: this member stops until there is, or until the others need it",
@@ -74,10 +79,7 @@ pub(crate) async fn run(
 /// What is left to do after a check.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SpaceActions {
-    /// The alarm is due if the cluster needs this member.
-    pub stops_growth: bool,
-    /// The member must stop if the cluster does not need it.
-    pub stops_member: bool,
+    pub growth: Growth,
     /// The disk could be full within [`INTERVAL`].
     is_near: bool,
 }
@@ -123,6 +125,10 @@ impl SpaceKeeper {
         // First, so that a request is never based on a measurement from before the last one.
         let is_wal_busy = self.poll_wal();
         let Some((verdict, free_bytes)) = self.judge(measure) else {
+            self.storage
+                .shared
+                .disk_space
+                .set_state(SpaceState::default());
             return SpaceActions::default();
         };
         let space = &self.storage.shared.disk_space;
@@ -131,17 +137,18 @@ impl SpaceKeeper {
         if !is_wal_busy {
             self.adjust_wal(verdict);
         }
-        let has_no_more = verdict.wal_excess_bytes == 0 || self.is_wal_minimal;
         let applied_index = Some(self.storage.shared.status().applied_index);
         if self.disk.take_has_lent() {
             self.lent_at_index = applied_index;
         }
         // A member that waits for a snapshot does not grow. Nor would it see its alarm, which only it disarms.
-        let stops_growth = verdict.stops_growth && self.lent_at_index != applied_index;
+        let is_waiting = self.lent_at_index == applied_index;
         SpaceActions {
-            stops_growth,
-            stops_member: stops_growth
-                && (verdict.is_urgent || verdict.state.is_exhausted && has_no_more),
+            growth: if is_waiting {
+                Growth::Fits
+            } else {
+                verdict.growth(self.is_wal_minimal)
+            },
             is_near: free_bytes < FAST_SEGMENTS * self.storage.shared.settings.wal_segment_bytes,
         }
     }
@@ -150,7 +157,7 @@ impl SpaceKeeper {
     fn judge(
         &mut self,
         measure: impl Fn(&Volume) -> Option<Measurement>,
-    ) -> Option<(Verdict, u64)> {
+    ) -> Option<(SpaceVerdict, u64)> {
         let shared = &self.storage.shared;
         let view = shared.view();
         // In this order, a deletion is counted at least once.
@@ -159,7 +166,7 @@ impl SpaceKeeper {
             tombstone_bytes: view.tombstone_bytes,
             checkpoint_index: shared.status().checkpoint_index,
             unwritten_bytes: shared.disk_space.unwritten_bytes(),
-            has_alarm: has_own_alarm(shared),
+            has_alarm: shared.has_raised_no_space(),
         };
         drop(view);
         let has_replayed = demand.checkpoint_index > self.replayed_index;
@@ -208,7 +215,7 @@ impl SpaceKeeper {
     }
 
     /// Gives up preallocated space first, and then the oldest entries: followers may need any of them.
-    fn adjust_wal(&mut self, verdict: Verdict) {
+    fn adjust_wal(&mut self, verdict: SpaceVerdict) {
         let (is_tight, excess_bytes) = (verdict.state.is_tight, verdict.wal_excess_bytes);
         let reclaim = self.storage.shared.disk_space.reclaimer();
         if is_tight != self.has_small_segments {
@@ -252,18 +259,25 @@ fn report(before: SpaceState, state: SpaceState, free_bytes: u64) {
     }
 }
 
-/// Whether the cluster has no quorum of members with free space.
-async fn is_needed(shared: &Shared) -> bool {
+async fn decide(shared: &Shared, growth: Growth) -> FullDiskAction {
+    if growth == Growth::Fits {
+        return FullDiskAction::Continue;
+    }
     let (client, membership) = (shared.repair_client(), shared.view().membership.clone());
-    let is_connected = |id| shared.is_connected(id);
-    let others = client.others_have_quorum(&membership, is_connected, |it| !it.is_full);
-    !others.await.0
-}
-
-fn has_own_alarm(shared: &Shared) -> bool {
-    let alarms = shared.view().alarms.list(AlarmType::Nospace as i32);
-    let own = shared.identity.member_id;
-    alarms.iter().any(|it| it.member_id == own.0)
+    let own = VoterReport {
+        id: shared.identity.member_id,
+        is_full: true,
+        is_leader: shared.is_leader(),
+        connected: shared.connected_voters(),
+        wins_witness: false,
+    };
+    let necessity = client.necessity(&membership, Some(own)).await;
+    full_disk::action(
+        growth,
+        necessity,
+        shared.disk_space.blocks_writes(),
+        shared.status().leader != 0,
+    )
 }
 
 async fn raise_alarm(proposals: &Proposals) {
@@ -271,14 +285,12 @@ async fn raise_alarm(proposals: &Proposals) {
     let (own, view) = (shared.identity.member_id, shared.view());
     let is_voter = view.membership.voters().any(|voter| voter.id == own.0);
     drop(view);
-    if is_voter && !has_own_alarm(shared) && shared.status().leader != 0 {
+    if is_voter && !shared.has_raised_no_space() && shared.status().leader != 0 {
         tracing::warn!(
             message_id = message_id::DISK_FULL,
             "no quorum of members has free disk space; raising alarm"
         );
-        proposals
-            .set_alarm(AlarmAction::Activate, AlarmType::Nospace, own)
-            .await;
+        proposals.activate_no_space().await;
         let repairs = &shared.repairs;
         repairs.update(|state| state.has_disk_alarm = true);
     }

@@ -1,12 +1,13 @@
 //! Passes messages from other members to the raft thread.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::node::error::{Exclusion, Failure};
+use crate::node::error::Failure;
 use crate::node::messages::RaftInput;
 use crate::node::queue::{SendError, Sender};
 use crate::node::tasks::forwarded::Diversion;
@@ -14,8 +15,9 @@ use crate::node::tasks::snapshot_receiver::Incoming;
 use crate::node::threads::apply::status::ApplyStatus;
 use crate::node::threads::raft::status::RaftStatus;
 use etcd_base::types::MemberId;
-use etcd_core::membership::Member;
+use etcd_core::membership::{Member, Membership};
 use etcd_core::raft::eraftpb::Message;
+use etcd_core::reaction::rejection::{self, Objection, Standing};
 use etcd_peer::{Receiver, SnapshotBody, SnapshotRejected};
 use etcd_platform::metrics;
 
@@ -32,14 +34,38 @@ pub(crate) struct Inbox {
     pub(crate) raft_status: Arc<RaftStatus>,
     pub(crate) published: Arc<ApplyStatus>,
     pub(crate) failures: mpsc::UnboundedSender<Failure>,
-    /// What to do if this member does not belong to the cluster.
-    pub(crate) rejoin_advice: String,
+    /// The members at startup. One that joins has them from the others, long before it applies their entries.
+    pub(crate) known_members: Membership,
+    /// Of the members that reject this one now.
+    pub(crate) objections: watch::Sender<BTreeMap<MemberId, Objection>>,
+    /// A member says that this one was removed.
+    pub(crate) is_suspended: AtomicBool,
     pub(crate) snapshots: mpsc::Sender<Incoming>,
     pub(crate) diversion: Diversion,
 }
 
+impl Inbox {
+    /// The verdict on the current objections.
+    pub(crate) fn standing(&self, own: MemberId) -> Standing {
+        let published = self.published.load();
+        // The start of a log has a past membership, in which one member may be a quorum.
+        let is_current = published.applied_index >= self.replayed_index
+            && published.membership.member(own).is_some();
+        let voters = match self.known_members.member(own) {
+            _ if is_current => published.membership.voter_ids(),
+            Some(_) if self.replayed_index == 0 => self.known_members.voter_ids(),
+            _ => Vec::new(),
+        };
+        rejection::judge(&voters, &self.objections.borrow())
+    }
+}
+
 impl Receiver for Inbox {
     fn message(&self, mut message: Message) {
+        // Members that were removed together must not continue as a second cluster.
+        if self.is_suspended.load(Ordering::Relaxed) {
+            return;
+        }
         self.is_new.store(false, Ordering::Relaxed);
         let diverted = match self.raft_status.led_term() {
             0 => Vec::new(),
@@ -75,8 +101,16 @@ impl Receiver for Inbox {
         let _ = self.raft.send(RaftInput::SnapshotSent { to, is_delivered });
     }
 
-    fn removed(&self) {
-        self.removed.send_replace(true);
+    fn objection(&self, member: MemberId, objection: Option<Objection>) {
+        self.objections.send_if_modified(|objections| {
+            let former = match objection {
+                Some(objection) => objections.insert(member, objection),
+                None => objections.remove(&member),
+            };
+            let is_suspended = objections.values().any(|it| *it == Objection::Removed);
+            self.is_suspended.store(is_suspended, Ordering::Relaxed);
+            former != objection
+        });
     }
 
     fn has_leader(&self) -> bool {
@@ -85,8 +119,11 @@ impl Receiver for Inbox {
 
     fn is_published(&self, member: MemberId) -> bool {
         let published = self.published.load();
-        let member = published.membership.member(member);
-        member.is_some_and(Member::is_published)
+        let lists = [&*published.membership, &self.known_members];
+        lists
+            .iter()
+            .filter_map(|it| it.member(member))
+            .any(Member::is_published)
     }
 
     fn has_participated(&self, member: MemberId) -> Option<bool> {
@@ -104,16 +141,6 @@ impl Receiver for Inbox {
             self.is_new.store(false, Ordering::Relaxed);
         }
         self.is_new.load(Ordering::Relaxed)
-    }
-
-    fn has_other_data(&self, than: MemberId) {
-        // With a leader of its own, this member is not the one that must stop.
-        if !self.has_leader() {
-            let _ = self.failures.send(Failure::from(Exclusion::Diverged {
-                cause: format!("the data of this member has diverged from that of member {than} and its cluster: "),
-                remedy: self.rejoin_advice.clone(),
-            }));
-        }
     }
 
     fn snapshot(

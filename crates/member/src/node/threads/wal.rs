@@ -225,8 +225,8 @@ fn purge_job(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::disk_space::SpaceState;
     use etcd_base::disk::{RESERVE_FILE, RealDisk, ReserveDisk};
+    use etcd_core::reaction::disk_space::SpaceState;
     use etcd_storage::wal::{Metadata, Options};
 
     const SEGMENT_BYTES: u64 = 64 << 10;

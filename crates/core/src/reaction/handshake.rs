@@ -1,0 +1,156 @@
+//! Whether a member accepts raft traffic from a sender with its cluster ID (ADR 23).
+//!
+//! Logs that continue from different snapshots have entries with the same indexes and terms, which raft treats as identical.
+//! A log that upstream etcd has begun has no restore ID. Its owner belongs to a restored cluster if it has published itself
+//! there, because a restore clears what was published. Only restored members can check that, so it waits for their verdict.
+
+use etcd_base::types::RestoreId;
+
+/// How the history of another member compares with this one's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum History {
+    Same,
+    Other,
+    /// Only the other member can decide.
+    Unknown,
+}
+
+/// What a request says about its sender.
+#[derive(Clone, Copy, Debug)]
+pub struct Sender {
+    /// Upstream etcd says nothing else, and checks nothing.
+    pub is_upstream: bool,
+    pub restore_id: Option<RestoreId>,
+    /// It has no record of having taken part.
+    pub is_new: bool,
+}
+
+/// What the receiver of a request knows.
+#[derive(Clone, Copy, Debug)]
+pub struct HandshakeFacts {
+    pub restore_id: Option<RestoreId>,
+    pub is_new: bool,
+    pub is_sender_removed: bool,
+    pub is_sender_published: bool,
+    /// The sender has voted or acknowledged entries. `None`: the receiver is still replaying its log.
+    pub has_sender_participated: Option<bool>,
+    /// The sender's verdict on the receiver; `None` if it is not a known member.
+    pub sender_verdict: Option<History>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Handshake {
+    Accept,
+    /// The sender must try again.
+    Defer,
+    Removed,
+    LostData,
+    Diverged,
+}
+
+/// `is_published`: the sender has published itself in this member's cluster.
+pub fn compare(own: Option<RestoreId>, sender: Sender, is_published: bool) -> History {
+    match (own, sender.restore_id) {
+        _ if sender.is_upstream => History::Same,
+        (Some(RestoreId::ANY), _) | (_, Some(RestoreId::ANY)) => History::Same,
+        (Some(own), Some(other)) if own != other => History::Other,
+        (Some(own), None) if own.is_of_snapshot() && !is_published => History::Other,
+        (None, Some(other)) if other.is_of_snapshot() => History::Unknown,
+        _ => History::Same,
+    }
+}
+
+pub fn judge(own: HandshakeFacts, sender: Sender) -> Handshake {
+    match own.has_sender_participated {
+        // First, because the members that `etcd cluster recover` has removed also have another history.
+        _ if own.is_sender_removed => return Handshake::Removed,
+        Some(true) if sender.is_new => return Handshake::LostData,
+        None if sender.is_new => return Handshake::Defer,
+        _ => {}
+    }
+    let mut history = compare(own.restore_id, sender, own.is_sender_published);
+    // If this member has lost its data, a sender that has taken part may know.
+    let may_know = own.is_new && !sender.is_new && !sender.is_upstream;
+    if history == History::Unknown || (history == History::Same && may_know) {
+        // An unknown sender has joined the cluster after this member.
+        history = own.sender_verdict.unwrap_or(History::Same);
+    }
+    match history {
+        History::Same => Handshake::Accept,
+        History::Unknown => Handshake::Defer,
+        History::Other => Handshake::Diverged,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SENDER: Sender = Sender {
+        is_upstream: false,
+        restore_id: Some(RestoreId(0)),
+        is_new: false,
+    };
+
+    #[test]
+    fn only_members_of_one_restore_have_the_same_history() {
+        let any = Some(RestoreId::ANY.0);
+        for (own, other, is_published, expected) in [
+            (Some(7), Some(7), false, History::Same),
+            (Some(0), Some(0), false, History::Same),
+            (Some(7), Some(8), true, History::Other),
+            (Some(0), Some(7), true, History::Other),
+            (Some(7), None, true, History::Same),
+            (Some(7), None, false, History::Other),
+            (None, Some(7), true, History::Unknown),
+            // A migrated member in a cluster that was never restored.
+            (Some(0), None, false, History::Same),
+            (None, Some(0), false, History::Same),
+            (None, None, false, History::Same),
+            (any, Some(7), false, History::Same),
+            (Some(7), any, false, History::Same),
+            (any, None, false, History::Same),
+            (None, any, false, History::Same),
+        ] {
+            let sender = Sender {
+                restore_id: other.map(RestoreId),
+                ..SENDER
+            };
+            let found = compare(own.map(RestoreId), sender, is_published);
+            assert_eq!(found, expected, "{own:?} {other:?} {is_published}");
+        }
+    }
+
+    #[test]
+    #[rustfmt::skip]
+    fn a_sender_is_accepted_only_with_the_data_of_this_cluster() {
+        let own = HandshakeFacts {
+            restore_id: Some(RestoreId(0)),
+            is_new: false,
+            is_sender_removed: false,
+            is_sender_published: true,
+            has_sender_participated: Some(true),
+            sender_verdict: Some(History::Unknown),
+        };
+        let restored = HandshakeFacts { restore_id: Some(RestoreId(7)), is_sender_published: false, ..own };
+        let new = |sender_verdict| HandshakeFacts { is_new: true, sender_verdict, ..own };
+        let empty = Sender { is_new: true, ..SENDER };
+        let upstream = Sender { is_upstream: true, restore_id: None, ..SENDER };
+        for (own, sender, expected) in [
+            (own, SENDER, Handshake::Accept),
+            (own, empty, Handshake::LostData),
+            (HandshakeFacts { has_sender_participated: None, ..own }, empty, Handshake::Defer),
+            (HandshakeFacts { has_sender_participated: Some(false), ..own }, empty, Handshake::Accept),
+            (restored, SENDER, Handshake::Diverged),
+            (restored, upstream, Handshake::Accept),
+            (HandshakeFacts { is_sender_removed: true, ..restored }, SENDER, Handshake::Removed),
+            (new(Some(History::Unknown)), SENDER, Handshake::Defer),
+            (new(Some(History::Unknown)), upstream, Handshake::Accept),
+            (new(Some(History::Other)), SENDER, Handshake::Diverged),
+            (new(Some(History::Same)), SENDER, Handshake::Accept),
+            (new(None), SENDER, Handshake::Accept),
+        ] {
+            assert_eq!(judge(own, sender), expected, "{own:?} {sender:?}");
+        }
+    }
+}
