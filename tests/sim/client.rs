@@ -8,6 +8,9 @@ use etcd_base::types::LeaseId;
 use crate::random::Micros;
 use crate::request::{Outcome, Seen};
 
+/// Operations of each kind that a client completes in a healed world.
+const OPERATIONS_AFTER_HEAL: u64 = 2;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Put,
@@ -43,6 +46,13 @@ pub(crate) struct Client {
     /// Reads and writes completed since the world healed.
     pub(crate) reads_since_heal: u64,
     pub(crate) writes_since_heal: u64,
+}
+
+impl Client {
+    /// It then makes no further calls.
+    pub(crate) fn is_served(&self) -> bool {
+        self.reads_since_heal.min(self.writes_since_heal) >= OPERATIONS_AFTER_HEAL
+    }
 }
 
 /// Takes a lease, keeps it alive for a while, and takes the next.

@@ -16,8 +16,9 @@
 //!
 //! A member is the server's own pipeline on a simulated disk (`member.rs`). The world schedules the steps of its threads.
 //!
-//! A run has two phases. First everything may fail: messages are lost, repeated, delayed and reordered, links break
-//! in one direction, disks stall and tear what was not synced, members crash, freeze, join, leave and lag. Then the
+//! A run has three phases. First everything may fail: messages are lost, repeated, delayed and reordered, links break
+//! in one direction, disks stall and tear what was not synced, members crash, freeze, join, leave and lag. Then one
+//! quorum heals, and must serve although the faults of the others are permanent (`world/liveness.rs`). At last the whole
 //! world heals, and the cluster must agree and serve within a time limit. The checks in `checks/` watch throughout.
 //!
 //! In every fourth run, a minority of the disks also lose data and fill up (`world/corruption.rs`).
@@ -76,6 +77,9 @@ const PATHS: &[(&str, u64)] = &[
     ("blocked_apply", 1),
     ("defragmentation", 7),
     ("orderly_stop", 1),
+    ("service_beside_outsiders", 1),
+    ("disputed_by_stranger", 1),
+    ("stranger_stops", 1),
 ];
 /// Seeds of leaders that crash or go silent.
 const FAILOVER_SEEDS: u64 = 4;

@@ -109,6 +109,17 @@ impl Net {
         self.cut.iter().any(|(_, to)| *to == id)
     }
 
+    /// In either direction.
+    pub(crate) fn is_cut_between(&self, a: u64, b: u64) -> bool {
+        self.cut.contains(&(a, b)) || self.cut.contains(&(b, a))
+    }
+
+    /// Mends the links between a member and some others.
+    pub(crate) fn mend_links(&mut self, id: u64, is_chosen: impl Fn(u64) -> bool) {
+        self.cut
+            .retain(|&(from, to)| !(from == id && is_chosen(to) || to == id && is_chosen(from)));
+    }
+
     pub(crate) fn clog(&mut self, from: u64, to: u64, until: Micros) {
         self.clogged.insert((from, to), until);
     }

@@ -7,6 +7,7 @@ pub(crate) fn faults() -> impl Iterator<Item = Fault> {
         .into_iter()
         .chain(Fault::OF_PIPELINE)
         .chain(Fault::OF_RETRIES)
+        .chain(Fault::OF_REACTIONS)
         .chain(Fault::OF_WITNESS)
 }
 
@@ -44,6 +45,8 @@ pub(crate) fn expectation(fault: Fault) -> (&'static str, u64) {
         Fault::StaleRole => ("role:", 9),
         Fault::StaleLeaseZones => ("lease permissions:", 93),
         Fault::SnapshotEndsTokens => ("tokens:", 53),
+        Fault::StopOnOneObjection => ("liveness: a stranger stops", 1),
+        Fault::SilenceMeansFull => ("liveness:", 1),
         Fault::AcknowledgeBeforeSwap => ("durable:", 1),
         Fault::AcknowledgeUnsynced => ("durable:", 6),
         Fault::AcknowledgeDuringRelease => ("durable:", 9),

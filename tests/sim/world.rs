@@ -5,11 +5,13 @@ mod corruption;
 mod fault;
 mod implementations;
 mod leases;
+mod liveness;
 mod observe;
 mod pair;
 mod scenarios;
 mod schedule;
 mod space;
+mod strangers;
 mod transport;
 mod unreadable;
 mod users;
@@ -44,8 +46,6 @@ use crate::trace::Trace;
 const FAULT_TIME: Micros = 25 * SECOND;
 /// How long a healed cluster may take to agree and serve.
 const HEALING_TIME: Micros = 40 * SECOND;
-/// Operations of each kind a client completes in a healed world.
-const OPERATIONS_AFTER_HEAL: u64 = 2;
 
 /// What happens at a moment. Events of a member carry its incarnation.
 enum Event {
@@ -212,7 +212,11 @@ pub(crate) struct World {
     tear: Option<(u64, Bytes)>,
     /// The longest time until an operation returned.
     longest_wait: Micros,
+    /// Whether random faults have ended.
     is_healed: bool,
+    outage: liveness::Outage,
+    /// The planted fault for which this run is set up.
+    scenario: Option<Fault>,
     /// Largest commit index of a leader that was compared with the disks.
     newest_durable: u64,
     checks: Checks,
@@ -268,6 +272,7 @@ impl World {
                 ]);
             }
             None if seed % 16 == 10 => swarm.limit_disks(seed % 32 == 10),
+            Some(Fault::SilenceMeansFull) => swarm.limit_disks(false),
             Some(Fault::ZerosForCorruption | Fault::RebuildDropsLog) => {
                 swarm.add_corruption(&[CorruptDatabase; 5])
             }
@@ -297,7 +302,10 @@ impl World {
         if fault.is_none() {
             wal::add_faults(&mut swarm, seed);
         }
-        Self::of(swarm, random, is_verbose, seed)
+        Self {
+            scenario: fault,
+            ..Self::of(swarm, random, is_verbose, seed)
+        }
     }
 
     fn of(swarm: Swarm, random: Random, is_verbose: bool, seed: u64) -> Self {
@@ -341,6 +349,8 @@ impl World {
             tear: None,
             longest_wait: 0,
             is_healed: false,
+            outage: liveness::Outage::default(),
+            scenario: None,
             newest_durable: 0,
             checks: Checks::default(),
             trace,
@@ -365,13 +375,19 @@ impl World {
         self.after(SECOND, 5 * SECOND, Event::Compact);
     }
 
-    /// Runs both phases.
+    /// Runs all phases.
     pub(crate) fn run(&mut self) -> Result<Summary, String> {
         self.begin();
         self.after(SECOND, 2 * SECOND, Event::FaultKind);
         self.run_until(FAULT_TIME, |_| false)?;
+        if self
+            .scenario
+            .is_none_or(|it| Fault::OF_REACTIONS.contains(&it))
+        {
+            self.check_liveness()?;
+        }
         self.heal();
-        let has_recovered = self.run_until(FAULT_TIME + HEALING_TIME, Self::has_recovered)?;
+        let has_recovered = self.run_until(self.now + HEALING_TIME, Self::has_recovered)?;
         if !has_recovered {
             return Err(format!("no recovery: {}", self.describe()));
         }
@@ -466,6 +482,7 @@ impl World {
             Event::Replace => self.replace(),
             Event::Compact => self.compact(),
             Event::FaultKind => self.fault(),
+            Event::TailRepair if self.is_healed => {}
             Event::TailRepair => self.net.mend(),
             Event::StoreRequest(sender, request) => self.store_executes(sender, request),
             Event::StoreResponse(id, _, witness, response) => {
@@ -496,6 +513,14 @@ impl World {
 
     /// Ends all faults.
     fn heal(&mut self) {
+        self.end_random_faults();
+        self.wake_clients();
+        for id in self.members.keys().copied().collect::<Vec<_>>() {
+            self.heal_member(id);
+        }
+    }
+
+    fn end_random_faults(&mut self) {
         self.note("heal", &[], format_args!("{}", self.describe()));
         self.is_healed = true;
         self.net.heal();
@@ -504,17 +529,16 @@ impl World {
         self.replicas.set_reachable(true);
         self.swarm.sync_max = 2 * MILLISECOND;
         self.swarm.apply_max = 2 * MILLISECOND;
-        for id in self.members.keys().copied().collect::<Vec<_>>() {
-            let Some(member) = self.members.get_mut(&id) else {
-                continue;
-            };
-            member.frozen_until = 0;
-            member.stalled_until.fill(0);
-            if member.has_failing_disk {
-                self.crash(id);
-            } else if member.up.is_none() {
-                self.at(self.now + SECOND, Event::Start(id));
-            }
+    }
+
+    fn heal_member(&mut self, id: u64) {
+        let member = self.members.get_mut(&id).unwrap();
+        member.frozen_until = 0;
+        member.stalled_until.fill(0);
+        if member.has_failing_disk {
+            self.crash(id);
+        } else if member.up.is_none() {
+            self.at(self.now + SECOND, Event::Start(id));
         }
     }
 
@@ -522,12 +546,7 @@ impl World {
     /// client was served, every watcher has received everything, and leases without keep-alives are
     /// gone.
     fn has_recovered(&self) -> bool {
-        let is_served = |client: &Client| {
-            client.reads_since_heal >= OPERATIONS_AFTER_HEAL
-                && client.writes_since_heal >= OPERATIONS_AFTER_HEAL
-                && client.waits_for.is_none()
-        };
-        if !self.clients.values().all(is_served) || !self.replacements.is_empty() {
+        if !self.are_clients_served() || !self.replacements.is_empty() {
             return false;
         }
         let leads = |id: &&u64| self.role(**id) == Role::Leader;
@@ -593,10 +612,7 @@ impl World {
                 up.pipeline.node.leases.by_expiry().count(),
             ));
         }
-        let waiting = self.clients.iter().filter(|(_, client)| {
-            client.reads_since_heal < OPERATIONS_AFTER_HEAL
-                || client.writes_since_heal < OPERATIONS_AFTER_HEAL
-        });
+        let waiting = self.clients.iter().filter(|(_, it)| !it.is_served());
         let watchers = self.watchers.values().map(|watcher| watcher.next);
         text.push_str(&format!(
             "clients not served: {:?}, watchers at {:?}",

@@ -95,6 +95,10 @@ pub enum Fault {
     SharePerPurpose,
     /// A write is proposed again by a member that was partitioned or paused.
     RepeatOutOfContact,
+    /// A member stops when one other member has different data.
+    StopOnOneObjection,
+    /// A member with a full disk counts the members that it cannot reach as full.
+    SilenceMeansFull,
 }
 
 impl Fault {
@@ -138,6 +142,9 @@ impl Fault {
 
     /// Those of members that cannot know whether their callers still wait.
     pub const OF_RETRIES: [Self; 1] = [Self::RepeatOutOfContact];
+
+    /// Those that keep a healthy quorum from serving.
+    pub const OF_REACTIONS: [Self; 2] = [Self::StopOnOneObjection, Self::SilenceMeansFull];
 
     /// Those that the simulation of a witness must find, besides its model check.
     pub const OF_WITNESS: [Self; 4] = [

@@ -85,20 +85,18 @@ impl Peers {
         response
     }
 
-    /// Checks version and cluster id of the sender.
+    /// Checks the version and the data of the sender.
     fn check(&self, headers: &HeaderMap, is_stream: bool) -> Result<(), Rejection> {
         let settings = &self.local().settings;
         if !is_compatible(headers, settings.server_version) {
             return Err(rejection::INCOMPATIBLE);
-        }
-        if text(headers, &CLUSTER_ID) != settings.cluster_id.to_string() {
-            return Err(rejection::OTHER_CLUSTER);
         }
         let from = parse_id(text(headers, &SERVER_FROM));
         let has_leader = self.local().receiver.has_leader();
         match self.judge(from.unwrap_or_default(), headers) {
             Handshake::Accept => Ok(()),
             Handshake::Defer => Err(rejection::OF_UNKNOWN_DATA),
+            Handshake::OtherCluster => Err(rejection::OTHER_CLUSTER),
             Handshake::Removed if is_stream => Err(rejection::STREAM_OF_REMOVED),
             Handshake::Removed => Err(rejection::MESSAGE_OF_REMOVED),
             Handshake::LostData if has_leader => Err(rejection::WITHOUT_DATA_OF_CLUSTER),
@@ -113,10 +111,11 @@ impl Peers {
     }
 
     fn judge(&self, from: MemberId, headers: &HeaderMap) -> Handshake {
-        let receiver = &self.local().receiver;
+        let (receiver, settings) = (&self.local().receiver, &self.local().settings);
         let own = HandshakeFacts {
-            restore_id: self.local().settings.restore_id,
+            restore_id: settings.restore_id,
             is_new: receiver.is_new(),
+            is_sender_of_cluster: text(headers, &CLUSTER_ID) == settings.cluster_id.to_string(),
             is_sender_removed: self.is_removed(from),
             is_sender_published: receiver.is_published(from),
             has_sender_participated: receiver.has_participated(from),

@@ -35,6 +35,10 @@ impl Leases {
         check(id, lease)
     }
 
+    pub(crate) fn has_ended(&self, id: LeaseId) -> bool {
+        self.leases.get(&id).is_some_and(|it| it.revoked.is_some())
+    }
+
     /// A member applies the revocation of a lease.
     pub(crate) fn ends(&mut self, id: LeaseId, now: Micros, honours_unconfirmed: bool) -> Verdict {
         let lease = self.leases.entry(id).or_default();

@@ -7,7 +7,7 @@ use etcd_core::raft::Role;
 use etcd_member::node::NodeError;
 use etcd_member::node::simulation::Thread;
 
-use super::{Event, OPERATIONS_AFTER_HEAL, World};
+use super::{Event, World};
 use crate::client::{ClientResponse, Kind, Operation};
 use crate::member::{Completion, Member, Reader, Writer};
 use crate::random::{MILLISECOND, SECOND};
@@ -268,13 +268,16 @@ impl World {
         self.call_again(id);
     }
 
+    pub(super) fn are_clients_served(&self) -> bool {
+        let mut clients = self.clients.values();
+        clients.all(|it| it.is_served() && it.waits_for.is_none())
+    }
+
     fn call_again(&mut self, id: u64) {
         let Some(client) = self.clients.get(&id) else {
             return;
         };
-        let is_served = client.reads_since_heal >= OPERATIONS_AFTER_HEAL
-            && client.writes_since_heal >= OPERATIONS_AFTER_HEAL;
-        if !is_served {
+        if !client.is_served() {
             self.after(0, 100 * MILLISECOND, Event::ClientCalls(id));
         }
     }

@@ -233,7 +233,7 @@ impl World {
     /// The first member that leads, or believes that it does.
     pub(super) fn leader(&self) -> Option<u64> {
         let mut ids = self.members.keys().copied();
-        ids.find(|&id| self.role(id) == Role::Leader)
+        ids.find(|&id| self.role(id) == Role::Leader && !self.is_outsider(id))
     }
 
     /// A member that was removed by the entry at `index` stops for good, once one that stays has the commit on its disk.

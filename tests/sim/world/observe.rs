@@ -15,9 +15,11 @@ use crate::swarm::Implementation;
 
 impl World {
     pub(super) fn observe(&mut self, id: u64, thread: Thread, outputs: Vec<Output>) {
+        let is_stranger = self.is_stranger(id);
         for output in outputs {
             match output {
                 Output::Send(message) => self.send(*message, None),
+                _ if is_stranger => {}
                 Output::SnapshotWanted(to) => {
                     let make = Event::MakeSnapshot(id, self.members[&id].incarnation, to);
                     self.after(0, 300 * MILLISECOND, make);
@@ -51,6 +53,7 @@ impl World {
             self.reach("backpressure");
         }
         let verdict = match thread {
+            _ if is_stranger => Ok(()),
             Thread::Raft => self.check_raft(id),
             Thread::Apply => self.check_users(id),
             Thread::Checkpoint => {

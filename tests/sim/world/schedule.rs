@@ -17,7 +17,7 @@ use crate::swarm::{FaultKind, Implementation};
 
 impl World {
     pub(super) fn start(&mut self, id: u64) {
-        if self.waits_for_space(id) {
+        if self.is_outsider(id) || self.waits_for_space(id) {
             return;
         }
         let seed = self.random.number();
@@ -217,15 +217,21 @@ impl World {
         };
         let (tick_every, incarnation) = (member.tick_every, member.incarnation);
         self.after(tick_every, tick_every + 1, Event::Tick(id, incarnation));
-        let blocked = self
-            .blocked
-            .filter(|_| self.swarm.implementation(id) == Implementation::Current);
-        self.with(id, |up| {
-            up.pipeline.set_connectivity(Connectivity {
-                undialable: blocked.into_iter().filter(|other| *other != id).collect(),
-                is_blocked: blocked == Some(id),
-            });
-        });
+        let mut connectivity = Connectivity::default();
+        if self.swarm.implementation(id) == Implementation::Current {
+            // The transport takes a while to notice a partition, so only lasting ones count.
+            let is_cut_off = |other: u64| {
+                (self.is_outsider(id) || self.is_outsider(other)) && !self.reaches(id, other)
+            };
+            let others = self.members.keys().copied().filter(|other| *other != id);
+            let undialable = others.filter(|it| self.blocked == Some(*it) || is_cut_off(*it));
+            connectivity.undialable = undialable.collect();
+            connectivity.is_blocked = self.blocked == Some(id);
+        }
+        self.with(id, |up| up.pipeline.set_connectivity(connectivity));
+        if !self.outage.absent.is_empty() {
+            self.dial(id);
+        }
         self.tick_leases(id);
         self.tick_space(id);
     }

@@ -10,9 +10,12 @@ use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{
     AlarmRequest, AlarmType, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
 };
-use etcd_base::types::LeaseId;
+use etcd_base::types::{LeaseId, MemberId};
 use etcd_core::machine::{Applied, Command, Effect};
+use etcd_core::raft::Role;
 use etcd_core::reaction::disk_space::Growth;
+use etcd_core::reaction::full_disk::{self, FullDiskAction, Necessity, VoterReport};
+use etcd_core::reaction::space_alarm::{self, AlarmSource, AlarmVerdict};
 use etcd_member::node::simulation::{Notice, Space};
 
 use super::{Event, World};
@@ -56,7 +59,7 @@ impl World {
             return false;
         };
         self.run_other_program(id);
-        let is_needed = self.is_needed(id);
+        let is_needed = self.necessity(id) != Necessity::Dispensable;
         let member = self.members.get_mut(&id).unwrap();
         volume.mount(&member.settings);
         let now = volume.measure(&member.settings);
@@ -76,12 +79,30 @@ impl World {
         waits
     }
 
-    /// Whether the others have no quorum with free space.
-    fn is_needed(&self, id: u64) -> bool {
-        let others = self.members.values().filter(|it| it.id != id);
-        let others = others.filter_map(|it| it.up.as_ref());
-        let roomy = others.filter(|it| !it.pipeline.node.disk_space().is_full);
-        roomy.count() as u64 <= self.swarm.voters / 2
+    /// As `RepairClient::necessity`.
+    fn necessity(&self, id: u64) -> Necessity {
+        let voters = Vec::from_iter((1..=self.swarm.voters).map(MemberId));
+        let reached_by = |id: u64| voters.iter().filter(move |it| self.reaches(id, it.0));
+        let reports = reached_by(id).map(|&voter| {
+            let node = &self.members[&voter.0].up.as_ref().unwrap().pipeline.node;
+            VoterReport {
+                id: voter,
+                is_full: node.disk_space().is_full,
+                is_leader: self.role(voter.0) == Role::Leader,
+                connected: reached_by(voter.0).copied().collect(),
+                wins_witness: false,
+            }
+        });
+        full_disk::necessity(MemberId(id), &voters, &Vec::from_iter(reports))
+    }
+
+    fn set_alarm(&mut self, at: u64, action: AlarmAction, member_id: u64) {
+        let alarm = AlarmRequest {
+            action: action as i32,
+            member_id,
+            alarm: AlarmType::Nospace as i32,
+        };
+        self.submit(at, Command::Alarm(alarm));
     }
 
     /// The tasks `full_disk` and `space`.
@@ -90,7 +111,7 @@ impl World {
             return;
         };
         self.run_other_program(id);
-        let is_needed = self.is_needed(id);
+        let necessity = self.necessity(id);
         let Member { up, settings, .. } = self.members.get_mut(&id).unwrap();
         let Some(up) = up else { return };
         let space = up.space.as_mut().unwrap();
@@ -110,25 +131,31 @@ impl World {
         if now.free_bytes == 0 && checked.growth == Growth::Fits {
             self.reach("writes_on_full_disk");
         }
-        let needs_alarm = checked.growth != Growth::Fits && is_needed;
-        if needs_alarm != has_alarm {
-            let action = if needs_alarm {
-                AlarmAction::Activate
-            } else {
-                AlarmAction::Deactivate
-            };
-            let alarm = AlarmRequest {
-                action: action as i32,
-                member_id: id,
-                alarm: AlarmType::Nospace as i32,
-            };
-            self.submit(id, Command::Alarm(alarm));
+        let has_leader = self.status(id).leader != 0;
+        let action = full_disk::action(checked.growth, necessity, has_alarm, has_leader);
+        let blocks_writes = action == FullDiskAction::BlockWrites;
+        if blocks_writes && !has_alarm && has_leader {
+            self.set_alarm(id, AlarmAction::Activate, id);
         }
-        if checked.growth == Growth::ExhaustsReserve && !is_needed {
+        let is_leader = self.role(id) == Role::Leader;
+        for owner in alarms.iter().map(|it| it.member_id) {
+            let source = if owner == id {
+                AlarmSource::ThisMember
+            } else if self.reaches(id, owner) {
+                AlarmSource::ConnectedMember
+            } else {
+                AlarmSource::AbsentMember
+            };
+            if space_alarm::judge(source, !blocks_writes, is_leader) == AlarmVerdict::Disarm {
+                self.set_alarm(id, AlarmAction::Deactivate, owner);
+            }
+        }
+        if action == FullDiskAction::Stop {
             self.reach("stop_for_space");
             self.notify(id, Notice::Stop);
         }
-        if !self.is_healed && self.leader() == Some(id) {
+        let has_outsider = self.outage.outsiders.iter().any(|it| self.is_running(*it));
+        if (!self.is_healed || has_outsider) && self.leader() == Some(id) {
             self.use_space(id);
         }
         self.poll_calls(id);
@@ -136,7 +163,9 @@ impl World {
 
     fn run_other_program(&mut self, id: u64) {
         let mut usage = self.members[&id].volume.as_ref().unwrap().usage.lock();
-        if self.is_healed {
+        if self.is_outsider(id) {
+            usage.fill();
+        } else if self.is_healed {
             (usage.total_bytes, usage.foreign_bytes) = (1 << 30, 0);
             (usage.fills_in, usage.is_greedy) = (None, false);
         } else if usage.foreign_bytes > 0 && self.random.one_in(40) {
@@ -204,7 +233,7 @@ impl World {
         }
     }
 
-    fn submit(&mut self, at: u64, command: Command) {
+    pub(super) fn submit(&mut self, at: u64, command: Command) {
         let request = self.next_id();
         self.propose(at, request, encode(request, command), Writer::Nobody);
     }

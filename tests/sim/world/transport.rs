@@ -15,8 +15,11 @@ use crate::swarm::Implementation;
 
 impl World {
     pub(super) fn deliver(&mut self, mut message: Message, body: Option<SnapshotBody>) {
-        self.filter_incoming(&mut message);
         let (from, to) = (message.from, message.to);
+        if !self.is_admitted(from, to) {
+            return self.refuse(from, to, body.map(|it| it.incarnation));
+        }
+        self.filter_incoming(&mut message);
         let kind = message.get_msg_type();
         let facts = [
             from,
@@ -57,6 +60,25 @@ impl World {
         }
     }
 
+    /// `snapshot`: the incarnation that has sent one.
+    fn refuse(&mut self, from: u64, to: u64, snapshot: Option<u64>) {
+        match snapshot {
+            Some(incarnation) => self.report_snapshot((from, incarnation), to, false),
+            None => self.with(from, |up| up.pipeline.inbox().unreachable(MemberId(to))),
+        }
+    }
+
+    /// Whether a member is up and not frozen.
+    pub(super) fn is_running(&self, id: u64) -> bool {
+        let member = self.members.get(&id);
+        member.is_some_and(|it| it.up.is_some() && it.frozen_until <= self.now)
+    }
+
+    /// Whether a member can reach another one.
+    pub(super) fn reaches(&self, id: u64, other: u64) -> bool {
+        self.is_running(other) && !self.net.is_cut_between(id, other) && self.is_admitted(id, other)
+    }
+
     /// Responds to the sender of the snapshot that a member is receiving, if there is one.
     pub(super) fn end_receiving(&mut self, id: u64, is_delivered: bool) {
         if let Some(sender) = self.receiving.remove(&id) {
@@ -85,6 +107,10 @@ impl World {
     pub(super) fn send(&mut self, mut message: Message, body: Option<Bytes>) {
         if !self.filter_outgoing(&mut message) {
             return;
+        }
+        if !self.is_admitted(message.from, message.to) {
+            let snapshot = body.map(|_| self.members[&message.from].incarnation);
+            return self.refuse(message.from, message.to, snapshot);
         }
         let is_bound = message.get_msg_type() == MessageType::MsgPropose && message.term != 0;
         let now = self.now;

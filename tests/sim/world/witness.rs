@@ -71,7 +71,7 @@ impl World {
         let has_rate_limit = random.one_in(3);
         let bytes_per_second = random.pick(&[0, 0, 2_000, 20_000]).unwrap_or(0);
         let mut world = Self::of(swarm, random, is_verbose, seed);
-        world.net.bytes_per_second = bytes_per_second;
+        (world.scenario, world.net.bytes_per_second) = (fault, bytes_per_second);
         (world.bucket.write_latency, world.bucket.has_rate_limit) = (write_latency, has_rate_limit);
         world.bucket.fails_one_in = fails_one_in;
         world.after(0, SECOND, Event::CompletePair);

@@ -2,6 +2,7 @@
 
 use super::disk_space::Growth;
 use crate::membership::Votes;
+use etcd_base::fault::{Fault, is_planted};
 use etcd_base::types::MemberId;
 
 /// What a voter says about itself.
@@ -31,7 +32,9 @@ pub fn necessity(own: MemberId, voters: &[MemberId], reports: &[VoterReport]) ->
     // The other voters that may have space, as far as a member is connected to them.
     let candidates = |view: Option<&VoterReport>| -> Vec<MemberId> {
         let is_seen = |id| view.is_none_or(|it| it.id == id || it.connected.contains(&id));
-        let may_have_space = |id| id != own && report(id).is_none_or(|it| !it.is_full);
+        let may_have_space = |id| {
+            id != own && report(id).map_or(!is_planted(Fault::SilenceMeansFull), |it| !it.is_full)
+        };
         voters
             .iter()
             .copied()

@@ -1,4 +1,4 @@
-//! Whether a member accepts raft traffic from a sender with its cluster ID (ADR 23).
+//! Whether a member accepts raft traffic from a sender (ADR 23).
 //!
 //! Logs that continue from different snapshots have entries with the same indexes and terms, which raft treats as identical.
 //! A log that upstream etcd has begun has no restore ID. Its owner belongs to a restored cluster if it has published itself
@@ -30,6 +30,8 @@ pub struct Sender {
 pub struct HandshakeFacts {
     pub restore_id: Option<RestoreId>,
     pub is_new: bool,
+    /// It has the same cluster ID.
+    pub is_sender_of_cluster: bool,
     pub is_sender_removed: bool,
     pub is_sender_published: bool,
     /// The sender has voted or acknowledged entries. `None`: the receiver is still replaying its log.
@@ -43,6 +45,7 @@ pub enum Handshake {
     Accept,
     /// The sender must try again.
     Defer,
+    OtherCluster,
     Removed,
     LostData,
     Diverged,
@@ -62,7 +65,8 @@ pub fn compare(own: Option<RestoreId>, sender: Sender, is_published: bool) -> Hi
 
 pub fn judge(own: HandshakeFacts, sender: Sender) -> Handshake {
     match own.has_sender_participated {
-        // First, because the members that `etcd cluster recover` has removed also have another history.
+        _ if !own.is_sender_of_cluster => return Handshake::OtherCluster,
+        // Before the history, because the members that `etcd cluster recover` has removed also have another history.
         _ if own.is_sender_removed => return Handshake::Removed,
         Some(true) if sender.is_new => return Handshake::LostData,
         None if sender.is_new => return Handshake::Defer,
@@ -127,6 +131,7 @@ mod tests {
         let own = HandshakeFacts {
             restore_id: Some(RestoreId(0)),
             is_new: false,
+            is_sender_of_cluster: true,
             is_sender_removed: false,
             is_sender_published: true,
             has_sender_participated: Some(true),
@@ -138,6 +143,7 @@ mod tests {
         let upstream = Sender { is_upstream: true, restore_id: None, ..SENDER };
         for (own, sender, expected) in [
             (own, SENDER, Handshake::Accept),
+            (HandshakeFacts { is_sender_of_cluster: false, ..own }, empty, Handshake::OtherCluster),
             (own, empty, Handshake::LostData),
             (HandshakeFacts { has_sender_participated: None, ..own }, empty, Handshake::Defer),
             (HandshakeFacts { has_sender_participated: Some(false), ..own }, empty, Handshake::Accept),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::membership::majority;
+use etcd_base::fault::{Fault, is_planted};
 use etcd_base::types::MemberId;
 
 /// Why a member with the same cluster ID rejects this one. It stands until that member accepts this one.
@@ -38,7 +39,9 @@ pub fn judge(voters: &[MemberId], objections: &BTreeMap<MemberId, Objection>) ->
     let (removed, quorum) = (count(Objection::Removed), majority(voters.len()));
     if removed > 0 && voters.len() - removed < quorum {
         Standing::Removed
-    } else if count(Objection::Diverged) >= quorum {
+    } else if count(Objection::Diverged) >= quorum
+        || is_planted(Fault::StopOnOneObjection) && !objections.is_empty()
+    {
         Standing::Diverged
     } else if objections.values().any(|it| *it == Objection::Removed) {
         Standing::Suspended

@@ -41,6 +41,7 @@ use etcd_core::raft::{
     Actions, Connectivity, Core, Proposal, Rejected, SoftState, WitnessRequest, Write,
 };
 pub use etcd_core::reaction::disk_space::Measurement;
+use etcd_core::reaction::rejection::Standing;
 use etcd_peer::Receiver;
 use etcd_storage::bbolt;
 use etcd_storage::store::{self, Frozen, STREAM_MAGIC, Store, StreamReader, StreamWriter};
@@ -290,6 +291,11 @@ impl Pipeline {
     /// What the transport calls.
     pub fn inbox(&self) -> &impl Receiver {
         &*self.channels.inbox
+    }
+
+    /// What the task `objections` acts on.
+    pub fn standing(&self) -> Standing {
+        self.channels.inbox.standing(self.node.identity().member_id)
     }
 
     pub fn set_connectivity(&self, connectivity: Connectivity) {
