@@ -16,6 +16,7 @@
 mod backpressure;
 mod catch_up;
 mod configuration;
+mod disks;
 mod failover;
 mod invariants;
 mod partner;
@@ -36,6 +37,7 @@ use raft_proto::eraftpb::{
 use super::backlog::{Backlog, Deferred};
 use super::conf_change::{self, ConfChangeRejected};
 use super::config::Config;
+use super::disks::{FollowerDisk, vote_ticks};
 use super::failover::{Failover, HEAD_START_TICKS};
 use super::lines::{LineKind, LineLevel, Lines};
 use super::links::{Connectivity, Links};
@@ -109,6 +111,8 @@ pub struct Core {
     shared_commit: u64,
     /// Number of campaigns started by this process; distinguishes election timeouts within a term.
     campaigns: u64,
+    /// Ticks for which a candidate still waits for the disks of the voters.
+    vote_ticks: usize,
     /// Whether it gives up leadership as soon as possible.
     is_leaving: bool,
     /// Members for which a snapshot is being created, and the lowest index that it can have.
@@ -186,6 +190,7 @@ impl Core {
             applied,
             shared_commit: 0,
             campaigns: 0,
+            vote_ticks: 0,
             is_leaving: false,
             snapshots_asked: BTreeMap::new(),
             retention: Retention::default(),
@@ -204,33 +209,18 @@ impl Core {
 
     /// Signals that one heartbeat interval has passed.
     pub fn tick(&mut self) {
-        let is_leader = self.node.role() == Role::Leader;
-        if is_leader || self.can_campaign() && !self.awaits_witness() {
-            let node = &self.node;
-            let is_due = node.election_elapsed() + 1 >= node.election_timeout();
-            self.campaigns += u64::from(!is_leader && is_due && node.is_promotable());
-            self.node.tick();
-        } else if self.node.role() == Role::Follower {
-            // Time continues, so that a campaign can start with the first tick after the disk has recovered.
-            self.node
-                .set_election_elapsed(self.node.election_elapsed() + 1);
-        }
-        // A candidate's time starts when its requests are sent, which is after its write.
+        self.tick_timers();
         let view = self.read_view();
         self.reads.tick(&view, self.config.lag_ticks());
         self.settle_election_timeout();
-        let timeout = self.config.election_ticks;
-        let is_disk_hung = self.outstanding.front_mut().is_some_and(|write| {
-            write.age_ticks += 1;
-            write.age_ticks > timeout
-        });
-        let is_stalled = self.tick_backlog() || is_disk_hung;
-        self.preference.has_stalled |= is_leader && is_stalled;
+        self.tick_followers();
+        self.tick_disks();
+        let is_stalled = self.tick_backlog();
+        self.preference.has_stalled |= is_stalled;
         if self.is_leaving || is_stalled {
             self.transfer_to_any();
         }
         self.links.tick(self.config.lag_ticks());
-        self.tick_followers();
         self.tick_succession();
         self.tick_preference();
         self.tick_failover();
@@ -376,6 +366,7 @@ impl Core {
         if done == 0 {
             return;
         }
+        self.vote_ticks = vote_ticks(self.write_ticks(), &self.config);
         for write in self.outstanding.drain(..done) {
             self.persisted_term = write.term;
             self.persisted_commit = write.commit;
@@ -485,6 +476,10 @@ impl Core {
     /// Reports that a message to this member could not be sent.
     pub fn report_unreachable(&mut self, id: u64) {
         self.node.report_unreachable(id);
+        // The wait for it says nothing about its disk.
+        if let Some(follower) = self.retention.followers.get_mut(&id) {
+            follower.disk = FollowerDisk::default();
+        }
     }
 
     /// Reports the state of this member's connections.

@@ -698,6 +698,8 @@ fn bytes(proposal: &Message) -> usize {
 #[cfg(test)]
 mod backpressure_tests;
 #[cfg(test)]
+mod disk_tests;
+#[cfg(test)]
 mod failover_tests;
 #[cfg(test)]
 mod tests;

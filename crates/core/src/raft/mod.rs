@@ -55,6 +55,7 @@ mod backlog;
 mod conf_change;
 mod config;
 mod core;
+mod disks;
 mod driver;
 mod failover;
 mod lines;

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::disks::FollowerDisk;
+
 /// The log leaves a quarter of the space that it could take to the database and other programs, up to this much.
 const SPARE_BYTES_MAX: u64 = 4 << 30;
 
@@ -50,6 +52,7 @@ pub(super) struct Follower {
     pub(super) is_joining: bool,
     /// It takes no more entries than it can apply. etcd queues them in memory without a limit.
     pub(super) has_backpressure: bool,
+    pub(super) disk: FollowerDisk,
 }
 
 #[derive(Default)]

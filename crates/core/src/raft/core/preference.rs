@@ -1,7 +1,7 @@
 //! Chooses the member to which a leader transfers leadership: when it has to give it up, and when another member has a
 //! higher priority (ADR 37).
 //!
-//! A leader that stops or stalls transfers at once, to the best voter that it has. A transfer by priority waits for the
+//! A leader that stops, or stalls while others do not, transfers at once to the best voter. A transfer by priority waits for the
 //! target's probation, and counts as a strike against the target until that is seen to lead.
 //!
 //! Invariants:
@@ -31,8 +31,7 @@ impl Core {
     }
 
     pub(super) fn is_fit_to_lead(&self) -> bool {
-        let is_disk_slow = (self.outstanding.front())
-            .is_some_and(|write| write.age_ticks >= self.config.lag_ticks());
+        let is_disk_slow = self.write_ticks() >= self.config.lag_ticks();
         let is_behind = !self.preference.is_caught_up(self.applied);
         let is_blocked = self.links.own.is_blocked || !self.links.is_dialable(self.config.id);
         let is_unfit = self.is_leaving
@@ -149,14 +148,20 @@ impl Core {
         self.node.transfer_leader(id);
     }
 
-    /// Transfers leadership to the voter that is connected and caught up, then has the highest priority, then the longest log.
     pub(super) fn transfer_to_any(&mut self) {
+        self.transfer_to_best(|_| true);
+    }
+
+    /// Transfers leadership to the eligible voter that is connected and caught up, then has the highest priority, then the longest log.
+    pub(super) fn transfer_to_best(&mut self, is_eligible: impl Fn(u64) -> bool) {
         let (node, preference) = (&self.node, &self.preference);
         if node.role() != Role::Leader || node.transferee().is_some() {
             return;
         }
         let is_voter = |id: &u64| *id != node.id() && !is_witness(*id) && !node.is_learner(*id);
-        let voters = node.members().filter(|(id, _)| is_voter(id));
+        let voters = node
+            .members()
+            .filter(|(id, _)| is_voter(id) && is_eligible(*id));
         let active = voters.filter(|(_, progress)| progress.recent_active);
         let next = active.max_by_key(|(id, progress)| {
             // A member that stopped a moment ago still counts as active.

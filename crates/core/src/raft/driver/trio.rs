@@ -8,7 +8,7 @@ use raft_proto::eraftpb::{ConfChange, ConfState, EntryType};
 use super::*;
 use etcd_base::pb::etcdserverpb::{InternalRaftRequest, RequestHeader};
 
-/// Three members with an instant network and instant disks.
+/// Three members with an instant network and, unless a test says otherwise, instant disks.
 pub(super) struct Trio {
     members: BTreeMap<u64, Driver<u64, u64>>,
     /// Callers whose entries were committed or whose reads were permitted.
@@ -18,13 +18,27 @@ pub(super) struct Trio {
     pub(super) rejected: Vec<(u64, RequestRejected)>,
     /// Members whose messages are lost, in both directions.
     pub(super) partitioned: Vec<u64>,
+    /// Two members that cannot reach each other.
+    pub(super) cut: Option<[u64; 2]>,
     /// The member whose messages have no features, like those of etcd.
     pub(super) upstream: Option<u64>,
     /// The member whose writes do not complete.
     pub(super) stalled: Option<u64>,
     unsynced: Vec<Write>,
+    /// Empty until [`Self::pass_with_disks`] is called.
+    disks: BTreeMap<u64, Disk>,
     /// The member that reports no entries as applied.
     pub(super) lagging: Option<u64>,
+}
+
+/// Syncs all writes that were queued during the previous sync at once.
+#[derive(Default)]
+struct Disk {
+    queued: Vec<Write>,
+    syncing: Vec<Write>,
+    remaining_ticks: usize,
+    /// What an upstream member sends once the sync has ended.
+    blocked: Vec<Message>,
 }
 
 impl Trio {
@@ -69,6 +83,8 @@ impl Trio {
             logged: Vec::new(),
             rejected: Vec::new(),
             partitioned: Vec::new(),
+            cut: None,
+            disks: BTreeMap::new(),
             upstream: None,
             stalled: None,
             unsynced: Vec::new(),
@@ -157,6 +173,8 @@ impl Trio {
             }
             if is_stalled {
                 self.unsynced.extend(actions.write);
+            } else if let Some(disk) = self.disks.get_mut(&id) {
+                disk.queued.extend(actions.write);
             } else if let Some(write) = actions.write {
                 member.core.persisted(write.number);
                 messages.extend(write.messages);
@@ -171,6 +189,18 @@ impl Trio {
         for mut message in messages {
             if self.upstream == Some(message.from) {
                 message.features = 0;
+                let disk = self.disks.get_mut(&message.from);
+                if let Some(disk) = disk.filter(|it| !it.syncing.is_empty()) {
+                    disk.blocked.push(message);
+                    continue;
+                }
+            }
+            let link = [message.from, message.to];
+            if self
+                .cut
+                .is_some_and(|cut| cut.iter().all(|id| link.contains(id)))
+            {
+                continue;
             }
             if [message.from, message.to]
                 .iter()
@@ -217,6 +247,45 @@ impl Trio {
             self.members.values_mut().for_each(Driver::tick);
             self.settle();
         }
+    }
+
+    /// One tick, in which each sync that starts takes as many ticks as `sync_ticks` returns for its member. Like etcd, the
+    /// upstream member neither ticks nor sends during a sync.
+    pub(super) fn pass_with_disks(&mut self, mut sync_ticks: impl FnMut(u64) -> usize) {
+        for id in 1..=3 {
+            self.disks.entry(id).or_default();
+        }
+        self.settle();
+        while (1..=3).filter(|id| self.sync(*id, &mut sync_ticks)).count() > 0 {
+            self.settle();
+        }
+        for (id, disk) in &mut self.disks {
+            disk.remaining_ticks = disk.remaining_ticks.saturating_sub(1);
+            if self.upstream != Some(*id) || disk.syncing.is_empty() {
+                self.members.get_mut(id).expect("a member").tick();
+            }
+        }
+        self.settle();
+    }
+
+    /// Ends or starts a sync, if that is due. Returns whether it did.
+    fn sync(&mut self, id: u64, mut sync_ticks: impl FnMut(u64) -> usize) -> bool {
+        let disk = self.disks.get_mut(&id).expect("a disk");
+        if disk.syncing.is_empty() && !disk.queued.is_empty() {
+            disk.syncing = std::mem::take(&mut disk.queued);
+            disk.remaining_ticks = sync_ticks(id);
+            return true;
+        }
+        if disk.syncing.is_empty() || disk.remaining_ticks > 0 {
+            return false;
+        }
+        let mut messages = std::mem::take(&mut disk.blocked);
+        for write in std::mem::take(&mut disk.syncing) {
+            self.at(id).core.persisted(write.number);
+            messages.extend(write.messages);
+        }
+        self.deliver(messages);
+        true
     }
 
     /// The term and the leader, as a member sees them.
