@@ -81,6 +81,8 @@ pub enum Fault {
     ForgetUnknownSwap,
     /// A leader keeps acknowledging for the witness after it has read that it is revoked.
     IgnoreRevocation,
+    /// An outdated copy of a member counts in elections and commits although its claim is lost.
+    CountFencedCopy,
     /// An archiver continues a timeline because cluster and restore have the same IDs.
     AssumeContinuity,
     /// Retention lets the snapshots of one timeline stand for those of another.

@@ -17,5 +17,8 @@ mod tests;
 
 pub use claim::{ClaimLost, REVOKED_TOKEN, Tokens};
 pub use id::{is_witness, witness_id};
-pub use proxy::{MemberView, Standing, StoreRequest, StoreResponse, WitnessProxy};
+pub use proxy::{
+    ClaimState, Hearing, MemberView, MessageKind, Standing, StoreRequest, StoreResponse,
+    WitnessProxy,
+};
 pub use record::{EntryId, Record, VoteRejected};

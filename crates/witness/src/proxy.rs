@@ -9,6 +9,7 @@
 //! - An engagement is *possible* from the moment a swap for it is sent, and stays so after an unknown outcome.
 //! - The leader acknowledges for the witness only while the engagement is confirmed, and only its durable entries. It stops
 //!   before it sends the release.
+//! - A member whose claim is lost adds nothing to a quorum of members whose claims are not.
 
 use crate::record::{EntryId, Record, VoteRejected};
 use etcd_base::fault::{Fault, is_planted};
@@ -59,6 +60,37 @@ pub enum StoreResponse {
     Fenced,
 }
 
+/// What a member knows about its own claim.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum ClaimState {
+    /// It has just started, and its first request has not ended.
+    Unchecked,
+    /// Nothing shows that it is lost. Two members need no store, so an outage changes nothing.
+    #[default]
+    Presumed,
+    /// Another process may be using this member's ID.
+    Fenced,
+}
+
+/// How a message bears on quorums.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MessageKind {
+    /// A vote or pre-vote, or a request for one.
+    Vote,
+    /// A follower's acknowledgement, or its confirmation of the leader.
+    Support,
+    Other,
+}
+
+/// What a member does with another one's message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hearing {
+    Accept,
+    /// It acknowledges entries up to this index at most, as the witness does anyway.
+    Limit(u64),
+    Ignore,
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Engagement {
     #[default]
@@ -81,6 +113,7 @@ enum SwapPurpose {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct WitnessProxy {
+    claim: ClaimState,
     /// The term to which `engagement` and `has_vote` refer.
     term: u64,
     engagement: Engagement,
@@ -108,6 +141,36 @@ impl SwapPurpose {
 }
 
 impl WitnessProxy {
+    /// The proxy of a process that has just started, and may be a copy. The default is that for a witness that is added later.
+    pub fn unchecked() -> Self {
+        Self {
+            claim: ClaimState::Unchecked,
+            ..Self::default()
+        }
+    }
+
+    /// A member sends [`ClaimState::Fenced`] with its messages. It does not campaign while its claim is unchecked, and steps down
+    /// when it becomes fenced.
+    pub fn claim(&self) -> ClaimState {
+        self.claim
+    }
+
+    /// Keeps a copy and its original out of separate quorums: one with the other member, and one with the witness.
+    pub fn hear(&self, kind: MessageKind, is_sender_fenced: bool, view: &MemberView) -> Hearing {
+        match (self.claim, is_sender_fenced, kind) {
+            _ if is_planted(Fault::CountFencedCopy) => Hearing::Accept,
+            (ClaimState::Unchecked, ..) => Hearing::Ignore,
+            // If both are fenced, as after a rollback of the bucket, they are a pair without a witness.
+            (ClaimState::Presumed, false, _) | (ClaimState::Fenced, true, _) => Hearing::Accept,
+            (.., MessageKind::Vote) => Hearing::Ignore,
+            (ClaimState::Presumed, true, MessageKind::Support) => self
+                .acknowledges(view.durable.index, view)
+                .map_or(Hearing::Ignore, Hearing::Limit),
+            // A fenced member still follows, so that it serves clients and learns when the witness is removed.
+            _ => Hearing::Accept,
+        }
+    }
+
     /// Must be called whenever the member's term or standing has changed, before anything else.
     pub fn observe(&mut self, view: &MemberView) {
         if view.term != self.term || view.standing == Standing::Follower {
@@ -158,6 +221,9 @@ impl WitnessProxy {
             return;
         };
         self.known = None;
+        if self.claim == ClaimState::Unchecked || response != StoreResponse::Unknown {
+            self.claim = ClaimState::Presumed;
+        }
         let record = match (request, response) {
             (_, StoreResponse::Fenced) => return self.fence(),
             (_, StoreResponse::Stored(record)) if record.is_revoked() => return self.fence(),
@@ -190,7 +256,11 @@ impl WitnessProxy {
     }
 
     fn fence(&mut self) {
-        if self.is_engaged() && !is_planted(Fault::IgnoreRevocation) {
+        if is_planted(Fault::IgnoreRevocation) {
+            return;
+        }
+        self.claim = ClaimState::Fenced;
+        if self.is_engaged() {
             self.engagement = Engagement::Possible;
         }
     }
@@ -255,6 +325,54 @@ impl WitnessProxy {
             Engagement::None => true,
             Engagement::Possible | Engagement::Confirmed => false,
             Engagement::Released(index) => matched >= index,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fenced_member_counts_only_beside_another() {
+        use ClaimState::{Fenced, Presumed, Unchecked};
+        use Hearing::{Accept, Ignore, Limit};
+        let view = MemberView {
+            id: 1,
+            term: 1,
+            standing: Standing::Leader,
+            durable: EntryId { term: 1, index: 7 },
+            acknowledged: EntryId::default(),
+            is_alone: false,
+            is_being_removed: false,
+            wants_to_hold: true,
+        };
+        for (claim, engagement, is_sender_fenced, expected) in [
+            (Unchecked, Engagement::None, false, [Ignore; 3]),
+            (Presumed, Engagement::None, false, [Accept; 3]),
+            (
+                Presumed,
+                Engagement::Possible,
+                true,
+                [Ignore, Ignore, Accept],
+            ),
+            (
+                Presumed,
+                Engagement::Confirmed,
+                true,
+                [Ignore, Limit(7), Accept],
+            ),
+            (Fenced, Engagement::None, false, [Ignore, Accept, Accept]),
+            (Fenced, Engagement::None, true, [Accept; 3]),
+        ] {
+            let proxy = WitnessProxy {
+                claim,
+                engagement,
+                ..WitnessProxy::default()
+            };
+            let kinds = [MessageKind::Vote, MessageKind::Support, MessageKind::Other];
+            let verdicts = kinds.map(|kind| proxy.hear(kind, is_sender_fenced, &view));
+            assert_eq!(verdicts, expected, "{proxy:?} {is_sender_fenced}");
         }
     }
 }

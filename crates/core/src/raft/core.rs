@@ -49,7 +49,7 @@ use super::reads::{self, Reads};
 use super::rejected::ProposalRejected;
 use super::restore::{self, CoreError, Restored};
 use super::retention::Retention;
-use super::succession::{EXTENSIONS_V1, Succession};
+use super::succession::{EXTENSIONS_V1, FENCED, Succession};
 use super::validate::{self, Rejected};
 use super::witness::Witness;
 use etcd_base::fault::{Fault, is_planted};
@@ -235,6 +235,9 @@ impl Core {
         // Validation clears it, because `raft` would reject votes by it.
         let priority = message.priority;
         validate::validate(&mut message, &self.validation_view())?;
+        if !self.hears(&mut message) {
+            return Ok(());
+        }
         self.check_history(&message)?;
         self.step_unchecked(message, priority)
     }
@@ -311,7 +314,8 @@ impl Core {
             && is_response_to_leader(kind)
             && message.term == self.node.term()
             && self.node.is_member(from);
-        if is_from_follower {
+        // A fenced follower counts as silent, so the witness stays engaged and leadership stays here.
+        if is_from_follower && (message.features & FENCED == 0 || self.is_fenced()) {
             self.preference.heard(message.term, from, priority);
         }
         let is_vote = matches!(
@@ -711,6 +715,9 @@ impl Core {
                 continue;
             }
             self.observe_append(&message);
+            if self.is_fenced() {
+                message.features |= FENCED;
+            }
             let kind = message.get_msg_type();
             if is_heartbeat_or_response(kind) {
                 message.undialable.clone_from(&self.links.own.undialable);

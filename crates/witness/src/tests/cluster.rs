@@ -2,6 +2,9 @@
 //!
 //! A message between members is delivered together with its response, or not at all, which covers partitions. Requests to the
 //! store take separate steps, so they can be delayed, lost, or take effect after their timeout or their sender's crash.
+//!
+//! A copy of the first member runs beside it under the same ID, and each message may reach either. Its claim is lost from the start:
+//! `claims.rs` shows that a renewal has that effect, and nothing detects a copy before one.
 
 use crate::*;
 
@@ -10,6 +13,8 @@ pub(super) const A: u8 = 1;
 pub(super) const B: u8 = 2;
 pub(super) const C: u8 = 4;
 pub(super) const W: u8 = 8;
+/// The position of the first member's copy, in a cluster without a third member.
+pub(super) const COPY: usize = 2;
 const WITNESS: usize = 3;
 const ENTRIES_MAX: usize = 12;
 
@@ -101,6 +106,8 @@ pub(super) struct Cluster {
     pub(super) initial: u8,
     /// The members that vote and engage in two swaps, as earlier releases do.
     pub(super) plain_voters: u8,
+    /// If there is a copy: the tokens on its disk, and the token in the store.
+    pub(super) copy: Option<(Tokens, String)>,
     /// The rest is history, which no member knows. The members that have led in each term.
     pub(super) leaders: [u8; 8],
     pub(super) committed: Log,
@@ -118,6 +125,34 @@ impl Cluster {
             plain_voters,
             ..Self::default()
         }
+    }
+
+    /// The position by which the other members know this one.
+    pub(super) fn identity(&self, at: usize) -> usize {
+        if self.is_copy(at) { 0 } else { at }
+    }
+
+    fn is_copy(&self, at: usize) -> bool {
+        at == COPY && self.copy.is_some()
+    }
+
+    /// Copies the first member's disk. The original renews its claim before the copy starts.
+    pub(super) fn start_copy(&mut self) {
+        let tokens = Tokens {
+            current: None,
+            next: "copied".to_owned(),
+        };
+        self.copy = Some((tokens, "renewed".to_owned()));
+        self.members[COPY] = Member {
+            swap: None,
+            ..self.members[0].clone()
+        };
+        self.restart(COPY);
+    }
+
+    fn hear(&self, from: usize, to: usize, kind: MessageKind) -> Hearing {
+        let is_fenced = self.members[from].proxy.claim() == ClaimState::Fenced;
+        (self.members[to].proxy).hear(kind, is_fenced, &self.view(to, false))
     }
 
     /// As in etcd, a change takes effect when it is applied.
@@ -149,7 +184,7 @@ impl Cluster {
     fn view(&self, at: usize, is_alone: bool) -> MemberView {
         let member = &self.members[at];
         MemberView {
-            id: at as u64 + 1,
+            id: self.identity(at) as u64 + 1,
             term: member.term.into(),
             standing: match member.role {
                 Role::Follower => Standing::Follower,
@@ -178,9 +213,10 @@ impl Cluster {
 
     pub(super) fn campaign(&mut self, at: usize) {
         self.follow(at, self.members[at].term + 1);
+        let own = 1 << self.identity(at);
         let member = &mut self.members[at];
-        (member.role, member.vote) = (Role::Candidate, 1 << at);
-        self.count_vote(at, 1 << at);
+        (member.role, member.vote) = (Role::Candidate, own);
+        self.count_vote(at, own);
     }
 
     fn count_vote(&mut self, at: usize, voter: u8) {
@@ -201,6 +237,9 @@ impl Cluster {
     }
 
     pub(super) fn request_vote(&mut self, from: usize, to: usize) {
+        if self.hear(from, to, MessageKind::Vote) == Hearing::Ignore {
+            return;
+        }
         let (term, last) = (self.members[from].term, self.view(from, false).durable);
         if term < self.members[to].term {
             return self.follow(from, self.members[to].term);
@@ -208,10 +247,13 @@ impl Cluster {
         if term > self.members[to].term {
             self.follow(to, term);
         }
+        let candidate = 1 << self.identity(from);
         let voter = &mut self.members[to];
-        if [0, 1 << from].contains(&voter.vote) && last >= voter.log.id(voter.log.len) {
-            voter.vote = 1 << from;
-            self.count_vote(from, 1 << to);
+        if [0, candidate].contains(&voter.vote) && last >= voter.log.id(voter.log.len) {
+            voter.vote = candidate;
+            if self.hear(to, from, MessageKind::Vote) == Hearing::Accept {
+                self.count_vote(from, 1 << self.identity(to));
+            }
         }
     }
 
@@ -230,6 +272,9 @@ impl Cluster {
         let Member {
             term, log, commit, ..
         } = self.members[from];
+        if self.hear(from, to, MessageKind::Other) == Hearing::Ignore {
+            return;
+        }
         if term < self.members[to].term {
             return self.follow(from, self.members[to].term);
         }
@@ -245,7 +290,14 @@ impl Cluster {
         }
         follower.durable = follower.log.len;
         follower.commit = follower.commit.max(commit.min(shared));
-        self.members[from].matched[to] = shared;
+        let acknowledged = match self.hear(to, from, MessageKind::Support) {
+            Hearing::Accept => shared,
+            Hearing::Limit(index) => shared.min(index as u8),
+            Hearing::Ignore => return,
+        };
+        let follower = self.identity(to);
+        let matched = &mut self.members[from].matched[follower];
+        *matched = acknowledged.max(*matched);
         self.advance_commit(from);
     }
 
@@ -267,7 +319,7 @@ impl Cluster {
             durable,
             ..
         } = self.members[at];
-        matched[at] = durable;
+        matched[self.identity(at)] = durable;
         let holders = |index| {
             (0..4)
                 .filter(|it| matched[*it] >= index)
@@ -293,17 +345,23 @@ impl Cluster {
             .iter()
             .filter(|it| it.role == Role::Leader && it.term > term);
         self.has_lost_entry |= successors.any(|it| !it.log.all().starts_with(log.prefix(index)));
-        if self.voters(at) & 1 << at == 0 {
+        if self.voters(at) & 1 << self.identity(at) == 0 {
             self.follow(at, term);
         }
     }
 
     /// The commit index is written lazily. Only a later membership change proves that one is committed.
     pub(super) fn restart(&mut self, at: usize) {
+        // For the others, waiting for the check is only a delay.
+        let proxy = if self.is_copy(at) {
+            WitnessProxy::unchecked()
+        } else {
+            WitnessProxy::default()
+        };
         let member = &mut self.members[at];
         member.log.truncate(member.durable);
         let proved = member.log.changes().nth_back(1).unwrap_or(0);
-        (member.commit, member.proxy) = (member.commit.min(proved), WitnessProxy::default());
+        (member.commit, member.proxy) = (member.commit.min(proved), proxy);
         self.follow(at, 0);
     }
 
@@ -376,11 +434,28 @@ impl Cluster {
         self.informed |= 1 << at;
     }
 
+    /// Any request of the copy, which reaches the record only with a valid claim.
+    pub(super) fn check_claim(&mut self) {
+        let Some((tokens, stored)) = self.copy.clone() else {
+            return;
+        };
+        self.members[COPY].proxy.probe();
+        let response = match tokens.verified(Some(&stored)) {
+            Ok(_) => StoreResponse::Stored(self.record),
+            Err(lost) if lost.is_fencing() => StoreResponse::Fenced,
+            Err(_) => StoreResponse::Unknown,
+        };
+        self.respond(COPY, response);
+    }
+
     fn respond(&mut self, at: usize, response: StoreResponse) {
         let view = self.view(at, true);
         let proxy = &mut self.members[at].proxy;
+        let before = proxy.claim();
         proxy.respond(response, &view);
-        if let Some(term) = proxy.later_term(&view) {
+        if proxy.claim() == ClaimState::Fenced && before != ClaimState::Fenced {
+            self.follow(at, 0);
+        } else if let Some(term) = proxy.later_term(&view) {
             self.follow(at, term as u8);
         } else if proxy.has_vote() && view.standing == Standing::Candidate {
             self.count_vote(at, W);

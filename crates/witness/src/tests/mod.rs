@@ -8,7 +8,7 @@ mod model;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use self::cluster::{A, B, C, W};
+use self::cluster::{A, B, C, COPY, W};
 use self::model::{Bounds, Check, Step};
 use etcd_base::fault::Fault;
 
@@ -19,6 +19,7 @@ fn model(configurations: &'static [u8]) -> Check {
         configurations,
         plain_voters: 0,
         has_recovery: false,
+        has_copy: false,
         bounds: bounds(3, 1, 3),
         fault: None,
     }
@@ -64,6 +65,32 @@ fn the_rules_hold_during_a_recovery() {
         ..model(&[A | B | W])
     };
     check(model, bounds(2, 0, 2), bounds(2, 1, 3));
+}
+
+fn with_copy() -> Check {
+    Check {
+        has_copy: true,
+        ..model(&[A | B | W])
+    }
+}
+
+#[test]
+fn the_rules_hold_beside_an_outdated_copy() {
+    check(with_copy(), bounds(2, 0, 1), bounds(2, 1, 3));
+}
+
+#[test]
+fn the_search_finds_two_leaders_if_a_fenced_copy_counts() {
+    let model = Check {
+        bounds: bounds(1, 0, 1),
+        fault: Some(Fault::CountFencedCopy),
+        ..with_copy()
+    };
+    let checker = model.checker().spawn_bfs().join();
+    let steps = checker
+        .assert_any_discovery("one leader per term")
+        .into_actions();
+    assert!(steps.contains(&Step::RequestVote(1, COPY)) || steps.contains(&Step::Campaign(COPY)));
 }
 
 #[test]

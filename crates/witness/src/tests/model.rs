@@ -2,7 +2,8 @@
 
 use stateright::{Model, Property};
 
-use super::cluster::{A, B, Cluster, Role, W};
+use super::cluster::{A, B, COPY, Cluster, Role, W};
+use crate::ClaimState;
 use etcd_base::fault::{Fault, plant};
 
 /// Limits for a whole run. Crashes, timeouts, failed swaps, reads and false hints are not limited.
@@ -23,6 +24,8 @@ pub(super) struct Check {
     pub(super) plain_voters: u8,
     /// Whether an operator may run `etcd cluster recover` at any time.
     pub(super) has_recovery: bool,
+    /// Whether an outdated copy of the first member may start at any time.
+    pub(super) has_copy: bool,
     pub(super) bounds: Bounds,
     pub(super) fault: Option<Fault>,
 }
@@ -45,21 +48,23 @@ pub(super) enum Step {
     Revoke,
     /// Whether it finds the revocation in its claim.
     ProbeRevoked(usize, bool),
+    StartCopy,
+    CheckClaim,
 }
 
 impl Check {
     /// Whether it makes no difference which member campaigns first.
     fn is_symmetric(&self) -> bool {
-        self.plain_voters == 0 && self.configurations.iter().all(|it| it & (A | B) == A | B)
+        !self.has_copy
+            && self.plain_voters == 0
+            && self.configurations.iter().all(|it| it & (A | B) == A | B)
     }
 
     fn leader_steps(&self, cluster: &Cluster, at: usize, steps: &mut Vec<Step>) {
         let member = &cluster.members[at];
         steps.extend([Step::Sync(at), Step::AcknowledgeForWitness(at)]);
         // A new member starts empty, which is the worst case.
-        let all = cluster.voters(at);
-        let others = (0..3).filter(|to| *to != at && all & 1 << to != 0);
-        steps.extend(others.map(|to| Step::Replicate(at, to)));
+        steps.extend(others(cluster, at).map(|to| Step::Replicate(at, to)));
         if member.log.writes() < self.bounds.writes {
             steps.push(Step::Write(at));
         }
@@ -89,17 +94,20 @@ impl Model for Check {
             }
             // For a leader, this stands for stepping down and campaigning again.
             let is_mirror = at > 0 && cluster.members[0].term == 0 && self.is_symmetric();
-            if voters & 1 << at != 0 && member.term < self.bounds.terms && !is_mirror {
+            let may_campaign = voters & 1 << cluster.identity(at) != 0
+                && member.proxy.claim() != ClaimState::Unchecked;
+            if may_campaign && member.term < self.bounds.terms && !is_mirror {
                 steps.push(Step::Campaign(at));
             }
             if member.role == Role::Candidate {
-                let others = (0..3).filter(|to| *to != at && voters & 1 << to != 0);
-                steps.extend(others.map(|to| Step::RequestVote(at, to)));
+                steps.extend(others(cluster, at).map(|to| Step::RequestVote(at, to)));
             }
             if member.term > 0 && member.swap.is_none() {
                 steps.push(Step::Restart(at));
             }
-            if member.swap.is_some() {
+            if cluster.identity(at) != at {
+                steps.push(Step::CheckClaim);
+            } else if member.swap.is_some() {
                 steps.extend([Step::ContinueSwap(at), Step::TimeOut(at, false)]);
                 steps.extend(cluster.delayed.is_none().then_some(Step::TimeOut(at, true)));
             } else if voters & W != 0 && member.role != Role::Follower {
@@ -110,6 +118,7 @@ impl Model for Check {
             }
         }
         steps.extend((self.has_recovery && !cluster.record.is_revoked()).then_some(Step::Revoke));
+        steps.extend((self.has_copy && cluster.copy.is_none()).then_some(Step::StartCopy));
         steps.extend(cluster.delayed.map(|_| Step::DeliverDelayed));
     }
 
@@ -135,6 +144,8 @@ impl Model for Check {
             Step::TimeOut(at, is_delayed) => cluster.time_out(at, is_delayed),
             Step::DeliverDelayed => drop(cluster.compare_and_swap(cluster.delayed?)),
             Step::Revoke => cluster.revoke(),
+            Step::StartCopy => cluster.start_copy(),
+            Step::CheckClaim => cluster.check_claim(),
             Step::ProbeRevoked(at, is_in_claim) => cluster.probe_revoked(at, is_in_claim),
         }
         cluster.fail_outdated_swaps();
@@ -167,7 +178,9 @@ impl Model for Check {
                 "writes resume after any single failure",
                 |_, cluster: &Cluster| {
                     let pair = healthy_pair(cluster).filter(|_| !cluster.record.is_revoked());
-                    pair.into_iter()
+                    // A copy's acknowledgements pass for the original's, until the next term.
+                    pair.filter(|_| cluster.copy.is_none())
+                        .into_iter()
                         .flatten()
                         .all(|at| cluster.continues_alone(at))
                 },
@@ -215,6 +228,12 @@ impl Model for Check {
                         || cluster.record.is_revoked() && confirming_alone(cluster).count() > 0
                 },
             ),
+            Property::sometimes(
+                "a fenced copy follows",
+                |check: &Self, cluster: &Cluster| {
+                    !check.has_copy || cluster.members[COPY].commit > cluster.members[0].log.len
+                },
+            ),
             Property::sometimes("a leader commits alone", |_, cluster: &Cluster| {
                 let copies = cluster
                     .members
@@ -234,6 +253,12 @@ impl Model for Check {
             ),
         ]
     }
+}
+
+/// The processes of the other voters.
+fn others(cluster: &Cluster, at: usize) -> impl Iterator<Item = usize> {
+    let voters = cluster.voters(at) & !(1 << cluster.identity(at));
+    (0..3).filter(move |to| voters & 1 << cluster.identity(*to) != 0)
 }
 
 /// The leaders that confirm their leadership without any other member.

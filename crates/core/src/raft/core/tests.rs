@@ -347,9 +347,42 @@ fn a_leader_that_contradicts_a_committed_entry_is_rejected() {
     }
 }
 
+/// Ends the request to the store that is in progress or due.
+fn respond(core: &mut Core, response: StoreResponse) {
+    sync(core);
+    core.witness_responded(witness_id(0), response);
+}
+
+#[test]
+fn a_member_of_a_pair_votes_after_its_first_request_unless_only_one_is_fenced() {
+    for (response, features, is_granted) in [
+        (None, 0, false),
+        (Some(StoreResponse::Unknown), 0, true),
+        (Some(StoreResponse::Unknown), FENCED, false),
+        (Some(StoreResponse::Fenced), 0, false),
+        (Some(StoreResponse::Fenced), FENCED, true),
+    ] {
+        let mut core = start(members(&[1, 2, witness_id(0)], &[]), Config::new(1, 1));
+        if let Some(response) = response {
+            respond(&mut core, response);
+        }
+        let request = Message {
+            features,
+            ..message(MsgRequestVote, 1)
+        };
+        let votes = exchange(&mut core, request);
+        let votes = Vec::from_iter(votes.iter().map(|it| (it.reject, it.features)));
+        assert_eq!(
+            votes,
+            Vec::from_iter(is_granted.then_some((false, features)))
+        );
+    }
+}
+
 fn follower_of_pair(terms: &[u64]) -> (Core, Message) {
     let pair = members(&[1, 2, witness_id(0)], &[]);
     let mut core = start(pair.clone(), Config::new(1, 1));
+    respond(&mut core, StoreResponse::Unknown);
     exchange(&mut core, append(3, (0, 0), terms, 3));
     (core, snapshot(3, (90, 3), pair))
 }

@@ -10,13 +10,17 @@
 //! - A candidate asks for the vote only once its term is durable, and a leader engages only once an entry of its term is.
 //! - Timers and `is_alone` decide when to ask. Only the proxy decides what the witness may have said.
 
-use etcd_witness::{EntryId, MemberView, Standing, StoreResponse, VoteRejected, is_witness};
+use etcd_witness::{
+    ClaimState, EntryId, Hearing, MemberView, MessageKind, Standing, StoreResponse, VoteRejected,
+    WitnessProxy, is_witness,
+};
 use raft_proto::eraftpb::{Message, MessageType};
 
 use super::{Core, is_conf_change, is_snapshot};
 use crate::raft::conf_change;
 use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::output::{Role, WitnessRequest};
+use crate::raft::succession::FENCED;
 use crate::raft::validate::{NUMBER_MAX, Rejected};
 use crate::raft::witness::{Witness, WitnessStatus};
 
@@ -41,7 +45,7 @@ impl Core {
         let Some(state) = self.witness.as_mut().filter(|it| it.id == witness) else {
             return;
         };
-        let was_engaged = state.proxy.is_engaged();
+        let (was_engaged, claim) = (state.proxy.is_engaged(), state.proxy.claim());
         state.proxy.respond(response, &view);
         (state.has_failed, state.has_read) = (true, true);
         if let StoreResponse::Stored(record) = response {
@@ -52,13 +56,15 @@ impl Core {
         if state.has_failed || state.proxy.vote(&view).is_some_and(|it| it.is_err()) {
             state.futile_term = view.term;
         }
-        if response == StoreResponse::Fenced && was_engaged && !state.proxy.is_engaged() {
+        if state.proxy.claim() == ClaimState::Fenced && claim != ClaimState::Fenced {
             let text = format!(
-                "{:x} steps down at term {}: it must no longer use the witness",
+                "{:x} steps down at term {}: it must no longer use the witness, nor vote with a member that does",
                 view.id, view.term
             );
             self.lines.push(LineLevel::Error, LineKind::General, text);
-            self.node.step_down(view.term);
+            if self.node.role() != Role::Follower {
+                self.node.step_down(view.term);
+            }
             return self.settle_election_timeout();
         }
         if let Some(term) = state.proxy.later_term(&view) {
@@ -119,14 +125,63 @@ impl Core {
         })
     }
 
+    pub(super) fn is_fenced(&self) -> bool {
+        (self.witness.as_ref()).is_some_and(|it| it.proxy.claim() == ClaimState::Fenced)
+    }
+
+    /// Whether this process has not taken part in the cluster yet.
+    fn is_starting(&self) -> bool {
+        self.preference.tenure.0.leader == 0
+    }
+
+    /// Whether a witness is still to be replayed from the log, so that this member cannot have checked its claim.
+    fn replays_witness(&self) -> bool {
+        let mut additions = self.node.log().witnesses_added.iter();
+        self.witness.is_none()
+            && self.is_starting()
+            && additions
+                .any(|(index, _)| (self.applied + 1..=self.persisted_commit).contains(index))
+    }
+
+    /// Applies the verdict of [`WitnessProxy::hear`]. Returns whether the message counts.
+    pub(super) fn hears(&self, message: &mut Message) -> bool {
+        let (Some(state), Some(view)) = (&self.witness, self.witness_view()) else {
+            return !self.replays_witness();
+        };
+        let kind = match message.get_msg_type() {
+            MessageType::MsgRequestPreVote
+            | MessageType::MsgRequestPreVoteResponse
+            | MessageType::MsgRequestVote
+            | MessageType::MsgRequestVoteResponse
+            | MessageType::MsgTimeoutNow => MessageKind::Vote,
+            MessageType::MsgAppendResponse
+            | MessageType::MsgHeartbeatResponse
+            | MessageType::MsgReadIndex => MessageKind::Support,
+            _ => MessageKind::Other,
+        };
+        let hearing = (state.proxy).hear(kind, message.features & FENCED != 0, &view);
+        if let Hearing::Limit(index) = hearing
+            && !message.reject
+        {
+            message.index = message.index.min(index);
+        }
+        hearing != Hearing::Ignore
+    }
+
     /// Follows the configuration.
     pub(super) fn find_witness(&mut self) {
         let ids = self.node.members().map(|(id, _)| id);
         let found = ids.filter(|id| is_witness(*id)).min();
         if found != self.witness.as_ref().map(|it| it.id) {
+            let proxy = if self.is_starting() {
+                WitnessProxy::unchecked()
+            } else {
+                WitnessProxy::default()
+            };
             self.witness = found.map(|id| {
                 Box::new(Witness {
                     id,
+                    proxy,
                     idle_ticks: PROBE_ELECTIONS * self.config.election_ticks,
                     ..Witness::default()
                 })
@@ -278,13 +333,16 @@ impl Core {
         state.removal = (node.term(), index);
     }
 
-    /// Whether this candidate's election timeout is suspended: the store may be slower than that, and a new term would make its
-    /// response useless.
+    /// Whether this member must not campaign now. A candidate waits for its request: the store may be slower than its timeout, and
+    /// a new term would make the response useless.
     pub(super) fn awaits_witness(&self) -> bool {
-        self.node.role() == Role::Candidate
-            && self.witness.as_ref().is_some_and(|it| {
-                it.proxy.is_pending() && !it.is_failing && it.futile_term != self.node.term()
-            })
+        let Some(state) = &self.witness else {
+            return self.replays_witness();
+        };
+        let is_asking =
+            state.proxy.is_pending() && !state.is_failing && state.futile_term != self.node.term();
+        state.proxy.claim() == ClaimState::Unchecked
+            || self.node.role() == Role::Candidate && is_asking
     }
 
     /// Compares a leader's append or snapshot with the record. A snapshot replaces this member's data without any comparison of

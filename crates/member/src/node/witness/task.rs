@@ -145,9 +145,13 @@ async fn keep_claim(
         loop {
             match renew(shared, object, health).await {
                 Ok(serial) => {
+                    let is_failing = |it: &WitnessHealth| it.of(id).is_some_and(|it| it.is_err());
+                    let was_failing = is_failing(&health.borrow());
                     sleep(CLAIM_RETRY).await;
                     let mut changes = health.subscribe();
-                    let is_due = |it: &WitnessHealth| it.serial > serial;
+                    // After a rollback of the bucket, a fenced member waits until this one finds its own claim lost too.
+                    let is_due =
+                        |it: &WitnessHealth| it.serial > serial || is_failing(it) && !was_failing;
                     let _ = timeout(CLAIM_INTERVAL - CLAIM_RETRY, changes.wait_for(is_due)).await;
                 }
                 Err(delay) => sleep(delay).await,
