@@ -5,7 +5,11 @@
 
 use etcd_witness::{Record, StoreRequest, VoteRejected, WitnessProxy};
 
+use super::config::Config;
 use super::pace::Pace;
+
+/// Election timeouts for which a follower repeats a failed read, once in each, before it takes a snapshot without it.
+const UNREAD_ELECTIONS_MAX: usize = 3;
 
 /// What a member knows about its cluster's witness.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,5 +65,49 @@ impl Witness {
     pub(super) fn may_send(&self) -> bool {
         let is_early = |it| self.has_failed || self.has_read && it == StoreRequest::Read;
         self.request.is_some_and(|request| !is_early(request))
+    }
+}
+
+/// The comparison of a snapshot's sender with the record of its term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SnapshotCheck {
+    Done,
+    /// The snapshot is rejected, and sent again.
+    Pending,
+    /// The store is down. Two members are a quorum without it, but only once this one has caught up.
+    Skipped,
+}
+
+pub(super) fn judge_snapshot(
+    is_read: bool,
+    is_failing: bool,
+    unread_ticks: usize,
+    config: &Config,
+) -> SnapshotCheck {
+    if is_read {
+        SnapshotCheck::Done
+    } else if is_failing && unread_ticks >= UNREAD_ELECTIONS_MAX * config.election_ticks {
+        SnapshotCheck::Skipped
+    } else {
+        SnapshotCheck::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_waits_for_a_slow_store_but_not_for_a_failing_one() {
+        for (is_read, is_failing, unread_ticks, expected) in [
+            (true, false, 0, SnapshotCheck::Done),
+            (true, true, 99, SnapshotCheck::Done),
+            (false, false, 99, SnapshotCheck::Pending),
+            (false, true, 29, SnapshotCheck::Pending),
+            (false, true, 30, SnapshotCheck::Skipped),
+        ] {
+            let verdict = judge_snapshot(is_read, is_failing, unread_ticks, &Config::new(1, 1));
+            assert_eq!(verdict, expected, "{is_read} {is_failing} {unread_ticks}");
+        }
     }
 }

@@ -401,7 +401,7 @@ fn the_witness_shows_that_the_sender_of_a_snapshot_lacks_committed_entries() {
     ] {
         let (mut core, offered) = follower_of_pair(&terms);
         assert_eq!(core.step(offered.clone()), Err(Rejected::WitnessUnread));
-        core.witness_responded(witness_id(0), StoreResponse::Stored(record));
+        respond(&mut core, StoreResponse::Stored(record));
         assert_eq!(core.step(offered).is_ok(), is_taken);
         assert_eq!(core.takes_snapshot(90), is_taken);
     }
@@ -410,7 +410,7 @@ fn the_witness_shows_that_the_sender_of_a_snapshot_lacks_committed_entries() {
 #[test]
 fn an_outage_of_the_witness_delays_a_snapshot_only_for_a_time() {
     let (mut core, offered) = follower_of_pair(&[1, 1, 1]);
-    for _ in 0..600 {
+    for _ in 0..30 {
         core.witness_responded(witness_id(0), StoreResponse::Unknown);
         assert_eq!(core.step(offered.clone()), Err(Rejected::WitnessUnread));
         core.tick();

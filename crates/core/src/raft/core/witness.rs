@@ -22,14 +22,12 @@ use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::output::{Role, WitnessRequest};
 use crate::raft::succession::FENCED;
 use crate::raft::validate::{NUMBER_MAX, Rejected};
-use crate::raft::witness::{Witness, WitnessStatus};
+use crate::raft::witness::{SnapshotCheck, Witness, WitnessStatus, judge_snapshot};
 
 /// A candidate that the other member has not responded to by then asks the witness.
 const VOTE_TICKS: usize = 2;
 /// Election timeouts between two reads of an idle witness, which show whether the store works.
 const PROBE_ELECTIONS: usize = 10;
-/// Election timeouts for which a follower that cannot read the witness rejects snapshots.
-const UNREAD_ELECTIONS_MAX: usize = 60;
 
 impl Core {
     /// Ends a [`WitnessRequest`]. Each must get a response, after a timeout at the latest.
@@ -359,13 +357,22 @@ impl Core {
         if let Some(EntryId { index, .. }) = [at_takeover, committed].into_iter().find(is_lacking) {
             return Err(Rejected::Diverged { leader, index });
         }
-        // An outage of the store must not keep this member from catching up for good.
-        let is_early = state.record_term < message.term
-            && state.unread_ticks < UNREAD_ELECTIONS_MAX * self.config.election_ticks;
-        if is_snapshot(message) && is_early {
-            return Err(Rejected::WitnessUnread);
+        if !is_snapshot(message) {
+            return Ok(());
         }
-        Ok(())
+        let is_read = state.record_term >= message.term;
+        match judge_snapshot(is_read, state.is_failing, state.unread_ticks, &self.config) {
+            SnapshotCheck::Done => Ok(()),
+            SnapshotCheck::Pending => Err(Rejected::WitnessUnread),
+            SnapshotCheck::Skipped => {
+                let text = format!(
+                    "{:x} accepts a snapshot from {leader:x} although it cannot read the witness",
+                    self.config.id
+                );
+                self.lines.push(LineLevel::Warning, LineKind::General, text);
+                Ok(())
+            }
+        }
     }
 
     fn has_outdated_record(&self) -> bool {
