@@ -7,15 +7,61 @@ use etcd_witness::is_witness;
 use raft_proto::eraftpb::{Message, MessageType};
 
 use super::Core;
-use super::preference::UNFIT;
+use crate::raft::config::Config;
 use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::output::{ProgressState, Role};
 use crate::raft::pace::Pace;
 
-/// Election timeouts for which a follower that reports no problem may acknowledge nothing.
+/// Election timeouts for which a follower that responds may acknowledge nothing.
 const STALL_ELECTIONS: usize = 5;
 /// An entry cannot be split, so it gets that time for each of these.
 const STALL_BYTES: u64 = 256 << 10;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct PartnerFacts {
+    is_silent: bool,
+    /// See [`Pace::stalled_ticks`] and [`Pace::awaited_bytes`].
+    stalled_ticks: usize,
+    awaited_bytes: u64,
+    /// The last verdict was not [`Partner::Present`].
+    was_alone: bool,
+    /// It has what was committed half an election timeout ago, and that includes an entry of this term.
+    is_caught_up: bool,
+    /// It is known to lack entries of earlier terms, and the leader has committed none of its own.
+    lacks_earlier_terms: bool,
+    led_ticks: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Partner {
+    /// The leader waits for it.
+    Present,
+    /// It is catching up, so it is no second copy that waiting could keep.
+    Behind,
+    Away,
+}
+
+/// Only time tells a slow disk from one that hangs, so the leader waits for as long as its clients can.
+fn judge_partner(facts: PartnerFacts, config: &Config) -> Partner {
+    let election_ticks = config.election_ticks;
+    // Small writes must not time out meanwhile.
+    let spare_ticks = (config.request_ticks as usize).saturating_sub(2 * election_ticks);
+    let periods = facts.awaited_bytes.div_ceil(STALL_BYTES).max(1) as usize;
+    let stall_ticks_max =
+        spare_ticks.clamp(election_ticks, STALL_ELECTIONS * election_ticks) * periods;
+    let is_behind = if facts.was_alone {
+        !facts.is_caught_up
+    } else {
+        facts.lacks_earlier_terms && facts.led_ticks >= election_ticks
+    };
+    if facts.is_silent || facts.stalled_ticks > stall_ticks_max {
+        Partner::Away
+    } else if is_behind {
+        Partner::Behind
+    } else {
+        Partner::Present
+    }
+}
 
 impl Core {
     /// The other voting member.
@@ -81,7 +127,7 @@ impl Core {
             (state.is_alone, state.pace) = (true, Pace::default());
             return;
         };
-        let (lag_ticks, election_ticks) = (self.config.lag_ticks(), self.config.election_ticks);
+        let lag_ticks = self.config.lag_ticks();
         state.led_ticks += 1;
         state.pace.acknowledge(progress.matched);
         state.pace.tick(node.persisted());
@@ -91,25 +137,25 @@ impl Core {
             // A transfer by priority resets what is known about its target.
             None => was_alone || node.transferee().is_none() && state.led_ticks > lag_ticks,
         };
-        // A follower whose disk hangs says so. Otherwise a large append may still be on its way.
-        let is_unfit = follower.is_some_and(|it| it.priority == UNFIT);
-        // Small writes must not time out meanwhile.
-        let spare_ticks = (self.config.request_ticks as usize).saturating_sub(2 * election_ticks);
-        let stall_ticks_max = if is_unfit {
-            election_ticks
-        } else {
-            let periods = state.pace.awaited_bytes().div_ceil(STALL_BYTES).max(1);
-            spare_ticks.clamp(election_ticks, STALL_ELECTIONS * election_ticks) * periods as usize
+        // Until a probe is rejected, the follower may merely be syncing this term's first entry.
+        let first_lacked = match progress.state {
+            ProgressState::Probe => progress.next,
+            _ => progress.matched + 1,
         };
-        let is_away = is_silent || state.pace.stalled_ticks > stall_ticks_max;
-        // A follower that is catching up with earlier terms is no second copy that waiting could keep.
-        let is_behind = if was_alone {
-            !node.has_committed_in_term() || !self.preference.is_caught_up(progress.matched)
-        } else {
-            !node.has_committed_in_term() && state.led_ticks >= election_ticks
+        let facts = PartnerFacts {
+            is_silent,
+            stalled_ticks: state.pace.stalled_ticks,
+            awaited_bytes: state.pace.awaited_bytes(),
+            was_alone,
+            is_caught_up: node.has_committed_in_term()
+                && self.preference.is_caught_up(progress.matched),
+            lacks_earlier_terms: !node.has_committed_in_term()
+                && node.term_at(first_lacked.min(node.last_index())) < node.term(),
+            led_ticks: state.led_ticks,
         };
-        state.is_alone = is_away || is_behind;
-        if is_away || progress.state == ProgressState::Snapshot {
+        let verdict = judge_partner(facts, &self.config);
+        state.is_alone = verdict != Partner::Present;
+        if verdict == Partner::Away || progress.state == ProgressState::Snapshot {
             state.pace.suspend();
         }
         if was_alone && !state.is_alone && state.proxy.is_engaged() {
@@ -119,6 +165,48 @@ impl Core {
                 node.term()
             );
             self.lines.push(LineLevel::Info, LineKind::General, text);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_that_responds_is_waited_for() {
+        type Change = fn(&mut PartnerFacts);
+        let cases: [(Change, _); 9] = [
+            (|it| it.led_ticks = 99, Partner::Present),
+            (|it| it.is_silent = true, Partner::Away),
+            (|it| it.stalled_ticks = 50, Partner::Present),
+            (|it| it.stalled_ticks = 51, Partner::Away),
+            (
+                |it| (it.stalled_ticks, it.awaited_bytes) = (99, 300_000),
+                Partner::Present,
+            ),
+            (
+                |it| (it.lacks_earlier_terms, it.led_ticks) = (true, 9),
+                Partner::Present,
+            ),
+            (
+                |it| (it.lacks_earlier_terms, it.led_ticks) = (true, 10),
+                Partner::Behind,
+            ),
+            (|it| it.was_alone = true, Partner::Behind),
+            (
+                |it| (it.was_alone, it.is_caught_up) = (true, true),
+                Partner::Present,
+            ),
+        ];
+        for (change, expected) in cases {
+            let mut facts = PartnerFacts::default();
+            change(&mut facts);
+            assert_eq!(
+                judge_partner(facts, &Config::new(1, 1)),
+                expected,
+                "{facts:?}"
+            );
         }
     }
 }

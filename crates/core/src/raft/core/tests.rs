@@ -379,6 +379,30 @@ fn a_member_of_a_pair_votes_after_its_first_request_unless_only_one_is_fenced() 
     }
 }
 
+#[test]
+fn the_leader_of_a_pair_waits_for_a_slow_disk_but_not_for_a_hung_one() {
+    let mut core = start(members(&[1, 2, witness_id(0)], &[]), Config::new(1, 1));
+    respond(&mut core, StoreResponse::Unknown);
+    exchange(&mut core, message(MsgHeartbeat, 1));
+    exchange(&mut core, message(MsgTimeoutNow, 1));
+    exchange(&mut core, message(MsgRequestVoteResponse, 2));
+    // The first write is this term's first entry.
+    for (index, sync_ticks, is_alone) in [(1, 22, false), (2, 45, false), (3, 55, true)] {
+        for _ in 0..sync_ticks {
+            core.tick();
+            let unfit = Message {
+                priority: i64::MIN,
+                ..message(MsgHeartbeatResponse, 2)
+            };
+            exchange(&mut core, unfit);
+        }
+        let status = core.witness_status().expect("a witness");
+        assert_eq!(status.is_single_copy, is_alone, "{sync_ticks}");
+        exchange(&mut core, acknowledgement(index));
+        propose(&mut core, 1);
+    }
+}
+
 fn follower_of_pair(terms: &[u64]) -> (Core, Message) {
     let pair = members(&[1, 2, witness_id(0)], &[]);
     let mut core = start(pair.clone(), Config::new(1, 1));
