@@ -262,6 +262,31 @@ fn an_outdated_copy_of_a_member_and_a_new_cluster_do_not_use_the_witness() {
 }
 
 #[test]
+fn fenced_members_serve_until_the_witness_is_removed() {
+    for fenced in [1, 2] {
+        let Some(mut pair) = Pair::with_witness() else {
+            return;
+        };
+        let claims = [0, 1].map(|at| format!("{:x}.claim", pair.id(at)));
+        let claims = claims.map(|it| wait_for("claim", || pair.names(&it).pop()));
+        pair.members.iter_mut().for_each(Member::kill);
+        for claim in &claims[..fenced] {
+            pair.store.write(claim, "0-of-another-copy");
+        }
+        pair.members.iter_mut().for_each(Member::start_again);
+        pair.members.iter().for_each(|it| put(it, "fenced"));
+        if fenced == 1 {
+            assert!(leads(&pair.members[1]));
+            assert_ne!(pair.record()["holder"], 0);
+        }
+        wait_for("removal", || {
+            pair.command(1, REMOVE).is_empty().then_some(())
+        });
+        pair.members.iter().for_each(|it| put(it, "removed"));
+    }
+}
+
+#[test]
 fn a_record_that_has_been_rolled_back_elects_nobody() {
     let Some(mut pair) = Pair::with_witness() else {
         return;

@@ -76,7 +76,7 @@ fn with_copy() -> Check {
 
 #[test]
 fn the_rules_hold_beside_an_outdated_copy() {
-    check(with_copy(), bounds(2, 0, 1), bounds(2, 1, 3));
+    check(with_copy(), bounds(2, 0, 1), bounds(2, 1, 1));
 }
 
 #[test]
