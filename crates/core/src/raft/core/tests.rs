@@ -347,9 +347,66 @@ fn a_leader_that_contradicts_a_committed_entry_is_rejected() {
     }
 }
 
+/// Ends the request to the store that is in progress or due.
+fn respond(core: &mut Core, response: StoreResponse) {
+    sync(core);
+    core.witness_responded(witness_id(0), response);
+}
+
+#[test]
+fn a_member_of_a_pair_votes_after_its_first_request_unless_only_one_is_fenced() {
+    for (response, features, is_granted) in [
+        (None, 0, false),
+        (Some(StoreResponse::Unknown), 0, true),
+        (Some(StoreResponse::Unknown), FENCED, false),
+        (Some(StoreResponse::Fenced), 0, false),
+        (Some(StoreResponse::Fenced), FENCED, true),
+    ] {
+        let mut core = start(members(&[1, 2, witness_id(0)], &[]), Config::new(1, 1));
+        if let Some(response) = response {
+            respond(&mut core, response);
+        }
+        let request = Message {
+            features,
+            ..message(MsgRequestVote, 1)
+        };
+        let votes = exchange(&mut core, request);
+        let votes = Vec::from_iter(votes.iter().map(|it| (it.reject, it.features)));
+        assert_eq!(
+            votes,
+            Vec::from_iter(is_granted.then_some((false, features)))
+        );
+    }
+}
+
+#[test]
+fn the_leader_of_a_pair_waits_for_a_slow_disk_but_not_for_a_hung_one() {
+    let mut core = start(members(&[1, 2, witness_id(0)], &[]), Config::new(1, 1));
+    respond(&mut core, StoreResponse::Unknown);
+    exchange(&mut core, message(MsgHeartbeat, 1));
+    exchange(&mut core, message(MsgTimeoutNow, 1));
+    exchange(&mut core, message(MsgRequestVoteResponse, 2));
+    // The first write is this term's first entry.
+    for (index, sync_ticks, is_alone) in [(1, 22, false), (2, 45, false), (3, 55, true)] {
+        for _ in 0..sync_ticks {
+            core.tick();
+            let unfit = Message {
+                priority: i64::MIN,
+                ..message(MsgHeartbeatResponse, 2)
+            };
+            exchange(&mut core, unfit);
+        }
+        let status = core.witness_status().expect("a witness");
+        assert_eq!(status.is_single_copy, is_alone, "{sync_ticks}");
+        exchange(&mut core, acknowledgement(index));
+        propose(&mut core, 1);
+    }
+}
+
 fn follower_of_pair(terms: &[u64]) -> (Core, Message) {
     let pair = members(&[1, 2, witness_id(0)], &[]);
     let mut core = start(pair.clone(), Config::new(1, 1));
+    respond(&mut core, StoreResponse::Unknown);
     exchange(&mut core, append(3, (0, 0), terms, 3));
     (core, snapshot(3, (90, 3), pair))
 }
@@ -368,7 +425,7 @@ fn the_witness_shows_that_the_sender_of_a_snapshot_lacks_committed_entries() {
     ] {
         let (mut core, offered) = follower_of_pair(&terms);
         assert_eq!(core.step(offered.clone()), Err(Rejected::WitnessUnread));
-        core.witness_responded(witness_id(0), StoreResponse::Stored(record));
+        respond(&mut core, StoreResponse::Stored(record));
         assert_eq!(core.step(offered).is_ok(), is_taken);
         assert_eq!(core.takes_snapshot(90), is_taken);
     }
@@ -377,7 +434,7 @@ fn the_witness_shows_that_the_sender_of_a_snapshot_lacks_committed_entries() {
 #[test]
 fn an_outage_of_the_witness_delays_a_snapshot_only_for_a_time() {
     let (mut core, offered) = follower_of_pair(&[1, 1, 1]);
-    for _ in 0..600 {
+    for _ in 0..30 {
         core.witness_responded(witness_id(0), StoreResponse::Unknown);
         assert_eq!(core.step(offered.clone()), Err(Rejected::WitnessUnread));
         core.tick();
