@@ -98,6 +98,12 @@ if is_foreign || [ ! -e $state/unfinished ]; then
     ! is_foreign || touch $state/unfinished
 fi
 find $state -exec sync /var/lib {} +
+# The applications of a previous etcd may depend on the permissions of its keys, which our tmpfiles.d file would change.
+if [ -d /etc/etcd/pki ] && ! grep -qs /etc/etcd/pki /usr/lib/tmpfiles.d/etcd.conf && [ ! -e /etc/tmpfiles.d/etcd.conf ] &&
+    { [ -e $units/etcd.service ] || [ -e /etc/systemd/system/etcd.service ]; }; then
+    mkdir -p /etc/tmpfiles.d
+    ln -sv /dev/null /etc/tmpfiles.d/etcd.conf
+fi
 
 # Another etcd package is about to be unpacked. Saves the files of settings that it may create or replace.
 %triggerprein -- etcd
@@ -227,7 +233,7 @@ rm -f %{upgrade_drop_in}
 %config(noreplace) %attr(0600, root, root) %{_sysconfdir}/etcd/backup.conf
 %config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/gateway.conf
 %config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/grpc-proxy.conf
-%dir %attr(0750, root, etcd) %{_sysconfdir}/etcd/pki
+%ghost %dir %attr(0750, root, etcd) %{_sysconfdir}/etcd/pki
 %dir %attr(0700, etcd, etcd) %{_sharedstatedir}/etcd
 %dir %attr(0750, etcd, etcd) %{_localstatedir}/log/etcd
 %{_datadir}/bash-completion/completions/etcd*

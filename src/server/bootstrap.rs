@@ -626,6 +626,7 @@ pub(super) mod tests {
         let own = "http://127.0.0.1:1";
         for (second, cluster_version, is_downgrading, text) in [
             (Some(own), "3.4.23", false, "runs etcd 3.4".to_owned()),
+            (Some(own), "3.3.25", false, "runs etcd 3.3".to_owned()),
             (None, "3.7.0", false, "member count is unequal".to_owned()),
             (
                 Some("http://127.0.0.1:9"),
@@ -656,7 +657,7 @@ pub(super) mod tests {
             );
             let expected = if text.is_empty() {
                 "incompatible with current running cluster".to_owned()
-            } else if cluster_version.starts_with("3.4") {
+            } else if cluster_version < "3.5" {
                 format!("the member at {url} {text}")
             } else {
                 cluster(&known.join(" ")) + &text

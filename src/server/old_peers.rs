@@ -1,6 +1,6 @@
-//! Keeps this member out of a cluster in which etcd 3.4 runs.
+//! Keeps this member out of a cluster in which etcd 3.4 or older runs.
 //!
-//! That version panics at the entry with which a member publishes itself, and again at each of its starts.
+//! Those versions panic at the entry with which a member publishes itself, and again at each of their starts.
 
 use std::time::Duration;
 
@@ -35,20 +35,17 @@ pub(super) async fn reject_migration(config: &Config, options: &HttpOptions) -> 
     found.map_or(Ok(()), |text| Err(format!("{text}: {FIX}")))
 }
 
-/// Describes the first peer that runs etcd 3.4.
+/// Describes the first peer that runs such a version.
 pub(super) async fn find(http: &HttpClient, peers: &[Url]) -> Option<String> {
     let probes = peers.iter().map(|url| async move {
         let response = Box::pin(http.get(url, "/version", RESPONSE_BYTES_MAX));
         let response = tokio::time::timeout(TIMEOUT, response).await.ok()?.ok()?;
         let versions: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
-        versions
-            .get("etcdserver")?
-            .as_str()?
-            .starts_with("3.4.")
-            .then_some(url)
+        let version = semver::Version::parse(versions.get("etcdserver")?.as_str()?).ok()?;
+        ((version.major, version.minor) < (3, 5)).then_some((url, version))
     });
-    let url = join_all(probes).await.into_iter().flatten().next()?;
+    let (url, version) = join_all(probes).await.into_iter().flatten().next()?;
     Some(format!(
-        "the member at {url} runs etcd 3.4, which would crash in a cluster with this server"
+        "the member at {url} runs etcd {version}, which would crash in a cluster with this server"
     ))
 }

@@ -109,6 +109,29 @@ fn the_unit_cannot_start_until_it_finds_the_data_of_the_previous_one() {
 }
 
 #[test]
+fn settings_of_a_package_that_never_ran_do_not_hide_the_data() {
+    let host = Host::new();
+    host.write(SAVED_UNIT, etcd_config::replacement::FEDORA_UNIT);
+    host.write(
+        "/etc/etcd/etcd.conf",
+        "ETCD_DATA_DIR=/var/lib/etcd/never-used",
+    );
+    host.write("/var/lib/etcd/member/snap/db", "");
+    host.package("install", "/var/lib/etcd/member has data");
+    assert!(host.path(UNFINISHED).exists());
+}
+
+#[test]
+fn a_failed_reload_does_not_block_starts() {
+    let (host, member) = (Host::new(), used_member());
+    host.write(SETTINGS, &setting(&member));
+    host.run_as_service(&member);
+    host.write("/daemon-reload", "echo full >&2; exit 1");
+    host.package("install", "full");
+    assert!(!host.path(UNFINISHED).exists());
+}
+
+#[test]
 fn a_rollback_converts_the_configured_directory_in_place() {
     let (host, mut member) = (Host::new(), used_member());
     host.write(SETTINGS, &setting(&member));

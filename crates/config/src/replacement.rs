@@ -372,7 +372,12 @@ fn execution_settings(old: &Service, new: &[Service], is_upstream: bool) -> Stri
                 .iter()
                 .any(|it| format!("{}/", it.1).contains(directory))
     };
+    // A wrapper or another program may be upstream etcd, too.
+    let is_packaged = old.program.as_deref() == Some(Path::new("/usr/bin/etcd"));
+    let starves_watchdog = new.first().is_some_and(|it| it.unit.has_watchdog)
+        && (is_upstream || !is_packaged && !old.unit.has_watchdog);
     let settings = [
+        (starves_watchdog, "WatchdogSec=0\n"),
         (lacks_directories, MANAGED_DIRECTORIES),
         (
             !lacks_directories && old.keeps_data() && !new.iter().all(Service::keeps_data),
@@ -389,7 +394,7 @@ fn execution_settings(old: &Service, new: &[Service], is_upstream: bool) -> Stri
         ),
     ];
     let mut lines: String = settings.iter().filter(|it| it.0).map(|it| it.1).collect();
-    // Hooks and wrappers may read the variables that Debian's unit sets.
+    // Hooks, wrappers and upstream etcd read the variables that Debian's unit sets.
     for (name, option) in [("ETCD_NAME", "name"), ("ETCD_DATA_DIR", "data-dir")] {
         let conflicts = new
             .iter()
@@ -397,7 +402,7 @@ fn execution_settings(old: &Service, new: &[Service], is_upstream: bool) -> Stri
         let value = lookup(&old.variables, name);
         let is_lost =
             !value.is_empty() && new.iter().any(|it| lookup(&it.variables, name).is_empty());
-        if is_lost && !conflicts && (old.unit.has_hooks() || old.program.is_none()) {
+        if is_lost && !conflicts && (old.unit.has_hooks() || !is_packaged) {
             lines += &assignment(name, value);
         }
     }

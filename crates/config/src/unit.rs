@@ -72,6 +72,8 @@ pub struct Unit {
     writable: Vec<PathBuf>,
     /// `PrivateTmp=`
     has_private_tmp: bool,
+    /// `WatchdogSec=`
+    pub(super) has_watchdog: bool,
     /// `RemoveIPC=`
     removes_ipc: bool,
     /// `RuntimeDirectoryPreserve=yes`
@@ -237,6 +239,7 @@ impl Unit {
                 "SupplementaryGroups" if value.is_empty() => self.supplementary_groups.clear(),
                 "SupplementaryGroups" => self.supplementary_groups.extend(words()),
                 "DynamicUser" => self.has_dynamic_user = is_enabled(value),
+                "WatchdogSec" => self.has_watchdog = value.contains(|c| matches!(c, '1'..='9')),
                 "PrivateUsers" => self.has_private_users = is_enabled(value),
                 "PrivateTmp" => self.has_private_tmp = is_enabled(value),
                 "RemoveIPC" => self.removes_ipc = is_enabled(value),

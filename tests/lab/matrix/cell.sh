@@ -156,8 +156,8 @@ remedy() {
     fi
 }
 
-# start_service start|restart
-start_service() { sh_in m1 "systemctl $1 etcd" 120 &>>"$work/operation" || cell_fails "systemctl $1 etcd fails"; }
+# start_service start|restart: an earlier attempt may have reached the start limit of another package's unit.
+start_service() { sh_in m1 "systemctl reset-failed; systemctl $1 etcd" 120 &>>"$work/operation" || cell_fails "systemctl $1 etcd fails"; }
 
 # check_success PACKAGE
 check_success() {

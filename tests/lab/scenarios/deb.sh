@@ -126,6 +126,39 @@ scenario_upgrade_from_debian() {
     assert_value new 2
 }
 
+# A drop-in runs upstream's program, and an application shares the directory of keys.
+scenario_customized_debian() {
+    install_from_debian m1 etcd-server etcd-client
+    until_in m1 'etcdctl put old 1' 30 || fail "Debian's etcd does not accept a put"
+    quietly m1 'cp /usr/bin/etcd /usr/local/bin/; install -D -o nobody -m 0600 /etc/hosts /etc/etcd/pki/client.key'
+    drop_in program ExecStart= ExecStart=/usr/local/bin/etcd
+    install_packages
+    run m1 systemctl restart etcd
+    assert_value old 1
+    assert_eq "$(property WatchdogUSec)" 0 "the watchdog, which upstream etcd does not feed"
+    quietly m1 'systemd-tmpfiles --create etcd.conf; runuser -u nobody cat /etc/etcd/pki/client.key'
+}
+
+scenario_rollback_while_unpacked() {
+    install_from_debian m1 etcd-server etcd-client
+    quietly m1 "dpkg -P etcd-server; ln -s /srv /var/lib/etcd; chown etcd /srv; $dpkg_install; systemctl start etcd"
+    put old 1
+    quietly m1 'dpkg --unpack /packages/etcd-server_*.deb'
+    assert_refused 1 "$dpkg_rollback"
+    quietly m1 'dpkg --configure -a; systemctl restart etcd'
+    assert_value old 1
+    # A link in the place of a directory must not fail a purge.
+    quietly m1 'dpkg -P etcd-server; test -d /srv/member'
+}
+
+# The other member's host is upgraded later.
+scenario_upgrade_without_quorum() {
+    install_packages
+    quietly m1 'systemctl start etcd; etcdctl member add b --peer-urls=http://127.0.0.1:12380; systemctl stop etcd'
+    quietly m1 "$dpkg_install" 80
+    assert_eq "$(property ActiveState)" activating "the member"
+}
+
 wait_healthy() { until_in m1 'etcdctl endpoint health --cluster' 90 || fail "the cluster is unhealthy $1"; }
 
 # Three members of Debian's etcd migrate and roll back, but only while the cluster can spare one.

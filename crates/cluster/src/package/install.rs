@@ -22,9 +22,15 @@ const READ_PAUSE: Duration = Duration::from_millis(300);
 
 pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outcome {
     let former = former::installation(host)?;
-    if let Err(error) = keep_settings(host, &former).await {
-        former::block_starts(host).await?;
-        return Err(format!("{MEMBER} was not restarted: {error}").into());
+    let drop_in = match plan_drop_in(host, &former).await {
+        Ok(drop_in) => drop_in,
+        Err(error) => {
+            former::block_starts(host).await?;
+            return Err(format!("{MEMBER} was not restarted: {error}").into());
+        }
+    };
+    if let Some(drop_in) = drop_in {
+        former::write_drop_in(host, &drop_in).await?;
     }
     former::forget(host)?;
     if !has_systemd(host) {
@@ -32,8 +38,8 @@ pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outc
     }
     for unit in [vec![MEMBER.to_owned()], running::instances(host).await?].concat() {
         match MainProcess::of(host, &unit).await? {
-            Some(process) if may_restart && !process.is_current(host) => {
-                Box::pin(restart(host, &former, &unit, &process)).await?
+            Some(process) if !process.is_current(host) => {
+                Box::pin(restart(host, &former, &unit, &process, may_restart)).await?
             }
             None if unit == MEMBER => {
                 check_stopped(host).await?;
@@ -47,8 +53,8 @@ pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outc
     Ok(())
 }
 
-/// Makes the new `etcd.service` find the data of the previous one.
-async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
+/// The drop-in with which the new `etcd.service` finds the data of the previous one; `None` keeps the present one.
+async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<String>> {
     let way_out = format!(
         "Correct the settings, or keep the previous unit by copying {STATE}{VENDOR_UNIT} to /etc/systemd/system. To accept the new \
          settings instead, stop the member, name its data directory in {SETTINGS_FILE}, and delete {STATE} and {DROP_IN}"
@@ -57,7 +63,7 @@ async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
         Ok(old) => old,
         Err(error) if former.is_upstream() => return Err(format!("{error}. {way_out}").into()),
         // Our units read the same files, so the new one cannot start with these either.
-        Err(_) => return Ok(()),
+        Err(_) => return Ok(None),
     };
     for unit in [vec![MEMBER.to_owned()], running::instances(host).await?].concat() {
         if let (Some(_), Ok(service)) = (MainProcess::of(host, &unit).await?, former.service(&unit))
@@ -84,10 +90,13 @@ async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
     }
     let [member_dir, _] = old.config.member.canonical_dirs();
     let usual = host.path("/var/lib/etcd/member").canonicalize();
-    // Settings that the scriptlet has recovered from an .rpmsave file may be obsolete.
-    if host.path(STATE).join("fedora").exists() && usual.is_ok_and(|it| it != member_dir) {
+    // Settings that the scriptlet has recovered from an .rpmsave file may be obsolete, and so are those of a refused rollback.
+    let is_unused = former.is_upstream() && !old.config.member.member_dir().exists();
+    if (is_unused || host.path(STATE).join("fedora").exists())
+        && usual.is_ok_and(|it| it != member_dir)
+    {
         return Err(format!(
-            "the recovered /etc/etcd/etcd.conf leads to {}, but /var/lib/etcd/member has data: correct that file, or rename that directory",
+            "the previous package's settings, such as /etc/etcd/etcd.conf, lead to {}, but /var/lib/etcd/member has data: correct them, or rename that directory",
             member_dir.display()
         ).into());
     }
@@ -103,12 +112,18 @@ async fn keep_settings(host: &Host, former: &Installation) -> Outcome {
         }
         Err(differences) => return Err(format!("{differences}. {way_out}").into()),
     };
-    former::write_drop_in(host, &drop_in).await
+    Ok(Some(drop_in))
 }
 
 /// Restarts a member after all checks have passed. A failed one is an error only for a migration, which the operator must resolve
 /// before upstream etcd stops. A member of this server can keep running, and waiting for a quorum is routine.
-async fn restart(host: &Host, former: &Installation, unit: &str, process: &MainProcess) -> Outcome {
+async fn restart(
+    host: &Host,
+    former: &Installation,
+    unit: &str,
+    process: &MainProcess,
+    may_restart: bool,
+) -> Outcome {
     let defer = |reason: &dyn std::fmt::Display| {
         Ok(host
             .report
@@ -141,6 +156,9 @@ async fn restart(host: &Host, former: &Installation, unit: &str, process: &MainP
         }
         Err(error) => return defer(&error),
     };
+    if !may_restart {
+        return Ok(());
+    }
     if !running::is_permitted(host, unit, "restart") {
         return defer(&format!("policy-rc.d forbids a restart. {later}"));
     }
@@ -251,10 +269,8 @@ async fn start(host: &Host) -> Outcome {
     let is_waited_for =
         !config.as_ref().is_some_and(awaits_other_members) && !service::is_started(MEMBER).await?;
     let is_waited_for = match &config {
-        // A cluster of etcd 3.4 is migrated while all of its members are stopped.
-        Some(config) if is_waited_for && needs_migration(config) => {
-            Box::pin(has_quorum(host, config)).await.unwrap_or(true)
-        }
+        // If all members are stopped, the others may be on hosts that are upgraded after this one.
+        Some(config) if is_waited_for => Box::pin(has_quorum(host, config)).await.unwrap_or(true),
         _ => is_waited_for,
     };
     match invoke(host, "start", MEMBER, is_waited_for).await {

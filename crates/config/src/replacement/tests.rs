@@ -91,6 +91,28 @@ fn a_rollback_to_debians_adds_only_what_its_unit_lacks() {
 }
 
 #[test]
+fn upstreams_program_gets_its_variables_and_no_watchdog() {
+    let other = "[Service]\nExecStart=\nExecStart=/usr/local/bin/etcd";
+    let mut old = host(OVERRIDE, other).with(VENDOR_UNIT, DEBIAN_UNIT);
+    // An installation, and an upgrade.
+    for _ in 0..2 {
+        let new = old.clone().with_own_unit();
+        let drop_in = carry_over(&old.service("etcd").unwrap(), std::slice::from_ref(&new));
+        old = new.with(DROP_IN, drop_in.unwrap());
+        let service = old.service("etcd").unwrap();
+        assert!(!service.unit.has_watchdog);
+        assert_eq!(
+            lookup(&service.variables, "ETCD_DATA_DIR"),
+            "/var/lib/etcd/default"
+        );
+    }
+    let copied = host(OWN_UNIT, PACKAGED).with_own_unit();
+    let debians = copied.clone().with(VENDOR_UNIT, DEBIAN_UNIT);
+    assert!(outcome(&copied, &[debians, copied.clone()]).contains("WatchdogSec=0"));
+    assert_eq!(outcome(&copied, std::slice::from_ref(&copied)), "");
+}
+
+#[test]
 fn every_way_to_name_the_directory_survives_a_round_trip() {
     let settings = [
         ("", "/var/lib/etcd"),
