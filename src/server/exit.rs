@@ -156,8 +156,9 @@ impl Stop {
             }
             Self::Removed(member_dir) => ExitReport {
                 fix: Some(format!(
-                    "to rejoin as a new member, move {} away, run etcdctl member add, and start it with the settings that \
-                     the command prints",
+                    "if --force-new-cluster on another member was a mistake, stop that one and start this one again; \
+                     otherwise, to rejoin as a new member, move {} away, run etcdctl member add, and start it with the \
+                     settings that the command prints",
                     member_dir.display()
                 )),
                 ..account(

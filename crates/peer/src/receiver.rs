@@ -8,7 +8,6 @@ use futures_util::stream::BoxStream;
 
 use etcd_base::types::MemberId;
 use etcd_core::raft::eraftpb::Message;
-use etcd_core::reaction::rejection::Objection;
 
 /// Handles what is received from other members. Only `snapshot` may take time.
 pub trait Receiver: Send + Sync + 'static {
@@ -19,8 +18,10 @@ pub trait Receiver: Send + Sync + 'static {
     fn dead(&self, member: MemberId);
     /// The outcome of [`Peers::send_snapshot`](super::Peers::send_snapshot), reported exactly once.
     fn snapshot_sent(&self, member: MemberId, is_delivered: bool);
-    /// A member of this cluster has rejected a request. `None`: it has accepted a stream, or is gone. May be called repeatedly.
-    fn objection(&self, member: MemberId, objection: Option<Objection>);
+    /// A member of this cluster says that this one was removed. May be called repeatedly.
+    fn removed(&self);
+    /// A member that has a leader rejects the data of this one, or no longer does. May be called repeatedly.
+    fn objection(&self, member: MemberId, is_standing: bool);
     /// Whether this member follows or is a leader.
     fn has_leader(&self) -> bool;
     /// Whether a member has run in this member's cluster and published itself.

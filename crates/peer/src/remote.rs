@@ -22,7 +22,6 @@ use etcd_base::types::MemberId;
 use etcd_core::raft::eraftpb::{Message, MessageType};
 use etcd_core::raft::message_name;
 use etcd_core::reaction::handshake::History;
-use etcd_core::reaction::rejection::Objection;
 use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics::{self, Counter};
 use etcd_platform::net::Url;
@@ -108,7 +107,7 @@ impl Remote {
 
     pub(super) fn close(&self) {
         self.closed.cancel();
-        self.local.receiver.objection(self.id, None);
+        self.local.receiver.objection(self.id, false);
         self.appends.close();
         self.messages.close();
         tracing::info!("remote-peer-id" = %self.id, "stopped remote peer");
@@ -215,7 +214,7 @@ impl Remote {
     pub(super) fn accepted(&self) {
         self.status.activate();
         *self.data.lock() = History::Same;
-        self.local.receiver.objection(self.id, None);
+        self.local.receiver.objection(self.id, false);
     }
 
     /// The connection is gone. Another process may respond next, with other data.
@@ -248,9 +247,8 @@ impl Remote {
 
     /// Handles a failed request: switches to the next URL, and reports if this member cannot take part or the other one is dead.
     pub(super) fn failed(&self, url: &Url, failure: &PeerError) {
-        let object = |objection| self.local.receiver.objection(self.id, Some(objection));
         match failure {
-            PeerError::Removed => object(Objection::Removed),
+            PeerError::Removed => self.local.receiver.removed(),
             PeerError::OtherCluster => self.log_rejected("cluster ID mismatch", failure),
             PeerError::IncompatibleVersion => {
                 self.log_rejected("server version incompatibility", failure)
@@ -258,7 +256,7 @@ impl Remote {
             PeerError::OtherData { has_leader } => {
                 *self.data.lock() = History::Other;
                 if *has_leader {
-                    object(Objection::Diverged);
+                    self.local.receiver.objection(self.id, true);
                 }
             }
             // While its own streams are open, only the outbound direction is broken: a proxy or a firewall refuses.

@@ -8,7 +8,6 @@ use futures_util::future::BoxFuture;
 use crate::{Peers, Receiver, Settings, SnapshotBody, SnapshotRejected};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::{ClusterId, MemberId};
-use etcd_core::reaction::rejection::Objection;
 use etcd_platform::net::HttpOptions;
 
 /// Raft that ignores everything.
@@ -19,7 +18,8 @@ impl Receiver for Discard {
     fn unreachable(&self, _: MemberId) {}
     fn dead(&self, _: MemberId) {}
     fn snapshot_sent(&self, _: MemberId, _: bool) {}
-    fn objection(&self, _: MemberId, _: Option<Objection>) {}
+    fn removed(&self) {}
+    fn objection(&self, _: MemberId, _: bool) {}
     fn has_leader(&self) -> bool {
         true
     }

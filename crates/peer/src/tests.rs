@@ -26,7 +26,6 @@ use super::*;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::membership::{ConfigurationChange, Member, Membership};
 use etcd_core::raft::eraftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
-use etcd_core::reaction::rejection::Objection;
 use etcd_platform::net::{HttpOptions, response};
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -73,11 +72,13 @@ impl Receiver for Ear {
         self.hear(Heard::SnapshotSent(member, is_delivered));
     }
 
-    fn objection(&self, member: MemberId, objection: Option<Objection>) {
-        match objection {
-            Some(Objection::Removed) => self.hear(Heard::Removed),
-            Some(Objection::Diverged) => self.hear(Heard::OtherData(member)),
-            None => {}
+    fn removed(&self) {
+        self.hear(Heard::Removed);
+    }
+
+    fn objection(&self, member: MemberId, is_standing: bool) {
+        if is_standing {
+            self.hear(Heard::OtherData(member));
         }
     }
 

@@ -132,7 +132,7 @@ impl World {
             self.reach("writes_on_full_disk");
         }
         let has_leader = self.status(id).leader != 0;
-        let action = full_disk::action(checked.growth, necessity, has_alarm, has_leader);
+        let action = full_disk::action(checked.growth, necessity, has_alarm);
         let blocks_writes = action == FullDiskAction::BlockWrites;
         if blocks_writes && !has_alarm && has_leader {
             self.set_alarm(id, AlarmAction::Activate, id);

@@ -4,7 +4,7 @@
 
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::reaction::handshake::{self, Handshake, HandshakeFacts, History, Sender};
-use etcd_core::reaction::rejection::{Objection, Standing};
+use etcd_core::reaction::rejection::Standing;
 use etcd_peer::Receiver as _;
 
 use super::{Event, World};
@@ -74,7 +74,7 @@ impl World {
         former.incarnation = self.members[&id].incarnation + 1;
         self.members.insert(id, former);
         for up in self.members.values().filter_map(|it| it.up.as_ref()) {
-            up.pipeline.inbox().objection(MemberId(id), None);
+            up.pipeline.inbox().objection(MemberId(id), false);
         }
     }
 
@@ -95,15 +95,14 @@ impl World {
                 continue;
             }
             let has_leader = || self.running(peer).unwrap().pipeline.inbox().has_leader();
-            let objection = match self.handshake(peer, id) {
-                Some(Handshake::Accept) => None,
-                Some(Handshake::Removed) => Some(Objection::Removed),
+            let inbox = up.pipeline.inbox();
+            match self.handshake(peer, id) {
+                Some(Handshake::Accept) => inbox.objection(MemberId(peer), false),
                 Some(Handshake::LostData | Handshake::Diverged) if has_leader() => {
-                    Some(Objection::Diverged)
+                    inbox.objection(MemberId(peer), true)
                 }
-                _ => continue,
-            };
-            up.pipeline.inbox().objection(MemberId(peer), objection);
+                _ => {}
+            }
         }
         match (up.pipeline.standing(), self.is_stranger(id)) {
             (Standing::Accepted, _) | (Standing::Disputed, true) => {}

@@ -67,18 +67,13 @@ pub enum FullDiskAction {
     Stop,
 }
 
-/// `blocks_writes`: the previous action. Without a leader nothing grows, and the election may need this member.
-pub fn action(
-    growth: Growth,
-    necessity: Necessity,
-    blocks_writes: bool,
-    has_leader: bool,
-) -> FullDiskAction {
+/// `blocks_writes`: the previous action. While nothing is known, the member runs until its disk ends it, as etcd does.
+pub fn action(growth: Growth, necessity: Necessity, blocks_writes: bool) -> FullDiskAction {
     match (growth, necessity) {
         (Growth::Fits, _) => FullDiskAction::Continue,
         (_, Necessity::Needed) => FullDiskAction::BlockWrites,
         (_, Necessity::Unknown) if blocks_writes => FullDiskAction::BlockWrites,
-        (Growth::ExhaustsReserve, _) if has_leader => FullDiskAction::Stop,
+        (Growth::ExhaustsReserve, Necessity::Dispensable) => FullDiskAction::Stop,
         _ => FullDiskAction::Continue,
     }
 }
@@ -137,20 +132,19 @@ mod tests {
     }
 
     #[test]
-    fn silence_neither_raises_nor_disarms_the_alarm() {
+    fn silence_changes_nothing() {
         use FullDiskAction::*;
-        for (growth, necessity, blocks_writes, has_leader, expected) in [
-            (Growth::Fits, Needed, true, true, Continue),
-            (Growth::DrawsOnReserve, Needed, false, true, BlockWrites),
-            (Growth::DrawsOnReserve, Dispensable, true, true, Continue),
-            (Growth::DrawsOnReserve, Unknown, false, true, Continue),
-            (Growth::ExhaustsReserve, Needed, false, true, BlockWrites),
-            (Growth::ExhaustsReserve, Dispensable, true, true, Stop),
-            (Growth::ExhaustsReserve, Unknown, true, true, BlockWrites),
-            (Growth::ExhaustsReserve, Unknown, false, true, Stop),
-            (Growth::ExhaustsReserve, Unknown, false, false, Continue),
+        for (growth, necessity, blocks_writes, expected) in [
+            (Growth::Fits, Needed, true, Continue),
+            (Growth::DrawsOnReserve, Needed, false, BlockWrites),
+            (Growth::DrawsOnReserve, Dispensable, true, Continue),
+            (Growth::DrawsOnReserve, Unknown, false, Continue),
+            (Growth::ExhaustsReserve, Needed, false, BlockWrites),
+            (Growth::ExhaustsReserve, Dispensable, true, Stop),
+            (Growth::ExhaustsReserve, Unknown, true, BlockWrites),
+            (Growth::ExhaustsReserve, Unknown, false, Continue),
         ] {
-            let found = action(growth, necessity, blocks_writes, has_leader);
+            let found = action(growth, necessity, blocks_writes);
             assert_eq!(found, expected, "{growth:?} {necessity:?} {blocks_writes}");
         }
     }

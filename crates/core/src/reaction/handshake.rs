@@ -2,7 +2,7 @@
 //!
 //! Logs that continue from different snapshots have entries with the same indexes and terms, which raft treats as identical.
 //! A log that upstream etcd has begun has no restore ID. Its owner belongs to a restored cluster if it has published itself
-//! there, because a restore clears what was published. Only restored members can check that, so it waits for their verdict.
+//! there, because a restore clears what was published. Only members with an ID can check that, so it waits for their verdict.
 
 use etcd_base::types::RestoreId;
 
@@ -57,8 +57,8 @@ pub fn compare(own: Option<RestoreId>, sender: Sender, is_published: bool) -> Hi
         _ if sender.is_upstream => History::Same,
         (Some(RestoreId::ANY), _) | (_, Some(RestoreId::ANY)) => History::Same,
         (Some(own), Some(other)) if own != other => History::Other,
-        (Some(own), None) if own.is_of_snapshot() && !is_published => History::Other,
-        (None, Some(other)) if other.is_of_snapshot() => History::Unknown,
+        (Some(_), None) if !is_published => History::Other,
+        (None, Some(_)) => History::Unknown,
         _ => History::Same,
     }
 }
@@ -73,8 +73,9 @@ pub fn judge(own: HandshakeFacts, sender: Sender) -> Handshake {
         _ => {}
     }
     let mut history = compare(own.restore_id, sender, own.is_sender_published);
-    // If this member has lost its data, a sender that has taken part may know.
-    let may_know = own.is_new && !sender.is_new && !sender.is_upstream;
+    // If this member has lost its data, a sender that has taken part may know. One without a restore ID waits for
+    // this member's verdict, and passes only if this member is joining.
+    let may_know = own.is_new && !sender.is_new && sender.restore_id.is_some();
     if history == History::Unknown || (history == History::Same && may_know) {
         // An unknown sender has joined the cluster after this member.
         history = own.sender_verdict.unwrap_or(History::Same);
@@ -107,9 +108,10 @@ mod tests {
             (Some(7), None, true, History::Same),
             (Some(7), None, false, History::Other),
             (None, Some(7), true, History::Unknown),
-            // A migrated member in a cluster that was never restored.
-            (Some(0), None, false, History::Same),
-            (None, Some(0), false, History::Same),
+            (Some(0), None, true, History::Same),
+            // An empty member among those that upstream's etcdutl has restored.
+            (Some(0), None, false, History::Other),
+            (None, Some(0), false, History::Unknown),
             (None, None, false, History::Same),
             (any, Some(7), false, History::Same),
             (Some(7), any, false, History::Same),
@@ -141,6 +143,7 @@ mod tests {
         let new = |sender_verdict| HandshakeFacts { is_new: true, sender_verdict, ..own };
         let empty = Sender { is_new: true, ..SENDER };
         let upstream = Sender { is_upstream: true, restore_id: None, ..SENDER };
+        let migrated = Sender { restore_id: None, ..SENDER };
         for (own, sender, expected) in [
             (own, SENDER, Handshake::Accept),
             (HandshakeFacts { is_sender_of_cluster: false, ..own }, empty, Handshake::OtherCluster),
@@ -152,6 +155,8 @@ mod tests {
             (HandshakeFacts { is_sender_removed: true, ..restored }, SENDER, Handshake::Removed),
             (new(Some(History::Unknown)), SENDER, Handshake::Defer),
             (new(Some(History::Unknown)), upstream, Handshake::Accept),
+            (new(Some(History::Unknown)), migrated, Handshake::Accept),
+            (HandshakeFacts { restore_id: None, ..own }, SENDER, Handshake::Defer),
             (new(Some(History::Other)), SENDER, Handshake::Diverged),
             (new(Some(History::Same)), SENDER, Handshake::Accept),
             (new(None), SENDER, Handshake::Accept),

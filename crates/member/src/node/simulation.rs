@@ -295,7 +295,7 @@ impl Pipeline {
 
     /// What the task `objections` acts on.
     pub fn standing(&self) -> Standing {
-        self.channels.inbox.standing(self.node.identity().member_id)
+        self.channels.inbox.standing()
     }
 
     pub fn set_connectivity(&self, connectivity: Connectivity) {

@@ -97,7 +97,7 @@ impl Watchdog {
                 stalled = stalled.or(Some(name));
             }
         }
-        let uses_disk = works || progress.log_write_age > Duration::ZERO;
+        let uses_disk = works || progress.log_write_age >= self.interval();
         match stalled {
             None => Verdict::Alive,
             // Raft does no I/O.
@@ -214,6 +214,20 @@ mod tests {
         for round in 3..100 {
             assert_eq!(look(20 * round, round), Verdict::WaitingForDisk("log"));
         }
+    }
+
+    #[test]
+    fn writes_that_complete_do_not_excuse_a_hung_thread() {
+        let mut watchdog = Watchdog::new(LIMIT);
+        let verdicts = [1, 2, 3].map(|round| {
+            let progress = Progress {
+                apply: 1,
+                log_write_age: Duration::from_millis(20),
+                ..all(round)
+            };
+            watchdog.look(progress, STEP)
+        });
+        assert_eq!(verdicts[2], Verdict::Stalled("apply"));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::open::Opened;
 use etcd_base::types::{MemberId, RestoreId};
 use etcd_core::membership::Member;
-use etcd_core::reaction::rejection::{self, Objection, Standing};
+use etcd_core::reaction::rejection::{self, Standing};
 use etcd_peer as peer;
 use etcd_platform::net::{HttpClient, Url};
 
@@ -69,9 +69,9 @@ pub(crate) fn check(
         "the cluster of member {} is still running at {url}, and its data has diverged from the restored snapshot: ",
         own.member_id
     );
-    let objections = running.iter().map(|(id, _)| (*id, Objection::Diverged));
+    let objectors = running.iter().map(|(id, _)| *id);
     Err(
-        match rejection::judge(&opened.known_members.voter_ids(), &objections.collect()) {
+        match rejection::judge(&opened.known_members.voter_ids(), &objectors.collect()) {
             Standing::Diverged => failed(format!("{cause}{rejoin_advice}")),
             _ => failed(format!(
                 "{cause}to restore the whole cluster, stop that member and restore the same snapshot there"

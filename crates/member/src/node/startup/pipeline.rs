@@ -125,6 +125,7 @@ pub(crate) fn assemble(
     let removed = watch::Sender::new(state.membership.is_removed(identity.member_id));
     let (diversion, diverted) = forwarded::diversion(identity.member_id);
     let inbox = Arc::new(Inbox {
+        member_id: identity.member_id,
         raft: raft_sender.clone(),
         is_new: AtomicBool::new(hard_state.term <= BOOTSTRAP_TERM),
         replayed_index: hard_state.commit,
@@ -133,8 +134,7 @@ pub(crate) fn assemble(
         published: published.clone(),
         failures: failure_sender,
         known_members: opened.known_members.clone(),
-        objections: watch::Sender::default(),
-        is_suspended: AtomicBool::default(),
+        objectors: watch::Sender::default(),
         snapshots: snapshots_incoming_sender,
         diversion,
     });

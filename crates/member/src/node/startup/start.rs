@@ -97,7 +97,6 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         Box::pin(renewals::run(shared.clone(), channels.renewals)),
         Box::pin(objections::run(
             channels.inbox.clone(),
-            shared.identity.member_id,
             rejoin_advice(&shared.settings),
         )),
         Box::pin(versions::run(proposals())),

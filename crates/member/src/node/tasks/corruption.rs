@@ -3,7 +3,7 @@
 //!
 //! Members that are unreachable or lag behind are skipped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 use etcd_core::mvcc::KvHash;
-use etcd_core::reaction::rejection::{self, Objection, Standing};
+use etcd_core::reaction::rejection::{self, Standing};
 use etcd_platform::logging::GoDuration;
 
 /// A hash shows no progress, so another member gets this many times as long as this one took, besides the request timeout.
@@ -66,10 +66,10 @@ pub(crate) async fn check_before_serving(storage: &Storage) -> Result<(), Failur
     let differs = |response: &PeerHash| {
         response.hash.compact_revision == ours.compact_revision && response.hash.hash != ours.hash
     };
-    let mut objections = BTreeMap::new();
+    let mut objectors = BTreeSet::new();
     for (member, response) in responses {
         if let Some(response) = response.filter(differs) {
-            objections.insert(member, Objection::Diverged);
+            objectors.insert(member);
             tracing::warn!(
                 "local-member-id" = %own,
                 "local-member-revision" = ours.revision,
@@ -83,11 +83,11 @@ pub(crate) async fn check_before_serving(storage: &Storage) -> Result<(), Failur
             );
         }
     }
-    if !objections.is_empty() {
+    if !objectors.is_empty() {
         let reason = format!("{own} found data inconsistency with peers");
         log(&reason);
         return Err(
-            match rejection::judge(&shared.view().membership.voter_ids(), &objections) {
+            match rejection::judge(&shared.view().membership.voter_ids(), &objectors) {
                 Standing::Diverged => Failure::rejected(format!("{reason}: {REBUILD}")),
                 _ => Failure::new(
                     "start",

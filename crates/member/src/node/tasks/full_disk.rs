@@ -59,7 +59,8 @@ pub(crate) async fn run(
                     .await;
             }
             let repairs = storage.shared.repairs.clone();
-            repairs.update(|state| state.has_disk_alarm = storage.shared.has_raised_no_space());
+            let has_alarm = storage.shared.has_raised_no_space();
+            repairs.update(|state| state.has_disk_alarm = has_alarm);
             let _ = tokio::task::spawn_blocking(move || repairs.save()).await;
             let text = format!(
                 "no space left on the file system of {}: this member stops until there is, or until the others need it",
@@ -272,12 +273,7 @@ async fn decide(shared: &Shared, growth: Growth) -> FullDiskAction {
         wins_witness: false,
     };
     let necessity = client.necessity(&membership, Some(own)).await;
-    full_disk::action(
-        growth,
-        necessity,
-        shared.disk_space.blocks_writes(),
-        shared.status().leader != 0,
-    )
+    full_disk::action(growth, necessity, shared.disk_space.blocks_writes())
 }
 
 async fn raise_alarm(proposals: &Proposals) {

@@ -1,6 +1,6 @@
 //! Passes messages from other members to the raft thread.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,13 +17,14 @@ use crate::node::threads::raft::status::RaftStatus;
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership};
 use etcd_core::raft::eraftpb::Message;
-use etcd_core::reaction::rejection::{self, Objection, Standing};
+use etcd_core::reaction::rejection::{self, Standing};
 use etcd_peer::{Receiver, SnapshotBody, SnapshotRejected};
 use etcd_platform::metrics;
 
 /// The receiver of the transport. Nothing here waits: if the raft thread's inbox is full, messages are dropped, and raft
 /// sends them again.
 pub(crate) struct Inbox {
+    pub(crate) member_id: MemberId,
     pub(crate) raft: Sender<RaftInput>,
     /// Whether this member has never received a message or had a leader, in earlier runs either.
     pub(crate) is_new: AtomicBool,
@@ -36,18 +37,16 @@ pub(crate) struct Inbox {
     pub(crate) failures: mpsc::UnboundedSender<Failure>,
     /// The members at startup. One that joins has them from the others, long before it applies their entries.
     pub(crate) known_members: Membership,
-    /// Of the members that reject this one now.
-    pub(crate) objections: watch::Sender<BTreeMap<MemberId, Objection>>,
-    /// A member says that this one was removed.
-    pub(crate) is_suspended: AtomicBool,
+    /// The members that reject the data of this one now.
+    pub(crate) objectors: watch::Sender<BTreeSet<MemberId>>,
     pub(crate) snapshots: mpsc::Sender<Incoming>,
     pub(crate) diversion: Diversion,
 }
 
 impl Inbox {
     /// The verdict on the current objections.
-    pub(crate) fn standing(&self, own: MemberId) -> Standing {
-        let published = self.published.load();
+    pub(crate) fn standing(&self) -> Standing {
+        let (own, published) = (self.member_id, self.published.load());
         // The start of a log has a past membership, in which one member may be a quorum.
         let is_current = published.applied_index >= self.replayed_index
             && published.membership.member(own).is_some();
@@ -56,16 +55,12 @@ impl Inbox {
             Some(_) if self.replayed_index == 0 => self.known_members.voter_ids(),
             _ => Vec::new(),
         };
-        rejection::judge(&voters, &self.objections.borrow())
+        rejection::judge(&voters, &self.objectors.borrow())
     }
 }
 
 impl Receiver for Inbox {
     fn message(&self, mut message: Message) {
-        // Members that were removed together must not continue as a second cluster.
-        if self.is_suspended.load(Ordering::Relaxed) {
-            return;
-        }
         self.is_new.store(false, Ordering::Relaxed);
         let diverted = match self.raft_status.led_term() {
             0 => Vec::new(),
@@ -101,15 +96,17 @@ impl Receiver for Inbox {
         let _ = self.raft.send(RaftInput::SnapshotSent { to, is_delivered });
     }
 
-    fn objection(&self, member: MemberId, objection: Option<Objection>) {
-        self.objections.send_if_modified(|objections| {
-            let former = match objection {
-                Some(objection) => objections.insert(member, objection),
-                None => objections.remove(&member),
-            };
-            let is_suspended = objections.values().any(|it| *it == Objection::Removed);
-            self.is_suspended.store(is_suspended, Ordering::Relaxed);
-            former != objection
+    fn removed(&self) {
+        self.removed.send_replace(true);
+    }
+
+    fn objection(&self, member: MemberId, is_standing: bool) {
+        self.objectors.send_if_modified(|objectors| {
+            if is_standing {
+                objectors.insert(member)
+            } else {
+                objectors.remove(&member)
+            }
         });
     }
 
@@ -120,10 +117,9 @@ impl Receiver for Inbox {
     fn is_published(&self, member: MemberId) -> bool {
         let published = self.published.load();
         let lists = [&*published.membership, &self.known_members];
-        lists
-            .iter()
-            .filter_map(|it| it.member(member))
-            .any(Member::is_published)
+        let find = |id| lists.iter().filter_map(move |it| it.member(id));
+        // A joiner that has restarted before it has caught up cannot tell.
+        find(member).any(Member::is_published) || find(self.member_id).next().is_none()
     }
 
     fn has_participated(&self, member: MemberId) -> Option<bool> {

@@ -28,6 +28,7 @@ pub(crate) async fn run(proposals: Proposals) {
             0,
             SizeSample {
                 size_bytes: view.size_bytes,
+                tombstone_bytes: view.tombstone_bytes as i64,
                 revision: view.mvcc.revision(),
             },
         );
