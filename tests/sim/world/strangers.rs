@@ -78,10 +78,15 @@ impl World {
         }
     }
 
-    /// Whether messages can pass: the receiver has accepted their request, or the sender a stream.
+    /// Whether messages can pass: the receiver has accepted their request, or the sender the stream of a known member.
     pub(super) fn is_admitted(&self, from: u64, to: u64) -> bool {
         let accepts = |server, client| self.handshake(server, client) == Some(Handshake::Accept);
-        !self.is_stranger(from) && !self.is_stranger(to) || accepts(to, from) || accepts(from, to)
+        let knows = |up: &Up| up.view().membership.member(MemberId(to)).is_some();
+        match (self.is_stranger(from), self.is_stranger(to)) {
+            (false, false) => true,
+            (true, true) => false,
+            _ => accepts(to, from) || accepts(from, to) && self.running(from).is_some_and(knows),
+        }
     }
 
     /// A member dials its peers, if it or they are strangers, and acts on their objections.
