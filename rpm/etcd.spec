@@ -98,9 +98,14 @@ if is_foreign || [ ! -e $state/unfinished ]; then
     ! is_foreign || touch $state/unfinished
 fi
 find $state -exec sync /var/lib {} +
-# The applications of a previous etcd may depend on the permissions of its keys, which our tmpfiles.d file would change.
-if [ -d /etc/etcd/pki ] && ! grep -qs /etc/etcd/pki /usr/lib/tmpfiles.d/etcd.conf && [ ! -e /etc/tmpfiles.d/etcd.conf ] &&
-    { [ -e $units/etcd.service ] || [ -e /etc/systemd/system/etcd.service ]; }; then
+# Our tmpfiles.d file would take the data from a previous etcd with another user, and keys from its applications.
+owners=$(stat -c %%U /var/lib/etcd/member /var/lib/etcd/*/member 2>/dev/null || :)
+is_shared() {
+    [ -n "$(ls -A /etc/etcd/pki 2>/dev/null)" ] && [ "$(stat -c %%U:%%G:%%a /etc/etcd/pki)" != root:etcd:750 ] &&
+        { [ -n "$owners" ] || [ -e $units/etcd.service ] || [ -e /etc/systemd/system/etcd.service ]; }
+}
+if ! grep -qs /etc/etcd/pki /usr/lib/tmpfiles.d/etcd.conf && [ ! -e /etc/tmpfiles.d/etcd.conf ] &&
+    { is_shared || printf %%s "$owners" | grep -qvx etcd; }; then
     mkdir -p /etc/tmpfiles.d
     ln -sv /dev/null /etc/tmpfiles.d/etcd.conf
 fi

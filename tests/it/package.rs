@@ -132,6 +132,37 @@ fn a_failed_reload_does_not_block_starts() {
 }
 
 #[test]
+fn the_data_of_another_running_etcd_is_not_taken_over() {
+    let (host, mut member) = (Host::new(), used_member());
+    host.write(SETTINGS, &setting(&member));
+    host.run_as_service(&member);
+    host.write("/show", "MainPID=0; eval echo \\$$3");
+    member.terminate();
+    let mut migrate = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
+    migrate
+        .args(["migrate", "--to=3.7", "--data-dir"])
+        .arg(member.data_dir());
+    migrate.capture().expect_success();
+    let database = fs::File::open(member.data_dir().join("member/snap/db")).unwrap();
+    database.lock().unwrap();
+    host.package("install", "another etcd");
+    assert!(host.path(UNFINISHED).exists());
+    drop(database);
+    host.package("install", "");
+    assert!(!host.path(UNFINISHED).exists());
+}
+
+#[test]
+fn a_rollback_is_refused_while_a_drop_in_sets_a_watchdog() {
+    let host = Host::new();
+    host.write(
+        &DROP_IN.replace("00-etcd-package", "own"),
+        "[Service]\nWatchdogSec=2min",
+    );
+    host.package("rollback 3.7.1", "remove WatchdogSec=");
+}
+
+#[test]
 fn a_rollback_converts_the_configured_directory_in_place() {
     let (host, mut member) = (Host::new(), used_member());
     host.write(SETTINGS, &setting(&member));

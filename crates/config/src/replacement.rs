@@ -374,8 +374,9 @@ fn execution_settings(old: &Service, new: &[Service], is_upstream: bool) -> Stri
     };
     // A wrapper or another program may be upstream etcd, too.
     let is_packaged = old.program.as_deref() == Some(Path::new("/usr/bin/etcd"));
-    let starves_watchdog = new.first().is_some_and(|it| it.unit.has_watchdog)
-        && (is_upstream || !is_packaged && !old.unit.has_watchdog);
+    let has_watchdog = |it: &Service| it.unit.has_watchdog;
+    let starves_watchdog = is_upstream && new.first().is_some_and(has_watchdog)
+        || !is_packaged && !has_watchdog(old) && new.iter().any(has_watchdog);
     let settings = [
         (starves_watchdog, "WatchdogSec=0\n"),
         (lacks_directories, MANAGED_DIRECTORIES),

@@ -73,7 +73,7 @@ pub struct Unit {
     /// `PrivateTmp=`
     has_private_tmp: bool,
     /// `WatchdogSec=`
-    pub(super) has_watchdog: bool,
+    pub has_watchdog: bool,
     /// `RemoveIPC=`
     removes_ipc: bool,
     /// `RuntimeDirectoryPreserve=yes`

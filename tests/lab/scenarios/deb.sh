@@ -139,16 +139,26 @@ scenario_customized_debian() {
     quietly m1 'systemd-tmpfiles --create etcd.conf; runuser -u nobody cat /etc/etcd/pki/client.key'
 }
 
+scenario_tarball_of_another_user() {
+    copy_upstream_files
+    quietly m1 'cp /tmp/upstream/etcd /usr/local/bin/; install -d -o nobody /var/lib/etcd
+        printf "%s\n" [Service] Type=notify User=nobody "ExecStart=/usr/local/bin/etcd --data-dir /var/lib/etcd" >/etc/systemd/system/etcd.service
+        systemctl start etcd; /tmp/upstream/etcdctl put old 1'
+    install_packages
+    quietly m1 'systemd-tmpfiles --create etcd.conf; systemctl restart etcd'
+    assert_value old 1
+}
+
 scenario_rollback_while_unpacked() {
     install_from_debian m1 etcd-server etcd-client
-    quietly m1 "dpkg -P etcd-server; ln -s /srv /var/lib/etcd; chown etcd /srv; $dpkg_install; systemctl start etcd"
+    quietly m1 "dpkg -P etcd-server; $dpkg_install; systemctl start etcd"
     put old 1
     quietly m1 'dpkg --unpack /packages/etcd-server_*.deb'
     assert_refused 1 "$dpkg_rollback"
     quietly m1 'dpkg --configure -a; systemctl restart etcd'
     assert_value old 1
     # A link in the place of a directory must not fail a purge.
-    quietly m1 'dpkg -P etcd-server; test -d /srv/member'
+    quietly m1 'systemctl stop etcd; mv /var/lib/etcd /srv/; ln -s /srv/etcd /var/lib/; dpkg -P etcd-server; test -d /srv/etcd/member'
 }
 
 # The other member's host is upgraded later.

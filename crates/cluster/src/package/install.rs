@@ -1,5 +1,7 @@
 //! An installation or upgrade, after unpacking.
 
+use std::fs::{File, TryLockError};
+use std::path::Path;
 use std::time::Duration;
 
 use etcd_base::disk::RealDisk;
@@ -91,7 +93,8 @@ async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<Stri
     let [member_dir, _] = old.config.member.canonical_dirs();
     let usual = host.path("/var/lib/etcd/member").canonicalize();
     // Settings that the scriptlet has recovered from an .rpmsave file may be obsolete, and so are those of a refused rollback.
-    let is_unused = former.is_upstream() && !old.config.member.member_dir().exists();
+    let is_unused =
+        former.is_upstream() && old.program.is_some() && !old.config.member.member_dir().exists();
     if (is_unused || host.path(STATE).join("fedora").exists())
         && usual.is_ok_and(|it| it != member_dir)
     {
@@ -224,12 +227,27 @@ async fn check(
 async fn check_stopped(host: &Host) -> Outcome {
     match Installation::current(&host.root).service(MEMBER) {
         Ok(next) if next.program.is_some() && !running::runs_other_program(host, &next) => {
+            let database = database_path(&next.config.member.member_dir());
+            // This member would convert the data as soon as that process stops.
+            if needs_migration(&next.config) && is_locked(&database) {
+                former::block_starts(host).await?;
+                return Err(format!(
+                    "another etcd, which is not {MEMBER}, is using {}: stop that one to migrate its data, or name another \
+                     data directory in {SETTINGS_FILE}",
+                    database.display()
+                )
+                .into());
+            }
             Ok(check_migration(&next.config)
                 .await
                 .map_err(|error| format!("{MEMBER} would not start: {error}"))?)
         }
         _ => Ok(()),
     }
+}
+
+fn is_locked(path: &Path) -> bool {
+    File::open(path).is_ok_and(|it| matches!(it.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 fn needs_migration(config: &Config) -> bool {

@@ -40,7 +40,8 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
     // If dpkg is interrupted, this package's unit stays.
     installations.extend((!is_unpacked && !former::is_unfinished(host)).then_some(current));
     // First, because upstream etcd refuses unconverted data, but starts empty in another directory.
-    former::write_drop_in(host, &carry_over(&old, &installations)?).await?;
+    let drop_in = carry_over(&old, &installations)?;
+    former::write_drop_in(host, &drop_in).await?;
     let process = MainProcess::of(host, MEMBER).await?;
     let is_affected = !running::runs_other_program(host, &old);
     if process.is_some() && is_affected {
@@ -59,6 +60,10 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
         }
     }
     if is_upstream && is_affected {
+        let next = installations.swap_remove(0).with(DROP_IN, drop_in);
+        if next.service(MEMBER)?.unit.has_watchdog {
+            return Err("upstream etcd does not feed a watchdog: remove WatchdogSec= from the drop-ins of etcd.service".into());
+        }
         Box::pin(convert(host, old, process, version, is_unpacked)).await?;
     }
     Ok(())

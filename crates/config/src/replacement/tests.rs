@@ -106,6 +106,9 @@ fn upstreams_program_gets_its_variables_and_no_watchdog() {
             "/var/lib/etcd/default"
         );
     }
+    // A rollback that may be refused, or a removal.
+    let debians = old.clone().with(VENDOR_UNIT, DEBIAN_UNIT);
+    assert!(outcome(&old, &[debians, old.clone()]).contains("WatchdogSec=0"));
     let copied = host(OWN_UNIT, PACKAGED).with_own_unit();
     let debians = copied.clone().with(VENDOR_UNIT, DEBIAN_UNIT);
     assert!(outcome(&copied, &[debians, copied.clone()]).contains("WatchdogSec=0"));
