@@ -6,7 +6,7 @@ use http::{Request, Uri};
 
 use super::handshake::IS_NEW;
 use etcd_base::types::RestoreId;
-use etcd_core::reaction::handshake::{History, Sender, compare};
+use etcd_core::reaction::handshake::{History, SenderFacts, compare};
 
 pub const RESTORE_ID: HeaderName = HeaderName::from_static("x-etcd-restore-id");
 /// Sent by a member that does not know.
@@ -32,8 +32,8 @@ pub fn known_restore_id(headers: &HeaderMap) -> Option<RestoreId> {
     u64::from_str_radix(text, 16).ok().map(RestoreId)
 }
 
-pub(super) fn sender(headers: &HeaderMap) -> Sender {
-    Sender {
+pub(super) fn sender(headers: &HeaderMap) -> SenderFacts {
+    SenderFacts {
         is_upstream: !headers.contains_key(RESTORE_ID),
         restore_id: known_restore_id(headers),
         is_new: headers.contains_key(IS_NEW),

@@ -3,7 +3,7 @@
 //! A stranger runs the server's pipeline, unseen by the checkers: what it does shows only in the members that accept it.
 
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
-use etcd_core::reaction::handshake::{self, Handshake, HandshakeFacts, History, Sender};
+use etcd_core::reaction::handshake::{self, Handshake, HandshakeFacts, History, SenderFacts};
 use etcd_core::reaction::rejection::Standing;
 use etcd_peer::Receiver as _;
 
@@ -160,7 +160,7 @@ impl World {
             has_sender_participated: inbox.has_participated(sender),
             sender_verdict: is_known.then(|| verdict.unwrap_or(History::Unknown)),
         };
-        let sender = Sender {
+        let sender = SenderFacts {
             is_upstream: false,
             restore_id: restore_id(client, other),
             is_new: other.pipeline.inbox().is_new(),

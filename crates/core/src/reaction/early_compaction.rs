@@ -3,10 +3,10 @@
 use super::space_alarm::has_room;
 
 /// Growth is measured over two consecutive spans of so many seconds, and the lesser is extrapolated over so many spans, so that a
-/// single burst is no trend. The history of both spans is kept. The slower trend is last.
-const TRENDS: [(usize, i64); 2] = [(1, 10), (60, 2)];
+/// single burst is no trend. The history of both spans is kept. The slowest trend is last.
+const TRENDS: [(usize, i64); 3] = [(1, 10), (5, 4), (60, 2)];
 /// The number of samples that [`judge`] uses.
-pub const SAMPLES: usize = 2 * TRENDS[1].0 + 1;
+pub const SAMPLES: usize = 2 * TRENDS[2].0 + 1;
 /// Share of the quota below which no trend counts.
 const SIZE_PERCENT_MIN: i64 = 75;
 /// Share of the quota that history must take to be worth losing.
@@ -89,7 +89,7 @@ mod tests {
         type Bytes = fn(i64) -> i64;
         let none: Bytes = |_| 0;
         type Row = (&'static str, Bytes, Bytes, i64, bool, Option<i64>);
-        let rows: [Row; 14] = [
+        let rows: [Row; 15] = [
             ("idle", |_| 9_500, none, 4_000, false, None),
             ("one large write", |age| 9_900 - 800 * age.min(1), none, 4_000, false, None),
             ("a deletion beyond the quota", |age| 10_100 - 800 * age.min(1), |age| 800 * age.min(1), 4_000, false, None),
@@ -98,6 +98,7 @@ mod tests {
             ("slow, with room", |age| 9_500 - age, none, 4_000, false, None),
             ("slow, nearly full", |age| 9_900 - age, none, 4_000, false, Some(120)),
             ("in bursts", |age| 9_900 - 30 * (age / 30), none, 4_000, false, Some(120)),
+            ("with pauses", |age| 9_700 - 100 * (age / 3), none, 4_000, false, Some(10)),
             ("suddenly fast", |age| 8_000 - 200 * age.min(2), none, 4_000, false, Some(2)),
             ("fast, half full", |age| 5_000 - 900 * age.min(2), none, 4_000, false, None),
             ("little history", |age| 9_900 - age, none, 99, false, None),

@@ -17,7 +17,7 @@ pub enum History {
 
 /// What a request says about its sender.
 #[derive(Clone, Copy, Debug)]
-pub struct Sender {
+pub struct SenderFacts {
     /// Upstream etcd says nothing else, and checks nothing.
     pub is_upstream: bool,
     pub restore_id: Option<RestoreId>,
@@ -52,7 +52,7 @@ pub enum Handshake {
 }
 
 /// `is_published`: the sender has published itself in this member's cluster.
-pub fn compare(own: Option<RestoreId>, sender: Sender, is_published: bool) -> History {
+pub fn compare(own: Option<RestoreId>, sender: SenderFacts, is_published: bool) -> History {
     match (own, sender.restore_id) {
         _ if sender.is_upstream => History::Same,
         (Some(RestoreId::ANY), _) | (_, Some(RestoreId::ANY)) => History::Same,
@@ -63,7 +63,7 @@ pub fn compare(own: Option<RestoreId>, sender: Sender, is_published: bool) -> Hi
     }
 }
 
-pub fn judge(own: HandshakeFacts, sender: Sender) -> Handshake {
+pub fn judge(own: HandshakeFacts, sender: SenderFacts) -> Handshake {
     match own.has_sender_participated {
         _ if !own.is_sender_of_cluster => return Handshake::OtherCluster,
         // Before the history, because the members that `etcd cluster recover` has removed also have another history.
@@ -91,7 +91,7 @@ pub fn judge(own: HandshakeFacts, sender: Sender) -> Handshake {
 mod tests {
     use super::*;
 
-    const SENDER: Sender = Sender {
+    const SENDER: SenderFacts = SenderFacts {
         is_upstream: false,
         restore_id: Some(RestoreId(0)),
         is_new: false,
@@ -118,7 +118,7 @@ mod tests {
             (any, None, false, History::Same),
             (None, any, false, History::Same),
         ] {
-            let sender = Sender {
+            let sender = SenderFacts {
                 restore_id: other.map(RestoreId),
                 ..SENDER
             };
@@ -141,9 +141,9 @@ mod tests {
         };
         let restored = HandshakeFacts { restore_id: Some(RestoreId(7)), is_sender_published: false, ..own };
         let new = |sender_verdict| HandshakeFacts { is_new: true, sender_verdict, ..own };
-        let empty = Sender { is_new: true, ..SENDER };
-        let upstream = Sender { is_upstream: true, restore_id: None, ..SENDER };
-        let migrated = Sender { restore_id: None, ..SENDER };
+        let empty = SenderFacts { is_new: true, ..SENDER };
+        let upstream = SenderFacts { is_upstream: true, restore_id: None, ..SENDER };
+        let migrated = SenderFacts { restore_id: None, ..SENDER };
         for (own, sender, expected) in [
             (own, SENDER, Handshake::Accept),
             (HandshakeFacts { is_sender_of_cluster: false, ..own }, empty, Handshake::OtherCluster),

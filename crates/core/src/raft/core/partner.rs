@@ -7,6 +7,7 @@ use etcd_witness::is_witness;
 use raft_proto::eraftpb::{Message, MessageType};
 
 use super::Core;
+use super::preference::UNFIT;
 use crate::raft::config::Config;
 use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::output::{ProgressState, Role};
@@ -20,6 +21,8 @@ const STALL_BYTES: u64 = 256 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 struct PartnerFacts {
     is_silent: bool,
+    /// It reports a slow disk, so the delay is not that of a large append on a slow link.
+    is_unfit: bool,
     /// See [`Pace::stalled_ticks`] and [`Pace::awaited_bytes`].
     stalled_ticks: usize,
     awaited_bytes: u64,
@@ -46,7 +49,11 @@ fn judge_partner(facts: PartnerFacts, config: &Config) -> Partner {
     let election_ticks = config.election_ticks;
     // Small writes must not time out meanwhile.
     let spare_ticks = (config.request_ticks as usize).saturating_sub(2 * election_ticks);
-    let periods = facts.awaited_bytes.div_ceil(STALL_BYTES).max(1) as usize;
+    let periods = if facts.is_unfit {
+        1
+    } else {
+        facts.awaited_bytes.div_ceil(STALL_BYTES).max(1) as usize
+    };
     let stall_ticks_max =
         spare_ticks.clamp(election_ticks, STALL_ELECTIONS * election_ticks) * periods;
     let is_behind = if facts.was_alone {
@@ -144,6 +151,7 @@ impl Core {
         };
         let facts = PartnerFacts {
             is_silent,
+            is_unfit: follower.is_some_and(|it| it.priority == UNFIT),
             stalled_ticks: state.pace.stalled_ticks,
             awaited_bytes: state.pace.awaited_bytes(),
             was_alone,
@@ -176,7 +184,7 @@ mod tests {
     #[test]
     fn a_follower_that_responds_is_waited_for() {
         type Change = fn(&mut PartnerFacts);
-        let cases: [(Change, _); 9] = [
+        let cases: [(Change, _); 10] = [
             (|it| it.led_ticks = 99, Partner::Present),
             (|it| it.is_silent = true, Partner::Away),
             (|it| it.stalled_ticks = 50, Partner::Present),
@@ -192,6 +200,10 @@ mod tests {
             (
                 |it| (it.lacks_earlier_terms, it.led_ticks) = (true, 10),
                 Partner::Behind,
+            ),
+            (
+                |it| (it.stalled_ticks, it.awaited_bytes, it.is_unfit) = (51, 300_000, true),
+                Partner::Away,
             ),
             (|it| it.was_alone = true, Partner::Behind),
             (

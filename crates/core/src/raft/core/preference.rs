@@ -16,7 +16,7 @@ use crate::raft::output::{ProgressState, Role};
 use crate::raft::preference::PROBATION_ELECTIONS;
 
 /// The priority of a member that should not lead now.
-const UNFIT: i64 = i64::MIN;
+pub(super) const UNFIT: i64 = i64::MIN;
 /// Leading for this many election timeouts clears a member's strikes; failing as the leader earlier adds one.
 const STABLE_ELECTIONS: usize = 600;
 
