@@ -41,15 +41,17 @@ impl World {
 
     fn add_stranger(&mut self, id: u64) {
         use Stranger::{OfOtherCluster, RestoredAlone, Wiped};
-        let kind = self.random.pick(&[Wiped, RestoredAlone, OfOtherCluster]);
+        // A wiped member cannot ask those that are not in its initial cluster, and trusts them (ADR 23).
+        let knows_all = self.members.len() as u64 == self.swarm.voters;
+        let kinds = [Wiped, Wiped, RestoredAlone, OfOtherCluster];
+        let kind = self.random.pick(&kinds[if knows_all { 0 } else { 2 }..]);
         self.note("stranger", &[id], format_args!("{id}: {kind:?}"));
         self.crash(id);
         self.net.mend_links(id, |_| true);
         let mut stranger = Member::new(id, self.swarm.voters, &self.swarm);
         let bootstrap = stranger.settings.bootstrap.as_mut().unwrap();
         match kind.unwrap() {
-            // With the settings of a cluster of one, it would be a cluster by itself.
-            Wiped => bootstrap.is_new_cluster &= self.swarm.voters > 1,
+            Wiped => {}
             RestoredAlone => {
                 (bootstrap.members, bootstrap.is_new_cluster) = (vec![member(id)], true);
                 bootstrap.restore_id = Some(RestoreId(id));
