@@ -441,6 +441,13 @@ impl World {
             if incarnation.is_some_and(|incarnation| incarnation != member.incarnation) {
                 return;
             }
+            if member.frozen_until == Micros::MAX {
+                // The transfer of a snapshot times out.
+                if let Event::Deliver(message, Some(body)) = event {
+                    self.refuse(message.from, message.to, Some(body.incarnation));
+                }
+                return;
+            }
             if member.frozen_until > self.now {
                 let wake = member.frozen_until;
                 self.at(wake, event);

@@ -61,7 +61,7 @@ impl World {
     }
 
     /// `snapshot`: the incarnation that has sent one.
-    fn refuse(&mut self, from: u64, to: u64, snapshot: Option<u64>) {
+    pub(super) fn refuse(&mut self, from: u64, to: u64, snapshot: Option<u64>) {
         match snapshot {
             Some(incarnation) => self.report_snapshot((from, incarnation), to, false),
             None => self.with(from, |up| up.pipeline.inbox().unreachable(MemberId(to))),
