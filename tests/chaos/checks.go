@@ -29,6 +29,12 @@ const (
 	fullDisks         = "full disks"
 	crashes           = "no crash"
 	harness           = "harness"
+
+	// Only in a comparison with etcd.
+	setup                  = "past"
+	availability           = "availability"
+	availabilityAfterEvent = "availability after the event"
+	renewedLease           = "renewed lease"
 )
 
 // checks are the rows of the report. Those without a function are made while the round runs.

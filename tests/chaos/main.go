@@ -1,6 +1,7 @@
 // Chaos injects faults into clusters of real processes, and checks what their clients saw. See docs/chaos.md.
 //
 // To extend it, add a row to faults (faults.go), workloads (workloads.go) or checks (checks.go).
+// With -control, it compares the server with etcd instead (control*.go).
 package main
 
 import (
@@ -62,14 +63,17 @@ func main() {
 }
 
 func run(ctx context.Context) error {
+	if *trialDirectory != "" {
+		return runTrial(ctx)
+	}
+	if *control != "" {
+		return runSchedules(ctx)
+	}
 	plans, err := planRounds()
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(*logs, 0o755); err != nil {
-		return err
-	}
-	directory, err := os.MkdirTemp(*logs, "chaos")
+	directory, err := createLogDirectory()
 	if err != nil {
 		return err
 	}
@@ -91,6 +95,13 @@ func run(ctx context.Context) error {
 		return fmt.Errorf("the rounds with the seeds %v failed; see %s", total.failedSeeds, directory)
 	}
 	return ctx.Err()
+}
+
+func createLogDirectory() (string, error) {
+	if err := os.MkdirAll(*logs, 0o755); err != nil {
+		return "", err
+	}
+	return os.MkdirTemp(*logs, "chaos")
 }
 
 // plan is everything that determines a round, except for timing.

@@ -38,6 +38,10 @@ type member struct {
 	witnessCredentials string
 	// The flags that say how it founds or joins the cluster.
 	bootstrap []string
+	// Further flags.
+	settings []string
+	// Nil unless a fault will delay its syncs.
+	syncs *launch.SlowSyncs
 	*launch.Process
 	// Whether the current fault is a reason to exit.
 	mayExit bool
@@ -53,6 +57,14 @@ func (m *member) String() string {
 	return m.name
 }
 
+func newMember(index int, program, directory string) *member {
+	name := fmt.Sprint("m", index)
+	return &member{
+		name: name, address: fmt.Sprint(subnet, ".", 10+index), program: program,
+		disk: filepath.Join(directory, name), log: filepath.Join(directory, name+".log"),
+	}
+}
+
 func (m *member) peerURL() string { return "http://" + m.address + ":2380" }
 func (m *member) data() string    { return filepath.Join(m.disk, "data") }
 
@@ -64,7 +76,7 @@ func (m *member) start() {
 		fmt.Sprint("--snapshot-count=", snapshotCount), fmt.Sprint("--snapshot-catchup-entries=", catchUpEntries),
 		fmt.Sprint("--max-txn-ops=", txnOpsMax), "--bcrypt-cost=4",
 	)
-	process := exec.Command("ip", slices.Concat([]string{"netns", "exec", m.name, m.program}, flags, m.bootstrap)...)
+	process := exec.Command("ip", slices.Concat([]string{"netns", "exec", m.name, m.program}, flags, m.bootstrap, m.settings)...)
 	// Servers without these settings ignore the variables, but would refuse the flags.
 	process.Env = os.Environ()
 	if m.priority != 0 {
@@ -79,7 +91,9 @@ func (m *member) start() {
 	if m.repairsItself {
 		process.Env = append(process.Env, "ETCD_AUTO_REPAIR=member", "ETCD_SCRUB_INTERVAL=1s")
 	}
-	m.Process = checked(launch.Start(process, m.log))
+	var err error
+	m.syncs.Run(func() { m.Process, err = launch.Start(process, m.log) })
+	must(err)
 }
 
 func (m *member) kill() { m.Stop(syscall.SIGKILL, hangMax) }

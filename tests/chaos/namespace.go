@@ -27,12 +27,17 @@ func inOwnNamespaces(ctx context.Context, run func(context.Context) error) error
 	if os.Getuid() != 0 {
 		return errors.New("only root can create network namespaces and disks")
 	}
-	inside := exec.CommandContext(ctx, "/proc/self/exe", os.Args[1:]...)
+	return namespaced(ctx, os.Args[1:]).Run()
+}
+
+// namespaced returns a command that executes this program in new namespaces.
+func namespaced(ctx context.Context, arguments []string) *exec.Cmd {
+	inside := exec.CommandContext(ctx, "/proc/self/exe", arguments...)
 	inside.Env = append(os.Environ(), insideVariable+"=1")
 	inside.Stdout, inside.Stderr = os.Stdout, os.Stderr
 	inside.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGTERM}
 	inside.Cancel = func() error { return inside.Process.Signal(syscall.SIGTERM) }
-	return inside.Run()
+	return inside
 }
 
 func command(program string, arguments ...string) error {

@@ -62,6 +62,13 @@ func (s *step) cut(m *member, peers []*member, verdict string) {
 	}
 }
 
+// unplug cuts a member off from its clients too, until the end of the step.
+func (s *step) unplug(m *member) {
+	s.note("unplug %s", m.name)
+	must(command("ip", "link", "set", m.name, "down"))
+	s.undo.add(func() { must(command("ip", "link", "set", m.name, "up")) })
+}
+
 func from(peers []*member, rule string) string {
 	return fmt.Sprintf("input ip saddr %s %s", addressSet(peers), rule)
 }

@@ -35,6 +35,10 @@ type round struct {
 	// Whether authentication has been enabled.
 	needsLogin atomic.Bool
 	etcdctlLog *os.File
+	// How long await waits.
+	waitMax time.Duration
+	// Only in a trial. Without it, an exit needs a reason.
+	units *units
 }
 
 // abort is the panic that ends a round early.
@@ -74,7 +78,7 @@ func (d *deferred) run() {
 }
 
 func playRound(ctx context.Context, p plan, directory string) *history {
-	r := &round{plan: p, history: newHistory(), ctx: ctx}
+	r := &round{plan: p, history: newHistory(), ctx: ctx, waitMax: hangMax}
 	err := try(func() {
 		defer r.cleanup.run()
 		must(os.Mkdir(directory, 0o755))
@@ -105,20 +109,12 @@ func (r *round) createCluster(directory string) {
 	r.cleanup.add(func() { must(r.etcdctlLog.Close()) })
 	r.createBridge()
 	for i := range r.size + 1 {
-		name := fmt.Sprint("m", i)
-		m := &member{
-			name: name, address: fmt.Sprint(subnet, ".", 10+i), program: *server,
-			disk: filepath.Join(directory, name), log: filepath.Join(directory, name+".log"),
-		}
+		m := newMember(i, *server, directory)
 		if i < otherCount || otherCount == r.size {
 			m.program, m.isOther = others[random.IntN(len(others))], true
 		}
 		m.isUpstream = isUpstream(m.program)
-		r.createNetwork(m)
-		r.createDisk(m)
-		m.connection = r.dial(m)
-		r.cleanup.add(func() { m.Close(); m.kill() })
-		r.everyone = append(r.everyone, m)
+		r.createHost(m)
 	}
 	r.members, r.spare = r.everyone[:r.size:r.size], r.everyone[r.size]
 	if hasWitness() {
@@ -138,6 +134,14 @@ func (r *round) createCluster(directory string) {
 		m.bootstrap = []string{launch.InitialCluster(r.members...)}
 		m.start()
 	}
+}
+
+func (r *round) createHost(m *member) {
+	r.createNetwork(m)
+	r.createDisk(m)
+	m.connection = r.dial(m)
+	r.cleanup.add(func() { m.Close(); m.kill() })
+	r.everyone = append(r.everyone, m)
 }
 
 func (r *round) play() {
@@ -194,14 +198,17 @@ var errRecorded = errors.New("a violation has ended the round")
 
 // await repeats an attempt until it succeeds. A hang violates a check and ends the round.
 func (r *round) await(check string, suspects []*member, what string, attempt func(context.Context) error) {
-	for end := time.Now().Add(hangMax); ; time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(r.waitMax); ; time.Sleep(100 * time.Millisecond) {
 		must(r.ctx.Err())
+		if r.units != nil {
+			r.units.supervise()
+		}
 		_, err := call(r.ctx, requestTimeout()+time.Second, attempt)
 		if err == nil {
 			return
 		}
 		if time.Now().After(end) {
-			r.violate(check, suspects, "waited %v for %s: %v", hangMax, what, err)
+			r.violate(check, suspects, "waited %v for %s: %v", r.waitMax, what, err)
 			must(errRecorded)
 		}
 	}
@@ -230,6 +237,9 @@ func hasAuthStorePanic(log []byte) bool {
 }
 
 func (r *round) restartExited() {
+	if r.units != nil {
+		return
+	}
 	for _, m := range r.members {
 		if !m.HasEnded() {
 			continue

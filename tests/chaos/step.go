@@ -20,6 +20,8 @@ type step struct {
 	isSkipped bool
 	// A stopped member that membership changes do not wait for.
 	absent *member
+	// The victim, if a schedule has chosen it.
+	chosen *member
 }
 
 func (s *step) perform(f fault) {
@@ -75,6 +77,9 @@ func (s *step) leader() (leader *member) {
 
 // victim is the leader more often than not.
 func (s *step) victim() *member {
+	if s.chosen != nil {
+		return s.chosen
+	}
 	if m := s.anyone(); s.random.IntN(3) == 0 {
 		return m
 	}

@@ -87,10 +87,11 @@ func (c *client) writeInOrder() {
 	}
 }
 
+// perform puts a unique prefix before the value of a write.
 func (c *client) perform(o operation, patience time.Duration) operation {
 	if o.kind != get {
 		c.writes++
-		o.value = fmt.Sprint(c.id, "-", c.writes)
+		o.value = fmt.Sprint(c.id, "-", c.writes) + o.value
 	}
 	o.client, o.member, o.sent = c.id, c.target(), c.now()
 	result, err := call(c.ctx, patience, o.send)

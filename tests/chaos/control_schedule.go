@@ -1,0 +1,92 @@
+package main
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+)
+
+// schedule is everything that determines a trial, except for the server and for timing.
+type schedule struct {
+	seed uint64
+	size int
+	past past
+	// How many stages of the past run on etcd before the cluster is migrated; 0 if none does.
+	migration int
+	// Indexes of members. The lasting faults aim at the victim, so the others could have a quorum.
+	leader, victim, bystander int
+	// Both last until the end. The event is brief, and happens meanwhile.
+	host, network, event mishap
+}
+
+// mishap is a row in a table of faults.
+type mishap struct {
+	name   string
+	weight int
+	inject func(*trial)
+	// One of the levels is drawn: a delay in milliseconds, or an HTTP status.
+	levels []int
+	level  int
+	// The victim is no longer a true member: clients avoid it, and an operator replaces it in the end.
+	ruinsVictim bool
+	delaysSyncs bool
+	// A disk cannot be frozen twice.
+	freezes bool
+}
+
+func (m mishap) String() string {
+	if m.level != 0 {
+		return fmt.Sprintf("%s(%d)", m.name, m.level)
+	}
+	return m.name
+}
+
+func drawSchedule(seed uint64) schedule {
+	random := rand.New(rand.NewPCG(seed, 0))
+	s := schedule{seed: seed, size: 3, past: draw(random, pasts, func(p past) int { return p.weight })}
+	if random.IntN(8) == 0 {
+		s.size = 5
+	}
+	// Most clusters are migrated after everything else.
+	s.migration = []int{0, len(s.past.stages), 1 + random.IntN(len(s.past.stages))}[random.IntN(3)]
+	// The founder has other settings than those that joined it, so it gets an extra share.
+	s.victim = random.IntN(s.size) * min(1, random.IntN(3))
+	s.leader, s.bystander = random.IntN(s.size), (s.victim+1+random.IntN(s.size-1))%s.size
+	for !s.isPossible() {
+		s.host, s.network, s.event = drawMishap(random, hostFaults), drawMishap(random, networkFaults), drawMishap(random, events)
+	}
+	return s
+}
+
+func (s schedule) isPossible() bool {
+	return (s.host.inject != nil || s.network.inject != nil) && !(s.host.freezes && s.event.freezes)
+}
+
+func drawMishap(random *rand.Rand, table []mishap) mishap {
+	m := draw(random, table, func(m mishap) int { return m.weight })
+	if len(m.levels) > 0 {
+		m.level = m.levels[random.IntN(len(m.levels))]
+	}
+	return m
+}
+
+func draw[T any](random *rand.Rand, table []T, weight func(T) int) T {
+	var deck []T
+	for _, row := range table {
+		for range weight(row) {
+			deck = append(deck, row)
+		}
+	}
+	return deck[random.IntN(len(deck))]
+}
+
+func (s schedule) String() string {
+	var stages []string
+	for i, stage := range s.past.stages {
+		if stages = append(stages, stage.name); i+1 == s.migration {
+			stages = append(stages, "migrate")
+		}
+	}
+	return fmt.Sprintf("seed %d: %d members (%s), leader m%d, victim m%d, bystander m%d; host %v, network %v, event %v",
+		s.seed, s.size, strings.Join(stages, ", "), s.leader, s.victim, s.bystander, s.host, s.network, s.event)
+}
