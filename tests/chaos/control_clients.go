@@ -14,7 +14,7 @@ import (
 const (
 	writePause = 400 * time.Millisecond
 	// A member serves once it has acknowledged all writes for this long, and at least this many.
-	streakLength, streakWrites = 4 * time.Second, 3
+	streakLength, streakWrites = 4 * time.Second, 4
 
 	keptLease, keptLeaseSeconds           = 1, 15
 	abandonedLease, abandonedLeaseSeconds = 2, 4
@@ -36,12 +36,23 @@ func (t *trial) grantLeases() {
 	t.awaitGrant(t.members[0], abandonedLease, abandonedLeaseSeconds)
 }
 
-// startClients starts a writer and a watcher at each member, and the holder of a lease, which lasts as long as the watchers.
+// writtenAt returns the members that have a writer.
+func (t *trial) writtenAt() []*member {
+	if t.host.hasOneWriter {
+		return without(without(t.members, t.chosen), t.members[t.bystander])[:1]
+	}
+	return t.trusted()
+}
+
+// startClients starts the writers, a watcher at each member, and the holder of a lease, which lasts as long as the watchers.
 func (t *trial) startClients(load context.Context, writers *sync.WaitGroup, watching context.Context, watchers *sync.WaitGroup) {
-	for i, m := range t.trusted() {
-		c, w := &client{round: t.round, id: 1 + i, home: m}, newWatcher(t.history, m)
+	for _, m := range t.trusted() {
+		w := newWatcher(t.history, m)
 		t.watchers = append(t.watchers, w)
 		watchers.Go(func() { w.run(watching) })
+	}
+	for i, m := range t.writtenAt() {
+		c := &client{round: t.round, id: 1 + i, home: m}
 		writers.Go(func() {
 			for ; load.Err() == nil; sleep(load, writePause) {
 				c.perform(operation{kind: put, key: "ordered/" + m.name}, requestTimeout()+time.Second)

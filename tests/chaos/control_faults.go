@@ -24,7 +24,9 @@ var hostFaults = []mishap{
 	{name: "fill-disk", weight: 4, inject: func(t *trial) { t.fill(t.chosen) }},
 
 	// On all members.
-	{name: "slow-all-syncs", weight: 3, levels: []int{600, 1400, 2200}, delaysSyncs: true, inject: func(t *trial) { t.delaySyncs(t.members...) }},
+	{name: "slow-all-syncs", weight: 3, levels: []int{600, 1400, 2200, 2200}, delaysSyncs: true, hasOneWriter: true, inject: func(t *trial) {
+		t.delaySyncs(t.members...)
+	}},
 	{name: "fill-all-disks", weight: 1, inject: func(t *trial) { t.fill(t.members...) }},
 
 	// Passing obstacles to a start.
@@ -43,9 +45,8 @@ var hostFaults = []mishap{
 	}},
 
 	// Operators' mistakes.
-	{name: "wipe", weight: 4, ruinsVictim: true, inject: func(t *trial) {
-		t.restartAfter(func(m *member) { must(os.RemoveAll(m.data())) })
-	}},
+	{name: "wipe", weight: 1, ruinsVictim: true, inject: (*trial).wipe},
+	{name: "wipe-founder", weight: 4, ruinsVictim: true, aimsAtFounder: true, inject: (*trial).wipe},
 	{name: "old-copy", weight: 1, ruinsVictim: true, inject: func(t *trial) {
 		old := t.chosen.data() + ".old"
 		t.restartAfter(func(m *member) { must(command("cp", "-a", m.data(), old)) })
@@ -130,6 +131,8 @@ func (t *trial) restartAfter(change func(*member)) {
 	change(t.chosen)
 	t.chosen.start()
 }
+
+func (t *trial) wipe() { t.restartAfter(func(m *member) { must(os.RemoveAll(m.data())) }) }
 
 func (t *trial) delaySyncs(members ...*member) {
 	for _, m := range members {

@@ -29,7 +29,11 @@ type mishap struct {
 	level  int
 	// The victim is no longer a true member: clients avoid it, and an operator replaces it in the end.
 	ruinsVictim bool
-	delaysSyncs bool
+	// The settings of a founder may name only itself.
+	aimsAtFounder bool
+	delaysSyncs   bool
+	// Writes would queue behind each other's syncs, and time out in etcd too.
+	hasOneWriter bool
 	// A disk cannot be frozen twice.
 	freezes bool
 }
@@ -47,14 +51,17 @@ func drawSchedule(seed uint64) schedule {
 	if random.IntN(8) == 0 {
 		s.size = 5
 	}
-	// Most clusters are migrated after everything else.
-	s.migration = []int{0, len(s.past.stages), 1 + random.IntN(len(s.past.stages))}[random.IntN(3)]
-	// The founder has other settings than those that joined it, so it gets an extra share.
-	s.victim = random.IntN(s.size) * min(1, random.IntN(3))
-	s.leader, s.bystander = random.IntN(s.size), (s.victim+1+random.IntN(s.size-1))%s.size
+	if stages := len(s.past.stages); random.IntN(3) > 0 {
+		// Most clusters are migrated after everything else.
+		s.migration = []int{stages, 1 + random.IntN(stages)}[random.IntN(2)]
+	}
 	for !s.isPossible() {
 		s.host, s.network, s.event = drawMishap(random, hostFaults), drawMishap(random, networkFaults), drawMishap(random, events)
 	}
+	if !s.host.aimsAtFounder {
+		s.victim = random.IntN(s.size)
+	}
+	s.leader, s.bystander = random.IntN(s.size), (s.victim+1+random.IntN(s.size-1))%s.size
 	return s
 }
 

@@ -29,7 +29,7 @@ type trial struct {
 
 // runTrial runs in namespaces of its own, and leaves its results in the directory.
 func runTrial(ctx context.Context) error {
-	r := &round{history: newHistory(), ctx: ctx, waitMax: window}
+	r := &round{history: newHistory(), ctx: ctx, waitMax: window, hasDisksInMemory: true}
 	r.units = &units{r.history, map[*launch.Process]time.Time{}}
 	t := &trial{step: &step{round: r, random: rand.New(rand.NewPCG(*seed, 1))}, schedule: drawSchedule(*seed)}
 	r.seed, r.size = t.seed, t.size
@@ -133,7 +133,7 @@ func (t *trial) observe(check string) {
 		t.lock.Lock()
 		serving := servingMembers(t.operations, since)
 		t.lock.Unlock()
-		if len(serving) > t.size/2 {
+		if len(serving) > t.size/2 || len(serving) == len(t.writtenAt()) {
 			t.note("%v serve", serving)
 			return
 		}

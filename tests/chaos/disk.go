@@ -20,6 +20,9 @@ const drawnReserveBytes = 42_000_000
 
 func (r *round) createDisk(m *member) {
 	image := m.disk + ".image"
+	if r.hasDisksInMemory {
+		image = fmt.Sprintf("/dev/shm/chaos-%d-%s.image", os.Getpid(), m.name)
+	}
 	must(os.Mkdir(m.disk, 0o700))
 	must(command("truncate", "-s", diskSize, image))
 	must(command("mkfs.ext4", "-q", "-m", "0", "-b", fmt.Sprint(diskBlockBytes), image))

@@ -35,6 +35,8 @@ type round struct {
 	// Whether authentication has been enabled.
 	needsLogin atomic.Bool
 	etcdctlLog *os.File
+	// Then no other user of the machine's disk can delay a sync.
+	hasDisksInMemory bool
 	// How long await waits.
 	waitMax time.Duration
 	// Only in a trial. Without it, an exit needs a reason.
