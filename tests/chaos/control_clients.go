@@ -69,14 +69,16 @@ func (t *trial) startClients(load context.Context, writers *sync.WaitGroup, watc
 
 // growData makes full disks matter: small writes fit into preallocated files for a long time.
 func (t *trial) growData() {
-	c := &client{round: t.round}
-	for written, end := 0, t.now()+window/2; written < growthWrites && t.now() < end; sleep(t.ctx, 100*time.Millisecond) {
+	c, failures := &client{round: t.round}, 0
+	for c.writes-failures < growthWrites && failures < t.size {
 		t.tick()
-		c.home = t.members[(c.writes-written+t.schedule.leader)%t.size]
-		if c.perform(operation{kind: put, key: "large", value: strings.Repeat("x", growthBytes)}, 3*electionTimeout).wrote {
-			written++
+		c.home = t.members[(t.schedule.leader+failures)%t.size]
+		if !c.perform(operation{kind: put, key: "large", value: strings.Repeat("x", growthBytes)}, requestTimeout()).wrote {
+			failures++
 		}
+		sleep(t.ctx, 100*time.Millisecond)
 	}
+	t.note("%d of %d large writes have failed", failures, c.writes)
 }
 
 // servingMembers returns the members with a streak of acknowledged writes that were sent after a time.

@@ -47,7 +47,7 @@ var hostFaults = []mishap{
 	// Operators' mistakes.
 	{name: "wipe", weight: 1, ruinsVictim: true, inject: (*trial).wipe},
 	{name: "wipe-founder", weight: 4, ruinsVictim: true, aimsAtFounder: true, inject: (*trial).wipe},
-	{name: "old-copy", weight: 1, ruinsVictim: true, inject: func(t *trial) {
+	{name: "old-copy", weight: 1, needsNetwork: true, ruinsVictim: true, inject: func(t *trial) {
 		old := t.chosen.data() + ".old"
 		t.restartAfter(func(m *member) { must(command("cp", "-a", m.data(), old)) })
 		t.awaitRecovery()
@@ -62,8 +62,8 @@ var hostFaults = []mishap{
 		t.restartAfter(func(m *member) { must(os.RemoveAll(m.data())); m.restore(snapshot, t.members...) })
 	}},
 	{name: "force-alone", weight: 1, ruinsVictim: true, inject: func(t *trial) { t.forceAlone(t.chosen) }},
-	{name: "remove-running", weight: 1, ruinsVictim: true, inject: func(t *trial) { t.reconfigure(t.chosen, removal) }},
-	{name: "add-absent-voter", weight: 1, inject: func(t *trial) {
+	{name: "remove-running", weight: 1, needsNetwork: true, ruinsVictim: true, inject: func(t *trial) { t.reconfigure(t.chosen, removal) }},
+	{name: "add-absent-voter", weight: 1, needsNetwork: true, inject: func(t *trial) {
 		t.reconfigure(t.spare, addition(t.spare, false))
 		t.undo.add(func() { t.reconfigure(t.spare, removal) })
 	}},
@@ -96,8 +96,8 @@ var hostFaults = []mishap{
 }
 
 var networkFaults = []mishap{
-	{name: "none", weight: 9},
-	{name: "broken-link", weight: 6, inject: func(t *trial) { t.cut(t.chosen, []*member{t.members[t.bystander]}, t.verdict()) }},
+	{name: "none", weight: 14},
+	{name: "broken-link", weight: 10, inject: func(t *trial) { t.cut(t.chosen, []*member{t.members[t.bystander]}, t.verdict()) }},
 	borrowed("drop", 1), borrowed("reject", 1), borrowed("drop-incoming", 1), borrowed("drop-outgoing", 1),
 	borrowed("block-peer-port", 1), borrowed("block-dialing", 1),
 }

@@ -29,6 +29,8 @@ type mishap struct {
 	level  int
 	// The victim is no longer a true member: clients avoid it, and an operator replaces it in the end.
 	ruinsVictim bool
+	// It begins before the fault of the network, and ends after it.
+	needsNetwork bool
 	// The settings of a founder may name only itself.
 	aimsAtFounder bool
 	delaysSyncs   bool
@@ -37,6 +39,8 @@ type mishap struct {
 	// A disk cannot be frozen twice.
 	freezes bool
 }
+
+func (m mishap) share() int { return m.weight }
 
 func (m mishap) String() string {
 	if m.level != 0 {
@@ -55,8 +59,12 @@ func drawSchedule(seed uint64) schedule {
 		// Most clusters are migrated after everything else.
 		s.migration = []int{stages, 1 + random.IntN(stages)}[random.IntN(2)]
 	}
-	for !s.isPossible() {
-		s.host, s.network, s.event = drawMishap(random, hostFaults), drawMishap(random, networkFaults), drawMishap(random, events)
+	if s.host = dealHostFault(seed); len(s.host.levels) > 0 {
+		s.host.level = s.host.levels[random.IntN(len(s.host.levels))]
+	}
+	for isPossible := false; !isPossible; {
+		s.network, s.event = draw(random, networkFaults, mishap.share), draw(random, events, mishap.share)
+		isPossible = (s.host.inject != nil || s.network.inject != nil) && !(s.host.freezes && s.event.freezes)
 	}
 	if !s.host.aimsAtFounder {
 		s.victim = random.IntN(s.size)
@@ -65,26 +73,25 @@ func drawSchedule(seed uint64) schedule {
 	return s
 }
 
-func (s schedule) isPossible() bool {
-	return (s.host.inject != nil || s.network.inject != nil) && !(s.host.freezes && s.event.freezes)
-}
-
-func drawMishap(random *rand.Rand, table []mishap) mishap {
-	m := draw(random, table, func(m mishap) int { return m.weight })
-	if len(m.levels) > 0 {
-		m.level = m.levels[random.IntN(len(m.levels))]
-	}
-	return m
+// dealHostFault draws without replacement across successive seeds, so that a short range has every fault.
+func dealHostFault(seed uint64) mishap {
+	deck := deckOf(hostFaults, mishap.share)
+	size := uint64(len(deck))
+	return deck[rand.New(rand.NewPCG(seed/size, 2)).Perm(len(deck))[seed%size]]
 }
 
 func draw[T any](random *rand.Rand, table []T, weight func(T) int) T {
-	var deck []T
+	deck := deckOf(table, weight)
+	return deck[random.IntN(len(deck))]
+}
+
+func deckOf[T any](table []T, weight func(T) int) (deck []T) {
 	for _, row := range table {
 		for range weight(row) {
 			deck = append(deck, row)
 		}
 	}
-	return deck[random.IntN(len(deck))]
+	return deck
 }
 
 func (s schedule) String() string {

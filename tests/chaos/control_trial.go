@@ -98,9 +98,14 @@ func (t *trial) play() {
 
 func (t *trial) suffer() {
 	defer t.undo.run()
-	// Some faults of hosts need an intact network to begin and to end.
-	t.inject(t.host)
-	t.inject(t.network)
+	if t.host.needsNetwork {
+		t.inject(t.host)
+		t.inject(t.network)
+	} else {
+		// In this order, timing does not decide whether the victim's first messages get through.
+		t.inject(t.network)
+		t.inject(t.host)
+	}
 	if len(t.fillers) > 0 {
 		t.growData()
 	}
@@ -108,6 +113,9 @@ func (t *trial) suffer() {
 	t.inject(t.event)
 	t.observe(availabilityAfterEvent)
 	t.note("heal")
+	if t.host.ruinsVictim {
+		t.chosen.halt(syscall.SIGKILL)
+	}
 }
 
 func (t *trial) inject(m mishap) {
@@ -154,7 +162,6 @@ func (t *trial) recover() {
 		}
 	}
 	if t.host.ruinsVictim {
-		t.chosen.halt(syscall.SIGKILL)
 		t.leave(t.chosen)
 		t.join(t.chosen)
 	}
