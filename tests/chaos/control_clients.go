@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	writePause = 400 * time.Millisecond
+	writePause = time.Second
 	// A member serves once it has acknowledged all writes for this long, and at least this many.
 	streakLength, streakWrites = 4 * time.Second, 4
 
@@ -62,7 +62,7 @@ func (t *trial) startClients(load context.Context, writers *sync.WaitGroup, watc
 	watchers.Go(func() {
 		for i, members := 0, t.trusted(); watching.Err() == nil; i++ {
 			_, _ = t.keepAlive(members[i%len(members)], keptLease)
-			sleep(watching, 500*time.Millisecond)
+			sleep(watching, time.Second)
 		}
 	})
 }

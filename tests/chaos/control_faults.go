@@ -134,9 +134,11 @@ func (t *trial) restartAfter(change func(*member)) {
 
 func (t *trial) wipe() { t.restartAfter(func(m *member) { must(os.RemoveAll(m.data())) }) }
 
+func (t *trial) syncDelay() time.Duration { return time.Duration(t.host.level) * time.Millisecond }
+
 func (t *trial) delaySyncs(members ...*member) {
 	for _, m := range members {
-		m.syncs.SetDelay(time.Duration(t.host.level) * time.Millisecond)
+		m.syncs.SetDelay(t.syncDelay())
 		t.undo.add(func() { m.syncs.SetDelay(0) })
 	}
 }

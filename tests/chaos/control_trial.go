@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -14,7 +15,7 @@ import (
 	"launch"
 )
 
-// How long a cluster may take to serve again, also with debug builds on a busy machine.
+// How long a cluster may take to serve during faults, also with debug builds on a busy machine.
 const window = 30 * time.Second
 
 const symptomsFile = "symptoms.json"
@@ -29,7 +30,7 @@ type trial struct {
 
 // runTrial runs in namespaces of its own, and leaves its results in the directory.
 func runTrial(ctx context.Context) error {
-	r := &round{history: newHistory(), ctx: ctx, waitMax: window, hasDisksInMemory: true}
+	r := &round{history: newHistory(), ctx: ctx, hasDisksInMemory: true}
 	r.units = &units{r.history, map[*launch.Process]time.Time{}}
 	t := &trial{step: &step{round: r, random: rand.New(rand.NewPCG(*seed, 1))}, schedule: drawSchedule(*seed)}
 	r.seed, r.size = t.seed, t.size
@@ -62,6 +63,8 @@ func (t *trial) createHosts() {
 		m := newMember(i, "", *trialDirectory)
 		// Otherwise each change of the members would wait 5 s.
 		m.settings = []string{"--strict-reconfig-check=false"}
+		// Heartbeats are most of the work in these clusters.
+		m.settings = append(m.settings, fmt.Sprint("--heartbeat-interval=", electionTimeout.Milliseconds()/5))
 		if t.host.delaysSyncs {
 			m.syncs = checked(launch.NewSlowSyncs())
 		}
@@ -136,6 +139,11 @@ func (t *trial) tick() {
 
 // observe gives a majority one window to serve.
 func (t *trial) observe(check string) {
+	length := window
+	if t.host.hasOneWriter {
+		// Each write of a streak takes two syncs.
+		length += 2 * streakWrites * t.syncDelay()
+	}
 	for since := t.now(); ; sleep(t.ctx, 200*time.Millisecond) {
 		t.tick()
 		t.lock.Lock()
@@ -145,9 +153,9 @@ func (t *trial) observe(check string) {
 			t.note("%v serve", serving)
 			return
 		}
-		if t.now() > since+window {
+		if t.now() > since+length {
 			t.note("only %v serve", serving)
-			t.violate(check, nil, "only %v served within %v", serving, window)
+			t.violate(check, nil, "only %v served within %v", serving, length)
 			return
 		}
 	}

@@ -37,8 +37,6 @@ type round struct {
 	etcdctlLog *os.File
 	// Then no other user of the machine's disk can delay a sync.
 	hasDisksInMemory bool
-	// How long await waits.
-	waitMax time.Duration
 	// Only in a trial. Without it, an exit needs a reason.
 	units *units
 }
@@ -80,7 +78,7 @@ func (d *deferred) run() {
 }
 
 func playRound(ctx context.Context, p plan, directory string) *history {
-	r := &round{plan: p, history: newHistory(), ctx: ctx, waitMax: hangMax}
+	r := &round{plan: p, history: newHistory(), ctx: ctx}
 	err := try(func() {
 		defer r.cleanup.run()
 		must(os.Mkdir(directory, 0o755))
@@ -200,7 +198,7 @@ var errRecorded = errors.New("a violation has ended the round")
 
 // await repeats an attempt until it succeeds. A hang violates a check and ends the round.
 func (r *round) await(check string, suspects []*member, what string, attempt func(context.Context) error) {
-	for end := time.Now().Add(r.waitMax); ; time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(hangMax); ; time.Sleep(100 * time.Millisecond) {
 		must(r.ctx.Err())
 		if r.units != nil {
 			r.units.supervise()
@@ -210,7 +208,7 @@ func (r *round) await(check string, suspects []*member, what string, attempt fun
 			return
 		}
 		if time.Now().After(end) {
-			r.violate(check, suspects, "waited %v for %s: %v", r.waitMax, what, err)
+			r.violate(check, suspects, "waited %v for %s: %v", hangMax, what, err)
 			must(errRecorded)
 		}
 	}
