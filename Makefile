@@ -72,7 +72,7 @@ ETCD_MANUAL ?=
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim operator x509 crash power-cuts bit-flips watch lock doctor load soak fleet chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test lab-matrix lab-vm lab-podman lab-installers deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim operator x509 crash power-cuts bit-flips watch lock doctor load soak fleet chaos chaos-control clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test lab-matrix lab-vm lab-podman lab-installers deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -215,6 +215,15 @@ chaos: deps
 		$(if $(OTHER_MEMBERS),-other-members $(OTHER_MEMBERS)) $(if $(ELECTION_TIMEOUT),-election-timeout $(ELECTION_TIMEOUT)) \
 		$(if $(STORE),-store $(TEST_STORE) -store-profile $(STORE),$(if $(WITNESS),-minio $(MINIO))) \
 		$(if $(LAG_ONLY_TESTED),-lag-only-tested) $(if $(AUTH),-auth $(AUTH)) $(if $(LEASES),-leases $(LEASES))
+
+## chaos-control run the same fault schedules on the server (or ETCD=path) and on upstream etcd at CONTROL=path; needs root;
+##            SCHEDULES=1-150, JOBS=4
+chaos-control: deps
+	$(if $(CONTROL),,$(error set CONTROL to the path of upstream etcd))
+	@packaging/deps chaos
+	$(if $(ETCD),,$(BUILD_RELEASE) --bin etcd --bin etcdutl)
+	cd tests/chaos && go test . && go run . -etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -control $(abspath $(CONTROL)) \
+		-logs $(abspath $(LOGS)) $(if $(SCHEDULES),-schedules $(SCHEDULES)) $(if $(JOBS),-jobs $(JOBS))
 
 ## clients    test the server (or ETCD=path) with clients of other languages, old clients, Patroni and Kubernetes;
 ##            CLIENT=name, THROUGH=gateway or grpc-proxy

@@ -34,6 +34,7 @@ const (
 	setup                  = "past"
 	availability           = "availability"
 	availabilityAfterEvent = "availability after the event"
+	noOperator             = "no operator"
 	renewedLease           = "renewed lease"
 )
 

@@ -161,12 +161,13 @@ func (t *trial) observe(check string) {
 	}
 }
 
-// recover does what an operator of etcd would have to do as well, and nothing else.
+// recover does what an operator of etcd would have to do as well. Any other help is a violation.
 func (t *trial) recover() {
 	for _, m := range t.trusted() {
 		if m.isDownForGood() {
-			t.violate(recovery, nil, "%s needs an operator after %v", m, m.State())
-			must(errRecorded)
+			t.violate(noOperator, nil, "%s stays down after %v", m, m.State())
+			// So that the remaining checks can run.
+			m.start()
 		}
 	}
 	if t.host.ruinsVictim {

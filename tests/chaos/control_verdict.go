@@ -47,8 +47,13 @@ type intention struct {
 	reason  string
 }
 
-// intentions is the one list of them. docs/chaos.md repeats it.
-var intentions = []intention{}
+// docs/chaos.md explains them.
+var intentions = []intention{
+	{
+		[]string{noOperator}, func(s schedule) bool { return s.host.name == "force-alone" },
+		"a reported removal is final: members that kept restarting could form a second cluster",
+	},
+}
 
 // judge returns the most important verdict on the symptoms of the server under test.
 func judge(s schedule, pairs []pair, intentions []intention) (worst verdict, reason string) {
