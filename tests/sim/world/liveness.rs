@@ -79,7 +79,7 @@ impl World {
         Ok(())
     }
 
-    fn quorum(&self) -> Vec<u64> {
+    pub(super) fn quorum(&self) -> Vec<u64> {
         let members = self.members.values();
         let healthy = members.filter(|it| !it.is_gone && !self.is_outsider(it.id));
         healthy.map(|it| it.id).collect()

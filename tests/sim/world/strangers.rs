@@ -32,6 +32,20 @@ impl World {
         // etcd accepts anybody with its cluster ID, so that a wiped member votes twice.
         let is_checked = self.swarm.other != Implementation::Upstream;
         voters.retain(|id| is_checked && self.is_outsider(*id) && !self.members[id].is_gone);
+        // A real member has published itself long before. Here, one that lags may not have that entry yet.
+        let views = Vec::from_iter(
+            self.quorum()
+                .iter()
+                .map(|id| Some(self.running(*id)?.view())),
+        );
+        voters.retain(|id| {
+            views.iter().all(|view| {
+                let member = view
+                    .as_ref()
+                    .and_then(|it| it.membership.member(MemberId(*id)));
+                member.is_some_and(|it| it.is_published())
+            })
+        });
         self.outage.is_migrated = self.random.one_in(2);
         for &id in &voters {
             self.add_stranger(id);

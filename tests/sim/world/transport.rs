@@ -68,10 +68,9 @@ impl World {
         }
     }
 
-    /// Whether a member is up and not frozen.
+    /// Whether a member is up, and neither frozen nor stopping.
     pub(super) fn is_running(&self, id: u64) -> bool {
-        let member = self.members.get(&id);
-        member.is_some_and(|it| it.up.is_some() && it.frozen_until <= self.now)
+        self.core(id).is_some() && self.members[&id].frozen_until <= self.now
     }
 
     /// Whether a member can reach another one.

@@ -544,18 +544,17 @@ fn automatic_compaction_does_not_wait_until_the_database_is_full() {
         running.ready().await.unwrap();
         let node = running.handle.clone();
         let value = "x".repeat(1_000_000);
-        for _ in 0..20 {
-            for _ in 0..4 {
-                let done = node.propose(Caller::Anonymous, put("key", &value));
-                done.await.expect("there is room");
-            }
+        let write = async |value: &str| {
+            let done = node.propose(Caller::Anonymous, put("key", value));
+            done.await.expect("there is room");
             // The size is taken ten times a second.
-            tokio::time::sleep(Duration::from_millis(250)).await;
-            let timeout = tokio::time::Instant::now() + Duration::from_secs(60);
-            // Less than the next four values are free.
-            while node.view().size_bytes > 36 << 20 {
-                assert!(tokio::time::Instant::now() < timeout, "history stays");
-                tokio::time::sleep(Duration::from_millis(10)).await;
+            tokio::time::sleep(Duration::from_millis(110)).await;
+        };
+        for _ in 0..50 {
+            write(&value).await;
+            // Leaves the compaction some time, but keeps up the growth that calls for it.
+            while node.view().size_bytes > 34 << 20 {
+                write(&value[..80_000]).await;
             }
         }
         tokio::task::spawn_blocking(move || running.stop())
