@@ -132,24 +132,20 @@ fn a_failed_reload_does_not_block_starts() {
 }
 
 #[test]
-fn the_data_of_another_running_etcd_is_not_taken_over() {
-    let (host, mut member) = (Host::new(), used_member());
-    host.write(SETTINGS, &setting(&member));
+fn a_first_installation_does_not_start_on_the_data_of_another_etcd() {
+    let (host, member) = (Host::new(), used_member());
     host.run_as_service(&member);
     host.write("/show", "MainPID=0; eval echo \\$$3");
-    member.terminate();
-    let mut migrate = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
-    migrate
-        .args(["migrate", "--to=3.7", "--data-dir"])
-        .arg(member.data_dir());
-    migrate.capture().expect_success();
-    let database = fs::File::open(member.data_dir().join("member/snap/db")).unwrap();
-    database.lock().unwrap();
-    host.package("install", "another etcd");
-    assert!(host.path(UNFINISHED).exists());
-    drop(database);
-    host.package("install", "");
-    assert!(!host.path(UNFINISHED).exists());
+    host.write("/disable", ": >disabled");
+    let directory = host.path("/data");
+    host.write(
+        SETTINGS,
+        &format!("ETCD_DEFAULT_DATA_DIR={}", directory.display()),
+    );
+    host.write("/data/default.etcd/member/snap/db", "");
+    host.write("/var/lib/etcd-package/saved", "");
+    host.package("install --start", "");
+    assert!(host.path("/disabled").exists());
 }
 
 #[test]

@@ -73,13 +73,13 @@ const PATHS: &[(&str, u64)] = &[
     ("unreadable_block_rewritten", 87),
     ("unreadable_segment_found", 239),
     ("member_change_during_stop", 5),
-    ("member_change_after_snapshot", 457),
+    ("member_change_after_snapshot", 61),
     ("blocked_apply", 1),
     ("defragmentation", 7),
     ("orderly_stop", 1),
-    ("service_beside_outsiders", 1),
-    ("disputed_by_stranger", 1),
-    ("stranger_stops", 1),
+    ("service_beside_outsiders", 3),
+    ("disputed_by_stranger", 3),
+    ("stranger_stops", 12),
 ];
 /// Seeds of leaders that crash or go silent.
 const FAILOVER_SEEDS: u64 = 4;

@@ -149,6 +149,19 @@ scenario_tarball_of_another_user() {
     assert_value old 1
 }
 
+# As on a node of kubeadm whose static pod is down.
+scenario_beside_another_etcd() {
+    copy_upstream_files
+    quietly m1 'install -d -o nobody /var/lib/etcd
+        printf "%s\n" [Service] Type=notify User=nobody "ExecStart=/tmp/upstream/etcd --data-dir /var/lib/etcd" >/etc/systemd/system/other.service
+        systemctl start other; /tmp/upstream/etcdctl put old 1; systemctl stop other'
+    install_packages
+    install_packages
+    assert_eq "$(property UnitFileState) $(property ActiveState)" "disabled inactive" "the packaged unit"
+    quietly m1 'systemctl start etcd-directories; systemctl start other'
+    assert_value old 1
+}
+
 scenario_rollback_while_unpacked() {
     install_from_debian m1 etcd-server etcd-client
     quietly m1 "dpkg -P etcd-server; $dpkg_install; systemctl start etcd"

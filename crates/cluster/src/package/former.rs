@@ -36,6 +36,16 @@ pub(super) fn installation(host: &Host) -> Outcome<Installation> {
     Ok(former)
 }
 
+/// Whether this installation is the first to give the host an `etcd.service`.
+pub(super) fn had_no_unit(host: &Host) -> bool {
+    let traces = [
+        &format!("{STATE}{VENDOR_UNIT}"),
+        UNFINISHED,
+        "/etc/systemd/system/etcd.service",
+    ];
+    host.path(STATE).exists() && !traces.iter().any(|it| host.path(it).exists())
+}
+
 pub(super) fn is_unfinished(host: &Host) -> bool {
     host.path(UNFINISHED).exists()
 }

@@ -1,7 +1,5 @@
 //! An installation or upgrade, after unpacking.
 
-use std::fs::{File, TryLockError};
-use std::path::Path;
 use std::time::Duration;
 
 use etcd_base::disk::RealDisk;
@@ -33,6 +31,19 @@ pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outc
     };
     if let Some(drop_in) = drop_in {
         former::write_drop_in(host, &drop_in).await?;
+    }
+    // dpkg has enabled the unit, whose start would convert that data.
+    if may_start && former::had_no_unit(host) && has_foreign_data(host) && has_systemd(host) {
+        let what =
+            format!("disable {MEMBER}, because its data directory has the data of another etcd");
+        host.step(what, async {
+            systemctl(&["disable", MEMBER]).await.map(drop)
+        })
+        .await?;
+        host.report.note(
+            "to migrate that data, stop that etcd for good, and run systemctl enable --now etcd",
+        );
+        return former::forget(host);
     }
     former::forget(host)?;
     if !has_systemd(host) {
@@ -76,6 +87,7 @@ async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<Stri
     }
     let current = Installation::current(&host.root);
     if former.is_upstream()
+        && old.program.is_some()
         && let Ok(new) = current.clone().with(DROP_IN, "").service(MEMBER)
     {
         let is_used = |config: &Config| {
@@ -227,17 +239,6 @@ async fn check(
 async fn check_stopped(host: &Host) -> Outcome {
     match Installation::current(&host.root).service(MEMBER) {
         Ok(next) if next.program.is_some() && !running::runs_other_program(host, &next) => {
-            let database = database_path(&next.config.member.member_dir());
-            // This member would convert the data as soon as that process stops.
-            if needs_migration(&next.config) && is_locked(&database) {
-                former::block_starts(host).await?;
-                return Err(format!(
-                    "another etcd, which is not {MEMBER}, is using {}: stop that one to migrate its data, or name another \
-                     data directory in {SETTINGS_FILE}",
-                    database.display()
-                )
-                .into());
-            }
             Ok(check_migration(&next.config)
                 .await
                 .map_err(|error| format!("{MEMBER} would not start: {error}"))?)
@@ -246,8 +247,16 @@ async fn check_stopped(host: &Host) -> Outcome {
     }
 }
 
-fn is_locked(path: &Path) -> bool {
-    File::open(path).is_ok_and(|it| matches!(it.try_lock_shared(), Err(TryLockError::WouldBlock)))
+/// Whether the default directory has data that is not this server's, as that of a static pod or a container.
+fn has_foreign_data(host: &Host) -> bool {
+    let Ok(service) = Installation::current(&host.root).service(MEMBER) else {
+        return false;
+    };
+    let member = &service.config.member;
+    let mut nested = member.data_dir.read_dir().into_iter().flatten().flatten();
+    !service.config.settings.is_explicit("data-dir")
+        && (needs_migration(&service.config)
+            || !member.member_dir().exists() && nested.any(|it| it.path().join("member").exists()))
 }
 
 fn needs_migration(config: &Config) -> bool {
