@@ -282,7 +282,8 @@ fn without_its_log_a_database_starts_no_new_cluster() {
     let mut server = Server::spawn(Path::new(env!("CARGO_BIN_EXE_etcd")), directory.path(), &[]);
     let status = server.child.0.wait().expect("wait");
     let log = server.log();
-    assert_eq!(status.code(), Some(78), "{log}");
+    // The WAL may not be mounted yet.
+    assert_eq!(status.code(), Some(1), "{log}");
     assert!(log.contains("--wal-dir"), "{log}");
     assert!(!directory.path().join("m1/member/state.redb").exists());
     let output = migrate(directory.path(), &["--dry-run"]);

@@ -86,7 +86,10 @@ fn source(shared: &Shared, member: MemberId) -> AlarmSource {
     let may_be_former = membership.is_removed(member)
         || member.0 != 0 && identity.restore_id.is_some_and(RestoreId::is_of_snapshot);
     if member == identity.member_id {
-        if shared.has_raised_no_space() {
+        // Without a quota, only a full disk makes a member raise one.
+        let had_cause =
+            shared.settings.quota_bytes.is_some() || shared.repairs.state().has_disk_alarm;
+        if had_cause && shared.has_raised_no_space() {
             AlarmSource::ThisMember
         } else {
             AlarmSource::Operator
