@@ -166,7 +166,9 @@ impl World {
         };
         let cluster_id = |up: &Up| up.pipeline.node.identity().cluster_id;
         let (inbox, view, sender) = (own.pipeline.inbox(), own.view(), MemberId(client));
-        let is_known = view.membership.member(sender).is_some();
+        // The transport has the initial members before their entries are applied.
+        let is_known =
+            view.membership.member(sender).is_some() || view.applied_index < self.swarm.voters;
         let facts = HandshakeFacts {
             restore_id: restore_id(server, own),
             is_new: inbox.is_new(),

@@ -78,6 +78,8 @@ pub(super) struct TimerFacts {
     /// Whether its leader, or a voter that it leads, may be etcd, which sends nothing while it syncs.
     pub(super) awaits_upstream: bool,
     pub(super) is_transferring: bool,
+    /// The request timeout.
+    pub(super) request_ticks: usize,
     /// What is left of [`vote_ticks`].
     pub(super) vote_ticks: usize,
 }
@@ -95,6 +97,8 @@ pub(super) fn judge_timer(facts: TimerFacts) -> Timer {
         Role::PreCandidate => false,
         // The same timer ends a transfer that fails.
         Role::Leader if facts.is_transferring => false,
+        // Its heartbeats would keep a follower from voting for good.
+        Role::Leader if facts.write_ticks > facts.request_ticks => false,
         Role::Leader | Role::Follower => facts.awaits_upstream && facts.write_ticks > 0,
     };
     if is_explained {
@@ -156,6 +160,8 @@ mod tests {
             (Role::Leader, 0, true, false, 0, Timer::Runs),
             (Role::Leader, 5, true, false, 0, Timer::Suspended),
             (Role::Leader, 5, true, true, 0, Timer::Runs),
+            (Role::Leader, 70, true, false, 0, Timer::Suspended),
+            (Role::Leader, 71, true, false, 0, Timer::Runs),
             (Role::PreCandidate, 0, false, false, 9, Timer::Runs),
             (Role::Candidate, 0, false, false, 0, Timer::Runs),
             (Role::Candidate, 0, false, false, 1, Timer::Suspended),
@@ -165,6 +171,7 @@ mod tests {
                 write_ticks,
                 awaits_upstream,
                 is_transferring,
+                request_ticks: 70,
                 vote_ticks,
             };
             assert_eq!(judge_timer(facts), expected, "{facts:?}");

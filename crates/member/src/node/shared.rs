@@ -129,13 +129,17 @@ impl Shared {
         voters.filter(|id| self.is_connected(*id)).collect()
     }
 
-    /// Whether there is a NOSPACE alarm that this member has raised itself.
-    pub(crate) fn has_raised_no_space(&self) -> bool {
+    /// Whether there is a NOSPACE alarm in this member's name.
+    pub(crate) fn has_no_space_alarm(&self) -> bool {
         let alarms = self.view().alarms.list(AlarmType::Nospace as i32);
         alarms
             .iter()
             .any(|it| it.member_id == self.identity.member_id.0)
-            && !self.repairs.state().has_raised_no_alarm
+    }
+
+    /// Whether this member, and not the operator, has raised that alarm.
+    pub(crate) fn has_raised_no_space(&self) -> bool {
+        self.has_no_space_alarm() && !self.repairs.state().has_raised_no_alarm
     }
 
     /// Not while the read pool is far behind: a read in place slows its caller down, as nothing else would.

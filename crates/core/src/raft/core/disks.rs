@@ -32,6 +32,7 @@ impl Core {
                 _ => self.node.leader() != 0 && !self.binds_proposals(),
             },
             is_transferring: self.node.transferee().is_some(),
+            request_ticks: self.config.request_ticks as usize,
             vote_ticks: self.vote_ticks,
         });
         self.vote_ticks = self.vote_ticks.saturating_sub(1);

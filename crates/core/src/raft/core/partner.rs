@@ -21,7 +21,7 @@ const STALL_BYTES: u64 = 256 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 struct PartnerFacts {
     is_silent: bool,
-    /// It reports a slow disk, so the delay is not that of a large append on a slow link.
+    /// It reports a problem of its own, such as a slow disk, so a large append gets no more time.
     is_unfit: bool,
     /// See [`Pace::stalled_ticks`] and [`Pace::awaited_bytes`].
     stalled_ticks: usize,

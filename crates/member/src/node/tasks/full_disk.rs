@@ -167,7 +167,7 @@ impl SpaceKeeper {
             tombstone_bytes: view.tombstone_bytes,
             checkpoint_index: shared.status().checkpoint_index,
             unwritten_bytes: shared.disk_space.unwritten_bytes(),
-            has_alarm: shared.has_raised_no_space(),
+            has_alarm: shared.has_no_space_alarm(),
         };
         drop(view);
         let has_replayed = demand.checkpoint_index > self.replayed_index;
