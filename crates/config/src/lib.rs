@@ -15,7 +15,7 @@
 //! (`unit`) and environment files (`environment_file`). [`diagnostics`] finds likely mistakes.
 //!
 //! Exit status: 0 for help and version, 2 for an invalid command line, [`EXIT_CONFIG`] (78) for any other configuration error,
-//! where etcd uses 1. It tells systemd that restarting will not help.
+//! where etcd uses 1. It tells systemd that restarting will not help. A file that cannot be read gives 1.
 //!
 //! Deliberately absent: includes, and variable expansion in values. Changes take effect at the next start; only the contents of
 //! certificate files are reloaded at run time.
