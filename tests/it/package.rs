@@ -138,10 +138,7 @@ fn a_first_installation_does_not_start_on_the_data_of_another_etcd() {
     host.write("/show", "MainPID=0; eval echo \\$$3");
     host.write("/disable", ": >disabled");
     let directory = host.path("/data");
-    host.write(
-        SETTINGS,
-        &format!("ETCD_DEFAULT_DATA_DIR={}", directory.display()),
-    );
+    host.write(SETTINGS, &format!("ETCD_DATA_DIR={}", directory.display()));
     host.write("/data/default.etcd/member/snap/db", "");
     host.write("/var/lib/etcd-package/saved", "");
     host.package("install --start", "");

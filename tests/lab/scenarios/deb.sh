@@ -155,6 +155,7 @@ scenario_beside_another_etcd() {
     quietly m1 'install -d -o nobody /var/lib/etcd
         printf "%s\n" [Service] Type=notify User=nobody "ExecStart=/tmp/upstream/etcd --data-dir /var/lib/etcd" >/etc/systemd/system/other.service
         systemctl start other; /tmp/upstream/etcdctl put old 1; systemctl stop other'
+    quietly m1 'dpkg --unpack /packages/etcd-server_*.deb'
     install_packages
     install_packages
     assert_eq "$(property UnitFileState) $(property ActiveState)" "disabled inactive" "the packaged unit"

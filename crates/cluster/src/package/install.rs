@@ -41,7 +41,7 @@ pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outc
         })
         .await?;
         host.report.note(
-            "to migrate that data, stop that etcd for good, and run systemctl enable --now etcd",
+            format!("to migrate that data, stop that etcd for good, give its directory to the user etcd, set ETCD_DATA_DIR to it in {SETTINGS_FILE}, and run systemctl enable --now etcd")
         );
         return former::forget(host);
     }
@@ -247,16 +247,15 @@ async fn check_stopped(host: &Host) -> Outcome {
     }
 }
 
-/// Whether the default directory has data that is not this server's, as that of a static pod or a container.
+/// Whether the data directory has data that is not this server's, as that of a static pod or a container.
 fn has_foreign_data(host: &Host) -> bool {
     let Ok(service) = Installation::current(&host.root).service(MEMBER) else {
         return false;
     };
     let member = &service.config.member;
     let mut nested = member.data_dir.read_dir().into_iter().flatten().flatten();
-    !service.config.settings.is_explicit("data-dir")
-        && (needs_migration(&service.config)
-            || !member.member_dir().exists() && nested.any(|it| it.path().join("member").exists()))
+    needs_migration(&service.config)
+        || !member.member_dir().exists() && nested.any(|it| it.path().join("member").exists())
 }
 
 fn needs_migration(config: &Config) -> bool {
