@@ -151,6 +151,35 @@ fn upstream_data_is_migrated_served_and_rolled_back() {
     server.stop();
 }
 
+#[test]
+fn the_database_stays_on_the_volume_of_the_snap_directory() {
+    let (directory, volume) = (unpack("3.5.36-plain"), tempfile::tempdir_in("/dev/shm"));
+    let volume = volume.expect("temporary directory");
+    let (member, snap) = (
+        directory.path().join("m1/member"),
+        volume.path().join("snap"),
+    );
+    let moved = Command::new("mv")
+        .arg(member.join("snap"))
+        .arg(&snap)
+        .status();
+    assert!(moved.expect("mv").success());
+    std::os::unix::fs::symlink(&snap, member.join("snap")).expect("link");
+    for _ in 0..2 {
+        let server = Server::start(Path::new(env!("CARGO_BIN_EXE_etcd")), directory.path());
+        assert!(server.ask("endpoint hashkv --rev=49").contains("344836743"));
+        server.stop();
+        let database = snap.join("db").symlink_metadata();
+        assert!(database.expect("database").is_file() && member.join("snap").is_symlink());
+        let output = migrate(directory.path(), &["--to=3.5"]);
+        assert!(output.status.success(), "{}", text(&output));
+    }
+    for name in ["snap.before-take-over/db", "state.redb.before-migrate"] {
+        assert!(member.join(name).exists() != snap.join(name).exists());
+    }
+    assert!(member.join("state.redb").symlink_metadata().is_err());
+}
+
 /// An operator who downgrades etcd starts the older program on the same data, without any other step.
 #[test]
 fn during_a_downgrade_a_member_that_stops_leaves_data_for_the_older_version() {

@@ -118,6 +118,7 @@ impl Files {
         let is_own = |member_dir: &&Path| {
             [
                 store::database_path(member_dir),
+                store::link_path(member_dir),
                 store::staged_path(member_dir),
             ]
             .contains(&path)

@@ -21,7 +21,7 @@ use etcd_base::types::RestoreId;
 use etcd_core::membership::{Member, Membership};
 use etcd_storage::bbolt::{BboltError, File, Offline, has_sha256};
 use etcd_storage::store::{
-    Bucket, Checkpoint, Edit, Imported, Importer, StoreError, applied_index, staged_path,
+    Bucket, Checkpoint, Edit, Imported, Importer, StoreError, applied_index, link_path, staging_dir,
 };
 use etcd_storage::wal::{self, Metadata, Recovered, Wal, WalError, WalSnapshot};
 
@@ -125,7 +125,7 @@ pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found,
         .open(&database.path, Access::Read)
         .and_then(|it| it.size());
     let size = size.map_err(Rejection::io("read", &database.path, member_dir))?;
-    let is_placed = has_sha256(size) || staged_path(member_dir).is_symlink();
+    let is_placed = has_sha256(size) || link_path(member_dir).is_symlink();
     if newest.index > database.applied {
         match database.received(disk, &newest, member_dir) {
             Err(Rejection::SnapshotMissing { .. }) if is_placed => {
@@ -396,7 +396,8 @@ impl UpstreamMember {
     }
 
     /// Rejects a file system without space for the new database.
-    pub fn check_space(&self, disk: &dyn Disk, directory: &Path) -> Result<(), Rejection> {
+    pub fn check_space(&self, disk: &dyn Disk, member_dir: &Path) -> Result<(), Rejection> {
+        let directory = &staging_dir(member_dir);
         let Some(free_bytes) = disk.free_bytes(directory) else {
             return Ok(());
         };

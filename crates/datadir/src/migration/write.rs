@@ -176,8 +176,9 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     disk.rename(&snap_dir.join(NEW_FILE), &store::database_path(member_dir))?;
     disk.sync_dir(&snap_dir)?;
     drop(frozen);
-    let former_file = member_dir.join(FORMER_FILE);
-    fs::rename(store::staged_path(member_dir), &former_file)?;
+    let staged = store::staged_path(member_dir);
+    let former_file = staged.with_file_name(FORMER_FILE);
+    fs::rename(staged, &former_file)?;
     // etcd would never release it. It may not exist.
     let _ = fs::remove_file(member_dir.join(RESERVE_FILE));
     sync_parent(&former_file)?;

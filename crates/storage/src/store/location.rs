@@ -3,14 +3,19 @@
 //! It is at `snap/db`, where etcd has its own, and `state.redb` is a link to it. The first database of a directory is
 //! built as the file `state.redb`, while `snap/db` may still be etcd's database or the marker of a restore in progress,
 //! and then moved. Directories of earlier releases are in that state, too. As long as `state.redb` is anything but that
-//! link, it is the database.
+//! link, it is the database. If `snap` is on a volume of its own, the first database is built there, as `snap/state.redb`.
 
+use std::fs;
 use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::blocks::{has_head, has_sums};
 use crate::bbolt;
-use etcd_base::disk::{Access, BLOCK_BYTES, Disk, create_dir_all, follow_links, read_around};
+use etcd_base::disk::{
+    Access, BLOCK_BYTES, Disk, create_dir_all, follow_links, parent_of, read_around,
+};
 
 const STAGED: &str = "state.redb";
 const PLACE: &str = "snap/db";
@@ -24,9 +29,42 @@ pub fn database_path(member_dir: &Path) -> PathBuf {
     member_dir.join(PLACE)
 }
 
+/// The link to the database. Any other file of this name is the database.
+pub fn link_path(member_dir: &Path) -> PathBuf {
+    member_dir.join(STAGED)
+}
+
+/// The directory for files that are renamed to or from `snap/db`. No rename crosses a mount point.
+pub fn staging_dir(member_dir: &Path) -> PathBuf {
+    let snap_dir = member_dir.join("snap");
+    let mounts = mount_of(&snap_dir).and_then(|inner| Some((inner, mount_of(member_dir)?)));
+    if mounts.is_some_and(|(inner, outer)| inner != outer) {
+        snap_dir
+    } else {
+        member_dir.to_owned()
+    }
+}
+
+/// The device, and the mount ID, which alone shows a bind mount.
+fn mount_of(directory: &Path) -> Option<(u64, Option<String>)> {
+    let directory = fs::File::open(directory.join(".")).ok()?;
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", directory.as_raw_fd()));
+    let info = info.unwrap_or_default();
+    let id = info.lines().find(|line| line.starts_with("mnt_id:"));
+    Some((directory.metadata().ok()?.dev(), id.map(str::to_owned)))
+}
+
 /// Where a database is before it is moved into place, and after it is moved out.
 pub fn staged_path(member_dir: &Path) -> PathBuf {
-    member_dir.join(STAGED)
+    let (outer, inner) = (link_path(member_dir), member_dir.join("snap").join(STAGED));
+    let exists = |path: &Path| path.symlink_metadata().is_ok();
+    if exists(&outer) && !has_link(member_dir) {
+        outer
+    } else if exists(&inner) {
+        inner
+    } else {
+        staging_dir(member_dir).join(STAGED)
+    }
 }
 
 /// Whether a file is a database of this server, judging by its first blocks.
@@ -62,7 +100,7 @@ fn has_link(member_dir: &Path) -> bool {
 }
 
 fn try_has_link(member_dir: &Path) -> io::Result<bool> {
-    match staged_path(member_dir).read_link() {
+    match link_path(member_dir).read_link() {
         Ok(target) => Ok(target == Path::new(PLACE)),
         Err(error) if [ErrorKind::NotFound, ErrorKind::InvalidInput].contains(&error.kind()) => {
             Ok(false)
@@ -76,8 +114,11 @@ fn is_staged(disk: &dyn Disk, member_dir: &Path) -> bool {
 }
 
 fn try_is_staged(disk: &dyn Disk, member_dir: &Path) -> io::Result<bool> {
-    let names = disk.names(member_dir)?;
-    Ok(names.iter().any(|name| name == STAGED) && !try_has_link(member_dir)?)
+    let staged = staged_path(member_dir);
+    let names = disk.names(parent_of(&staged))?;
+    let is_link =
+        || Ok::<_, io::Error>(staged == link_path(member_dir) && try_has_link(member_dir)?);
+    Ok(names.iter().any(|name| name == STAGED) && !is_link()?)
 }
 
 /// Whether `snap/db` is this server's. With the link, so is a file that is corrupt beyond
@@ -124,7 +165,7 @@ pub fn locate(disk: &dyn Disk, member_dir: &Path) -> PathBuf {
 /// Removes the link, which remains if `snap/db` is replaced by an upstream database.
 pub fn remove_link(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
     if has_link(member_dir) {
-        disk.remove_file(&staged_path(member_dir))
+        disk.remove_file(&link_path(member_dir))
     } else {
         Ok(())
     }
@@ -146,12 +187,12 @@ pub(super) fn replace_open(
 ) -> io::Result<io::Result<()>> {
     let staged = staged_path(member_dir);
     disk.rename(new, &staged)?;
-    disk.sync_dir(member_dir)?;
+    disk.sync_dir(parent_of(&staged))?;
     let vacated = vacate(disk, member_dir);
     // It may be a mount point, or another program has it open.
     if vacated.is_err() {
         disk.rename(&staged, new)?;
-        disk.sync_dir(member_dir)?;
+        disk.sync_dir(parent_of(&staged))?;
     }
     move_into_place(disk, member_dir).map(|_| vacated)
 }
@@ -183,7 +224,7 @@ pub fn move_into_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<Option<
     let superseded = rename_into_place(disk, member_dir)?;
     // Only scripts use it, so this is no reason to stop.
     if let Err(error) = create_link(disk, member_dir) {
-        let path = staged_path(member_dir);
+        let path = link_path(member_dir);
         tracing::warn!(path = %path.display(), %error, "failed to create the link to the database");
     }
     Ok(superseded)
@@ -195,7 +236,7 @@ pub fn create_link(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     let unsupported = [ErrorKind::Unsupported, ErrorKind::PermissionDenied];
-    match disk.symlink(Path::new(PLACE), &staged_path(member_dir)) {
+    match disk.symlink(Path::new(PLACE), &link_path(member_dir)) {
         Err(error) if unsupported.contains(&error.kind()) => Ok(()),
         linked => linked,
     }
@@ -255,12 +296,15 @@ pub fn move_out_of_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
         file if file == position => disk.rename(&position, &staged)?,
         file => disk.symlink(&std::path::absolute(file)?, &staged)?,
     }
+    if staged != link_path(member_dir) {
+        disk.sync_dir(parent_of(&staged))?;
+        remove_link(disk, member_dir)?;
+    }
     disk.sync_dir(member_dir)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
     use std::sync::Arc;
 
     use super::*;

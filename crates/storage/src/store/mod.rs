@@ -75,8 +75,8 @@ pub use frozen::{Frozen, Hashing, Snapshot};
 pub use import::{Edit, ImportSource, Imported, Importer, applied_index};
 pub use loaded::{BucketRow, Loaded};
 pub use location::{
-    create_link, database_path, is_native, locate, move_into_place, move_out_of_place, remove_link,
-    rename_into_place, staged_path,
+    create_link, database_path, is_native, link_path, locate, move_into_place, move_out_of_place,
+    remove_link, rename_into_place, staged_path, staging_dir,
 };
 pub use paths::received_path;
 pub use peek::peek;

@@ -451,7 +451,7 @@ impl NewMember<'_> {
         database.close()?;
         let synced = file.sync_data();
         synced.map_err(|error| path_error("fsync", &written, &error))?;
-        disk.rename(&written, &store::staged_path(self.member_dir))?;
+        disk.rename(&written, &store::link_path(self.member_dir))?;
         disk.sync_dir(self.member_dir)?;
         Ok(())
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::node::error::{StartError, failed};
 use crate::node::settings::Settings;
 use crate::node::startup::state::load_state;
-use etcd_base::disk::{Disk, DiskFile, create_dir_all};
+use etcd_base::disk::{Disk, DiskFile, create_dir_all, parent_of};
 use etcd_datadir::migration::{self, Found, Rejection, UpstreamMember, snap_file};
 use etcd_storage::bbolt;
 use etcd_storage::store::{self, Importer, Mark, Store, StoreError, Unfinished, Values};
@@ -20,6 +20,9 @@ const FORMER_FILES: &str = "snap.before-take-over";
 /// The directory for etcd's files from the latest migration, if there were several. Those of intermediate ones would only fill
 /// the disk: each restart during a downgrade is a migration.
 const LATER_FILES: &str = "snap.before-take-over.2";
+const DATABASE: &str = "db";
+/// Prefixes of the names in `snap` that are not etcd's.
+const STAYING: [&str; 3] = [FORMER_FILES, "state.redb", "lost+found"];
 
 impl From<Rejection> for StartError {
     fn from(rejection: Rejection) -> Self {
@@ -53,7 +56,7 @@ pub(crate) fn migrate(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(), S
             // The new database is not in place yet, so the copies may be incomplete.
             Mark::None => {
                 let mut kept = [LATER_FILES, FORMER_FILES]
-                    .map(|name| member_dir.join(name))
+                    .map(|name| store::staging_dir(member_dir).join(name))
                     .into_iter();
                 if let Some(kept) = kept.find(|dir| disk.names(dir).is_ok()) {
                     copy_snap_files(&**disk, &kept, member_dir);
@@ -92,7 +95,7 @@ fn set_aside_if_overtaken(disk: &Arc<dyn Disk>, member_dir: &Path) -> Result<(),
         // The name itself, which may be a link.
         let staged = store::staged_path(member_dir);
         let renamed = disk.rename(&staged, &staged.with_extension("redb.before-migrate"));
-        let renamed = renamed.and_then(|()| disk.sync_dir(member_dir));
+        let renamed = renamed.and_then(|()| disk.sync_dir(parent_of(&staged)));
         renamed.map_err(|error| failed(format!("rename {}: {error}", staged.display())))?;
     }
     Ok(())
@@ -177,30 +180,41 @@ fn copy_snap_files(disk: &dyn Disk, kept: &Path, member_dir: &Path) {
     }
 }
 
-/// Keeps etcd's files under a name that no etcd uses.
+/// Keeps etcd's files under a name that no etcd uses. They move one by one, because `snap` may be a mount point or a link. The
+/// database is last, so the next start continues an interrupted move.
 fn set_aside(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StartError> {
-    let snap_dir = member_dir.join("snap");
-    let names = disk.names(member_dir).unwrap_or_default();
-    let has = |name: &str| names.iter().any(|other| other == name);
-    let name = if has(FORMER_FILES) {
-        LATER_FILES
-    } else {
-        FORMER_FILES
+    let (snap_dir, parent) = (member_dir.join("snap"), store::staging_dir(member_dir));
+    let is_complete = |dir: &Path| match disk.names(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        names => Ok::<_, io::Error>(names?.iter().any(|name| name == DATABASE)),
     };
-    let kept = member_dir.join(name);
-    let room = if has(name) {
-        disk.remove_dir_all(&kept)
-    } else {
-        Ok(())
+    let move_files = || -> io::Result<PathBuf> {
+        let mut kept = parent.join(FORMER_FILES);
+        if is_complete(&kept)? {
+            kept = parent.join(LATER_FILES);
+            if is_complete(&kept)? {
+                disk.remove_dir_all(&kept)?;
+            }
+        }
+        create_dir_all(disk, &kept)?;
+        let mut others = disk.names(&snap_dir)?;
+        others.retain(|name| name != DATABASE && !STAYING.iter().any(|it| name.starts_with(it)));
+        for names in [others, vec![DATABASE.to_owned()]] {
+            for name in names {
+                disk.rename(&snap_dir.join(&name), &kept.join(&name))?;
+            }
+            disk.sync_dir(&kept)?;
+            disk.sync_dir(&snap_dir)?;
+        }
+        Ok(kept)
     };
-    let moved = room
-        .and_then(|()| disk.rename(&snap_dir, &kept))
-        .and_then(|()| create_dir_all(disk, &snap_dir));
-    moved.map_err(|error| {
-        let (from, to) = (snap_dir.display(), kept.display());
-        failed(format!("rename {from} to {to}: {error}"))
-    })?;
-    Ok(kept)
+    move_files().map_err(|error| {
+        let (from, to) = (snap_dir.display(), parent.join(FORMER_FILES));
+        failed(format!(
+            "move the files in {from} to {}: {error}",
+            to.display()
+        ))
+    })
 }
 
 #[cfg(test)]
