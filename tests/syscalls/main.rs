@@ -35,7 +35,10 @@ use program::Run;
 use server::Acknowledged;
 
 /// Faults that have revealed a bug. Each sample has them.
-const REGRESSIONS: &[&str] = &["defragmentation: EIO at sync_file_range 1 of m/member/snap/db.new"];
+const REGRESSIONS: &[&str] = &[
+    "defragmentation: EIO at sync_file_range 1 of m/member/snap/db.new",
+    "first_start: ENOSPC at fsync 1 of m/member/reserve.tmp",
+];
 
 #[derive(Parser)]
 struct Options {

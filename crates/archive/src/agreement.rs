@@ -72,24 +72,24 @@ async fn compare(
     Ok(agreement)
 }
 
-/// Whether one of two timelines is provably a prefix of the other.
-pub(super) async fn is_same_history(
+/// Whether the log files show that one of two timelines is a prefix of the other.
+pub(super) async fn compare_timelines(
     storage: &dyn Storage,
     one: &Timeline,
     other: &Timeline,
-) -> Result<bool, FileError> {
+) -> Result<Agreement, FileError> {
     let mut both = [one, other];
     both.sort_by_key(|timeline| timeline.last_index());
     let [shorter, longer] = both;
     let tip = shorter.tip();
     let Some(tip) = tip.filter(|tip| tip.last_index == shorter.last_index()) else {
-        return Ok(false);
+        return Ok(Agreement::Unknown);
     };
     let foreign_key = match tip.keys {
         None => longer.is_encrypted().then(DigestKey::default),
         Some(_) => match DecodedLog::fetch(storage, tip).await {
             Ok(log) => Some(log.digest_key),
-            Err(FileError::Lost(_)) => return Ok(false),
+            Err(FileError::Lost(_)) => return Ok(Agreement::Unknown),
             Err(unavailable) => return Err(unavailable),
         },
     };
@@ -97,7 +97,7 @@ pub(super) async fn is_same_history(
     let agreement = compare(storage, (&tip, foreign_key), longer, &mut unchecked).await?;
     match unchecked.pop() {
         Some((_, why)) => Err(FileError::MissingKey(why)),
-        None => Ok(agreement == Agreement::Same),
+        None => Ok(agreement),
     }
 }
 

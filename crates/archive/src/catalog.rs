@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use super::clock::local;
 use super::key_id::KeyId;
 use super::name::{Name, TimelineId};
+use super::policy::RetentionRecord;
 use super::timeline::{RecoveryWindow, Target, Timeline};
 
 /// Why a file is not used.
@@ -21,6 +22,8 @@ pub struct Catalog {
     pub unusable: Vec<(String, &'static str)>,
     /// The recovery keys with which a verification has succeeded.
     pub verified: Vec<KeyId>,
+    /// What its archivers keep.
+    pub retention: Vec<RetentionRecord>,
     /// Timelines that are only a directory.
     empty: Vec<TimelineId>,
     /// Files that a program was copying, with the names that they were to get.
@@ -34,6 +37,10 @@ impl Catalog {
         for (path, bytes) in files {
             if let Some(key) = KeyId::of_verification_record(&path) {
                 catalog.verified.push(key);
+                continue;
+            }
+            if let Some(record) = RetentionRecord::parse(&path) {
+                catalog.retention.push(record);
                 continue;
             }
             if let Some(id) = path.strip_suffix('/').and_then(TimelineId::parse) {

@@ -4,6 +4,7 @@
 //! which the simulation checks. Corruption inside a file only shows in the replay.
 
 use std::ops::RangeInclusive;
+use std::path::Path;
 
 use jiff::Timestamp;
 
@@ -25,8 +26,13 @@ pub struct Coverage<'a> {
 }
 
 impl Archive {
-    pub async fn coverage(&self, wanted: &RecoveryOptions) -> Result<Coverage<'_>, RecoveryError> {
-        let timelines = self.timelines_of(wanted).await?;
+    /// The directory is only for the comparison of parallel timelines whose logs do not overlap.
+    pub async fn coverage(
+        &self,
+        wanted: &RecoveryOptions,
+        scratch: &Path,
+    ) -> Result<Coverage<'_>, RecoveryError> {
+        let timelines = self.timelines_of(wanted, scratch).await?;
         let mut rejection = None;
         for timeline in &timelines {
             let mut snapshots = timeline.snapshots.iter().copied();
@@ -39,6 +45,7 @@ impl Archive {
             if shortfall.is_none() || wanted.accepts_earlier {
                 let revisions = match wanted.target {
                     Target::Revision(revision) if shortfall.is_none() => revision..=revision,
+                    Target::Index(index) => snapshot.revision..=timeline.highest_revision_at(index),
                     _ => snapshot.revision..=timeline.highest_revision(),
                 };
                 return Ok(Coverage {

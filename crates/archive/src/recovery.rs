@@ -15,9 +15,9 @@ use super::clock::{second_after, second_before};
 use super::compression::{DecompressionError, decompress_file, is_compressed};
 use super::encryption::{Decrypting, Keyring};
 use super::log_file::{ArchivedEntry, DecodedLog, FileError};
-use super::name::{SnapshotName, TimelineId};
+use super::name::SnapshotName;
 use super::reader::{LogReadResult, read};
-use super::selection::{RecoveryError, RecoveryOptions};
+use super::selection::{RecoveryError, RecoveryOptions, ambiguous};
 use super::storage::Storage;
 use super::timeline::{Target, Timeline};
 use etcd_base::fault::{Fault, is_planted};
@@ -99,14 +99,18 @@ impl Archive {
         })
     }
 
-    /// The timelines that have a target, the best first.
+    /// The timelines that have a target, the best first. All of them are one history. Needs the directory for itself.
     pub async fn timelines_of(
         &self,
         wanted: &RecoveryOptions,
+        scratch: &Path,
     ) -> Result<Vec<&Timeline>, RecoveryError> {
-        let ids = self.catalog.select(&*self.storage, wanted).await?;
-        let timeline = |id: &TimelineId| self.catalog.timeline(*id);
-        let timelines: Vec<_> = ids.iter().filter_map(timeline).collect();
+        let timelines = self.catalog.select(wanted)?;
+        for other in timelines.iter().skip(1) {
+            if !Box::pin(self.is_prefix(other, timelines[0], scratch)).await? {
+                return Err(ambiguous(&timelines, wanted.target));
+            }
+        }
         for timeline in &timelines {
             // Several count as one history because of their last files, which a conflict would make unusable.
             if let Some((agreed, why)) = &timeline.unreadable
@@ -128,9 +132,9 @@ impl Archive {
             accepts_earlier: false,
             ..wanted.clone()
         };
-        let (timelines, shortfall) = match self.timelines_of(&exact).await {
+        let (timelines, shortfall) = match self.timelines_of(&exact, scratch).await {
             Err(RecoveryError::NotCovered(why)) if wanted.accepts_earlier => {
-                (self.timelines_of(wanted).await?, Some(why))
+                (self.timelines_of(wanted, scratch).await?, Some(why))
             }
             timelines => (timelines?, None),
         };
@@ -220,7 +224,7 @@ impl Archive {
     }
 
     /// Gets as close to the target as a timeline allows. `last_index`: where the history is known to end.
-    async fn replay<S: Replayed>(
+    pub(super) async fn replay<S: Replayed>(
         &self,
         timeline: &Timeline,
         target: Target,

@@ -1,16 +1,17 @@
-//! The retention policy: selects the files of an archive that can be deleted.
+//! Selects the files of an archive that a retention policy does not keep.
 //!
 //! An archiver prunes its own timeline and those of its cluster that ended before it. Each keeps its latest snapshot, its
 //! latest one in each retained hour, day and week, and the files needed to restore any point within the retained hours. Periods
 //! without a snapshot do not count, so nothing is deleted merely because time has passed.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::catalog::Catalog;
-use super::name::{Name, SnapshotName, TimelineId};
+use super::name::{LogName, Name, SnapshotName, TimelineId};
 use super::timeline::{Timeline, is_from_future};
 use etcd_base::fault::{Fault, is_planted};
 
@@ -25,7 +26,40 @@ pub struct Retention {
 /// Numbers the hours, days or weeks in UTC.
 type Period = fn(Timestamp) -> i64;
 
+impl fmt::Display for Retention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} hourly, {} daily and {} weekly snapshots",
+            self.hours, self.days, self.weeks
+        )
+    }
+}
+
 impl Retention {
+    pub const DEFAULT: Self = Self {
+        hours: 24,
+        days: 7,
+        weeks: 5,
+    };
+
+    /// Keeps what either keeps.
+    pub fn longest(self, other: Self) -> Self {
+        self.combine(other, usize::max)
+    }
+
+    pub fn shortest(self, other: Self) -> Self {
+        self.combine(other, usize::min)
+    }
+
+    fn combine(self, other: Self, choose: fn(usize, usize) -> usize) -> Self {
+        Self {
+            hours: choose(self.hours, other.hours),
+            days: choose(self.days, other.days),
+            weeks: choose(self.weeks, other.weeks),
+        }
+    }
+
     /// The latest hours, days and weeks that have a snapshot.
     fn periods(&self, times: &[Timestamp]) -> [(Period, Vec<i64>); 3] {
         let periods: [(Period, usize); 3] =
@@ -105,7 +139,9 @@ impl Retention {
             let snapshots = timeline.snapshots.iter().copied().map(Name::Snapshot);
             // The last log file records the highest revision, and where an archiver resumes.
             let tip = timeline.tip();
-            let logs = timeline.logs.iter().filter(|log| Some(**log) != tip);
+            let proofs = fork_proofs(catalog, timeline);
+            let logs = timeline.logs.iter();
+            let logs = logs.filter(|log| Some(**log) != tip && !proofs.contains(log));
             let files = snapshots.chain(logs.copied().map(Name::Log));
             let is_expired = |name: &&Name| match name {
                 Name::Snapshot(it) => !it.is_kept && base.is_some_and(|base| it.index < base),
@@ -118,6 +154,29 @@ impl Retention {
         }
         obsolete
     }
+}
+
+/// The log files that continue after the end of a parallel timeline. They show whether that is the same history.
+fn fork_proofs<'a>(catalog: &Catalog, timeline: &'a Timeline) -> Vec<&'a LogName> {
+    let is_parallel = |other: &&Timeline| {
+        other.id != timeline.id
+            && other
+                .id
+                .may_be_of(timeline.id.cluster_id, timeline.id.restore_id)
+            && timeline.followed_until() > other.begins().or(other.ends())
+    };
+    let ends = catalog
+        .timelines
+        .iter()
+        .filter(is_parallel)
+        .map(Timeline::last_index);
+    let continuing = |end: u64| {
+        timeline
+            .logs
+            .iter()
+            .find(|it| (it.first_index..=it.last_index).contains(&(end + 1)))
+    };
+    ends.filter_map(continuing).collect()
 }
 
 /// The timelines that an archiver prunes.
@@ -182,7 +241,7 @@ fn week(time: Timestamp) -> i64 {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
     const KEEP: Retention = Retention {
@@ -191,12 +250,12 @@ mod tests {
         weeks: 2,
     };
 
-    fn own() -> TimelineId {
+    pub(crate) fn own() -> TimelineId {
         TimelineId::parse("a-0").unwrap()
     }
 
     /// A snapshot for every half hour, each followed by ten entries.
-    fn archive(hours: impl Iterator<Item = u64>) -> Vec<(String, u64)> {
+    pub(crate) fn archive(hours: impl Iterator<Item = u64>) -> Vec<(String, u64)> {
         let begin: Timestamp = "2026-12-01T00:00:00Z".parse().unwrap();
         let mut files = Vec::new();
         for half in hours.flat_map(|hour| [2 * hour, 2 * hour + 1]) {
@@ -216,7 +275,7 @@ mod tests {
         files.into_iter().map(|path| (path, 9)).collect()
     }
 
-    fn left(files: &[(String, u64)], keep: Retention) -> Catalog {
+    pub(crate) fn left(files: &[(String, u64)], keep: Retention) -> Catalog {
         let obsolete = keep.obsolete(&Catalog::new(files.iter().cloned()), own());
         let left = files.iter().filter(|(path, _)| !obsolete.contains(path));
         Catalog::new(left.cloned())
@@ -321,6 +380,20 @@ mod tests {
         assert_eq!(count("a-1"), (1, 1));
         assert_eq!([count("a-2"), count("b-0")], [(200, 200); 2]);
         assert_eq!(count("a-3"), (2200, 2200));
+    }
+
+    #[test]
+    fn the_log_file_after_the_end_of_a_parallel_timeline_stays() {
+        let mut files = archive(0..100);
+        files.extend(
+            archive(2..3)
+                .into_iter()
+                .map(|(path, bytes)| (path.replace("a-0", "a-0-t1.00000001"), bytes)),
+        );
+        assert_eq!(
+            left(&files, KEEP).timeline(own()).unwrap().logs[0].first_index,
+            61
+        );
     }
 
     #[test]

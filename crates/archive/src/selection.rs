@@ -3,12 +3,9 @@
 
 use jiff::SignedDuration;
 
-use super::agreement::is_same_history;
 use super::catalog::{Catalog, nearest};
 use super::clock::local;
 use super::log_file::FileError;
-use super::name::TimelineId;
-use super::storage::Storage;
 use super::timeline::{Target, Timeline};
 
 /// Why a target was not restored.
@@ -35,7 +32,7 @@ impl From<FileError> for RecoveryError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryOptions {
     pub target: Target,
-    /// Restricts the timelines; see [`TimelineId::is_selected_by`].
+    /// Restricts the timelines; see [`crate::TimelineId::is_selected_by`].
     pub selector: Option<String>,
     /// Whether the nearest earlier recovery point will do if the target is not covered.
     pub accepts_earlier: bool,
@@ -60,12 +57,8 @@ impl Catalog {
         }
     }
 
-    /// The timelines to try for a target, the best first. All of them are one history up to the target.
-    pub(super) async fn select(
-        &self,
-        storage: &dyn Storage,
-        wanted: &RecoveryOptions,
-    ) -> Result<Vec<TimelineId>, RecoveryError> {
+    /// The timelines that have a target, the longest first. Unless the others are its prefixes, the target is [`ambiguous`].
+    pub(super) fn select(&self, wanted: &RecoveryOptions) -> Result<Vec<&Timeline>, RecoveryError> {
         let mut timelines = self.selected(wanted.selector.as_deref())?;
         timelines.retain(|timeline| timeline.ends().is_some());
         self.require_one_cluster(&timelines)?;
@@ -83,23 +76,7 @@ impl Catalog {
             return Err(no_snapshot(&timelines, wanted.target));
         }
         candidates.sort_by_key(|it| std::cmp::Reverse((it.last_index(), it.ends())));
-        for other in &candidates[1..] {
-            if !is_same_history(storage, candidates[0], other).await? {
-                let what = match wanted.target {
-                    Target::Latest => {
-                        "several clusters wrote to this archive at the same time".to_owned()
-                    }
-                    Target::Revision(revision) => {
-                        format!("several timelines have revision {revision}")
-                    }
-                    Target::Time(time) => format!("several timelines cover {}", local(time)),
-                    Target::Index(index) => format!("several timelines have entry {index}"),
-                };
-                let choices = choices(&candidates);
-                return Err(RecoveryError::Ambiguous(format!("{what}: {choices}")));
-            }
-        }
-        Ok(candidates.iter().map(|timeline| timeline.id).collect())
+        Ok(candidates)
     }
 
     fn require_one_cluster(&self, timelines: &[&Timeline]) -> Result<(), RecoveryError> {
@@ -130,6 +107,16 @@ impl Catalog {
             clusters.join(" or ")
         )))
     }
+}
+
+pub(super) fn ambiguous(candidates: &[&Timeline], target: Target) -> RecoveryError {
+    let what = match target {
+        Target::Latest => "several clusters wrote to this archive at the same time".to_owned(),
+        Target::Revision(revision) => format!("several timelines have revision {revision}"),
+        Target::Time(time) => format!("several timelines cover {}", local(time)),
+        Target::Index(index) => format!("several timelines have entry {index}"),
+    };
+    RecoveryError::Ambiguous(format!("{what}: {}", choices(candidates)))
 }
 
 /// Whether a later cluster has taken a timeline's place although no link says so, as after the restore of a snapshot file.
@@ -265,8 +252,17 @@ mod tests {
             selector: selector.map(str::to_owned),
             accepts_earlier: false,
         };
-        match catalog.select(&Memory::default(), &wanted).await {
-            Ok(ids) => ids[0].to_string(),
+        let archive = crate::Archive {
+            storage: std::sync::Arc::new(Memory::default()),
+            keyring: Default::default(),
+            catalog: catalog.clone(),
+            warn: |_| {},
+        };
+        match archive
+            .timelines_of(&wanted, tempfile::tempdir().unwrap().path())
+            .await
+        {
+            Ok(timelines) => timelines[0].id.to_string(),
             Err(error) => error.to_string(),
         }
     }

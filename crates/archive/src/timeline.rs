@@ -172,6 +172,19 @@ impl Timeline {
         snapshots.fold(at_end, i64::max)
     }
 
+    /// No change up to an entry has a higher revision.
+    pub(super) fn highest_revision_at(&self, index: u64) -> i64 {
+        let snapshots = self.snapshots.iter().map(|it| (it.index, it.revision));
+        let logs = self
+            .logs
+            .iter()
+            .filter_map(|it| Some((it.last_index, it.proof?.revision)));
+        let later = snapshots.chain(logs).filter(|(end, _)| *end >= index);
+        later
+            .map(|(_, revision)| revision)
+            .fold(self.highest_revision(), i64::min)
+    }
+
     /// The periods in which it is not known which changes had been made, each with the snapshot that ends it early.
     pub(super) fn uncertainties(
         &self,

@@ -44,7 +44,7 @@ pub async fn verify(
         selector,
         accepts_earlier: false,
     };
-    let timeline = latest_timeline(archive, &wanted).await?;
+    let timeline = latest_timeline(archive, &wanted, scratch).await?;
     let error = match verify_timeline(archive, timeline, &wanted, scratch).await {
         Ok(verified) => return Ok(verified),
         Err(error) => error,
@@ -56,15 +56,16 @@ pub async fn verify(
     };
     (archive.warn)(&format!("{error}: verifying the remaining files"));
     current.warn = archive.warn;
-    let timeline = latest_timeline(&current, &wanted).await?;
+    let timeline = latest_timeline(&current, &wanted, scratch).await?;
     verify_timeline(&current, timeline, &wanted, scratch).await
 }
 
 async fn latest_timeline<'a>(
     archive: &'a Archive,
     wanted: &RecoveryOptions,
+    scratch: &Path,
 ) -> Result<&'a Timeline, BoxError> {
-    let timelines = archive.timelines_of(wanted).await?;
+    let timelines = archive.timelines_of(wanted, scratch).await?;
     let timeline = timelines.into_iter().find(|it| !it.snapshots.is_empty());
     Ok(timeline.ok_or("there is no snapshot")?)
 }

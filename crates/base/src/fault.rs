@@ -87,6 +87,10 @@ pub enum Fault {
     AssumeContinuity,
     /// Retention lets the snapshots of one timeline stand for those of another.
     RetainAcrossTimelines,
+    /// An archiver prunes by its own retention instead of the archive's.
+    PruneByOwnSettings,
+    /// An archiver starts a timeline although another one is about to catch up with its member's log.
+    ForkGrowingTimeline,
     /// A restore takes a log file that cannot be fetched for the end of the log.
     UnavailableEndsLog,
     /// A restore takes a file for which it has no key for a corrupt one.

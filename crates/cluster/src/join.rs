@@ -375,12 +375,25 @@ async fn preflight(
         .filter(|it| Some(*it) != replaced && !it.is_learner)
     {
         let name = label(member);
+        let address = member.peer_urls.first().map_or("", |url| authority_of(url));
+        // Another dead member is no obstacle while the cluster has a quorum. One that only this host cannot reach is.
+        if replaced.is_some()
+            && reach(&member.peer_urls).await.is_err()
+            && Box::pin(etcd_pki::check(&inviter.address, token, key, address))
+                .await?
+                .callback_error
+                .is_some()
+        {
+            host.report.note(format!(
+                "member {name} is unreachable too: start or replace it next"
+            ));
+            continue;
+        }
         for urls in [&member.peer_urls, &member.client_urls] {
             reach(urls).await.map_err(|error| {
                 format!("cannot connect to member {name} ({error}): open that port, or pass --replace {name} if it is dead")
             })?;
         }
-        let address = member.peer_urls.first().map_or("", |url| authority_of(url));
         if address != inviter.address {
             match Box::pin(etcd_pki::check(address, token, key, &own.peer_address)).await {
                 Ok(checked) => judge(&name, &checked, own)?,

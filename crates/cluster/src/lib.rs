@@ -35,6 +35,7 @@ mod repair_host;
 mod report;
 mod restart;
 mod restore;
+mod restore_decision;
 mod restore_journal;
 mod restore_members;
 mod restore_source;

@@ -15,8 +15,9 @@ use super::service::{self, MEMBER};
 use super::settings::initial_cluster;
 use super::staging::{clear, discard, is_staged, staging};
 use super::{data, restore_journal, revisions};
+use etcd_base::types::MemberId;
 use etcd_config::Config;
-use etcd_core::membership::Votes;
+use etcd_core::membership::{Member, Votes};
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::ClusterMember;
 use etcd_utl::Recovery;
@@ -24,6 +25,7 @@ use etcd_utl::Recovery;
 pub(super) const JOURNAL: &str = "recover";
 /// How long the others must stay unreachable. Longer than systemd takes to restart a member.
 const OBSERVATION: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 enum Phase {
@@ -72,7 +74,14 @@ pub(super) async fn plan(host: &Host, omit_damaged: bool) -> Outcome<RecoverPlan
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
     let is_managed = host.store.load()?.is_some();
-    let stored = data::salvaged(&config);
+    let mut stored = data::salvaged(&config);
+    // A removal in the log has only taken effect if the member has a quorum.
+    if let Ok(Some(stored)) = &mut stored
+        && has_uncommitted_removal(stored)
+        && !has_quorum(host, &config, stored).await?
+    {
+        undo_uncommitted_removals(stored);
+    }
     let has_others = matches!(&stored, Ok(Some(stored)) if !others(stored).is_empty() || stored.membership.witness().is_some());
     let (is_staged, has_data) = (is_staged(&config), matches!(stored, Ok(Some(_))));
     let is_resumable = |progress: &Progress| match progress.phase {
@@ -106,8 +115,14 @@ impl Plan for RecoverPlan {
     fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
         let config = &self.config;
         let Some(progress) = &self.progress else {
-            host.report
-                .line("This is the only member, so it needs no other for a quorum.");
+            steps.resume_member();
+            steps.wait_for(MEMBER);
+            steps.then(await_quorum(host, config));
+            steps.conclude(async {
+                Ok(host
+                    .report
+                    .line("This is the only member, so it needs no other for a quorum."))
+            });
             return if self.is_managed {
                 steps.offer_token("join", 0)
             } else {
@@ -173,6 +188,46 @@ impl Plan for RecoverPlan {
         steps.then(async { host.clear_journal(JOURNAL) });
         Ok(())
     }
+}
+
+fn has_uncommitted_removal(stored: &StoredMember) -> bool {
+    let is_removed = |id| stored.membership.member(MemberId(id)).is_none();
+    stored.committed.members().any(|it| is_removed(it.id))
+        || stored.committed.witness().is_some() && stored.membership.witness().is_none()
+}
+
+/// A member or a witness whose removal may have failed still counts, and must be shut out.
+fn undo_uncommitted_removals(stored: &mut StoredMember) {
+    if has_uncommitted_removal(stored) {
+        stored.membership = stored.committed.clone();
+    }
+}
+
+/// Whether this host's member serves a linearizable read.
+async fn has_quorum(host: &Host, config: &Config, stored: &StoredMember) -> Outcome<bool> {
+    let Some(own) = stored.membership.member(stored.member_id) else {
+        return Ok(false);
+    };
+    // The advertised URL may not lead here.
+    let listening = config.listen.peer_urls.iter().map(ToString::to_string);
+    let own = Member {
+        peer_urls: own.peer_urls.iter().cloned().chain(listening).collect(),
+        ..own.clone()
+    };
+    Ok(service::is_ready(MEMBER).await? && PeerPorts::new(host, config)?.probe(&own).await.is_ok())
+}
+
+async fn await_quorum(host: &Host, config: &Config) -> Outcome {
+    let began = Instant::now();
+    while began.elapsed() < host.timeout() {
+        let stored = data::stored(config)?.ok_or("this host's member has no data")?;
+        if has_quorum(host, config, &stored).await? {
+            return Ok(());
+        }
+        host.report.waiting("for a quorum".to_owned());
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Err("the member runs, but serves no linearizable read: see journalctl -u etcd and etcdctl doctor".into())
 }
 
 /// No copy is needed if an interrupted run has made one, and the member has not run since.
@@ -241,7 +296,8 @@ async fn plan_copy(
 impl DataCopy {
     fn create(&self, host: &Host, config: &Config, progress: &Progress) -> Outcome {
         // Its log may have grown until it stopped.
-        let stored = data::salvaged(config)?.ok_or("this host's member has no data")?;
+        let mut stored = data::salvaged(config)?.ok_or("this host's member has no data")?;
+        undo_uncommitted_removals(&mut stored);
         clear(config)?;
         let staged: Vec<_> = staging(config).into_iter().map(|(_, data)| data).collect();
         let (member_dir, wal_dir) = match &staged[..] {
@@ -329,6 +385,6 @@ async fn prove_loss(
             "{} s to confirm that no other member is reachable",
             observation.as_secs()
         ));
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

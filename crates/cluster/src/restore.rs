@@ -1,7 +1,7 @@
 //! `etcd cluster restore`: restores next to the data, then swaps the directories.
 //!
 //! A restore discards writes, so it runs once for each request: a command that names the state from which the member's data already
-//! comes changes no data, unless it has `--again`. ADR 51 has the rules.
+//! comes changes no data, unless it has `--again`. [`decide`] has the rules.
 
 use std::cell::RefCell;
 
@@ -12,9 +12,10 @@ use super::host::{Host, Outcome};
 use super::network::reach;
 use super::plan::{Plan, Steps};
 use super::recover::{self, running};
+use super::restore_decision::{Earlier, Facts, Verdict, Wanted, decide};
 use super::restore_journal::{self as journal, Details, Phase, Progress};
 use super::restore_members::{current_members, members_of, own_member};
-use super::restore_source::{LATEST_SUFFIX, RestoreSource, key_arguments};
+use super::restore_source::{FoundState, LATEST_SUFFIX, RestoreSource, key_arguments, named_time};
 use super::restore_staging::{Staging, check_space};
 use super::service::{self, MEMBER};
 use super::settings::initial_cluster;
@@ -24,14 +25,13 @@ use etcd_archive::{Target, local};
 use etcd_base::types::ClusterId;
 use etcd_config::Config;
 use etcd_core::membership::Votes;
+use etcd_ctl::latest_state::MemberRevision;
 use etcd_pki::{ClusterMember, now, random_hex, time_text};
 use etcd_utl::restore::{RestorePoint, cluster_id};
 
 /// The journal entry that says that `--prepare` has stopped the member.
 const PREPARED: &str = "prepared";
 const UNITS: [&str; 3] = [MEMBER, TIMER, ARCHIVER];
-/// For this long after a restore, the same relative time is taken for a repetition of that command.
-const RELATIVE_TIME_SECONDS: i64 = 3600;
 
 pub(super) enum RestorePlan {
     Prepare,
@@ -67,7 +67,7 @@ pub(super) async fn plan(host: &Host, options: Restore) -> Outcome<RestorePlan> 
         check_space(&config, source.check_readable(host, &config).await?)?;
         return Ok(RestorePlan::Prepare);
     }
-    let (progress, work) = Box::pin(decide(host, &config, options, source)).await?;
+    let (progress, work) = Box::pin(plan_work(host, &config, options, source)).await?;
     let progress = RefCell::new(progress);
     Ok(RestorePlan::Restore(Box::new(Restoration {
         config,
@@ -76,116 +76,126 @@ pub(super) async fn plan(host: &Host, options: Restore) -> Outcome<RestorePlan> 
     })))
 }
 
-async fn decide(
+/// Gathers what [`decide`] needs, except the state in the source.
+async fn facts<'a>(
     host: &Host,
     config: &Config,
-    options: Restore,
-    mut source: RestoreSource,
-) -> Outcome<(Progress, Work)> {
+    options: &'a Restore,
+    source: &RestoreSource,
+) -> Outcome<Facts<'a>> {
     let latest = journal::latest(host)?;
     let own_id = data::metadata(config).map(|metadata| metadata.cluster_id);
     let has_data = matches!(data::stored(config), Ok(Some(_)));
     let completed = latest.clone().and_then(Progress::completed);
     let completed = completed.filter(|earlier| has_data && id_of(earlier).ok() == own_id);
     let unfinished = latest.filter(|latest| latest.phase != Phase::Done);
-    let is_recent = |earlier: &Progress| now() - earlier.time < RELATIVE_TIME_SECONDS;
+    let is_resumable = match &unfinished {
+        Some(earlier) => is_resumable(config, earlier, completed.is_some()).await?,
+        None => false,
+    };
+    let others = others(config);
+    // Unreachable hosts take a timeout, so they are only probed where that matters.
+    let is_unprinted = completed.as_ref().is_some_and(|it| it.command.is_none());
+    let earlier = |progress: Progress| Earlier {
+        has_same_arguments: source.has_arguments_of(&progress),
+        named_time: named_time(&progress, options),
+        progress,
+    };
+    Ok(Facts {
+        options,
+        wanted: match source.target() {
+            Some(Target::Latest) => Wanted::Latest,
+            Some(Target::Time(time)) => Wanted::Time(time),
+            _ => Wanted::Fixed,
+        },
+        now: now(),
+        completed: completed.map(earlier),
+        unfinished: unfinished.map(earlier),
+        is_resumable,
+        has_others: !others.is_empty(),
+        are_others_stopped: is_unprinted && running(&others).await.is_empty(),
+        state: None,
+    })
+}
 
-    if let Some(earlier) = &unfinished
-        && source.has_arguments_of(earlier)
-        && has_options_of(&options, earlier)
-    {
-        let former = source.former_time(earlier, &options);
-        let details = earlier.details.as_ref();
-        let is_added = options.again && details.is_none_or(|details| !details.again);
-        let has_moved =
-            former.is_some() || source.target() == Some(Target::Latest) && completed.is_some();
-        let is_resumed = !has_moved || is_recent(earlier);
-        // Staged data that has not replaced the old can still follow other options.
-        let is_altered = earlier.phase == Phase::Staged
-            && (earlier.alone != options.alone
-                || earlier.is_first == options.initial_cluster_token.is_some()
-                || details.is_some_and(|details| details.bump_revision != options.bump_revision));
-        if is_resumed
-            && !is_added
-            && !is_altered
-            && is_resumable(config, earlier, completed.is_some()).await?
-        {
+async fn plan_work(
+    host: &Host,
+    config: &Config,
+    options: Restore,
+    mut source: RestoreSource,
+) -> Outcome<(Progress, Work)> {
+    let mut facts = facts(host, config, &options, &source).await?;
+    let [completed, unfinished] =
+        [&facts.completed, &facts.unfinished].map(|it| it.clone().map(|it| it.progress));
+    let mut looked_up = None;
+    if let Verdict::LookUp(time) = decide(&facts) {
+        if let (RestorePoint::Archive { wanted, .. }, Some(time)) = (&mut source.point, time) {
+            wanted.target = Target::Time(time);
+        }
+        let member = revisions::of_member(host, config).await?;
+        let found = source
+            .find(
+                host,
+                config,
+                member.as_ref(),
+                &predecessors(completed.as_ref()),
+            )
+            .await?;
+        facts.state = Some(found.state.clone());
+        looked_up = Some((found, member));
+    }
+    match (decide(&facts), completed, unfinished, looked_up) {
+        (Verdict::Resume, _, Some(earlier), _) => {
             if earlier.phase == Phase::Staged && earlier.is_first {
-                require_stopped(config, &members_of(&earlier.cluster)?, &source, &options).await?;
+                require_stopped(host, config, &members_of(&earlier.cluster)?, &source, &options).await?;
             }
-            return Ok((earlier.clone(), Work::Resume));
+            Ok((earlier, Work::Resume))
         }
-        if let (RestorePoint::Archive { wanted, .. }, Some(former), true) =
-            (&mut source.point, former, is_resumed)
-        {
-            wanted.target = Target::Time(former);
+        (Verdict::Repeat, Some(earlier), ..) => {
+            if earlier.is_short() {
+                host.report.note("that restore ended before its target. If the archive has been completed since, pass --again");
+            }
+            let (units, has_token) = (journal::stopped_units(host)?, options.initial_cluster_token.is_some());
+            Ok((earlier, Work::Repetition { units, has_token }))
         }
+        (Verdict::RejectStoppedOthers, Some(earlier), ..) => Err(format!(
+            "this was restored at {}. To discard the writes since then, pass --again; otherwise start the other members",
+            time_text(earlier.time)
+        )
+        .into()),
+        (Verdict::RejectMovedTime(former), ..) => Err(format!(
+            "this command has already restored {}, and names another time now. To discard the writes since then, pass --again",
+            local(former)
+        )
+        .into()),
+        (Verdict::New, completed, unfinished, Some((found, member))) => {
+            plan_new(host, config, options, (source, found), member, [completed, unfinished]).await
+        }
+        (verdict, ..) => Err(format!("internal error: the verdict {verdict:?} contradicts its facts").into()),
     }
+}
 
-    let mut units = journal::stopped_units(host)?;
-    let repeated = completed.as_ref().filter(|earlier| {
-        let sheds_others = options.alone && !earlier.alone && !others(config).is_empty();
-        !options.again && !sheds_others && has_options_of(&options, earlier)
-    });
-    let repetition = async |earlier: &Progress, units| {
-        let (others, has_token) = (others(config), options.initial_cluster_token.is_some());
-        // Without a command for them, they would stay stopped.
-        if !has_token
-            && earlier.command.is_none()
-            && !others.is_empty()
-            && running(&others).await.is_empty()
-        {
-            return Outcome::Err(format!(
-                "this was restored at {}. To discard the writes since then, pass --again; otherwise start the other members",
-                time_text(earlier.time)
-            ).into());
-        }
-        if earlier.is_short() {
-            host.report.note("that restore ended before its target. If the archive has been completed since, pass --again");
-        }
-        Ok((earlier.clone(), Work::Repetition { units, has_token }))
-    };
-    // The command that this member has printed names the state in its own way.
-    if let Some(earlier) =
-        repeated.filter(|earlier| earlier.is_first && options.initial_cluster_token.is_some())
-    {
-        return repetition(earlier, units).await;
-    }
-    // This needs no archive, whose retention may have removed the target since.
-    if let Some(earlier) = repeated.filter(|earlier| source.has_arguments_of(earlier)) {
-        match source.former_time(earlier, &options) {
-            None if source.target() != Some(Target::Latest) => {
-                return repetition(earlier, units).await;
-            }
-            Some(former) if is_recent(earlier) => {
-                return Err(format!(
-                    "this command has already restored {}, and names another time now. To discard the writes since then, pass --again",
-                    local(former)
-                )
-                .into());
-            }
-            _ => {}
-        }
-    }
-    let member = revisions::of_member(host, config).await?;
-    let details = completed.iter().flat_map(|earlier| &earlier.details);
-    let mut predecessors: Vec<_> = details
-        .flat_map(|details| details.predecessors.clone())
-        .collect();
-    let found = source
-        .find(host, config, member.as_ref(), &predecessors)
-        .await?;
+/// The IDs of the clusters that a restore and those before it have replaced.
+fn predecessors(completed: Option<&Progress>) -> Vec<u64> {
+    let details = completed.and_then(|earlier| earlier.details.as_ref());
+    details
+        .map(|it| it.predecessors.clone())
+        .unwrap_or_default()
+}
+
+async fn plan_new(
+    host: &Host,
+    config: &Config,
+    options: Restore,
+    (source, found): (RestoreSource, FoundState),
+    member: Option<MemberRevision>,
+    [completed, unfinished]: [Option<Progress>; 2],
+) -> Outcome<(Progress, Work)> {
+    let own_id = data::metadata(config).map(|metadata| metadata.cluster_id);
+    let has_data = matches!(data::stored(config), Ok(Some(_)));
+    let mut predecessors = predecessors(completed.as_ref());
     predecessors.extend(own_id.map(|id| id.0));
-    let has_state = |earlier: &&Progress| {
-        earlier
-            .details
-            .as_ref()
-            .is_some_and(|details| details.state == found.state)
-    };
-    if let Some(earlier) = repeated.filter(has_state) {
-        return repetition(earlier, units).await;
-    }
-
+    let mut units = journal::stopped_units(host)?;
     // An abandoned restore may have set the data aside.
     let vacated = unfinished
         .as_ref()
@@ -199,14 +209,14 @@ async fn decide(
     // The first member already runs on the restored data when the others follow.
     let is_first = options.initial_cluster_token.is_none();
     if is_first {
-        require_stopped(config, &members, &source, &options).await?;
+        require_stopped(host, config, &members, &source, &options).await?;
     }
     members.retain(|member| !options.alone || member.name == config.member.name);
     let started = service::started(&UNITS).await?;
     units.retain(|unit| !started.contains(&&**unit));
     units.extend(started.iter().map(ToString::to_string));
     let token = options.initial_cluster_token.clone();
-    let suffix = if source.is_latest { LATEST_SUFFIX } else { "" };
+    let suffix = found.compared_cluster.map_or("", |_| LATEST_SUFFIX);
     let progress = Progress {
         source: source.arguments.clone(),
         sha256: source.sha256.clone(),
@@ -254,31 +264,6 @@ async fn decide(
     Ok((progress, Work::New(Box::new(staging))))
 }
 
-/// Whether the options other than the source ask for nothing that an earlier restore has not done.
-fn has_options_of(options: &Restore, earlier: &Progress) -> bool {
-    let members = |cluster: &str| {
-        let mut members = members_of(cluster).unwrap_or_default();
-        members.sort_by(|one, other| one.name.cmp(&other.name));
-        members
-    };
-    let (token, restored) = (
-        options.initial_cluster_token.as_ref(),
-        members(&earlier.cluster),
-    );
-    let bump = earlier
-        .details
-        .as_ref()
-        .and_then(|details| details.bump_revision);
-    token.map_or(!earlier.is_short() || options.accept_earlier, |token| {
-        *token == earlier.token
-    }) && options
-        .initial_cluster
-        .as_ref()
-        .is_none_or(|cluster| members(cluster) == restored)
-        && (!options.alone || restored.len() == 1)
-        && (token.is_none() || bump.is_none() || bump == options.bump_revision)
-}
-
 /// Whether the data that an interrupted restore has created is there, and current.
 async fn is_resumable(config: &Config, earlier: &Progress, is_installed: bool) -> Outcome<bool> {
     let staged_after = earlier
@@ -318,7 +303,9 @@ fn id_of(progress: &Progress) -> Outcome<ClusterId> {
     )
 }
 
+/// A dry run only notes them, so that a target can be checked before the quorum is given up.
 async fn require_stopped(
+    host: &Host,
     config: &Config,
     members: &[ClusterMember],
     source: &RestoreSource,
@@ -341,12 +328,15 @@ async fn require_stopped(
             .chain(&keys)
             .map(String::as_str),
     )?;
-    Err(format!(
+    let advice = format!(
         "stop all other members first. On {}, run etcd cluster restore --prepare {from}, which checks that the host can read \
          the backup. If one of them has been restored already, run the command that it printed",
         names.join(", ")
-    )
-    .into())
+    );
+    if host.is_dry_run() {
+        return Ok(host.report.note(format!("to restore, {advice}")));
+    }
+    Err(advice.into())
 }
 
 impl Plan for RestorePlan {

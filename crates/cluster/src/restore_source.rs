@@ -13,8 +13,10 @@ use super::backup::ARCHIVER;
 use super::host::{Host, Outcome};
 use super::restore_journal::{Point, Progress, RestoredState};
 use super::service;
+use etcd_archive::storage::ScratchDirectory;
 use etcd_archive::{
-    Archive, Catalog, Coverage, RecoveryError, RecoveryOptions, Target, Timeline, parse_time,
+    Archive, Catalog, Coverage, RecoveryError, RecoveryOptions, SnapshotName, Target, Timeline,
+    is_compressed, parse_time,
 };
 use etcd_base::types::ClusterId;
 use etcd_cli::exit::Failure;
@@ -45,10 +47,12 @@ pub(super) struct FoundState {
     pub(super) state: RestoredState,
     /// Includes the revision of that state.
     pub(super) revisions: RangeInclusive<i64>,
-    /// The size of the snapshot, if it is known.
+    /// The least space that its restore needs, if that is known.
     pub(super) bytes: Option<u64>,
     /// The archived cluster, if it is in this host's own archive, or a restore here has replaced it.
     predecessor: Option<ClusterId>,
+    /// The archived cluster, if the state must include all writes that this host's member has of it.
+    pub(super) compared_cluster: Option<ClusterId>,
 }
 
 impl FoundState {
@@ -90,35 +94,17 @@ impl RestoreSource {
         self.sha256 == earlier.sha256 && (self.sha256.is_some() || self.arguments == earlier.source)
     }
 
-    /// For such arguments: the time that they named then, if that is another one now.
-    pub(super) fn former_time(&self, earlier: &Progress, options: &Restore) -> Option<Timestamp> {
-        let (Target::Time(time), at) = (self.target()?, options.at.as_ref()?) else {
-            return None;
-        };
-        let former = match earlier.details.as_ref().map(|details| &details.state) {
-            Some(RestoredState::Archived {
-                point: Point::Millisecond(former),
-                ..
-            }) => Timestamp::from_millisecond(*former).ok()?,
-            _ => {
-                let then = Timestamp::from_second(earlier.time.saturating_add(1)).ok()?;
-                parse_time(at, &then.to_zoned(TimeZone::system())).unwrap_or(then)
-            }
-        };
-        (former.as_millisecond() != time.as_millisecond()).then_some(former)
-    }
-
-    /// For `--prepare`, which has no recovery target. Returns the size of the smallest snapshot, if it is known.
+    /// For `--prepare`, which has no recovery target. Returns the space for the smallest snapshot, if it is known.
     pub(super) async fn check_readable(
         &self,
         host: &Host,
         config: &Config,
     ) -> Outcome<Option<u64>> {
-        let archive = match &self.point {
+        let (location, archive) = match &self.point {
             RestorePoint::File(path) => {
                 return self.find_file(host, config, path).map(|found| found.bytes);
             }
-            RestorePoint::Archive { location, .. } => self.open(host, location).await?,
+            RestorePoint::Archive { location, .. } => (location, self.open(host, location).await?),
         };
         // The recovery target may need only an earlier key.
         let snapshots = archive
@@ -141,7 +127,10 @@ impl RestoreSource {
                 "this host can only read a part of the archive: {missing}"
             ));
         }
-        Ok(snapshots.map(|name| Some(name.proof?.1)).min().flatten())
+        Ok(snapshots
+            .map(|name| needed_bytes(location, name))
+            .min()
+            .flatten())
     }
 
     /// Fails unless the source has the state. `member`: this host's, whose writes the latest state must include.
@@ -161,16 +150,20 @@ impl RestoreSource {
             .is_some_and(|own| Path::new(&own) == Path::new(location));
         let has_archiver = is_own && service::is_started(ARCHIVER).await?;
         let is_predecessor = |id: ClusterId| is_own || predecessors.contains(&id.0);
-        let began = Instant::now();
+        let (began, scratch) = (Instant::now(), scratch(host, config)?);
         loop {
             let archive = self.open(host, location).await?;
-            let error =
-                match find_archived(&archive, (wanted, self.is_latest), member, is_predecessor)
-                    .await
-                {
-                    Err(RecoveryError::NotCovered(error)) => error,
-                    found => return Ok(found?),
-                };
+            let error = match find_archived(
+                (&archive, location, scratch.path()),
+                (wanted, self.is_latest),
+                member,
+                is_predecessor,
+            )
+            .await
+            {
+                Err(RecoveryError::NotCovered(error)) => error,
+                found => return Ok(found?),
+            };
             if began.elapsed() >= ARCHIVER_LAG_MAX.min(host.timeout())
                 || !may_arrive(&archive, wanted.target, has_archiver)
             {
@@ -194,13 +187,11 @@ impl RestoreSource {
     }
 
     fn find_file(&self, host: &Host, config: &Config, path: &Path) -> Outcome<FoundState> {
-        let member_dir = config.member.member_dir();
-        let directory = member_dir.ancestors().skip(1).find(|path| path.is_dir());
         let scratch = self
             .keys
             .needs_decoding(path)?
-            .then(|| private_scratch(directory.unwrap_or(&host.root)));
-        let scratch = scratch.transpose().map_err(message)?;
+            .then(|| scratch(host, config));
+        let scratch = scratch.transpose()?;
         let plaintext = scratch
             .as_ref()
             .map(|scratch| self.keys.plaintext(path, scratch.path()));
@@ -213,12 +204,57 @@ impl RestoreSource {
             // That of upstream etcd includes free pages.
             bytes: None,
             predecessor: None,
+            compared_cluster: None,
         })
     }
 }
 
+/// The time that `--at` named for an earlier restore.
+pub(super) fn named_time(earlier: &Progress, options: &Restore) -> Option<Timestamp> {
+    let at = options.at.as_ref()?;
+    match earlier.details.as_ref().map(|details| &details.state) {
+        Some(RestoredState::Archived {
+            point: Point::Millisecond(time),
+            ..
+        }) => Timestamp::from_millisecond(*time).ok(),
+        _ => {
+            let then = Timestamp::from_second(earlier.time.saturating_add(1)).ok()?;
+            Some(parse_time(at, &then.to_zoned(TimeZone::system())).unwrap_or(then))
+        }
+    }
+}
+
+/// The least space that the restore of a snapshot needs: the database, and a copy of the file unless that is read in place.
+fn needed_bytes(location: &str, snapshot: &SnapshotName) -> Option<u64> {
+    let path =
+        Path::new(location.strip_prefix("file://").unwrap_or(location)).join(snapshot.to_string());
+    let is_in_place = snapshot.keys.is_none() && path.is_file() && !is_compressed(&path);
+    Some(
+        snapshot
+            .proof?
+            .1
+            .saturating_mul(if is_in_place { 1 } else { 2 }),
+    )
+}
+
+/// A private directory on the file system of the member's data.
+fn scratch(host: &Host, config: &Config) -> Outcome<ScratchDirectory> {
+    let member_dir = config.member.member_dir();
+    let directory = member_dir.ancestors().skip(1).find(|path| path.is_dir());
+    Ok(private_scratch(directory.unwrap_or(&host.root)).map_err(message)?)
+}
+
+/// Why a member's data must not be replaced with an earlier revision without `--accept-earlier`.
+pub(super) fn later_writes(member: &MemberRevision, revision: i64) -> String {
+    format!(
+        "this restore of the latest state ends at revision {revision}, but {} has revision {}: the cluster has served writes since. To keep \
+         them, let an archiver upload them, and begin a new restore; to discard them, add --accept-earlier",
+        member.member, member.revision
+    )
+}
+
 async fn find_archived(
-    archive: &Archive,
+    (archive, location, scratch): (&Archive, &str, &Path),
     (wanted, is_latest): (&RecoveryOptions, bool),
     member: Option<&MemberRevision>,
     is_predecessor: impl Fn(ClusterId) -> bool,
@@ -227,7 +263,7 @@ async fn find_archived(
         timeline,
         snapshot,
         revisions,
-    } = archive.coverage(wanted).await?;
+    } = archive.coverage(wanted, scratch).await?;
     let (cluster_id, highest) = (timeline.id.cluster_id, *revisions.end());
     let point = match wanted.target {
         Target::Latest => Point::End(timeline.last_index()),
@@ -235,25 +271,32 @@ async fn find_archived(
         Target::Time(time) => Point::Millisecond(time.as_millisecond()),
         Target::Index(index) => Point::Index(index),
     };
+    let selector = wanted.selector.as_deref();
+    // A printed command always selects a timeline, although the old cluster may have begun another one since.
+    let is_printed = wanted.target != Target::Latest;
+    let is_compared = is_latest
+        && member.is_none_or(|it| is_printed || it.is_selected(&archive.catalog, selector));
     let found = FoundState {
+        compared_cluster: is_compared.then_some(cluster_id),
         state: RestoredState::Archived {
             timeline: timeline.id.to_string(),
             point,
         },
         revisions,
-        bytes: snapshot.proof.map(|(_, bytes)| bytes),
+        bytes: needed_bytes(location, &snapshot),
         predecessor: is_predecessor(cluster_id).then_some(cluster_id),
     };
-    let selector = wanted.selector.as_deref();
     if let (Some(member), None) = (member, selector) {
         require_own_history(&archive.catalog, timeline, member)?;
     }
-    let member = member.filter(|member| member.is_selected(&archive.catalog, selector));
-    if let Some(member) = member.filter(|_| is_latest)
+    if let Some(member) = member.filter(|_| is_compared)
         && found
             .as_successor(member.clone())
             .is_later_than(cluster_id, highest, BUMP_MARGIN)
     {
+        if is_printed {
+            return Err(RecoveryError::Failed(later_writes(member, highest)));
+        }
         let reason = member.shortfall(highest, timeline.ends().unwrap_or_default());
         return Err(RecoveryError::NotCovered(format!(
             "the latest state cannot be restored: {reason}. Add --accept-earlier to restore revision {highest}, or continue \

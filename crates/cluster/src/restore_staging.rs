@@ -8,7 +8,7 @@ use super::arguments::Restore;
 use super::host::{Host, Outcome};
 use super::restore_journal::Progress;
 use super::restore_members::own_member;
-use super::restore_source::{FoundState, RestoreSource, key_arguments, message};
+use super::restore_source::{FoundState, RestoreSource, key_arguments, later_writes, message};
 use super::service::{self, MEMBER};
 use super::staging::{clear, is_staged, staging};
 use super::{data, revisions};
@@ -98,16 +98,19 @@ impl Staging {
         }
         // For the new revision, the margin covers the writes since the plan.
         let is_stale = self.is_running
-            && (self.member.is_none() || self.source.target() == Some(Target::Latest));
+            && (self.member.is_none()
+                || self.source.is_latest
+                || self.source.target() == Some(Target::Latest));
         let member = is_stale
             .then(|| revisions::of_data(config))
             .flatten()
             .or(self.member.clone());
         let served = member.as_ref().map_or(0, |member| member.revision);
+        let member = member.map(|member| self.found.as_successor(member));
         let restored = restore(RestoreOptions {
             point: self.source.point.clone(),
             keys: self.source.keys.clone(),
-            members: Vec::from_iter(member.map(|member| self.found.as_successor(member))),
+            members: Vec::from_iter(member.clone()),
             variables: host.backup_variables()?,
             name: own.name.clone(),
             peer_urls: own.peer_urls.join(","),
@@ -143,6 +146,12 @@ impl Staging {
         let unbumped = restored
             .recovered
             .map_or(*self.found.revisions.end(), |(revision, _)| revision);
+        // File names only bound the revision of an entry.
+        if let (Some(member), Some(cluster_id)) = (&member, self.found.compared_cluster)
+            && member.is_later_than(cluster_id, unbumped, BUMP_MARGIN)
+        {
+            return Err(later_writes(member, unbumped).into());
+        }
         let revision = unbumped.saturating_add_unsigned(restored.revision_bump);
         check_bump(options, &(unbumped..=unbumped), self.seen.max(served))?;
         revisions::record(host, revision.max(self.seen))?;

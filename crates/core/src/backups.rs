@@ -13,6 +13,7 @@ use etcd_base::types::MemberId;
 /// Entries kept, including tombstones. Those with the oldest reports are dropped.
 pub const ENTRIES_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 255;
+const KEYS_BYTES_MAX: usize = 64;
 /// Longer errors and locations are truncated.
 pub const ERROR_BYTES_MAX: usize = 1024;
 /// Ages that differ by less are taken to be the same: they have been in transit.
@@ -54,9 +55,15 @@ fn truncate(text: &mut String) {
     *text = text[..end.unwrap_or(0)].to_owned();
 }
 
-/// Members of earlier releases pass a report on without its details. Takes them from another copy of the same report.
+/// Members of earlier releases pass a report on without the details that they do not know. Takes them from another copy of the same
+/// report.
 fn complete(backup: &mut Backup, copy: &Backup) {
-    if backup.details.is_none() {
+    let known = |it: &Backup| {
+        it.details
+            .as_ref()
+            .map(|it| it.follows_retention || !it.keys.is_empty())
+    };
+    if known(backup) < known(copy) {
         backup.details = copy.details.clone().map(|details| BackupDetails {
             verification_age_milliseconds: details.verification_age_milliseconds.map(|age| {
                 age.saturating_sub(copy.report_age_milliseconds)
@@ -93,6 +100,9 @@ impl BackupTable {
             if let Some(details) = &mut backup.details {
                 truncate(&mut details.location);
                 truncate(&mut details.verification_error);
+                if details.keys.len() > KEYS_BYTES_MAX {
+                    details.keys.clear();
+                }
             }
             let Some(known) = self.0.iter_mut().find(|known| key(known) == key(&backup)) else {
                 self.0.push(backup);
@@ -183,7 +193,7 @@ impl BackupTable {
             details: report.details.as_ref().map(|details| BackupDetails {
                 location: without_secrets(&details.location).into_owned(),
                 verification_error: without_secrets(&details.verification_error).into_owned(),
-                ..*details
+                ..details.clone()
             }),
             ..Backup::default()
         }]);

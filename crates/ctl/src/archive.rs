@@ -22,7 +22,7 @@ use super::print::eprint;
 use super::signals;
 use crate::GlobalFlags;
 use crate::backup_details::ArchiveDescription;
-use etcd_archive::{Archiver, Retention, Spool, storage};
+use etcd_archive::{Archiver, Encryption, RetentionSettings, Spool, storage};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 
@@ -90,8 +90,14 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     invocation.takes(1..=1, usage)?;
     let (stop, mut hang_up) = (signals::ended_by_user()?, signal(SignalKind::hangup())?);
     let is_once = invocation.flags.bool("once");
-    let count = |flag| usize::try_from(invocation.flags.uint(flag)).unwrap_or(usize::MAX);
-    let retention = Retention {
+    // What systemd gives a service to keep its files in.
+    let state = std::env::var_os("STATE_DIRECTORY").map(PathBuf::from);
+    let count = |flag| {
+        let count = usize::try_from(invocation.flags.uint(flag)).unwrap_or(usize::MAX);
+        invocation.flags.is_given(flag).then_some(count)
+    };
+    let retention = RetentionSettings {
+        owner: owner(state.as_deref()),
         hours: count("keep-hourly"),
         days: count("keep-daily"),
         weeks: count("keep-weekly"),
@@ -126,12 +132,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         return Err(Failure::error(error));
     }
 
-    // What systemd gives a service to keep its files in.
-    let state = std::env::var_os("STATE_DIRECTORY").map(PathBuf::from);
     let scratch = state.clone().unwrap_or_else(std::env::temp_dir);
     let archive = ArchiveDescription {
         location: invocation.text(0),
-        is_encrypted: encryption.is_some(),
+        keys: encryption.as_ref().map(Encryption::keys),
         state: state.clone(),
     };
     let temporary;
@@ -196,6 +200,18 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             "the archiver stopped before it had uploaded every change",
         ))
     }
+}
+
+/// The name of this archiver's retention record, which is the same after a restart.
+fn owner(state: Option<&Path>) -> String {
+    let host_name = nix::unistd::gethostname().unwrap_or_default();
+    let mut identity = std::fs::read("/etc/machine-id").unwrap_or_default();
+    identity.extend(
+        state
+            .iter()
+            .flat_map(|it| it.as_os_str().as_encoded_bytes()),
+    );
+    RetentionSettings::owner(&host_name.to_string_lossy(), &identity)
 }
 
 /// Returns once a copy is outdated. Only root can read the source, so a new copy takes a restart of the service.

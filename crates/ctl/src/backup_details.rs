@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use etcd_archive::KeySet;
 use etcd_base::disk::{RealDisk, replace_file};
 use etcd_base::pb::archivepb::BackupDetails;
 
@@ -52,7 +53,8 @@ pub(crate) fn public_location(location: &str) -> String {
 #[derive(Clone)]
 pub(crate) struct ArchiveDescription {
     pub(crate) location: String,
-    pub(crate) is_encrypted: bool,
+    /// `None`: it is not encrypted.
+    pub(crate) keys: Option<KeySet>,
     /// The state directory, if the archiver has one.
     pub(crate) state: Option<PathBuf>,
 }
@@ -61,7 +63,9 @@ impl ArchiveDescription {
     pub(crate) fn details(&self) -> BackupDetails {
         let mut details = BackupDetails {
             location: public_location(&self.location),
-            is_encrypted: self.is_encrypted,
+            is_encrypted: self.keys.is_some(),
+            follows_retention: true,
+            keys: self.keys.map(|it| it.to_string()).unwrap_or_default(),
             ..BackupDetails::default()
         };
         let Some(path) = self.state.as_ref().map(|it| it.join(FILE)) else {
@@ -111,7 +115,7 @@ mod tests {
         let state = tempfile::tempdir().unwrap();
         let archive = ArchiveDescription {
             location: "/new".to_owned(),
-            is_encrypted: false,
+            keys: None,
             state: Some(state.path().to_owned()),
         };
         record_verification(state.path(), "/old", None).unwrap();

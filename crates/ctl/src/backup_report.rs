@@ -80,7 +80,7 @@ fn request(invocation: &Invocation) -> Result<ReportRequest, Failure> {
             is_encrypted: flags.bool("encrypted") || flags.bool("recovery-key-unverified"),
             // Only verified snapshots are reported.
             verification_age_milliseconds: age,
-            verification_error: String::new(),
+            ..BackupDetails::default()
         }),
         is_snapshot_only: !forget,
         forget,

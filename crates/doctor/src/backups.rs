@@ -24,6 +24,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     findings.extend(table.active().filter_map(unverified));
     findings.extend(table.active().filter_map(|it| unencrypted(it, &table)));
     findings.extend(table.active().filter_map(verification));
+    findings.extend(table.active().filter_map(|it| own_retention(it, &table)));
     findings.sort_by(|one, other| one.subject.cmp(&other.subject));
     findings
 }
@@ -65,6 +66,35 @@ fn unencrypted(backup: &Backup, table: &BackupTable) -> Option<Finding> {
             "upgrade that host if necessary, and there run `etcd cluster init --backup-to ENCRYPTED-LOCATION` or set the keys in \
              backup.conf; members refuse unencrypted archivers while the role {ENCRYPTION_ROLE} exists"
         ),
+    })
+}
+
+/// The other running archivers that may write to the same location.
+fn neighbours<'a>(backup: &'a Backup, table: &'a BackupTable) -> impl Iterator<Item = &'a Backup> {
+    let location = |it: &'a Backup| {
+        it.details
+            .as_ref()
+            .map(|it| it.location.trim_end_matches('/'))
+    };
+    table.active().filter(move |it| {
+        let is_shared = location(it)
+            .zip(location(backup))
+            .is_none_or(|(one, other)| one == other);
+        is_shared && !it.is_snapshot_only && it.archiver != backup.archiver && is_running(it)
+    })
+}
+
+fn own_retention(backup: &Backup, table: &BackupTable) -> Option<Finding> {
+    let follows = backup
+        .details
+        .as_ref()
+        .is_some_and(|it| it.follows_retention);
+    (!follows && !backup.is_snapshot_only && is_running(backup)).then(|| Finding {
+        severity: neighbours(backup, table).next().map_or(Severity::Notice, |_| Severity::Warning),
+        code: "archiver-own-retention",
+        subject: subject(backup),
+        problem: "it or its member runs an earlier release, whose archiver prunes by its own settings and ignores the archive's retention".to_owned(),
+        fix: "upgrade that host, and until then give it the longest ETCD_BACKUP_KEEP_* of all hosts".to_owned(),
     })
 }
 
@@ -209,6 +239,10 @@ mod tests {
             version: 1,
             report_age_milliseconds: seconds * 1000,
             recovery_point_age_milliseconds: Some(seconds * 1000),
+            details: Some(BackupDetails {
+                follows_retention: true,
+                ..BackupDetails::default()
+            }),
             ..Backup::default()
         }
     }
@@ -252,11 +286,16 @@ mod tests {
             is_recovery_key_unverified: true,
             ..continuous("b", 5)
         };
+        let earlier = Backup {
+            details: None,
+            ..continuous("b", 5)
+        };
         let detailed = |archiver, is_encrypted, hours: u64, error: &str| Backup {
             details: Some(BackupDetails {
                 is_encrypted,
                 verification_age_milliseconds: Some(hours * 3_600_000),
                 verification_error: error.to_owned(),
+                follows_retention: true,
                 ..BackupDetails::default()
             }),
             ..continuous(archiver, 5)
@@ -276,8 +315,12 @@ mod tests {
                 "Warning backup-unencrypted continuous backup on b",
             ),
             (
-                vec![detailed("a", true, 0, ""), continuous("b", 5)],
-                "Notice backup-unencrypted continuous backup on b",
+                vec![detailed("a", true, 0, ""), earlier.clone()],
+                "Notice backup-unencrypted continuous backup on bWarning archiver-own-retention continuous backup on b",
+            ),
+            (
+                vec![earlier],
+                "Notice archiver-own-retention continuous backup on b",
             ),
             (
                 vec![unverified],

@@ -569,6 +569,7 @@ fn faults_of_backups() {
             recovery_point_age_milliseconds: Some(0),
             details: Some(BackupDetails {
                 is_encrypted: true,
+                follows_retention: true,
                 verification_age_milliseconds: Some(0),
                 ..BackupDetails::default()
             }),
@@ -590,6 +591,9 @@ fn faults_of_backups() {
     });
     with("backup-key-unverified", |[it, _]| {
         it.is_recovery_key_unverified = true
+    });
+    with("archiver-own-retention", |[it, _]| {
+        details(it).follows_retention = false
     });
     with("backup-unencrypted", |[it, _]| {
         details(it).is_encrypted = false

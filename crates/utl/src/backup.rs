@@ -19,6 +19,7 @@ pub(super) static COMMAND: Command = Command {
     children: &[
         &LIST,
         &crate::verify::COMMAND,
+        &crate::retention::COMMAND,
         &crate::backup_service::COMMAND,
         &crate::prune::COMMAND,
         &crate::encrypt::COMMAND,

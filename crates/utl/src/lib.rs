@@ -35,6 +35,7 @@ mod prune;
 mod recovery;
 pub mod restore;
 mod restore_id;
+mod retention;
 mod rewrite_advice;
 mod save;
 mod status;

@@ -6,11 +6,11 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-use etcd_archive::Retention;
+use etcd_archive::{Retention, TimelineId};
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
-use etcd_ctl::print::say;
+use etcd_ctl::print::{eprint, say};
 
 pub(super) static COMMAND: Command = Command {
     name: "prune",
@@ -43,6 +43,13 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
 pub(super) fn prune(latest: &Path, retention: Retention) -> Result<String, Failure> {
     let latest = std::path::absolute(latest)?;
     let directory = latest.parent().unwrap_or(&latest);
+    let name = directory.file_name().and_then(|it| it.to_str());
+    if name.and_then(TimelineId::parse).is_some() {
+        return Err(Failure::error(format!(
+            "{} is a timeline of an archive, which only its archivers prune: see etcdutl backup retention",
+            directory.display()
+        )));
+    }
     let (times, names): (Vec<Timestamp>, Vec<String>) = snapshots(directory)?.into_iter().unzip();
     // Later names are from a clock that was ahead. They would take the place of real ones, so they neither count nor are deleted.
     let position = names.iter().position(|it| directory.join(it) == latest);
@@ -56,6 +63,10 @@ pub(super) fn prune(latest: &Path, retention: Retention) -> Result<String, Failu
         if !retained.contains(&index) && path != latest {
             std::fs::remove_file(&path)
                 .map_err(|error| Failure::error(path_error("remove", &path, &error)))?;
+            eprint(format_args!(
+                "etcd-backup: deleted {}: expired under the retention of {retention}",
+                path.display()
+            ));
             removed += 1;
         }
     }

@@ -244,3 +244,98 @@ fn a_compressed_archive_of_0_3_0_is_restored() {
     assert_eq!(keys(&archive, &[]), "b c");
     assert_eq!(keys(&archive, &["--revision=4"]), "a b c");
 }
+
+/// As 0.3.0 leaves it: a host has begun a parallel timeline and is lost, and retention has deleted the other one's log of that time.
+#[test]
+fn a_parallel_timeline_needs_no_choice_if_a_later_snapshot_has_its_revisions() {
+    for is_same_history in [true, false] {
+        let [main, fork] = [(); 2].map(|()| tempfile::tempdir().expect("temporary directory"));
+        let (member, stranger) = (Member::start(&[]), Member::start(&[]));
+        let forked = if is_same_history { &member } else { &stranger };
+        archiving(&member, main.path(), || {
+            archiving(forked, fork.path(), || put(forked, "early"));
+            put(&member, "a");
+            put(&member, "b");
+        });
+        let timeline = |directory: &Path| {
+            let snapshot = files(&directory.join("archive"), ".db").remove(0);
+            snapshot.parent().expect("timeline").to_owned()
+        };
+        let (longer, shorter) = (timeline(main.path()), timeline(fork.path()));
+        let path = main.path().join("archive");
+        let early_files = [".db", ".log.gz"]
+            .map(|ending| files(&path, ending))
+            .concat();
+        let name = longer.file_name().expect("name").to_str().expect("UTF-8");
+        let name = format!(
+            "{}-t2.00000001",
+            name.split_once("-t").expect("generation").0
+        );
+        put(&member, "late");
+        fs::remove_file(&early_files[0]).expect("remove");
+        archiving(&member, main.path(), || {});
+        let last = files(&path, ".log.gz").into_iter().max();
+        for log in early_files[1..]
+            .iter()
+            .filter(|it| Some(*it) != last.as_ref())
+        {
+            let _ = fs::remove_file(log);
+        }
+        fs::rename(shorter, longer.with_file_name(name)).expect("rename");
+
+        let archive = format!("--from={}/archive", main.path().display());
+        let verified = etcdutl(&[], &["backup", "verify", &archive]);
+        if is_same_history {
+            verified.expect("verified");
+            assert_eq!(keys(&archive, &[]), "a b early late");
+        } else {
+            assert!(verified.expect_err("ambiguous").contains("choose with"));
+        }
+    }
+}
+
+#[test]
+fn the_retention_is_shortened_only_on_request() {
+    let (directory, member) = (
+        tempfile::tempdir().expect("temporary directory"),
+        Member::start(&[]),
+    );
+    archiving(&member, directory.path(), || {});
+    let path = directory.path().join("archive");
+    let snapshot = files(&path, ".db").remove(0);
+    let name = snapshot.file_name().expect("name").to_str().expect("UTF-8");
+    let old = |year: u32| snapshot.with_file_name(format!("etcd-{year}0101{}", &name[13..]));
+    for year in 2001..2004 {
+        fs::copy(&snapshot, old(year)).expect("copy");
+    }
+    let from = format!("--from={}", path.display());
+    let retention =
+        |flags: &[&str]| etcdutl(&[], &[&["backup", "retention", &from], flags].concat());
+    let shorten = [
+        "--keep-hourly=1",
+        "--keep-daily=0",
+        "--keep-weekly=3",
+        "--dry-run",
+    ];
+    let preview = retention(&shorten).expect("dry run");
+    assert!(
+        preview.contains("etcd-2001") && !preview.contains("etcd-2002"),
+        "{preview}"
+    );
+    assert!(
+        retention(&[])
+            .expect("shown")
+            .contains("keeps 24 hourly, 7 daily and 5 weekly")
+    );
+    assert!(
+        retention(&["--keep-weekly=6"])
+            .expect_err("longer")
+            .contains("only shortens")
+    );
+    retention(&shorten[..3]).expect("shortened");
+    assert!(
+        retention(&[])
+            .expect("shown")
+            .contains("keeps 1 hourly, 0 daily and 3 weekly")
+    );
+}

@@ -22,7 +22,7 @@ use super::{INIT, token};
 
 type Event = (&'static str, fn(&mut Operator));
 /// Shuffled and dealt to three consecutive seeds, so that these have all events.
-const EVENTS: [Event; 12] = [
+const EVENTS: [Event; 15] = [
     ("restore a time", Operator::restore_time),
     ("restore a file", Operator::restore_file),
     ("restore the latest state", Operator::restore_latest),
@@ -33,6 +33,9 @@ const EVENTS: [Event; 12] = [
     ("recover", Operator::recover),
     ("rebuild all hosts", Operator::rebuild),
     ("move the archive", Operator::move_archive),
+    ("return during a restore", Operator::return_during_restore),
+    ("recover after a failed removal", Operator::fail_removal),
+    ("check a target", Operator::check_target),
     ("join", Operator::join),
     ("leave", Operator::leave),
 ];
@@ -98,7 +101,7 @@ impl Operator {
         operator.check();
         let mut events = EVENTS;
         events.shuffle(&mut StdRng::seed_from_u64(seed / 3));
-        for (name, event) in events.chunks(4).nth(seed as usize % 3).unwrap() {
+        for (name, event) in events.chunks(5).nth(seed as usize % 3).unwrap() {
             operator.reach(name);
             event(&mut operator);
             operator.check();
@@ -165,12 +168,8 @@ impl Operator {
         })
     }
 
-    /// The invariants. Also leaves a write that no later event may lose unasked.
-    fn check(&mut self) {
-        let (host, key) = (
-            self.random.random_range(0..self.hosts.len()),
-            self.name("k"),
-        );
+    fn write(&mut self, host: usize) {
+        let key = self.name("k");
         let response: Value =
             serde_json::from_str(&self.client(host, &format!("put {key} 1 -w json"))).unwrap();
         let revision = response["header"]["revision"].as_i64().unwrap();
@@ -181,6 +180,12 @@ impl Operator {
         );
         self.seen = revision;
         self.keys.insert(key);
+    }
+
+    /// The invariants. Also leaves a write that no later event may lose unasked.
+    fn check(&mut self) {
+        let host = self.random.random_range(0..self.hosts.len());
+        self.write(host);
         let keys = self.client(0, "get k --prefix --keys-only");
         let keys: BTreeSet<_> = keys.split_whitespace().map(str::to_owned).collect();
         assert_eq!(
@@ -194,6 +199,10 @@ impl Operator {
         self.hosts[0].etcd(&self.init());
         self.hosts[0].systemctl(&format!("stop {ARCHIVER}"));
         self.hosts[0].systemctl(&format!("start --no-block {ARCHIVER}"));
+        self.await_archive();
+    }
+
+    fn await_archive(&self) {
         wait_for("the archiver", || {
             let storage = etcd_archive::storage::open(
                 self.location().to_str().unwrap(),
@@ -438,7 +447,8 @@ impl Operator {
                 .unwrap()
                 .map(|entry| entry.unwrap().path())
         };
-        for path in entries(archive.clone()).flat_map(entries) {
+        let timelines = entries(archive.clone()).filter(|path| path.is_dir());
+        for path in timelines.flat_map(entries) {
             // Temporary files disappear.
             let Ok(mut content) = fs::read(&path) else {
                 continue;
@@ -488,6 +498,67 @@ impl Operator {
         let result = result.unwrap_or_else(|| self.run(0, "cluster restore"));
         self.follow(0, &result);
         self.last = None;
+    }
+
+    fn resize(&mut self, count: usize) {
+        while self.hosts.len() < count {
+            self.join();
+        }
+        while self.hosts.len() > count {
+            self.leave();
+        }
+    }
+
+    /// While the cluster runs.
+    fn check_target(&mut self) {
+        let Backup {
+            archive, revision, ..
+        } = self.backup();
+        let command = format!(
+            "cluster restore --dry-run --again --timeout 1s --from {} --revision",
+            archive.display()
+        );
+        self.hosts[0].etcd(&format!("{command} {revision}"));
+        self.hosts[0].rejects(
+            &format!("{command} {}0", self.seen),
+            "is not in the archive",
+        );
+    }
+
+    /// Two hosts are off during a restore of the latest state, and serve a write before they get the printed command.
+    fn return_during_restore(&mut self) {
+        self.resize(3);
+        self.hosts[1].etcd(&format!("{INIT} {}", self.backup_to(1)));
+        self.flush();
+        self.hosts[1].systemctl(&format!("stop {ARCHIVER}"));
+        self.prepare(0);
+        let result = self.run(0, "cluster restore");
+        self.restart_all();
+        self.write(1);
+        self.hosts[1].systemctl(&format!("start --no-block {ARCHIVER}"));
+        self.await_archive();
+        let command = &result["command"].as_str().unwrap()["etcd ".len()..];
+        let output = self.hosts[1].run(command);
+        assert!(
+            !output.status.success() && text(&output).contains("has served writes since"),
+            "a restore of the latest state discards a write: {}",
+            text(&output)
+        );
+        self.prepare(0);
+        let result = self.run(0, "cluster restore");
+        self.follow(0, &result);
+        self.last = None;
+    }
+
+    /// The removal of a pair's stopped member reaches the log, but no quorum.
+    fn fail_removal(&mut self) {
+        self.resize(2);
+        let status: Value = serde_json::from_str(&self.client(1, "get k -w json")).unwrap();
+        let id = status["header"]["member_id"].as_u64().unwrap();
+        self.hosts[1].systemctl("stop etcd.service");
+        let output = self.hosts[0].etcdctl(&format!("member remove {id:x} --command-timeout 1s"));
+        assert!(output.contains("Error"), "{output}");
+        self.recover();
     }
 
     fn keep_hosts(&mut self, count: usize) {

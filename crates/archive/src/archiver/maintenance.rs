@@ -14,10 +14,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::context::{ArchiverContext, SnapshotOrder};
 use super::environment::ArchiverEvent;
 use super::health::{Activity, PastInstant};
-use crate::catalog::Catalog;
+use super::pruning::Pruner;
 use crate::encryption::Encryption;
 use crate::name::{LogName, Name, SnapshotName, TimelineId};
-use crate::retention::Retention;
+use crate::policy::RetentionSettings;
 use crate::storage::StorageError;
 use crate::timeline::{Timeline, is_from_future};
 
@@ -36,15 +36,14 @@ const AUDIT_MAX: Duration = Duration::from_secs(300);
 pub(super) struct Maintenance<'a> {
     context: &'a ArchiverContext,
     orders: mpsc::Sender<SnapshotOrder>,
-    retention: Option<Retention>,
+    /// `None`: nothing is deleted.
+    pruner: Option<Pruner<'a>>,
     /// Whether a snapshot that is exempt from retention was requested.
     keeps_next: bool,
     /// Whether it is yet to be checked that the latest state can be restored with this archiver's keys alone.
     may_have_new_keys: bool,
     /// The last log file of the archiver that ran here before.
     inherited: Option<LogName>,
-    /// Why the last clean-up failed, which is logged once.
-    cleanup_error: Option<String>,
 }
 
 /// What is known about the timeline being written.
@@ -65,16 +64,15 @@ impl<'a> Maintenance<'a> {
     pub(super) fn new(
         context: &'a ArchiverContext,
         orders: mpsc::Sender<SnapshotOrder>,
-        retention: Option<Retention>,
+        retention: Option<RetentionSettings>,
     ) -> Self {
         Self {
             context,
             orders,
-            retention,
+            pruner: retention.map(|it| Pruner::new(context, it)),
             keeps_next: false,
             may_have_new_keys: true,
             inherited: context.outbox.last(),
-            cleanup_error: None,
         }
     }
 
@@ -190,6 +188,11 @@ impl<'a> Maintenance<'a> {
         // After the listing, so that a failed one does not use it up.
         let is_recheck = tended.recheck_at.take_if(|at| *at <= began).is_some();
         let mut checked = context.check_agreement(&mut catalog, |it| it == id).await;
+        if let Some(pruner) = &mut self.pruner {
+            let may_be_full =
+                tended.retry_pause > SNAPSHOT_PAUSE_MIN || health.is_failing(Activity::Sending);
+            tended.is_pruned &= !pruner.update(&catalog, id, may_be_full).await;
+        }
         if checked.is_ok() && !tended.is_pruned {
             checked = context.check_agreement(&mut catalog, |it| it != id).await;
         }
@@ -253,8 +256,13 @@ impl<'a> Maintenance<'a> {
             health.sent.set(tip.map(past));
         }
         self.set_base(tended, base);
-        if checked.is_ok() && !std::mem::replace(&mut tended.is_pruned, true) {
-            self.prune(&catalog, id).await;
+        if checked.is_ok()
+            && !std::mem::replace(&mut tended.is_pruned, true)
+            && let Some(pruner) = &mut self.pruner
+            && pruner.prune(&catalog, id).await
+        {
+            // There may be room for a snapshot now.
+            tended.retry_at = Instant::now();
         }
         Ok(checked.err())
     }
@@ -276,22 +284,6 @@ impl<'a> Maintenance<'a> {
         tended.base = base;
     }
 
-    /// Nothing is lost if it fails, and credentials need not have the right to delete.
-    async fn prune(&mut self, catalog: &Catalog, id: TimelineId) {
-        let Some(retention) = self.retention else {
-            return;
-        };
-        let obsolete = retention.obsolete(catalog, id);
-        let error = self.context.store.delete(&obsolete).await.err();
-        let error = error.map(|error| error.to_string());
-        if let (Some(error), None) = (&error, &self.cleanup_error) {
-            self.context.notice(&format!(
-                "cannot delete expired files from the archive: {error}"
-            ));
-        }
-        self.cleanup_error = error;
-    }
-
     fn is_snapshot_due(&self, tended: &TimelineState) -> bool {
         // Nothing proves that a log of format 1 has no splice.
         let has_base = tended.base.is_some_and(|base| base.proof.is_some());
@@ -301,7 +293,7 @@ impl<'a> Maintenance<'a> {
             && tended.retry_at <= Instant::now()
     }
 
-    /// Returns whether there is a new snapshot.
+    /// Returns whether an audit is due at once.
     async fn save(&mut self, tended: &mut TimelineState) -> bool {
         let context = self.context;
         match self.take_snapshot(tended.id).await {
@@ -322,7 +314,11 @@ impl<'a> Maintenance<'a> {
                     .notify(ArchiverEvent::AttemptFailed(&cause));
                 tended.retry_at = Instant::now() + tended.retry_pause;
                 tended.retry_pause = (2 * tended.retry_pause).min(SNAPSHOT_PAUSE_MAX);
-                false
+                let is_shortening = self.pruner.as_ref().is_some_and(Pruner::is_shortening);
+                if is_shortening {
+                    tended.audit_at = Instant::now();
+                }
+                is_shortening
             }
         }
     }

@@ -18,6 +18,7 @@ mod health;
 mod maintenance;
 mod member;
 mod outbox;
+mod pruning;
 mod resume;
 mod session;
 mod tailer;
@@ -40,7 +41,7 @@ use self::outbox::Outbox;
 pub use self::outbox::Spool;
 use self::tailer::Tailer;
 use super::encryption::{Decrypting, Encryption};
-use super::retention::Retention;
+use super::policy::RetentionSettings;
 use super::storage::Storage;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -57,7 +58,7 @@ pub struct Archiver {
     /// Where snapshots are downloaded to.
     pub scratch: PathBuf,
     /// `None`: nothing is deleted.
-    pub retention: Option<Retention>,
+    pub retention: Option<RetentionSettings>,
     pub encryption: Option<Encryption>,
     pub compresses_snapshots: bool,
 }

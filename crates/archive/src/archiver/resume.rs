@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
+
 use super::collector::{Barrier, Collector, Tip};
 use super::context::ArchiverContext;
 use super::environment::ArchiverEvent;
@@ -63,6 +65,15 @@ impl<'a> Resumption<'a> {
 
     fn may_continue(&self, id: TimelineId) -> bool {
         id.may_be_of(self.cluster_id, self.restore_id)
+    }
+
+    /// Until when any timeline that the member may continue was written.
+    pub(super) fn last_archived(&self, catalog: &Catalog) -> Option<Timestamp> {
+        let timelines = catalog
+            .timelines
+            .iter()
+            .filter(|it| self.may_continue(it.id));
+        timelines.filter_map(Timeline::followed_until).max()
     }
 
     /// Continues after a tip if the member's log has it.

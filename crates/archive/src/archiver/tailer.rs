@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -11,12 +12,13 @@ use super::backoff::Backoff;
 use super::collector::{Collector, Tip};
 use super::context::{ArchiverContext, SnapshotOrder};
 use super::environment::{ArchiverEvent, Source};
-use super::health::Activity;
+use super::health::{Activity, PastInstant};
 use super::member::Upstream;
 use super::resume::{Discontinuity, Resumption};
 use super::session::LogSession;
 use crate::catalog::Catalog;
 use crate::name::TimelineId;
+use etcd_base::fault::{Fault, is_planted};
 
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A session that lasted this long was no failed attempt.
@@ -27,6 +29,18 @@ const DRAIN_MAX: Duration = Duration::from_secs(10);
 const LISTING_MAX: Duration = Duration::from_secs(60);
 /// How long an archiver that knows where to resume waits for the store's listing.
 const OPTIONAL_LISTING_MAX: Duration = Duration::from_secs(20);
+/// A timeline that gets no file for this long has no archiver.
+const QUIET_MAX: Duration = Duration::from_secs(30);
+/// How long a growing timeline is waited for. It may be a clone's, which never reaches the member's log.
+const CATCH_UP_MAX: Duration = Duration::from_secs(300);
+
+/// A wait for another archiver, whose timeline ends before the members' logs begin.
+struct CatchUp {
+    began: Instant,
+    /// The time in the name of its last file.
+    ends: Timestamp,
+    quiet_at: Instant,
+}
 
 pub(super) struct Tailer<'a> {
     context: &'a ArchiverContext,
@@ -42,6 +56,7 @@ pub(super) struct Tailer<'a> {
     has_followed: bool,
     /// Attempts since a member's log first failed to go back far enough.
     attempts_with_gap: Option<usize>,
+    catch_up: Option<CatchUp>,
 }
 
 impl<'a> Tailer<'a> {
@@ -61,6 +76,7 @@ impl<'a> Tailer<'a> {
             saved_key_of: None,
             has_followed: false,
             attempts_with_gap: None,
+            catch_up: None,
         }
     }
 
@@ -104,7 +120,7 @@ impl<'a> Tailer<'a> {
         if self.saved_key_of.replace(id) != Some(id) {
             context.outbox.save_digest_key(id, digest_key).await;
         }
-        (self.before, self.attempts_with_gap) = (Some(id), None);
+        (self.before, self.attempts_with_gap, self.catch_up) = (Some(id), None, None);
         let known = context.timeline.borrow().to_owned();
         if known != Some(id) {
             context.timeline.send_replace(Some(id));
@@ -165,9 +181,38 @@ impl<'a> Tailer<'a> {
             if attempts + 1 < context.environment.endpoints() {
                 return Ok(None);
             }
+            if self.is_catching_up(resumption.last_archived(&catalog)) {
+                sleep(PAUSE_MAX).await;
+                return Ok(None);
+            }
         }
         let collector = resumption.start(&catalog, self.before, reason).await?;
         Ok(Some((upstream, collector)))
+    }
+
+    /// Whether another archiver may yet bring a timeline up to the member's log, as after this host has joined by a snapshot.
+    fn is_catching_up(&mut self, ends: Option<Timestamp>) -> bool {
+        let Some(ends) = ends.filter(|_| !is_planted(Fault::ForkGrowingTimeline)) else {
+            return false;
+        };
+        let (context, now) = (self.context, Instant::now());
+        let is_new = self.catch_up.is_none();
+        let wait = self.catch_up.get_or_insert_with(|| {
+            let age = PastInstant::of(ends, context.environment.now()).age();
+            CatchUp {
+                began: now,
+                ends,
+                quiet_at: now + QUIET_MAX.saturating_sub(age),
+            }
+        });
+        if wait.ends != ends {
+            (wait.ends, wait.quiet_at) = (ends, now + QUIET_MAX);
+        }
+        let is_waiting = now < wait.quiet_at.min(wait.began + CATCH_UP_MAX);
+        if is_waiting && is_new {
+            context.notice("the archive ends before the member's log begins: waiting for another archiver to catch up");
+        }
+        is_waiting
     }
 
     /// Continues the timeline that this archiver has written, if need be without the store.

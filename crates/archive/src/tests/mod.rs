@@ -9,12 +9,14 @@ mod keys;
 pub(super) mod memory;
 mod world;
 
+use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 
 use etcd_base::fault::{Fault, plant};
 
 /// Seeds in `make test`.
 const SEEDS: u64 = 12;
+const YEARS: u64 = 2;
 /// Each deliberate bug must show within so many.
 const SEEDS_PER_FAULT_MAX: u64 = 60;
 
@@ -32,11 +34,48 @@ fn the_encrypted_life_cycle_keeps_its_invariants() {
     life_cycle(true);
 }
 
-fn life_cycle(is_encrypted: bool) {
-    let seeds = match number("ARCHIVE_SEED") {
+#[test]
+fn the_life_cycle_of_a_year_keeps_the_retention_and_one_timeline() {
+    let (is_traced, mut reached, mut failed) = (
+        number("ARCHIVE_SEED").is_some(),
+        BTreeMap::new(),
+        Vec::new(),
+    );
+    for seed in seeds(YEARS) {
+        match catch_unwind(|| world::year::run(seed, is_traced)) {
+            Ok(paths) => paths
+                .into_iter()
+                .for_each(|(path, count)| *reached.entry(path).or_insert(0) += count),
+            Err(_) => failed.push(seed),
+        }
+    }
+    println!("{reached:?}");
+    assert!(failed.is_empty(), "replay with ARCHIVE_SEED: {failed:?}");
+    assert!(reached.len() == 6 || is_traced, "{reached:?}");
+}
+
+#[test]
+fn a_year_catches_a_host_that_acts_as_if_it_owned_the_archive() {
+    for (fault, invariant) in [
+        (Fault::PruneByOwnSettings, "deleted"),
+        (Fault::ForkGrowingTimeline, "one history has"),
+    ] {
+        plant(Some(fault));
+        let panic = catch_unwind(|| world::year::run(1, false)).expect_err(invariant);
+        let text = panic.downcast::<String>().unwrap();
+        assert!(text.contains(invariant), "{text}");
+    }
+}
+
+fn seeds(default: u64) -> std::ops::Range<u64> {
+    match number("ARCHIVE_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("ARCHIVE_SEEDS").unwrap_or(SEEDS),
-    };
+        None => 0..number("ARCHIVE_SEEDS").unwrap_or(default),
+    }
+}
+
+fn life_cycle(is_encrypted: bool) {
+    let seeds = seeds(SEEDS);
     let is_traced = number("ARCHIVE_SEED").is_some();
     let mut totals = invariants::Counts::default();
     let mut failed = Vec::new();

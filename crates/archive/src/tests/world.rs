@@ -2,6 +2,7 @@
 
 mod checks;
 mod scenarios;
+pub(super) mod year;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -24,7 +25,8 @@ use super::invariants::{self, Counts, open, wanted};
 use super::keys::{HostKeys, Keys};
 use super::memory::{Files, Memory, StoreFault};
 use crate::{
-    Archive, Archiver, ArchiverEvent, Environment, Retention, Source, Spool, Target, at_millisecond,
+    Archive, Archiver, ArchiverEvent, Environment, Retention, RetentionSettings, Source, Spool,
+    Target, at_millisecond,
 };
 use etcd_base::pb::archivepb::{Origin, ReportRequest};
 
@@ -50,6 +52,8 @@ type Site = Rc<RefCell<Rc<RefCell<Life>>>>;
 struct Host {
     number: usize,
     site: Site,
+    /// The only member that it can reach; `None`: all.
+    member: Option<usize>,
     clock: TrueClock,
     clock_offset: Cell<i64>,
     random: RefCell<StdRng>,
@@ -63,13 +67,14 @@ struct Host {
 #[async_trait(?Send)]
 impl Environment for Host {
     fn endpoints(&self) -> usize {
-        self.site.borrow().borrow().members.len()
+        self.member
+            .map_or(self.site.borrow().borrow().members.len(), |_| 1)
     }
 
     async fn connect(&self, member: usize) -> Result<Rc<dyn Source>, String> {
         let latency = Duration::from_millis(self.random.borrow_mut().random_range(1..30));
         sleep(latency).await;
-        let life = self.site.borrow().clone();
+        let (life, member) = (self.site.borrow().clone(), self.member.unwrap_or(member));
         let run = life.borrow().members[member].run;
         Ok(Rc::new(ModelSource {
             life,
@@ -117,6 +122,7 @@ struct Process {
     site: usize,
     running: Option<(JoinHandle<bool>, CancellationToken)>,
     keys: HostKeys,
+    retention: Option<RetentionSettings>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -368,27 +374,38 @@ impl World {
 
     fn add_site(&mut self, life: Life) {
         let site = Rc::new(RefCell::new(self.begin(life)));
-        for _ in 0..self.random.random_range(1..=2) {
-            let host = Host {
-                number: self.processes.len(),
-                site: site.clone(),
-                clock: self.clock,
-                clock_offset: Cell::new(0),
-                random: RefCell::new(StdRng::seed_from_u64(self.random.random())),
-                report: Rc::default(),
-                spool: Memory::default(),
-                keep: Notify::new(),
-                is_ready: Cell::new(false),
-                is_traced: self.is_traced,
-            };
-            self.processes.push(Process {
-                host: Rc::new(host),
-                site: self.sites.len(),
-                running: None,
-                keys: self.processes.first().map(|it| it.keys).unwrap_or_default(),
-            });
-        }
         self.sites.push(site);
+        for _ in 0..self.random.random_range(1..=2) {
+            self.add_host(self.sites.len() - 1, None);
+        }
+    }
+
+    fn add_host(&mut self, site: usize, member: Option<usize>) {
+        let host = Host {
+            number: self.processes.len(),
+            site: self.sites[site].clone(),
+            member,
+            clock: self.clock,
+            clock_offset: Cell::new(0),
+            random: RefCell::new(StdRng::seed_from_u64(self.random.random())),
+            report: Rc::default(),
+            spool: Memory::default(),
+            keep: Notify::new(),
+            is_ready: Cell::new(false),
+            is_traced: self.is_traced,
+        };
+        self.processes.push(Process {
+            retention: Some(RetentionSettings {
+                owner: format!("host{}", host.number),
+                hours: Some(RETENTION.hours),
+                days: Some(RETENTION.days),
+                weeks: Some(RETENTION.weeks),
+            }),
+            host: Rc::new(host),
+            site,
+            running: None,
+            keys: self.processes.first().map(|it| it.keys).unwrap_or_default(),
+        });
     }
 
     fn replace(&mut self, site: usize, life: Life) {
@@ -424,7 +441,7 @@ impl World {
                 is_durable: true,
             },
             scratch: self.scratch.path().to_owned(),
-            retention: Some(RETENTION),
+            retention: process.retention.clone(),
             encryption: self.keys.encryption(process.keys),
             // Differs between archivers, and between the runs of one.
             compresses_snapshots: hash((at, self.last_id)).is_multiple_of(2),

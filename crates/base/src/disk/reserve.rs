@@ -81,8 +81,11 @@ impl ReserveDisk {
         }
         reserve.allocate(bytes)?;
         drop(resizing);
-        reserve.sync_data()?;
-        self.0.disk.sync_dir(directory)
+        // Callers expect a full disk only from the allocation.
+        let synced = reserve
+            .sync_data()
+            .and_then(|()| self.0.disk.sync_dir(directory));
+        synced.map_err(|error| io::Error::other(format!("fsync: {error}")))
     }
 
     /// Adds space that was just freed to a reserve, up to `size_max`, before another program takes it.

@@ -114,7 +114,7 @@ impl Source for MemberConnection {
     async fn follow(&self, first_index: u64) -> Result<Entries, FollowError> {
         let request = FollowRequest {
             first_index,
-            is_encrypted: self.archive.is_encrypted,
+            is_encrypted: self.archive.keys.is_some(),
         };
         // A deadline would apply to the whole stream.
         let opened = timeout(2 * CALL_MAX, self.client.follow(request, None)).await;

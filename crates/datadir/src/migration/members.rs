@@ -54,6 +54,14 @@ impl History {
         }
     }
 
+    /// Follows all entries. Returns the membership at the commit index.
+    pub(super) fn follow_past(&mut self, entries: &[Entry], commit: u64) -> Membership {
+        self.follow(entries.iter().filter(|it| it.index <= commit));
+        let committed = self.membership.clone();
+        self.follow(entries.iter().filter(|it| it.index > commit));
+        committed
+    }
+
     fn change(&mut self, entry: &Entry) {
         let Ok((_, change)) = ConfigurationChange::decode(&entry.data) else {
             return;

@@ -19,6 +19,8 @@ pub struct StoredMember {
     pub member_id: MemberId,
     /// The membership as of the last entry in the WAL.
     pub membership: Membership,
+    /// As of the last entry that is known to be committed. The commit index on disk may lag.
+    pub committed: Membership,
     /// Whether it has always been alone and no client has written to it, like the member that the package starts.
     pub is_unused: bool,
     /// Index and term of the last entry in the WAL.
@@ -45,7 +47,7 @@ pub fn summarize(
     let (mark, file) = newest.unwrap_or((WalSnapshot::default(), None));
     let log = wal::read(disk, wal_dir, &mark)?;
     let mut history = History::new(file, learners_max);
-    history.follow(log.entries.iter());
+    let committed = history.follow_past(&log.entries, log.hard_state.commit);
     let (member_id, membership) = (log.metadata.node_id, history.membership);
     let is_restored = log
         .metadata
@@ -56,6 +58,7 @@ pub fn summarize(
     Ok(Some(StoredMember {
         member_id,
         membership,
+        committed,
         last_entry: log
             .entries
             .last()
@@ -77,15 +80,17 @@ pub fn summarize_database(
 ) -> Result<StoredMember, BoxError> {
     let loaded = Rescue::open(disk.clone(), &store::locate(&*disk, member_dir))?.loaded;
     let applied = (loaded.applied_index, loaded.applied_term);
-    let entries = wal::salvage(&*disk, wal_dir, applied)?.log.entries;
+    let log = wal::salvage(&*disk, wal_dir, applied)?.log;
+    let entries = log.entries;
     let mut history = History::new(None, learners_max);
     for row in &loaded.buckets {
         history.membership.restore(row.bucket, &row.key, &row.value);
     }
-    history.follow(entries.iter());
+    let committed = history.follow_past(&entries, log.hard_state.commit);
     Ok(StoredMember {
         member_id: wal::metadata(&*disk, wal_dir)?.node_id,
         membership: history.membership,
+        committed,
         is_unused: false,
         last_entry: entries.last().map_or(applied, |it| (it.index, it.term)),
     })

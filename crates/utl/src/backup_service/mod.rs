@@ -10,8 +10,9 @@ use std::os::unix::process::CommandExt;
 
 use nix::sys::stat::{Mode, umask};
 
-use self::settings::{BackupSettings, COMPRESS_VARIABLE};
+use self::settings::{BackupSettings, COMPRESS_VARIABLE, KEEP_VARIABLES};
 use super::backup_location::LOCATION_VARIABLE;
+use etcd_archive::Retention;
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
@@ -87,11 +88,11 @@ fn become_archiver(
             .map_err(|error| Failure::error(path_error("mkdir", &state, &error)))?;
         archiver.env("STATE_DIRECTORY", state).arg("--once");
     } else {
-        archiver.args([
-            format!("--keep-hourly={}", settings.retention.hours),
-            format!("--keep-daily={}", settings.retention.days),
-            format!("--keep-weekly={}", settings.retention.weeks),
-        ]);
+        // A default must not pass for a setting, which may shorten the archive's retention.
+        let Retention { hours, days, weeks } = settings.retention;
+        for ((name, flag), count) in KEEP_VARIABLES.into_iter().zip([hours, days, weeks]) {
+            archiver.args(settings.variable(name).map(|_| format!("--{flag}={count}")));
+        }
         let source = variable(IDENTITY_VARIABLE, &[]);
         if source != settings.variable(IDENTITY_VARIABLE) {
             archiver.args(source.map(|it| format!("--identity-source={it}")));

@@ -20,6 +20,12 @@ const KEY_VARIABLES: [&str; 4] = [
     IDENTITY_VARIABLE,
 ];
 
+/// Each with the archiver's flag.
+pub(super) const KEEP_VARIABLES: [(&str, &str); 3] = [
+    ("ETCD_BACKUP_KEEP_HOURLY", "keep-hourly"),
+    ("ETCD_BACKUP_KEEP_DAILY", "keep-daily"),
+    ("ETCD_BACKUP_KEEP_WEEKLY", "keep-weekly"),
+];
 pub(super) const COMPRESS_VARIABLE: &str = "ETCD_BACKUP_COMPRESS";
 
 pub(super) struct BackupSettings {
@@ -122,10 +128,11 @@ fn retention() -> Result<Retention, Failure> {
                 .map_err(|_| Failure::error(format!("{name} must be a whole number, not '{text}'")))
         })
     };
+    let [hourly, daily, weekly] = KEEP_VARIABLES.map(|(name, _)| name);
     let retention = Retention {
-        hours: count("ETCD_BACKUP_KEEP_HOURLY", 24)?,
-        days: count("ETCD_BACKUP_KEEP_DAILY", 7)?,
-        weeks: count("ETCD_BACKUP_KEEP_WEEKLY", 5)?,
+        hours: count(hourly, Retention::DEFAULT.hours)?,
+        days: count(daily, Retention::DEFAULT.days)?,
+        weeks: count(weekly, Retention::DEFAULT.weeks)?,
     };
     if [retention.hours, retention.days, retention.weeks] == [0; 3] {
         return Err(Failure::error(

@@ -59,7 +59,7 @@ impl World {
                 Err(RecoveryError::Failed(cause)) => panic!("{wanted:?}: {cause}"),
                 Err(_) => self.counts.rejected += 1,
             }
-            match (&found, archive.coverage(&wanted).await) {
+            match (&found, archive.coverage(&wanted, &scratch).await) {
                 (Ok(found), Ok(coverage)) => {
                     let is_inside = coverage.revisions.contains(&found.state.revision);
                     assert!(

@@ -197,7 +197,13 @@ fn an_unreadable_log_file_fails_only_restores_after_the_conflict_that_it_may_sho
             let found = archive
                 .recover::<Model>(&options, world.scratch.path())
                 .await;
-            assert_eq!(archive.coverage(&options).await.is_ok(), found.is_ok());
+            assert_eq!(
+                archive
+                    .coverage(&options, world.scratch.path())
+                    .await
+                    .is_ok(),
+                found.is_ok()
+            );
             found.map(|found| found.state)
         };
         let mut files = world.files();

@@ -172,6 +172,8 @@ fn reports_are_limited_and_a_full_table_fits_into_the_file() {
                 is_encrypted: true,
                 verification_age_milliseconds: Some(u64::MAX),
                 verification_error: "e".repeat(5_000),
+                follows_retention: true,
+                keys: "k".repeat(64),
             }),
             ..report(&format!("{number:0255}"), Some(u64::MAX))
         };

@@ -1,0 +1,65 @@
+//! Decides whether parallel timelines are one history. Archivers start them when they cannot reach each other's files in time.
+
+use std::path::Path;
+
+use super::agreement::{Agreement, compare_timelines};
+use super::log_file::FileError;
+use super::recovery::Archive;
+use super::replay::Replay;
+use super::selection::RecoveryError;
+use super::timeline::{Target, Timeline};
+use etcd_base::pb::archivepb::KnownHash;
+
+impl Archive {
+    /// Whether `shorter` is provably a prefix of `longer`. Needs the directory for itself.
+    pub(super) async fn is_prefix(
+        &self,
+        shorter: &Timeline,
+        longer: &Timeline,
+        scratch: &Path,
+    ) -> Result<bool, RecoveryError> {
+        let is_same_cluster = shorter
+            .id
+            .may_be_of(longer.id.cluster_id, longer.id.restore_id);
+        match compare_timelines(&*self.storage, longer, shorter).await? {
+            Agreement::Unknown if is_same_cluster => {
+                self.has_revisions_of(longer, shorter, scratch).await
+            }
+            agreement => Ok(agreement == Agreement::Same),
+        }
+    }
+
+    /// Retention of earlier releases has deleted the log at the end of `shorter`. Until the next compaction, the following snapshot
+    /// has all of its revisions.
+    async fn has_revisions_of(
+        &self,
+        longer: &Timeline,
+        shorter: &Timeline,
+        scratch: &Path,
+    ) -> Result<bool, RecoveryError> {
+        let (end, failed) = (shorter.last_index(), |error| {
+            RecoveryError::Failed(format!("{error}"))
+        });
+        let Some(next) = longer.snapshots.iter().find(|it| it.index >= end) else {
+            return Ok(false);
+        };
+        let last = match self
+            .replay::<Replay>(shorter, Target::Latest, end, scratch)
+            .await
+        {
+            Ok(found) if found.shortfall.is_none() => found.state.hash().map_err(failed)?,
+            Err(error @ RecoveryError::Failed(_)) => return Err(error),
+            _ => return Ok(false),
+        };
+        let known = KnownHash {
+            hash: last.hash,
+            revision: last.revision,
+            compact_revision: last.compact_revision,
+        };
+        match self.load::<Replay>(next, scratch).await {
+            Ok(state) => Ok(state?.compare(&known).map_err(failed)? == Some(true)),
+            Err(FileError::Lost(_)) => Ok(false),
+            Err(unavailable) => Err(unavailable.into()),
+        }
+    }
+}

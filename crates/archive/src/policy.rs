@@ -1,0 +1,236 @@
+//! An archive's retention policy: the longest retention that any of its archivers has recorded there (ADR 59).
+//!
+//! A record is a file beside the timelines, `retention-OWNER-24h-7d-5w.txt`. As with all files, its name is what counts.
+
+use std::fmt;
+
+use sha2::{Digest, Sha256};
+
+use super::catalog::Catalog;
+use super::name::{Name, TimelineId};
+use super::retention::Retention;
+use super::storage::{Storage, StorageError};
+
+/// The owner of the retention that an archive had before it had records.
+const INHERITED: &str = "earlier.release";
+const HOST_NAME_CHARS_MAX: usize = 40;
+
+/// What one archiver keeps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RetentionRecord {
+    pub owner: String,
+    pub retention: Retention,
+}
+
+impl RetentionRecord {
+    pub(super) fn parse(path: &str) -> Option<Self> {
+        let name = path.strip_prefix("retention-")?.strip_suffix(".txt")?;
+        let mut fields = name.rsplitn(4, '-');
+        let mut count = |unit| fields.next()?.strip_suffix(unit)?.parse().ok();
+        let (weeks, days, hours) = (count('w')?, count('d')?, count('h')?);
+        let record = Self {
+            owner: fields
+                .next()
+                .filter(|it| it.chars().all(is_plain))?
+                .to_owned(),
+            retention: Retention { hours, days, weeks },
+        };
+        (record.to_string() == path).then_some(record)
+    }
+
+    pub async fn write(&self, storage: &dyn Storage) -> Result<(), StorageError> {
+        let text = format!(
+            "{} keeps {}. To change that, see etcdutl backup retention.\n",
+            self.owner, self.retention
+        );
+        storage.put(&self.to_string(), text.into()).await
+    }
+}
+
+impl fmt::Display for RetentionRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Retention { hours, days, weeks } = self.retention;
+        write!(f, "retention-{}-{hours}h-{days}d-{weeks}w.txt", self.owner)
+    }
+}
+
+fn is_plain(c: char) -> bool {
+    c.is_ascii_alphanumeric() || ".-_".contains(c)
+}
+
+/// The retention that an archiver is configured with. `None`: the operator has not set it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RetentionSettings {
+    /// See [`Self::owner`].
+    pub owner: String,
+    pub hours: Option<usize>,
+    pub days: Option<usize>,
+    pub weeks: Option<usize>,
+}
+
+impl RetentionSettings {
+    /// A name for an archiver. `identity` tells apart those with the same host name.
+    pub fn owner(host_name: &str, identity: &[u8]) -> String {
+        let name = host_name.chars().filter(|c| is_plain(*c));
+        let name: String = name.take(HOST_NAME_CHARS_MAX).collect();
+        let hash = Sha256::digest([host_name.as_bytes(), identity].concat());
+        format!(
+            "{name}.{:08x}",
+            u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
+        )
+    }
+
+    /// What it asks for, given its `earlier` record: only a setting shortens that, never a default.
+    pub(super) fn record(&self, earlier: Option<Retention>) -> RetentionRecord {
+        let unset = earlier.map_or(Retention::DEFAULT, |it| it.longest(Retention::DEFAULT));
+        RetentionRecord {
+            owner: self.owner.clone(),
+            retention: Retention {
+                hours: self.hours.unwrap_or(unset.hours),
+                days: self.days.unwrap_or(unset.days),
+                weeks: self.weeks.unwrap_or(unset.weeks),
+            },
+        }
+    }
+}
+
+/// The policy that results from records; `None`: there are none.
+pub fn policy_of<'a>(records: impl IntoIterator<Item = &'a RetentionRecord>) -> Option<Retention> {
+    let retentions = records.into_iter().map(|it| it.retention);
+    retentions.reduce(Retention::longest)
+}
+
+/// The record for an archive that has none, if it holds snapshots that `least` would delete: the shortest retention that keeps
+/// them. The archiver of an earlier release may have been configured with it.
+pub(super) fn inherited(
+    catalog: &Catalog,
+    own: TimelineId,
+    least: Retention,
+) -> Option<RetentionRecord> {
+    let expired = |retention: Retention| {
+        let names = retention.obsolete(catalog, own);
+        let names = names.iter().filter_map(|it| Name::parse(it));
+        names.filter(|it| matches!(it, Name::Snapshot(_))).count()
+    };
+    let count = catalog.timelines.iter().map(|it| it.snapshots.len()).sum();
+    let mut retention = least.longest(Retention {
+        hours: count,
+        days: count,
+        weeks: count,
+    });
+    let fewest = expired(retention);
+    let fields: [fn(&mut Retention) -> &mut usize; 3] =
+        [|it| &mut it.hours, |it| &mut it.days, |it| &mut it.weeks];
+    for field in fields {
+        let candidates = Vec::from_iter(*field(&mut { least })..*field(&mut retention));
+        let at = candidates.partition_point(|candidate| {
+            let mut shorter = retention;
+            *field(&mut shorter) = *candidate;
+            expired(shorter) > fewest
+        });
+        if let Some(shortest) = candidates.get(at) {
+            *field(&mut retention) = *shortest;
+        }
+    }
+    (retention != least).then(|| RetentionRecord {
+        owner: INHERITED.to_owned(),
+        retention,
+    })
+}
+
+/// What an archive loses by a change of its policy, in words.
+pub fn loss(catalog: &Catalog, from: Retention, to: Retention) -> Vec<String> {
+    let obsolete = |retention: Retention| {
+        // Each cluster's archivers prune from its newest timeline.
+        let mut clusters = Vec::new();
+        let newest = catalog.timelines.iter().rev().filter(|it| {
+            let is_new = !clusters.contains(&it.id.cluster_id);
+            clusters.push(it.id.cluster_id);
+            is_new
+        });
+        let names = newest.flat_map(|it| retention.obsolete(catalog, it.id));
+        names.collect::<std::collections::BTreeSet<_>>()
+    };
+    describe(&Vec::from_iter(
+        obsolete(to).difference(&obsolete(from)).cloned(),
+    ))
+}
+
+/// A line for each snapshot among these files, and one for the log files of each timeline.
+pub(super) fn describe(paths: &[String]) -> Vec<String> {
+    let (mut lines, mut logs) = (Vec::new(), std::collections::BTreeMap::<_, Vec<_>>::new());
+    for path in paths {
+        match Name::parse(path) {
+            Some(Name::Log(log)) => logs.entry(log.timeline).or_default().push(log.time),
+            _ => lines.push(path.clone()),
+        }
+    }
+    for (timeline, times) in logs {
+        let [from, to] = [times.iter().min(), times.iter().max()]
+            .map(|it| crate::local(it.copied().unwrap_or_default()));
+        let files = if times.len() == 1 { "file" } else { "files" };
+        lines.push(format!(
+            "{} log {files} of {timeline}, from {from} to {to}",
+            times.len()
+        ));
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::retention::tests::{archive, left, own};
+
+    #[test]
+    fn only_a_setting_shortens_a_record() {
+        let settings = RetentionSettings {
+            owner: RetentionSettings::owner("db-1/é", b"id"),
+            hours: Some(2),
+            days: None,
+            weeks: None,
+        };
+        let record = settings.record(Some(Retention {
+            hours: 48,
+            days: 1,
+            weeks: 60,
+        }));
+        assert_eq!(
+            record.retention,
+            Retention {
+                hours: 2,
+                days: 7,
+                weeks: 60
+            }
+        );
+        assert!(
+            record.to_string().starts_with("retention-db-1."),
+            "{record}"
+        );
+        assert_eq!(RetentionRecord::parse(&record.to_string()), Some(record));
+        for path in [
+            "retention-a-1h-2d.txt",
+            "retention-a-01h-2d-3w.txt",
+            "retention-a/b-1h-2d-3w.txt",
+        ] {
+            assert_eq!(RetentionRecord::parse(path), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn an_archive_without_records_keeps_the_retention_that_its_snapshots_show() {
+        let files = archive(
+            (0..70 * 7)
+                .map(|day| day * 24)
+                .chain(70 * 7 * 24..71 * 7 * 24 + 5),
+        );
+        for (hours, days, weeks) in [(24, 7, 5), (24, 7, 60), (48, 30, 8)] {
+            let earlier = Retention { hours, days, weeks };
+            let found = inherited(&left(&files, earlier), own(), Retention::DEFAULT);
+            assert_eq!(
+                found.map(|it| it.retention),
+                (earlier != Retention::DEFAULT).then_some(earlier)
+            );
+        }
+    }
+}
