@@ -2,6 +2,7 @@
 //!
 //! A record is a file beside the timelines, `retention-OWNER-24h-7d-5w.txt`. As with all files, its name is what counts.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use sha2::{Digest, Sha256};
@@ -100,38 +101,27 @@ pub fn policy_of<'a>(records: impl IntoIterator<Item = &'a RetentionRecord>) -> 
     retentions.reduce(Retention::longest)
 }
 
-/// The record for an archive that has none, if it holds snapshots that `least` would delete: the shortest retention that keeps
-/// them. The archiver of an earlier release may have been configured with it.
+/// The record for an archive that has none, if its snapshots show a longer retention than `least`: an archiver of an earlier release
+/// was configured with that.
 pub(super) fn inherited(
     catalog: &Catalog,
     own: TimelineId,
     least: Retention,
 ) -> Option<RetentionRecord> {
-    let expired = |retention: Retention| {
-        let names = retention.obsolete(catalog, own);
-        let names = names.iter().filter_map(|it| Name::parse(it));
-        names.filter(|it| matches!(it, Name::Snapshot(_))).count()
-    };
-    let count = catalog.timelines.iter().map(|it| it.snapshots.len()).sum();
-    let mut retention = least.longest(Retention {
-        hours: count,
-        days: count,
-        weeks: count,
-    });
-    let fewest = expired(retention);
-    let fields: [fn(&mut Retention) -> &mut usize; 3] =
-        [|it| &mut it.hours, |it| &mut it.days, |it| &mut it.weeks];
-    for field in fields {
-        let candidates = Vec::from_iter(*field(&mut { least })..*field(&mut retention));
-        let at = candidates.partition_point(|candidate| {
-            let mut shorter = retention;
-            *field(&mut shorter) = *candidate;
-            expired(shorter) > fewest
-        });
-        if let Some(shortest) = candidates.get(at) {
-            *field(&mut retention) = *shortest;
-        }
+    // An earlier cluster's timelines stay as its last archiver has left them.
+    let mut clusters = BTreeMap::<_, Vec<_>>::new();
+    for timeline in catalog.family(own) {
+        let times = timeline
+            .snapshots
+            .iter()
+            .filter(|it| !it.is_kept)
+            .map(|it| it.time);
+        clusters
+            .entry(timeline.id.cluster_id)
+            .or_default()
+            .extend(times);
     }
+    let retention = clusters.into_values().fold(least, Retention::extended_to);
     (retention != least).then(|| RetentionRecord {
         owner: INHERITED.to_owned(),
         retention,
@@ -149,7 +139,7 @@ pub fn loss(catalog: &Catalog, from: Retention, to: Retention) -> Vec<String> {
             is_new
         });
         let names = newest.flat_map(|it| retention.obsolete(catalog, it.id));
-        names.collect::<std::collections::BTreeSet<_>>()
+        names.collect::<BTreeSet<_>>()
     };
     describe(&Vec::from_iter(
         obsolete(to).difference(&obsolete(from)).cloned(),
@@ -158,7 +148,7 @@ pub fn loss(catalog: &Catalog, from: Retention, to: Retention) -> Vec<String> {
 
 /// A line for each snapshot among these files, and one for the log files of each timeline.
 pub(super) fn describe(paths: &[String]) -> Vec<String> {
-    let (mut lines, mut logs) = (Vec::new(), std::collections::BTreeMap::<_, Vec<_>>::new());
+    let (mut lines, mut logs) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
     for path in paths {
         match Name::parse(path) {
             Some(Name::Log(log)) => logs.entry(log.timeline).or_default().push(log.time),
@@ -224,12 +214,19 @@ mod tests {
                 .map(|day| day * 24)
                 .chain(70 * 7 * 24..71 * 7 * 24 + 5),
         );
-        for (hours, days, weeks) in [(24, 7, 5), (24, 7, 60), (48, 30, 8)] {
-            let earlier = Retention { hours, days, weeks };
-            let found = inherited(&left(&files, earlier), own(), Retention::DEFAULT);
+        let retention = |[hours, days, weeks]: [usize; 3]| Retention { hours, days, weeks };
+        for (earlier, expected) in [
+            ([24, 7, 5], None),
+            ([2, 3, 1], None),
+            ([24, 7, 60], Some([24, 7, 60])),
+            ([2, 3, 20], Some([24, 7, 20])),
+            ([48, 30, 8], Some([48, 31, 8])),
+        ] {
+            let found = inherited(&left(&files, retention(earlier)), own(), Retention::DEFAULT);
             assert_eq!(
                 found.map(|it| it.retention),
-                (earlier != Retention::DEFAULT).then_some(earlier)
+                expected.map(retention),
+                "{earlier:?}"
             );
         }
     }

@@ -60,6 +60,37 @@ impl Retention {
         }
     }
 
+    /// This retention, or the longer one that has left snapshots of these times.
+    pub(super) fn extended_to(self, mut times: Vec<Timestamp>) -> Self {
+        times.sort();
+        // The periods back to the oldest snapshot that is not the last of its longer period.
+        let count = |period: Period, longer: Period| {
+            let oldest = times
+                .windows(2)
+                .position(|pair| longer(pair[0]) == longer(pair[1]));
+            let periods = times[oldest.unwrap_or(times.len())..]
+                .iter()
+                .copied()
+                .map(period);
+            periods.collect::<BTreeSet<_>>().len()
+        };
+        // The snapshot before the recovery window adds an hour. The oldest day may also be the last of its week.
+        let (hours, days) = (count(hour, day), count(day, week));
+        Self {
+            hours: if hours.saturating_sub(1) > self.hours {
+                hours
+            } else {
+                self.hours
+            },
+            days: if days > self.days {
+                days + 1
+            } else {
+                self.days
+            },
+            weeks: self.weeks.max(count(week, |_| 0)),
+        }
+    }
+
     /// The latest hours, days and weeks that have a snapshot.
     fn periods(&self, times: &[Timestamp]) -> [(Period, Vec<i64>); 3] {
         let periods: [(Period, usize); 3] =

@@ -271,6 +271,8 @@ fn a_parallel_timeline_needs_no_choice_if_a_later_snapshot_has_its_revisions() {
             "{}-t2.00000001",
             name.split_once("-t").expect("generation").0
         );
+        // Names have whole seconds, and the timelines must overlap in time.
+        std::thread::sleep(std::time::Duration::from_secs(2));
         put(&member, "late");
         fs::remove_file(&early_files[0]).expect("remove");
         archiving(&member, main.path(), || {});
