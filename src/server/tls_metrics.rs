@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use etcd_config::Config;
-use etcd_pki::{PkiStore, names};
+use etcd_pki::{PkiStore, Stage, names};
 use etcd_platform::{metrics, tls};
 
 /// Exports rejected certificate files, and the expiry of the certificates that `etcd cert issue` has created.
@@ -27,6 +27,19 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
         };
         let version = i64::try_from(registry.version()).unwrap_or(i64::MAX);
         metrics.registry_version.with(&[]).set(version);
+        let trusted = registry.before(Stage::Retired).count();
+        metrics
+            .client_authorities
+            .with(&[])
+            .set(i64::try_from(trusted).unwrap_or(i64::MAX));
+        let active = registry.active_archive_key().map(|(id, _)| id);
+        let replaced = registry
+            .archive_keys
+            .iter()
+            .filter(|(id, _)| Some(*id) < active);
+        metrics
+            .replaced_archive_keys
+            .set_ones(replaced.map(|(_, it)| vec![it.id.clone()]));
         let mut exported = exported.lock();
         for [name, kind] in exported.drain(..) {
             metrics

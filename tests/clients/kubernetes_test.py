@@ -33,7 +33,7 @@ def is_in_etcd(key):
 
 
 class ApiServer:
-    def __init__(self, directory):
+    def __init__(self, directory, etcd_options=None):
         port, key, tokens = free_port(), directory / "service-accounts.key", directory / "tokens.csv"
         self.url = f"https://127.0.0.1:{port}"
         self.token = secrets.token_hex()
@@ -44,7 +44,7 @@ class ApiServer:
         endpoints = [f"http://{address}" for address in os.environ["ETCD_ADDRESSES"].split(",")]
         command = [
             os.environ["KUBE_APISERVER"],
-            f"--etcd-servers={','.join(endpoints)}",
+            *(etcd_options or [f"--etcd-servers={','.join(endpoints)}"]),
             "--bind-address=127.0.0.1",
             f"--secure-port={port}",
             "--advertise-address=127.0.0.1",

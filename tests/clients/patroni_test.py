@@ -46,7 +46,7 @@ def free_port():
 class Node:
     """Patroni and its PostgreSQL server."""
 
-    def __init__(self, name, directory):
+    def __init__(self, name, directory, etcd=None):
         self.name = name
         self.data = directory / name
         self.log = directory / f"{name}.log"
@@ -54,7 +54,7 @@ class Node:
         self.api = f"127.0.0.1:{free_port()}"
         self.port = free_port()
         self.process = None
-        etcd = {"hosts": urllib.parse.urlsplit(os.environ["ETCD_URL"]).netloc}
+        etcd = etcd or {"hosts": urllib.parse.urlsplit(os.environ["ETCD_URL"]).netloc}
         if "ETCD_USER" in os.environ:
             etcd |= {"username": os.environ["ETCD_USER"], "password": os.environ["ETCD_PASSWORD"]}
         address = f"127.0.0.1:{self.port}"

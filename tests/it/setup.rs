@@ -3,6 +3,7 @@
 
 mod day_two;
 mod host;
+mod keys;
 mod operator;
 mod restores;
 mod witness;
@@ -199,7 +200,10 @@ fn credentials_are_issued_rotated_and_revoked_on_all_members() {
     );
 
     let peer_ca = || fs::read_to_string(a.path("etc/etcd/pki/cluster/peer-ca.crt")).unwrap();
-    let old = peer_ca();
+    let (old, first_ca) = (
+        peer_ca(),
+        fs::read(a.path("etc/etcd/pki/cluster/ca.crt")).unwrap(),
+    );
     assert_eq!(b.converges("cert rotate-ca")["finished"], false);
     assert!(!peer_ca().contains(&old));
     assert_eq!(put_as(&a, "web", "/web/2"), "OK\n");
@@ -230,7 +234,16 @@ fn credentials_are_issued_rotated_and_revoked_on_all_members() {
     }));
     let _ = watch.kill();
     watch.wait().unwrap();
+    assert!(a.etcdctl("doctor").contains("a CA rotation is unfinished"));
     a.converges("cert rotate-ca --finish --force");
+    // A running client has read its CA file once.
+    let (ca, pki) = (a.path("first-ca.crt"), a.path("etc/etcd/pki/cluster"));
+    fs::write(&ca, first_ca).unwrap();
+    let (ca, pki, port) = (ca.display(), pki.display(), a.client_port);
+    let put = format!(
+        "--endpoints https://127.0.0.1:{port} --cacert {ca} --cert {pki}/admin.crt --key {pki}/admin.key put k v"
+    );
+    assert_eq!(a.etcdctl(&put), "OK\n");
     assert_eq!(put_as(&a, "web", "/web/3"), "OK\n");
     for name in ["db", "alice"] {
         let output = b

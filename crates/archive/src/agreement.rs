@@ -26,7 +26,7 @@ pub(super) enum Agreement {
 }
 
 /// Compares the end of a file with the files of a timeline that span or adjoin it. `foreign_key`: the digest key of that file, if
-/// it differs from the timeline's. Comparisons for which a key is missing are added to `unchecked`.
+/// it differs from the timeline's. A comparison that only lacks a key is added to `unchecked`.
 async fn compare(
     storage: &dyn Storage,
     (end, foreign_key): (&LogName, Option<DigestKey>),
@@ -38,7 +38,7 @@ async fn compare(
     };
     let index = position.index;
     let spans = |log: &&LogName| (log.first_index - 1..=log.last_index).contains(&index);
-    let mut agreement = Agreement::Unknown;
+    let (mut agreement, mut missing_key) = (Agreement::Unknown, None);
     for log in timeline.logs.iter().filter(spans).filter(|log| *log != end) {
         let (digest, is_early) = match log.proof {
             Some(proof) if log.last_index == index && foreign_key.is_none() => {
@@ -57,7 +57,7 @@ async fn compare(
                 }
                 Err(FileError::Lost(_)) => continue,
                 Err(FileError::MissingKey(why)) => {
-                    unchecked.push((index, why));
+                    missing_key = Some((index, why));
                     continue;
                 }
                 Err(unavailable) => return Err(unavailable),
@@ -69,6 +69,7 @@ async fn compare(
             Some(_) => Agreement::Different,
         });
     }
+    unchecked.extend(missing_key.filter(|_| agreement == Agreement::Unknown));
     Ok(agreement)
 }
 

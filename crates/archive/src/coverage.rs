@@ -39,9 +39,13 @@ impl Archive {
             let Some(snapshot) = snapshots.rfind(|name| wanted.target.is_after(name)) else {
                 continue;
             };
-            let shortfall = self
+            let shortfall = match self
                 .shortfall(timeline, &snapshot, wanted, timelines[0])
-                .await?;
+                .await
+            {
+                Err(_) if self.has_readable_way(timeline, wanted, timelines[0]).await => None,
+                shortfall => shortfall?,
+            };
             if shortfall.is_none() || wanted.accepts_earlier {
                 let revisions = match wanted.target {
                     Target::Revision(revision) if shortfall.is_none() => revision..=revision,
@@ -62,6 +66,28 @@ impl Archive {
             rejection.unwrap_or_default(),
             nearest(&selected, wanted.target)
         )))
+    }
+
+    /// Whether the files that the keys can read reach the target, although the best ones need another key.
+    async fn has_readable_way(
+        &self,
+        timeline: &Timeline,
+        wanted: &RecoveryOptions,
+        longest: &Timeline,
+    ) -> bool {
+        let Some(readable) = self.readable(timeline) else {
+            return false;
+        };
+        match readable
+            .snapshots
+            .iter()
+            .rfind(|it| wanted.target.is_after(it))
+        {
+            Some(snapshot) => {
+                self.shortfall(&readable, snapshot, wanted, longest).await == Ok(None)
+            }
+            None => false,
+        }
     }
 
     /// Why the log after a snapshot does not reach the target. `longest`: the timeline that has most of this history.

@@ -1,6 +1,6 @@
 //! An archive's retention policy: the longest retention that any of its archivers has recorded there (ADR 59).
 //!
-//! A record is a file beside the timelines, `retention-OWNER-24h-7d-5w.txt`. As with all files, its name is what counts.
+//! A record is a file beside the timelines, `retention-OWNER-24h-7d-5w.txt`. It is empty, so that a full disk still takes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,7 +13,7 @@ use super::retention::Retention;
 use super::storage::{Storage, StorageError};
 
 /// The owner of the retention that an archive had before it had records.
-const INHERITED: &str = "earlier.release";
+pub(super) const INHERITED: &str = "earlier.release";
 const HOST_NAME_CHARS_MAX: usize = 40;
 
 /// What one archiver keeps.
@@ -40,11 +40,7 @@ impl RetentionRecord {
     }
 
     pub async fn write(&self, storage: &dyn Storage) -> Result<(), StorageError> {
-        let text = format!(
-            "{} keeps {}. To change that, see etcdutl backup retention.\n",
-            self.owner, self.retention
-        );
-        storage.put(&self.to_string(), text.into()).await
+        storage.put(&self.to_string(), bytes::Bytes::new()).await
     }
 }
 
@@ -101,8 +97,8 @@ pub fn policy_of<'a>(records: impl IntoIterator<Item = &'a RetentionRecord>) -> 
     retentions.reduce(Retention::longest)
 }
 
-/// The record for an archive that has none, if its snapshots show a longer retention than `least`: an archiver of an earlier release
-/// was configured with that.
+/// A record for the retention that an archive's snapshots show, if that is longer than `least`: an archiver of an earlier release was
+/// configured with it, or the records were lost.
 pub(super) fn inherited(
     catalog: &Catalog,
     own: TimelineId,

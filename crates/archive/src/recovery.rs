@@ -231,6 +231,43 @@ impl Archive {
         last_index: u64,
         scratch: &Path,
     ) -> Result<Recovered<S>, RecoveryError> {
+        let error = match self
+            .replay_best(timeline, target, last_index, scratch)
+            .await
+        {
+            Err(error @ RecoveryError::Failed(_)) => error,
+            replayed => return replayed,
+        };
+        // Another archiver's files may lead to the same state with the keys at hand.
+        let Some(readable) = self.readable(timeline) else {
+            return Err(error);
+        };
+        let least = timeline
+            .snapshots
+            .iter()
+            .rfind(|it| target.is_after(it))
+            .map_or(0, |it| it.revision);
+        let found = self
+            .replay_best::<S>(&readable, target, last_index, scratch)
+            .await;
+        found
+            .ok()
+            .filter(|it| it.shortfall.is_none() && it.state.position().1 >= least)
+            .ok_or(error)
+    }
+
+    /// `None`: the keys read all of its files.
+    pub(super) fn readable(&self, timeline: &Timeline) -> Option<Timeline> {
+        timeline.restricted(|keys| self.keyring.can_read(keys))
+    }
+
+    async fn replay_best<S: Replayed>(
+        &self,
+        timeline: &Timeline,
+        target: Target,
+        last_index: u64,
+        scratch: &Path,
+    ) -> Result<Recovered<S>, RecoveryError> {
         if timeline.is_mixed() {
             return Err(RecoveryError::Ambiguous(format!(
                 "{} has files of two histories, which an earlier release could not tell apart: restore one of its snapshot files, \

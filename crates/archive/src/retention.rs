@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::catalog::Catalog;
-use super::name::{LogName, Name, SnapshotName, TimelineId};
+use super::name::{Name, SnapshotName, TimelineId};
 use super::timeline::{Timeline, is_from_future};
 use etcd_base::fault::{Fault, is_planted};
 
@@ -144,6 +144,19 @@ impl Retention {
         let mut obsolete = Vec::new();
         for timeline in &lineage {
             let mut needed = window_snapshots(timeline, window, timeline.id == own);
+            // While archivers use different keys, each restores the latest state.
+            for period in timeline
+                .key_periods()
+                .iter()
+                .filter(|it| timeline.id == own && timeline.is_current(it))
+            {
+                needed.extend(
+                    timeline
+                        .snapshots
+                        .iter()
+                        .rfind(|it| it.keys == Some(period.keys)),
+                );
+            }
             let base = needed.iter().map(|snapshot| snapshot.index).min();
             needed.extend(timeline.snapshots.last());
             let bounding = timeline
@@ -159,7 +172,9 @@ impl Retention {
             if is_planted(Fault::RetainAcrossTimelines) && timeline.id != own {
                 needed.clear();
             }
+            let proofs = fork_proofs(catalog, timeline);
             let is_needed = |name: &Name| match name {
+                _ if proofs.contains(name) => true,
                 Name::Snapshot(snapshot) => snapshot.is_kept || needed.contains(&snapshot),
                 // A file that ends at the base shows for how long that was the state.
                 Name::Log(log) => base.is_some_and(|base| {
@@ -170,9 +185,8 @@ impl Retention {
             let snapshots = timeline.snapshots.iter().copied().map(Name::Snapshot);
             // The last log file records the highest revision, and where an archiver resumes.
             let tip = timeline.tip();
-            let proofs = fork_proofs(catalog, timeline);
             let logs = timeline.logs.iter();
-            let logs = logs.filter(|log| Some(**log) != tip && !proofs.contains(log));
+            let logs = logs.filter(|log| Some(**log) != tip);
             let files = snapshots.chain(logs.copied().map(Name::Log));
             let is_expired = |name: &&Name| match name {
                 Name::Snapshot(it) => !it.is_kept && base.is_some_and(|base| it.index < base),
@@ -187,8 +201,8 @@ impl Retention {
     }
 }
 
-/// The log files that continue after the end of a parallel timeline. They show whether that is the same history.
-fn fork_proofs<'a>(catalog: &Catalog, timeline: &'a Timeline) -> Vec<&'a LogName> {
+/// The log file or, failing that, the snapshot after the end of each parallel timeline. It shows whether that is the same history.
+fn fork_proofs(catalog: &Catalog, timeline: &Timeline) -> Vec<Name> {
     let is_parallel = |other: &&Timeline| {
         other.id != timeline.id
             && other
@@ -202,10 +216,19 @@ fn fork_proofs<'a>(catalog: &Catalog, timeline: &'a Timeline) -> Vec<&'a LogName
         .filter(is_parallel)
         .map(Timeline::last_index);
     let continuing = |end: u64| {
-        timeline
+        let log = timeline
             .logs
             .iter()
-            .find(|it| (it.first_index..=it.last_index).contains(&(end + 1)))
+            .find(|it| (it.first_index..=it.last_index).contains(&(end + 1)));
+        let snapshot = || {
+            timeline
+                .snapshots
+                .iter()
+                .find(|it| it.index >= end && end < timeline.last_index())
+        };
+        log.copied()
+            .map(Name::Log)
+            .or_else(|| snapshot().copied().map(Name::Snapshot))
     };
     ends.filter_map(continuing).collect()
 }
@@ -250,8 +273,7 @@ fn window_snapshots(timeline: &Timeline, window: Timestamp, is_own: bool) -> Vec
     for snapshot in &snapshots[first..] {
         // One after a gap, or one whose time is earlier than that of those before it.
         if snapshot.index > reach || needed.last().is_none_or(|last| snapshot.time < last.time) {
-            let path = timeline.path_after(snapshot.index);
-            reach = path.last().map_or(snapshot.index, |log| log.last_index);
+            reach = timeline.reach(snapshot);
             needed.push(snapshot);
         }
     }

@@ -116,7 +116,13 @@ pub(super) fn ambiguous(candidates: &[&Timeline], target: Target) -> RecoveryErr
         Target::Time(time) => format!("several timelines cover {}", local(time)),
         Target::Index(index) => format!("several timelines have entry {index}"),
     };
-    RecoveryError::Ambiguous(format!("{what}: {}", choices(candidates)))
+    let remedy = match target {
+        Target::Latest => {
+            ". If they are one cluster's, move the directory of the timeline that has ended out of the archive"
+        }
+        _ => "",
+    };
+    RecoveryError::Ambiguous(format!("{what}: {}{remedy}", choices(candidates)))
 }
 
 /// Whether a later cluster has taken a timeline's place although no link says so, as after the restore of a snapshot file.

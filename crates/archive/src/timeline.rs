@@ -14,6 +14,9 @@ const LAG_SECONDS_MAX: i64 = 10;
 /// A snapshot that is dated this much after the present got its time from a wrong clock.
 const FUTURE_SECONDS_MIN: i64 = 600;
 
+/// A running archiver writes a file every few seconds.
+const CURRENT_SECONDS_MAX: i64 = 60;
+
 pub(super) fn is_from_future(snapshot: &SnapshotName, now: Timestamp) -> bool {
     snapshot.proof.is_some() && snapshot.time.as_second() > now.as_second() + FUTURE_SECONDS_MIN
 }
@@ -135,6 +138,30 @@ impl Timeline {
         }
         periods.sort_by_key(|it| (it.from, it.to));
         periods
+    }
+
+    /// Whether an archiver still wrote with these keys when the timeline ended.
+    pub fn is_current(&self, period: &KeyPeriod) -> bool {
+        let until = self.followed_until().unwrap_or_default();
+        until.as_second() - period.to.as_second() <= CURRENT_SECONDS_MAX
+    }
+
+    /// This timeline with only the files whose keys are accepted; `None`: all are. The others still show how far the history went.
+    pub(super) fn restricted(&self, accepts: impl Fn(Option<KeySet>) -> bool) -> Option<Self> {
+        let mut timeline = self.clone();
+        let snapshots = timeline.snapshots.extract_if(.., |it| !accepts(it.keys));
+        let logs = timeline.logs.extract_if(.., |it| !accepts(it.keys));
+        timeline
+            .unusable
+            .extend(snapshots.map(Name::Snapshot).chain(logs.map(Name::Log)));
+        (timeline.unusable.len() > self.unusable.len()).then_some(timeline)
+    }
+
+    /// The last entry that the log leads to from a snapshot.
+    pub(super) fn reach(&self, snapshot: &SnapshotName) -> u64 {
+        self.path_after(snapshot.index)
+            .last()
+            .map_or(snapshot.index, |log| log.last_index)
     }
 
     /// The time of its first snapshot.

@@ -78,10 +78,18 @@ async fn verify_timeline(
     wanted: &RecoveryOptions,
     scratch: &Path,
 ) -> Result<Verified, BoxError> {
-    let window = timeline.windows().pop().ok_or("there is no snapshot")?;
     if let Some(name) = timeline.unusable.first() {
         return Err(format!("{name} cannot be used").into());
     }
+    // As in a restore, any archiver's files will do if they lead to the end.
+    let is_complete = |it: &Timeline| {
+        it.snapshots
+            .last()
+            .is_some_and(|last| it.reach(last) == it.last_index())
+    };
+    let readable = archive.readable(timeline).filter(is_complete);
+    let timeline = readable.as_ref().unwrap_or(timeline);
+    let window = timeline.windows().pop().ok_or("there is no snapshot")?;
     if timeline.is_mixed() {
         return Err(format!("{} has files of two histories", timeline.id).into());
     }

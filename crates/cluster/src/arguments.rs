@@ -392,8 +392,8 @@ pub(super) struct Rotate {
     /// Stop accepting the old client CA, after applications have new credentials
     #[arg(long, conflicts_with_all = ["again", "peer_ca_cert", "peer_ca_key", "client_ca_cert", "client_ca_key"])]
     pub(super) finish: bool,
-    /// Proceed although applications lose access. If a CA has expired, also stop trusting, for good, the enrolled hosts that this
-    /// member's data lacks
+    /// Proceed although applications lose access. Without a valid CA, also leave out unreachable members, and stop trusting, for
+    /// good, the enrolled hosts that this member's data lacks
     #[arg(long)]
     pub(super) force: bool,
     /// Rotate although the CAs were rotated within the last hour

@@ -3,14 +3,19 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use super::api::{Api, deadline};
 use super::backup::ARCHIVER;
 use super::host::{Host, Outcome};
 use super::plan::{Plan, Steps};
 use super::service;
-use etcd_archive::{Encryption, PrivateKey, PublicKey};
-use etcd_pki::{ArchiveKey, now, share_archive_keys};
+use etcd_archive::{Encryption, KeySet, PrivateKey, PublicKey};
+use etcd_base::pb::inspectpb::BackupsRequest;
+use etcd_client::Client;
+use etcd_pki::{ArchiveKey, names, now, share_archive_keys};
 
 const LISTING_INTERVAL: Duration = Duration::from_secs(2);
+/// Time within which every running archiver reports.
+const REPORT_INTERVAL: Duration = Duration::from_secs(6);
 
 /// The values of `--backup-recipient`, validated. clap would print a private key that was passed by mistake.
 pub(super) fn recovery_keys(values: &[String]) -> Outcome<BTreeSet<String>> {
@@ -59,10 +64,11 @@ impl Plan for Rotation {
         if self.has_archiver {
             steps.change("save a snapshot with the new key", await_snapshot(host));
         }
+        steps.then(await_archivers(host));
         steps.then(async {
             let id = active_key(host, &self.recovery_keys)?;
             Ok(host.report.line(format_args!(
-                "All archivers that encrypt switch to the archive key {id} and save a snapshot. Older files keep their keys: see etcdutl backup list."
+                "New files are encrypted with the archive key {id}. Older files keep their keys: see etcdutl backup list."
             )))
         });
         if self.replaces_recovery_keys {
@@ -81,6 +87,66 @@ fn active_key(host: &Host, recovery_keys: &BTreeSet<String>) -> Outcome<String> 
         _ => Err(
             "another host has set other recovery keys at the same time: repeat this command".into(),
         ),
+    }
+}
+
+/// Waits until no running archiver reports an earlier key of this cluster.
+async fn await_archivers(host: &Host) -> Outcome {
+    let (began, list) = (Instant::now(), async |client: &Client| {
+        client.backups(BackupsRequest::default(), deadline()).await
+    });
+    let mut settled_at = began + REPORT_INTERVAL;
+    loop {
+        let state = host.store.state()?;
+        let reports = Api::new(host, &state)
+            .call("for a member", list)
+            .await?
+            .backups;
+        let active = state.registry.active_archive_key().map(|(_, it)| &it.id);
+        let (mut outdated, mut unknown) = (Vec::new(), Vec::new());
+        for report in reports.iter().filter(|it| {
+            !it.is_snapshot_only && it.is_running() && it.is_encrypted() != Some(false)
+        }) {
+            let keys = report
+                .details
+                .as_ref()
+                .and_then(|it| KeySet::parse(&it.keys));
+            let key = keys.map(|it| it.archive_key().to_string());
+            match state
+                .registry
+                .archive_keys
+                .values()
+                .find(|it| Some(&it.id) == key.as_ref())
+            {
+                Some(known) if Some(&known.id) == active => {}
+                Some(_) => outdated.push(&*report.archiver),
+                None => unknown.push(&*report.archiver),
+            }
+        }
+        if outdated.is_empty() && Instant::now() >= settled_at {
+            if !unknown.is_empty() {
+                host.report.note(format!(
+                    "the archivers on {} have keys of their own, or do not report theirs: check etcdutl backup list",
+                    unknown.join(", ")
+                ));
+            }
+            return Ok(());
+        }
+        if !outdated.is_empty() {
+            let names = outdated.join(", ");
+            if began.elapsed() >= host.timeout() {
+                return Err(format!(
+                    "the new key is active, but the archivers on {names} still encrypt with an old one: restart them with {}. Do not repeat \
+                     this command; etcdctl doctor shows when they have switched",
+                    host.store.path(names::ARCHIVE_KEY).display()
+                )
+                .into());
+            }
+            settled_at = Instant::now() + REPORT_INTERVAL;
+        }
+        host.report
+            .waiting("for the archivers to report their keys".to_owned());
+        tokio::time::sleep(LISTING_INTERVAL / 4).await;
     }
 }
 

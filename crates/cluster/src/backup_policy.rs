@@ -10,9 +10,6 @@ use etcd_client::{Client, Error};
 use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_ctl::archive_keys::IDENTITY_VARIABLE;
 
-/// A running archiver reports every 5 s.
-const SILENCE_MILLISECONDS_MAX: u64 = 30_000;
-
 async fn has_role(client: &Client) -> Result<bool, Error> {
     let listed = client.role_list(AuthRoleListRequest {}, deadline()).await?;
     Ok(listed.roles.iter().any(|it| it == ENCRYPTION_ROLE))
@@ -42,12 +39,9 @@ impl Host {
             .call("for a member", list)
             .await?
             .backups;
-        let earlier = reports.iter().find(|report| {
-            report.details.is_none()
-                && !report.is_snapshot_only
-                && !report.is_forgotten
-                && report.report_age_milliseconds < SILENCE_MILLISECONDS_MAX
-        });
+        let earlier = reports
+            .iter()
+            .find(|it| it.details.is_none() && !it.is_snapshot_only && it.is_running());
         if let Some(earlier) = earlier {
             self.report.note(format!(
                 "encryption is not required yet, because {} runs an earlier release: upgrade it, and repeat this command",

@@ -150,7 +150,22 @@ pub(super) fn check_movable(config: &Config) -> Outcome {
             .into());
         }
     }
-    Ok(())
+    check_inner_mounts(config)
+}
+
+/// A mount would move with the old data, and hide the new data after the next boot.
+pub(super) fn check_inner_mounts(config: &Config) -> Outcome {
+    let member_dir = config.member.member_dir();
+    let mut inner = [member_dir.join("snap"), member_dir.join("wal")].into_iter();
+    match inner.find(|it| !it.is_symlink() && is_mount_point(it)) {
+        Some(path) => Err(format!(
+            "{} is a mount point, which would move away with the old data: stop the member, mount that volume elsewhere for good, and \
+             replace the directory with a link to it",
+            path.display()
+        )
+        .into()),
+        None => Ok(()),
+    }
 }
 
 /// The directories to which a directory has been set aside.

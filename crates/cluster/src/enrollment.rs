@@ -344,28 +344,51 @@ impl Host {
     /// Prepares the creation of new keys, and returns the members.
     pub(super) async fn trust_only_members(&self) -> Outcome<Vec<ClusterMember>> {
         let members = self.require_all_members().await?;
-        self.trust_only(&members, true).await?;
+        self.trust_only(&members, &[], true).await?;
         Ok(members)
     }
 
-    /// [`Self::trust_only_members`] after a CA has expired, when no quorum can be asked. The stored membership may be outdated, and the
-    /// removal of a host is final, so that needs `force`.
+    /// [`Self::trust_only_members`] without a valid CA, when no quorum can be asked. The stored membership may be outdated, and the
+    /// removal of a host is final, so that needs `force`. So does leaving out unreachable members, which nobody can replace
+    /// without a quorum. Returns the others.
     pub(super) async fn trust_only_stored_members(
         &self,
         force: bool,
     ) -> Outcome<Vec<ClusterMember>> {
-        Box::pin(etcd_pki::check_clock(&self.enrolled()?, now())).await?;
+        let own = self.enrolled()?.own()?.details.peer_address.clone();
         let stored = data::stored(&self.service_config()?.config)?;
         let stored = stored.ok_or("this host's member has no data: rotate on another one")?;
         let members = stored.membership.members();
         let members: Vec<_> = members.map(|it| api::member(it.to_wire())).collect();
-        self.require_reachable(&members).await?;
-        self.trust_only(&members, force).await?;
-        Ok(members)
+        let (mut present, mut absent) = (Vec::new(), Vec::new());
+        for member in members {
+            if member.peer_urls.iter().any(|url| authority_of(url) == own)
+                || reach(&member.peer_urls).await.is_ok()
+            {
+                present.push(member);
+            } else {
+                absent.push(member);
+            }
+        }
+        if !absent.is_empty() {
+            let names = absent.iter().map(label).collect::<Vec<_>>().join(", ");
+            if !force {
+                return Err(format!("not all members are reachable: {names}. Start them, or pass --force to rotate without them").into());
+            }
+            self.report.note(format!("rotating without {names}: such a host gets the new CAs if it returns. Otherwise replace it"));
+        }
+        self.require_reachable(&present).await?;
+        self.trust_only(&present, &absent, force).await?;
+        Ok(present)
     }
 
     /// Only the hosts that belong to the members get the new keys, however the others have left.
-    async fn trust_only(&self, members: &[ClusterMember], may_remove: bool) -> Outcome {
+    async fn trust_only(
+        &self,
+        members: &[ClusterMember],
+        absent: &[ClusterMember],
+        may_remove: bool,
+    ) -> Outcome {
         if self.is_dry_run() {
             if may_remove {
                 return Ok(());
@@ -378,6 +401,8 @@ impl Host {
         let mut hosts = self.replicate_or_advise(members).await?;
         let state = self.store.state()?;
         hosts.push(state.host_key.id().to_owned());
+        let urls: Vec<_> = absent.iter().flat_map(|it| it.peer_urls.clone()).collect();
+        hosts.extend(hosts_at(&state.registry, &urls));
         if !may_remove {
             return require_no_other_host(&state.registry, &hosts);
         }

@@ -258,7 +258,7 @@ fn first_settings(
     if !keeps_data {
         changes.push(("ETCD_INITIAL_CLUSTER_TOKEN", random_hex()));
     }
-    changes.extend(host.tls_settings());
+    changes.extend(host.tls_changes()?);
     Ok(changes)
 }
 

@@ -470,7 +470,7 @@ pub(super) fn settings(
         initial_cluster(listed),
         "existing",
     ));
-    changes.extend(host.tls_settings());
+    changes.extend(host.tls_changes()?);
     let known = inherited.iter().filter_map(|(name, value)| {
         Some((INHERITED.into_iter().find(|it| it == name)?, value.clone()))
     });

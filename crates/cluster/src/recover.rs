@@ -75,12 +75,8 @@ pub(super) async fn plan(host: &Host, omit_damaged: bool) -> Outcome<RecoverPlan
     let config = host.service_config()?.config;
     let is_managed = host.store.load()?.is_some();
     let mut stored = data::salvaged(&config);
-    // A removal in the log has only taken effect if the member has a quorum.
-    if let Ok(Some(stored)) = &mut stored
-        && has_uncommitted_removal(stored)
-        && !has_quorum(host, &config, stored).await?
-    {
-        undo_uncommitted_removals(stored);
+    if let Ok(Some(stored)) = &mut stored {
+        settle_removals(host, &config, stored).await?;
     }
     let has_others = matches!(&stored, Ok(Some(stored)) if !others(stored).is_empty() || stored.membership.witness().is_some());
     let (is_staged, has_data) = (is_staged(&config), matches!(stored, Ok(Some(_))));
@@ -203,10 +199,22 @@ fn undo_uncommitted_removals(stored: &mut StoredMember) {
     }
 }
 
-/// Whether this host's member serves a linearizable read.
-async fn has_quorum(host: &Host, config: &Config, stored: &StoredMember) -> Outcome<bool> {
+/// The commit index on disk may lag, but a member with a quorum has committed its log.
+pub(super) async fn settle_removals(
+    host: &Host,
+    config: &Config,
+    stored: &mut StoredMember,
+) -> Outcome {
+    if has_uncommitted_removal(stored) && has_quorum(host, config, stored).await? != Some(true) {
+        undo_uncommitted_removals(stored);
+    }
+    Ok(())
+}
+
+/// Whether this host's member serves a linearizable read; `None`: its peer port does not admit this host.
+async fn has_quorum(host: &Host, config: &Config, stored: &StoredMember) -> Outcome<Option<bool>> {
     let Some(own) = stored.membership.member(stored.member_id) else {
-        return Ok(false);
+        return Ok(Some(false));
     };
     // The advertised URL may not lead here.
     let listening = config.listen.peer_urls.iter().map(ToString::to_string);
@@ -214,15 +222,27 @@ async fn has_quorum(host: &Host, config: &Config, stored: &StoredMember) -> Outc
         peer_urls: own.peer_urls.iter().cloned().chain(listening).collect(),
         ..own.clone()
     };
-    Ok(service::is_ready(MEMBER).await? && PeerPorts::new(host, config)?.probe(&own).await.is_ok())
+    if !service::is_ready(MEMBER).await? {
+        return Ok(Some(false));
+    }
+    let Ok(peers) = PeerPorts::new(host, config) else {
+        return Ok(None);
+    };
+    if peers.cluster_version(&own).await.is_none() {
+        return Ok(None);
+    }
+    Ok(Some(peers.probe(&own).await.is_ok()))
 }
 
 async fn await_quorum(host: &Host, config: &Config) -> Outcome {
     let began = Instant::now();
     while began.elapsed() < host.timeout() {
         let stored = data::stored(config)?.ok_or("this host's member has no data")?;
-        if has_quorum(host, config, &stored).await? {
-            return Ok(());
+        match has_quorum(host, config, &stored).await? {
+            Some(true) => return Ok(()),
+            // Its readiness has shown that it leads.
+            None => return Ok(host.report.note("the member is ready, but its peer port is unreachable from here: check etcdctl endpoint health")),
+            Some(false) => {}
         }
         host.report.waiting("for a quorum".to_owned());
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -241,6 +261,7 @@ async fn plan_copy(
     let own = stored.membership.member(stored.member_id);
     let own = own
         .ok_or("this member has been removed, or never finished joining: recover on another one")?;
+    data::check_inner_mounts(config)?;
     let others = others(stored);
     let mut units = restore_journal::stopped_units(host)?;
     units.extend(earlier.iter().flat_map(|earlier| earlier.units.clone()));

@@ -15,7 +15,7 @@ use super::recover::{self, running};
 use super::restore_decision::{Earlier, Facts, Verdict, Wanted, decide};
 use super::restore_journal::{self as journal, Details, Phase, Progress};
 use super::restore_members::{current_members, members_of, own_member};
-use super::restore_source::{FoundState, LATEST_SUFFIX, RestoreSource, key_arguments, named_time};
+use super::restore_source::{FoundState, RestoreSource, key_arguments, named_time};
 use super::restore_staging::{Staging, check_space};
 use super::service::{self, MEMBER};
 use super::settings::initial_cluster;
@@ -203,7 +203,7 @@ async fn plan_new(
         .map(|earlier| &earlier.cluster);
     let mut members = match options.initial_cluster.as_ref().or(vacated) {
         Some(cluster) => members_of(cluster)?,
-        None => current_members(host, config)?,
+        None => current_members(host, config).await?,
     };
     members.sort_by(|one, other| one.name.cmp(&other.name));
     // The first member already runs on the restored data when the others follow.
@@ -216,7 +216,7 @@ async fn plan_new(
     units.retain(|unit| !started.contains(&&**unit));
     units.extend(started.iter().map(ToString::to_string));
     let token = options.initial_cluster_token.clone();
-    let suffix = found.compared_cluster.map_or("", |_| LATEST_SUFFIX);
+    let suffix = source.token_suffix(&found, member.as_ref());
     let progress = Progress {
         source: source.arguments.clone(),
         sha256: source.sha256.clone(),

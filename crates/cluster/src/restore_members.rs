@@ -3,6 +3,7 @@
 use super::api::{self, label};
 use super::data;
 use super::host::{Host, Outcome};
+use super::recover::settle_removals;
 use super::restore_journal::Progress;
 use super::settings::peer_url;
 use etcd_config::{Config, InitialCluster};
@@ -19,13 +20,16 @@ pub(super) fn members_of(cluster: &str) -> Outcome<Vec<ClusterMember>> {
 }
 
 /// The current members: from the data if it is readable, otherwise from the PKI, otherwise from the settings.
-pub(super) fn current_members(host: &Host, config: &Config) -> Outcome<Vec<ClusterMember>> {
-    let stored = data::stored(config).unwrap_or_else(|error| {
+pub(super) async fn current_members(host: &Host, config: &Config) -> Outcome<Vec<ClusterMember>> {
+    let mut stored = data::stored(config).unwrap_or_else(|error| {
         host.report.note(format!(
             "the members are taken from the configuration: {error}"
         ));
         None
     });
+    if let Some(stored) = &mut stored {
+        settle_removals(host, config, stored).await?;
+    }
     if let Some(stored) =
         stored.filter(|it| it.membership.member(it.member_id).is_some() && !it.is_unused)
     {

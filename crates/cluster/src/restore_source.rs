@@ -31,11 +31,15 @@ use etcd_utl::restore::{RestorePoint, snapshot_revision};
 /// Interval between listings while an archiver may still be sending the target.
 const LISTING_INTERVAL: Duration = Duration::from_secs(1);
 /// Ends the token of a restore that must lose no member's writes. Unlike a flag, members of earlier releases accept it.
-pub(super) const LATEST_SUFFIX: &str = "-latest";
+const LATEST_SUFFIX: &str = "-latest";
+/// Likewise, followed by the revision up to which the operator has accepted their loss on the first member.
+const ACCEPTED_SUFFIX: &str = "-upto";
 
 pub(super) struct RestoreSource {
     /// Whether the latest state was asked for, here or on the first member.
     pub(super) is_latest: bool,
+    /// A member whose revision is at most this may lose writes nevertheless.
+    accepted_revision: i64,
     pub(super) point: RestorePoint,
     pub(super) keys: ReaderKeys,
     /// As they were given; the first names the file or the location.
@@ -52,7 +56,9 @@ pub(super) struct FoundState {
     /// The archived cluster, if it is in this host's own archive, or a restore here has replaced it.
     predecessor: Option<ClusterId>,
     /// The archived cluster, if the state must include all writes that this host's member has of it.
-    pub(super) compared_cluster: Option<ClusterId>,
+    compared_cluster: Option<ClusterId>,
+    /// Whether the operator has selected a timeline after which the history went on.
+    is_superseded: bool,
 }
 
 impl FoundState {
@@ -71,10 +77,15 @@ impl RestoreSource {
         let variables = host.backup_variables()?;
         let point = point(host, options)?;
         let token = options.initial_cluster_token.as_deref().unwrap_or_default();
+        let accepted = token
+            .rsplit_once(ACCEPTED_SUFFIX)
+            .and_then(|(_, revision)| revision.parse().ok());
         let is_latest = token.ends_with(LATEST_SUFFIX)
+            || accepted.is_some()
             || matches!(&point, RestorePoint::Archive { wanted, .. } if wanted.target == Target::Latest);
         Ok(Self {
             is_latest: is_latest && !options.accept_earlier,
+            accepted_revision: accepted.unwrap_or(0),
             arguments: arguments(host, options)?,
             point,
             sha256: checksum(options)?,
@@ -87,6 +98,35 @@ impl RestoreSource {
             RestorePoint::File(_) => None,
             RestorePoint::Archive { wanted, .. } => Some(wanted.target),
         }
+    }
+
+    /// The end of a new restore's token, which tells the other members whether they may lose writes.
+    pub(super) fn token_suffix(
+        &self,
+        found: &FoundState,
+        member: Option<&MemberRevision>,
+    ) -> String {
+        if self.target() != Some(Target::Latest) || found.is_superseded {
+            String::new()
+        } else if self.is_latest {
+            LATEST_SUFFIX.to_owned()
+        } else {
+            format!("{ACCEPTED_SUFFIX}{}", member.map_or(0, |it| it.revision))
+        }
+    }
+
+    /// Whether a member has writes after a revision of the found state that the operator has not agreed to lose.
+    pub(super) fn would_lose(
+        &self,
+        found: &FoundState,
+        member: &MemberRevision,
+        revision: i64,
+    ) -> bool {
+        let member = found.as_successor(member.clone());
+        let revision = revision.max(self.accepted_revision);
+        found
+            .compared_cluster
+            .is_some_and(|id| member.is_later_than(id, revision, BUMP_MARGIN))
     }
 
     /// Whether the arguments are those of an earlier restore. A file is identified by its checksum.
@@ -155,7 +195,7 @@ impl RestoreSource {
             let archive = self.open(host, location).await?;
             let error = match find_archived(
                 (&archive, location, scratch.path()),
-                (wanted, self.is_latest),
+                (wanted, self),
                 member,
                 is_predecessor,
             )
@@ -205,6 +245,7 @@ impl RestoreSource {
             bytes: None,
             predecessor: None,
             compared_cluster: None,
+            is_superseded: false,
         })
     }
 }
@@ -255,7 +296,7 @@ pub(super) fn later_writes(member: &MemberRevision, revision: i64) -> String {
 
 async fn find_archived(
     (archive, location, scratch): (&Archive, &str, &Path),
-    (wanted, is_latest): (&RecoveryOptions, bool),
+    (wanted, source): (&RecoveryOptions, &RestoreSource),
     member: Option<&MemberRevision>,
     is_predecessor: impl Fn(ClusterId) -> bool,
 ) -> Result<FoundState, RecoveryError> {
@@ -274,9 +315,11 @@ async fn find_archived(
     let selector = wanted.selector.as_deref();
     // A printed command always selects a timeline, although the old cluster may have begun another one since.
     let is_printed = wanted.target != Target::Latest;
-    let is_compared = is_latest
+    let is_compared = source.is_latest
         && member.is_none_or(|it| is_printed || it.is_selected(&archive.catalog, selector));
+    let family = archive.catalog.family(timeline.id);
     let found = FoundState {
+        is_superseded: selector.is_some() && family.iter().any(|it| it.ends() > timeline.ends()),
         compared_cluster: is_compared.then_some(cluster_id),
         state: RestoredState::Archived {
             timeline: timeline.id.to_string(),
@@ -289,11 +332,7 @@ async fn find_archived(
     if let (Some(member), None) = (member, selector) {
         require_own_history(&archive.catalog, timeline, member)?;
     }
-    if let Some(member) = member.filter(|_| is_compared)
-        && found
-            .as_successor(member.clone())
-            .is_later_than(cluster_id, highest, BUMP_MARGIN)
-    {
+    if let Some(member) = member.filter(|it| source.would_lose(&found, it, highest)) {
         if is_printed {
             return Err(RecoveryError::Failed(later_writes(member, highest)));
         }

@@ -147,8 +147,9 @@ impl Staging {
             .recovered
             .map_or(*self.found.revisions.end(), |(revision, _)| revision);
         // File names only bound the revision of an entry.
-        if let (Some(member), Some(cluster_id)) = (&member, self.found.compared_cluster)
-            && member.is_later_than(cluster_id, unbumped, BUMP_MARGIN)
+        if let Some(member) = member
+            .as_ref()
+            .filter(|it| self.source.would_lose(&self.found, it, unbumped))
         {
             return Err(later_writes(member, unbumped).into());
         }

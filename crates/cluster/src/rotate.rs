@@ -11,6 +11,8 @@ const REPETITION_SECONDS: i64 = 3600;
 pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
     host.begin()?;
     let supplied = options.authorities.import(host)?;
+    // Validity decides what is issued, and which applications count.
+    Box::pin(etcd_pki::check_clock(&host.store.state()?, now())).await?;
     let members = if host.store.state()?.check_unexpired(now()).is_ok() {
         host.trust_only_members().await?
     } else {
@@ -80,8 +82,10 @@ fn needs_generation(
         && registry.generations.len() > 1;
     let is_unfinished = registry.next_rotation_step().is_some();
     // A host that was removed after the last rotation began may have those keys.
-    let is_repetition =
-        !again && newest.removed_hosts == registry.removed_hosts() && (is_recent || is_unfinished);
+    let is_repetition = !again
+        && newest.is_valid(now())
+        && newest.removed_hosts == registry.removed_hosts()
+        && (is_recent || is_unfinished);
     if is_repetition && !is_unfinished {
         host.report.note(format!(
             "the CAs were rotated at {}; to rotate them once more, pass --again",
@@ -105,9 +109,10 @@ fn next_step(registry: &Registry, options: &Rotate) -> Outcome<Option<(String, S
         return Err(format!("applications would lose access. Reissue and deploy their credentials, or pass --force:\n    {commands}").into());
     }
     // Only the operator knows whether reissued credentials have been deployed.
-    let mut certificates = registry.certificates.values();
-    let is_in_use = certificates
-        .any(|it| it.generation != *active && registry.accepts(it) && it.not_after > now());
+    let is_in_use = registry
+        .generations_in_use(now())
+        .iter()
+        .any(|id| *id != active);
     Ok((options.finish || !is_in_use).then(|| (active.clone(), Stage::Retired)))
 }
 
@@ -138,6 +143,17 @@ fn conclude(host: &Host, registry: &Registry, members: &[ClusterMember]) -> Outc
             .iter()
             .for_each(|command| report.line(format_args!("    {command}")));
         report.line("    etcd cert rotate-ca --finish");
+        report.note("before --finish, restart the applications that read their own certificate only once, such as those with grpcio or jetcd");
+        let mut old = registry
+            .before(Stage::Retired)
+            .filter(|(_, it)| it.stage == Stage::ClientsOnly);
+        if old.any(|(_, it)| it.has_unknown_clients(now())) {
+            report.note("--finish also ends the access of every certificate that you have signed with the old client CA yourself");
+        }
+    } else if registry.generations.len() > 1 {
+        report.note(
+            "running applications keep working, but may still trust the old CA, whose key can impersonate a member: restart them with the new ca.crt",
+        );
     }
     Ok(())
 }

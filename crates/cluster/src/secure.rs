@@ -102,7 +102,7 @@ pub(super) async fn plan(host: &Host, options: Secure) -> Outcome<Preparation> {
     };
     let mut restart = None;
     if !details.prepared {
-        let changes = prepare_settings(host, &config);
+        let changes = prepare_settings(host, &config)?;
         restart = Some(Box::pin(Restart::plan(host, config, changes, None)).await?);
     }
     Ok(Preparation {
@@ -277,10 +277,10 @@ fn check_plaintext(
 }
 
 /// The client ports serve plaintext and TLS side by side.
-fn prepare_settings(host: &Host, config: &Config) -> Changes {
+fn prepare_settings(host: &Host, config: &Config) -> Outcome<Changes> {
     let both =
         |urls: &[Url]| url_list(urls.iter().flat_map(|url| [url.to_string(), with_tls(url)]));
-    let mut changes = host.tls_settings();
+    let mut changes = host.tls_changes()?;
     changes.push(("ETCD_LISTEN_CLIENT_URLS", both(&config.listen.client_urls)));
     changes.push((
         "ETCD_LISTEN_CLIENT_HTTP_URLS",
@@ -296,7 +296,7 @@ fn prepare_settings(host: &Host, config: &Config) -> Changes {
                 .map(Url::to_string),
         ),
     ));
-    changes
+    Ok(changes)
 }
 
 fn switch_settings(

@@ -29,6 +29,16 @@ pub(super) const INHERITED: [&str; 10] = [
 pub(super) const METRICS: &str = "ETCD_LISTEN_METRICS_URLS";
 pub(super) const CLUSTER_STATE: &str = "ETCD_INITIAL_CLUSTER_STATE";
 
+/// What an operator can set to reject certificates of a trusted CA.
+const RESTRICTIONS: [&str; 6] = [
+    "ETCD_CLIENT_CRL_FILE",
+    "ETCD_CLIENT_CERT_ALLOWED_CN",
+    "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME",
+    "ETCD_PEER_CRL_FILE",
+    "ETCD_PEER_CERT_ALLOWED_CN",
+    "ETCD_PEER_CERT_ALLOWED_HOSTNAME",
+];
+
 /// A validated new version of the environment file.
 pub(super) struct SettingsEdit {
     contents: Vec<u8>,
@@ -140,6 +150,29 @@ impl Host {
             ),
         };
         Ok(files::write(&path, contents, access).map(drop)?)
+    }
+
+    /// [`Self::tls_settings`], unless they would lift a restriction. An enrolled host keeps those that it has got since.
+    pub(super) fn tls_changes(&self) -> Outcome<Changes> {
+        let service = self.service_config()?;
+        let lifts = |(name, value): &(&str, String)| {
+            RESTRICTIONS.contains(name)
+                && service
+                    .variable(name)
+                    .is_some_and(|it| !it.is_empty() && it != value)
+        };
+        let (lifting, changes): (Changes, Changes) =
+            self.tls_settings().into_iter().partition(lifts);
+        if lifting.is_empty() || self.store.load()?.is_some() {
+            return Ok(changes);
+        }
+        let names: Vec<_> = lifting.into_iter().map(|(name, _)| name).collect();
+        Err(format!(
+            "this command would replace {}, and so admit certificates that are rejected now if their CA stays trusted. Use CAs that have \
+             signed none of those, such as generated ones, and remove that from {SETTINGS_FILE} first",
+            names.join(" and ")
+        )
+        .into())
     }
 
     /// Mutual TLS with this host's PKI, on both ports.

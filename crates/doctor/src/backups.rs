@@ -14,8 +14,6 @@ const CONTINUOUS_MILLISECONDS_MAX: u64 = 2 * 60 * 1000;
 const SNAPSHOT_MILLISECONDS_MAX: u64 = 2 * 3600 * 1000;
 /// The timer verifies daily.
 const VERIFICATION_MILLISECONDS_MAX: u64 = 3 * 24 * 3600 * 1000;
-/// A continuous archiver reports every 5 s.
-const SILENCE_MILLISECONDS_MAX: u64 = 30 * 1000;
 
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut table = BackupTable::default();
@@ -29,22 +27,13 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-fn subject(backup: &Backup) -> String {
+pub(super) fn subject(backup: &Backup) -> String {
     let kind = if backup.is_snapshot_only {
         "snapshot"
     } else {
         "continuous"
     };
     format!("{kind} backup on {}", escaped(&backup.archiver))
-}
-
-fn is_running(backup: &Backup) -> bool {
-    let silence_max = if backup.is_snapshot_only {
-        SNAPSHOT_MILLISECONDS_MAX
-    } else {
-        SILENCE_MILLISECONDS_MAX
-    };
-    backup.version > 0 && backup.report_age_milliseconds <= silence_max
 }
 
 fn unencrypted(backup: &Backup, table: &BackupTable) -> Option<Finding> {
@@ -57,7 +46,7 @@ fn unencrypted(backup: &Backup, table: &BackupTable) -> Option<Finding> {
             "its reports do not say whether it is encrypted",
         ),
     };
-    is_running(backup).then(|| Finding {
+    backup.is_running().then(|| Finding {
         severity,
         code: "backup-unencrypted",
         subject: subject(backup),
@@ -70,26 +59,21 @@ fn unencrypted(backup: &Backup, table: &BackupTable) -> Option<Finding> {
 }
 
 /// The other running archivers that may write to the same location.
-fn neighbours<'a>(backup: &'a Backup, table: &'a BackupTable) -> impl Iterator<Item = &'a Backup> {
-    let location = |it: &'a Backup| {
-        it.details
-            .as_ref()
-            .map(|it| it.location.trim_end_matches('/'))
-    };
+pub(super) fn neighbours<'a>(
+    backup: &'a Backup,
+    table: &'a BackupTable,
+) -> impl Iterator<Item = &'a Backup> {
     table.active().filter(move |it| {
-        let is_shared = location(it)
-            .zip(location(backup))
-            .is_none_or(|(one, other)| one == other);
-        is_shared && !it.is_snapshot_only && it.archiver != backup.archiver && is_running(it)
+        let is_shared = backup
+            .details
+            .as_ref()
+            .is_none_or(|own| it.may_be_at(&own.location));
+        is_shared && !it.is_snapshot_only && it.archiver != backup.archiver && it.is_running()
     })
 }
 
 fn own_retention(backup: &Backup, table: &BackupTable) -> Option<Finding> {
-    let follows = backup
-        .details
-        .as_ref()
-        .is_some_and(|it| it.follows_retention);
-    (!follows && !backup.is_snapshot_only && is_running(backup)).then(|| Finding {
+    (!backup.follows_retention() && !backup.is_snapshot_only && backup.is_running()).then(|| Finding {
         severity: neighbours(backup, table).next().map_or(Severity::Notice, |_| Severity::Warning),
         code: "archiver-own-retention",
         subject: subject(backup),
@@ -109,7 +93,7 @@ fn verification(backup: &Backup) -> Option<Finding> {
             fix: "on that host, see `journalctl -u etcd-archive-verify`, remove the cause, and run `systemctl start etcd-archive-verify`".to_owned(),
         });
     }
-    (age > VERIFICATION_MILLISECONDS_MAX && is_running(backup)).then(|| Finding {
+    (age > VERIFICATION_MILLISECONDS_MAX && backup.is_running()).then(|| Finding {
         severity: Severity::Warning,
         code: "backup-verification-overdue",
         subject: subject(backup),
@@ -201,7 +185,8 @@ fn problem(backup: &Backup, has_substitute: bool) -> String {
     if has_substitute {
         text += " (another backup is current)";
     }
-    if !backup.is_snapshot_only && backup.report_age_milliseconds > SILENCE_MILLISECONDS_MAX {
+    if !backup.is_snapshot_only && backup.report_age_milliseconds > Backup::SILENCE_MILLISECONDS_MAX
+    {
         let silence = span(backup.report_age_milliseconds);
         text = format!("{text}; the archiver has not reported for {silence}");
     }

@@ -11,6 +11,7 @@ mod disks;
 mod facts;
 mod finding;
 mod hosts;
+mod keys;
 mod peers;
 pub mod prometheus;
 mod quorum;

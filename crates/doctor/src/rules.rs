@@ -79,6 +79,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     differences(facts, &mut collector);
     collector.findings.extend(backups::diagnose(facts));
     collector.findings.extend(super::hosts::diagnose(facts));
+    collector.findings.extend(super::keys::diagnose(facts));
     collector.findings.extend(super::disks::diagnose(facts));
     collector.findings.extend(super::tenants::diagnose(facts));
     collector.findings.extend(super::witness::diagnose(facts));

@@ -523,6 +523,7 @@ fn faults_that_members_report() {
     );
     let repair = "etcd_disk_last_repair_timestamp_seconds{kind=\"values\"}";
     with("disk-repaired", &format!("{repair} {}", seconds_now()));
+    with("ca-rotation-unfinished", "etcd_tls_client_cas 2");
     seeded(&["registry-stale"], |facts| {
         for index in 0..2 {
             let text = format!("etcd_tls_registry_version {index}");
@@ -595,6 +596,30 @@ fn faults_of_backups() {
     with("archiver-own-retention", |[it, _]| {
         details(it).follows_retention = false
     });
+    let with_keys = |codes, keys: [&str; 2], metrics: &str| {
+        let backups = ["a", "b"]
+            .into_iter()
+            .zip(keys)
+            .map(|(archiver, keys)| Backup {
+                archiver: archiver.to_owned(),
+                version: 1,
+                recovery_point_age_milliseconds: Some(0),
+                details: Some(BackupDetails {
+                    follows_retention: true,
+                    keys: keys.to_owned(),
+                    ..BackupDetails::default()
+                }),
+                ..Backup::default()
+            });
+        seeded(codes, |facts| {
+            facts.endpoints[0].backups = backups.collect();
+            facts.endpoints[0].metrics = Some(Metrics::new(metrics.to_owned()));
+        });
+    };
+    let replaced = "etcd_backup_key_replaced{key=\"0a\"} 1";
+    with_keys(&[], ["k0b.01.02", "k0b.02.01"], replaced);
+    with_keys(&["backup-keys-differ"; 2], ["k0b.01", "k0b.02"], replaced);
+    with_keys(&["backup-key-outdated"], ["k0a.01", ""], replaced);
     with("backup-unencrypted", |[it, _]| {
         details(it).is_encrypted = false
     });

@@ -24,6 +24,8 @@ use etcd_platform::tls::{self, is_issued_by, is_signed_by};
 const AUTHORITY_VALIDITY: i64 = 25 * 365 * DAY;
 /// Validity starts this much earlier, for hosts whose clock is behind.
 pub(crate) const BACKDATING: i64 = DAY;
+/// The same for a CA, which cannot be reissued once a clock that was ahead has been corrected.
+const AUTHORITY_BACKDATING: i64 = 365 * DAY;
 /// The common name of an agent's certificate. Member names have no spaces, so no peer certificate has it.
 pub(crate) const AGENT_NAME: &str = "etcd PKI agent";
 
@@ -67,7 +69,7 @@ pub struct Authority {
 impl Authority {
     /// Creates a root CA; `purpose` is part of its name.
     pub fn generate(purpose: &str, now: i64) -> Result<Self, Error> {
-        let mut params = params(now, now + AUTHORITY_VALIDITY);
+        let mut params = params(now - AUTHORITY_BACKDATING, now + AUTHORITY_VALIDITY);
         let name = format!("etcd {purpose} CA {}", &random_hex()[..8]);
         params.distinguished_name.push(DnType::CommonName, name);
         as_authority(&mut params);
@@ -148,6 +150,10 @@ impl Authority {
 
     pub(crate) fn not_after(&self) -> Result<i64, Error> {
         Ok(self.certificate()?.validity().not_after.timestamp())
+    }
+
+    pub(crate) fn not_before(&self) -> Result<i64, Error> {
+        Ok(self.certificate()?.validity().not_before.timestamp())
     }
 
     /// Its certificate and those above it, each followed by its issuer, whatever their order in the operator's file.
@@ -254,7 +260,10 @@ impl Authority {
         if !self.allows_intermediates() {
             return Ok(None);
         }
-        let params = params(now, self.not_after()?.min(successor.not_after()?));
+        let params = params(
+            now - AUTHORITY_BACKDATING,
+            self.not_after()?.min(successor.not_after()?),
+        );
         Ok(Some(self.certify(successor, params)?.pem()))
     }
 
@@ -362,6 +371,16 @@ pub(crate) fn params(now: i64, not_after: i64) -> CertificateParams {
     params.not_before = system_time(now - BACKDATING).into();
     params.not_after = system_time(not_after).into();
     params
+}
+
+/// Whether a chain in PEM is that of a client CA from [`Authority::generate`].
+pub(crate) fn is_generated(chain: &str) -> bool {
+    let is_ours = |name: String| {
+        name.strip_prefix("etcd client CA ")
+            .is_some_and(|id| id.len() == 8 && hex::decode(id).is_ok())
+    };
+    first_of(chain)
+        .is_ok_and(|der| tls::common_name(&der).is_some_and(is_ours) && is_issued_by(&der, &der))
 }
 
 pub(crate) fn as_authority(params: &mut CertificateParams) {

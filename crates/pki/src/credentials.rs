@@ -182,6 +182,10 @@ impl DerivedFiles<'_> {
                 return self.file(cert_name, chain_of(&stored)?);
             }
         }
+        // A clock was ahead when the CA was created, or is behind now. The rotation that repairs this must be able to run.
+        if self.now < signer.not_before()? && !stored.chain.is_empty() {
+            return Ok(());
+        }
         let issued = signer.issue(role, self.now, VALIDITY)?;
         let chain = chain_of(&issued)?;
         let pair = [(&*key, issued.key.as_bytes()), (&*cert, chain.as_bytes())];

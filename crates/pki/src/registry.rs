@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
+use crate::authority::{Leaf, is_generated};
 
 /// The version of the file and of the messages that carry it.
 const FORMAT: u32 = 1;
@@ -74,6 +75,22 @@ pub struct Generation {
     /// How many hosts had been removed by then; they never had its keys.
     pub removed_hosts: usize,
     pub stage: Stage,
+}
+
+impl Generation {
+    /// Whether both CAs are within their validity.
+    pub fn is_valid(&self, now: i64) -> bool {
+        is_valid(&self.peer, now) && is_valid(&self.client, now)
+    }
+
+    /// Whether the client CA is the operator's, and valid. It may have signed certificates that the registry does not know.
+    pub fn has_unknown_clients(&self, now: i64) -> bool {
+        !is_generated(&self.client) && is_valid(&self.client, now)
+    }
+}
+
+pub(crate) fn is_valid(chain: &str, now: i64) -> bool {
+    Leaf::of(chain).is_ok_and(|it| (it.not_before..it.not_after).contains(&now))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -1,14 +1,18 @@
 //! The certificates that a member sends after its own on the client port.
 //!
 //! During a rotation, applications trust any of the client CAs. OpenSSL tries only one path, so the chain is linear: each CA is
-//! certified by its predecessor, down to the oldest that is needed.
+//! certified by its predecessor, down to the oldest that is needed. That continues after the rotation, because a running application
+//! may have read its CA file only once.
 
 use std::collections::BTreeSet;
 
 use crate::Error;
 use crate::authority::{certificates, intermediates};
-use crate::registry::{Registry, Stage};
+use crate::registry::{Registry, Stage, is_valid};
 use etcd_platform::tls;
+
+/// Each retired CA adds a certificate to every handshake, and libraries limit the length of a chain.
+const RETIRED_MAX: usize = 3;
 
 /// A chain, and the generations whose applications would reject it.
 pub(crate) struct ServerChain {
@@ -19,17 +23,47 @@ pub(crate) struct ServerChain {
 }
 
 impl Registry {
-    /// The generations that have signed a certificate which members still accept.
-    pub(crate) fn generations_in_use(&self, now: i64) -> BTreeSet<&String> {
+    /// The generations that have signed, or may have signed, a certificate which members still accept.
+    pub fn generations_in_use(&self, now: i64) -> BTreeSet<&String> {
         let valid = self
             .certificates
             .values()
             .filter(|it| self.accepts(it) && it.not_after > now);
-        valid.map(|it| &it.generation).collect()
+        let imported = self
+            .before(Stage::Retired)
+            .filter(|(_, it)| it.has_unknown_clients(now));
+        valid
+            .map(|it| &it.generation)
+            .chain(imported.map(|(id, _)| id))
+            .collect()
     }
 
     /// The chain for `leaf`, a certificate of the generation `signer` in PEM, that the most applications accept.
     pub(crate) fn server_chain(
+        &self,
+        signer: &String,
+        leaf: &str,
+        now: i64,
+    ) -> Result<ServerChain, Error> {
+        let mut chain = self.chain_for_trusted(signer, leaf, now)?;
+        // After the others, so that it changes no path that works without it. OpenSSL follows it where the chain ended at a root.
+        let older = self.generations.range(..=signer.clone()).rev();
+        let retired = older
+            .clone()
+            .skip(1)
+            .filter(|(_, it)| it.stage == Stage::Retired);
+        for (id, _) in retired
+            .take(RETIRED_MAX)
+            .filter(|(_, it)| is_valid(&it.client, now))
+        {
+            let successor = older.clone().take_while(|(later, _)| *later > id).last();
+            let crossed = successor.and_then(|(_, it)| it.cross_signed.get(id));
+            chain.above += crossed.filter(|it| is_valid(it, now)).map_or("", |it| it);
+        }
+        Ok(chain)
+    }
+
+    fn chain_for_trusted(
         &self,
         signer: &String,
         leaf: &str,

@@ -83,10 +83,17 @@ impl PkiState {
         Authority::from_pem(&generation.client, &self.keys_of(id)?.client)
     }
 
-    /// Fails if a CA that signs has expired, and with it all of its certificates.
+    /// Fails if a CA that signs has expired, or is not valid yet, and with it all of its certificates.
     pub fn check_unexpired(&self, now: i64) -> Result<(), Error> {
         let (peer, client) = (self.peer_authority()?, self.client_authority()?);
         let until = peer.not_after()?.min(client.not_after()?);
+        let from = peer.not_before()?.max(client.not_before()?);
+        if now < from {
+            return Err(Error::Invalid(format!(
+                "a CA is not valid until {}: correct the clock, or run etcd cert rotate-ca",
+                time_text(from)
+            )));
+        }
         if now < until {
             return Ok(());
         }

@@ -83,7 +83,7 @@ impl Printable for CatalogListing<'_> {
                 "uncertain": uncertain.collect::<Vec<_>>(),
             })
         };
-        let period = |period: &KeyPeriod| {
+        let period = |timeline: &Timeline, period: &KeyPeriod| {
             let ids = |ids: &[KeyId]| ids.iter().map(KeyId::to_string).collect::<Vec<_>>();
             let mut verified = period.keys.recovery_keys().to_vec();
             verified.retain(|id| self.0.verified.contains(id));
@@ -93,6 +93,7 @@ impl Printable for CatalogListing<'_> {
                 "archiveKey": period.keys.archive_key().to_string(),
                 "recoveryKeys": ids(period.keys.recovery_keys()),
                 "verifiedKeys": ids(&verified),
+                "current": timeline.is_current(period),
             })
         };
         let history = |timeline: &Timeline| {
@@ -105,7 +106,11 @@ impl Printable for CatalogListing<'_> {
                 "parent": parent,
                 "highestRevision": timeline.highest_revision(),
             });
-            let keys: Vec<_> = timeline.key_periods().iter().map(period).collect();
+            let keys: Vec<_> = timeline
+                .key_periods()
+                .iter()
+                .map(|it| period(timeline, it))
+                .collect();
             if !keys.is_empty() {
                 history["keys"] = keys.into();
             }

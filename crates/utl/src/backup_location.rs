@@ -70,7 +70,7 @@ impl BackupLocation {
     }
 }
 
-fn settings() -> Result<Vec<(String, String)>, String> {
+pub(super) fn settings() -> Result<Vec<(String, String)>, String> {
     match std::fs::read(etcd_config::host_root().join(SETTINGS)) {
         Ok(file) => {
             etcd_config::variables(&file).map_err(|why| format!("/{SETTINGS} is invalid: {why}"))

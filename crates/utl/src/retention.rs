@@ -16,7 +16,8 @@ pub(super) static COMMAND: Command = Command {
 
 Each archiver records its settings in the archive, and the longest applies. To change it, set
 ETCD_BACKUP_KEEP_* on every host that archives. The --keep flags shorten the records of all hosts,
-including those that are gone. A running archiver with a longer setting or default records it again.",
+including those that are gone, and the listed files can be deleted at once. A running archiver with a
+longer setting or default records it again within 5 minutes, which brings no file back.",
     examples: "  # List the files that 8 weeks would no longer keep
   etcdutl backup retention --keep-weekly=8 --dry-run",
     flags: &[
@@ -59,6 +60,9 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
         return Err(Failure::args(
             "this command only shortens the retention: to extend it, set ETCD_BACKUP_KEEP_* on a host that archives",
         ));
+    }
+    if [shorter.hours, shorter.days, shorter.weeks] == [0; 3] {
+        return Err(Failure::args("all limits are 0, nothing would be kept"));
     }
     let lost = loss(&archive.catalog, policy, shorter);
     say(format_args!(

@@ -197,7 +197,7 @@ fn an_encrypted_archive_is_restored_with_any_key_of_its_period() {
     assert!(it.etcdctl(&[], &["get", "b"]).unwrap().contains(MARKER));
 
     // The archive key proves nothing about the recovery keys.
-    let records = || fs::read_dir(&archive).unwrap().count() - 1;
+    let records = || fs::read_dir(&archive).unwrap().count() - 2;
     etcdutl(&keys(""), &["backup", "verify", &from]).unwrap();
     assert_eq!(records(), 0);
     etcdutl(&[], &["backup", "verify", &from, &new]).unwrap();
@@ -267,6 +267,40 @@ fn an_unencrypted_archive_stays_unencrypted_and_needs_a_flag() {
     assert_eq!(it.files(".age").len(), 0);
     assert_fails(it.restore(&keys, &[]), "--allow-unencrypted");
     assert_eq!(it.restore(&keys, &["--allow-unencrypted"]).unwrap(), "a");
+}
+
+#[test]
+fn a_cron_job_reads_the_keys_in_the_settings() {
+    if !has_age() {
+        return;
+    }
+    let it = Fixture::new();
+    let (root, directory, recipient) =
+        (it.path(""), it.path("archive"), it.add_key("recovery.key"));
+    it.add_key("archive.key");
+    fs::create_dir_all(it.path("etc/etcd")).unwrap();
+    fs::create_dir(&directory).unwrap();
+    let settings = format!(
+        "ETCD_BACKUP_IDENTITY_FILE={}\nETCD_BACKUP_RECIPIENTS={recipient}\nETCDCTL_ENDPOINTS={}\n",
+        it.path("archive.key"),
+        it.member.endpoint
+    );
+    fs::write(it.path("etc/etcd/backup.conf"), settings).unwrap();
+    it.put("a");
+    let (job, etcdctl) = (
+        ["backup", "run", &directory],
+        ("ETCDCTL_COMMAND", env!("CARGO_BIN_EXE_etcdctl")),
+    );
+    let saved = etcdutl(&[("ETCDROOT", &root), etcdctl], &job).unwrap();
+    assert!(saved.contains(".db.age"), "{saved}");
+    // The plaintext needs a place other than the destination.
+    assert_fails(
+        etcdutl(
+            &[("ETCDROOT", &root), etcdctl, ("TMPDIR", "/dev/null")],
+            &job,
+        ),
+        "/dev/null",
+    );
 }
 
 #[test]

@@ -532,7 +532,8 @@ impl Operator {
         self.flush();
         self.hosts[1].systemctl(&format!("stop {ARCHIVER}"));
         self.prepare(0);
-        let result = self.run(0, "cluster restore");
+        let flag = *["", "--accept-earlier"].choose(&mut self.random).unwrap();
+        let result = self.run(0, &format!("cluster restore {flag}"));
         self.restart_all();
         self.write(1);
         self.hosts[1].systemctl(&format!("start --no-block {ARCHIVER}"));

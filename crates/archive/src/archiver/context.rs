@@ -1,6 +1,6 @@
 //! State shared by an archiver's tasks, which run on one thread.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::environment::{ArchiverEvent, Environment};
+use super::environment::{ArchiverEvent, Environment, Source};
 use super::health::Health;
 use super::outbox::Outbox;
 use crate::catalog::Catalog;
@@ -27,6 +27,8 @@ pub(super) struct ArchiverContext {
     /// Where snapshots are downloaded to.
     pub(super) scratch: PathBuf,
     pub(super) stop: CancellationToken,
+    /// The member that gets reports. The tailer sets it.
+    pub(super) connected: RefCell<Option<Rc<dyn Source>>>,
     /// The timeline being written. The tailer sets it; maintenance clears it if another cluster writes there, too.
     pub(super) timeline: watch::Sender<Option<TimelineId>>,
     /// Set by the tailer, and cleared by maintenance. After a reconnect, another archiver may still be sending entries that were

@@ -191,7 +191,12 @@ impl<'a> Maintenance<'a> {
         if let Some(pruner) = &mut self.pruner {
             let may_be_full =
                 tended.retry_pause > SNAPSHOT_PAUSE_MIN || health.is_failing(Activity::Sending);
-            tended.is_pruned &= !pruner.update(&catalog, id, may_be_full).await;
+            let source = context.connected.borrow().clone();
+            let has_earlier = match source {
+                Some(source) => source.has_earlier_neighbour().await.unwrap_or(true),
+                None => true,
+            };
+            tended.is_pruned &= !pruner.update(&catalog, id, may_be_full, has_earlier).await;
         }
         if checked.is_ok() && !tended.is_pruned {
             checked = context.check_agreement(&mut catalog, |it| it != id).await;
@@ -215,10 +220,7 @@ impl<'a> Maintenance<'a> {
         // Once the clocks agree, a snapshot that they dated wrongly does not count.
         let now = Some(context.environment.now()).filter(|_| !health.is_failing(Activity::Clocks));
         let base = timeline.and_then(|timeline| {
-            let leads_on = |snapshot: &&SnapshotName| {
-                let path = timeline.path_after(snapshot.index);
-                path.last().map_or(snapshot.index, |log| log.last_index) >= sent_index
-            };
+            let leads_on = |snapshot: &&SnapshotName| timeline.reach(snapshot) >= sent_index;
             let latest = timeline.snapshots.last().filter(leads_on)?;
             let mut snapshots = timeline.snapshots.iter();
             let dated = snapshots.rfind(|it| now.is_none_or(|now| !is_from_future(it, now)));
@@ -233,6 +235,19 @@ impl<'a> Maintenance<'a> {
             let needed = logs.filter(|log| base.is_some_and(|base| log.last_index > base.index));
             let needed = needed.chain(&self.inherited).map(|log| log.keys);
             tended.needs_snapshot |= needed.chain(base.map(|it| it.keys)).any(|it| it != keys);
+        }
+        // Beside an archiver with other keys, this one's must still restore the latest state alone.
+        if let (Some(own), Some(base)) = (
+            timeline.and_then(|it| it.restricted(|other| other == keys)),
+            base,
+        ) {
+            let is_recent = |it: &&SnapshotName| {
+                base.time.duration_since(it.time).as_secs()
+                    < SNAPSHOT_INTERVAL.as_secs().cast_signed()
+            };
+            let latest = own.snapshots.last().filter(is_recent);
+            tended.needs_snapshot |= sent.is_some_and(|it| it.keys == keys)
+                && latest.is_none_or(|it| own.reach(it) < sent_index);
         }
         let is_verified = |id| catalog.verified.contains(id);
         let is_unverified = keys

@@ -86,13 +86,13 @@ impl Archiver {
             health,
             scratch: self.scratch,
             stop,
+            connected: RefCell::new(None),
             timeline: watch::Sender::new(None),
             wants_audit: Cell::new(false),
         };
-        let connected = RefCell::new(None);
         let (orders, ordered) = mpsc::channel(1);
         let archiving = async {
-            let tailer = Tailer::new(&context, &connected, ordered).await;
+            let tailer = Tailer::new(&context, ordered).await;
             let maintenance = Maintenance::new(&context, orders, self.retention);
             futures_util::future::join(tailer.run(), maintenance.run(keep)).await;
             let _ = timeout(FLUSH_MAX, context.outbox.drained()).await;
@@ -109,7 +109,7 @@ impl Archiver {
             () = Box::pin(archiving) => {}
             () = context.outbox.keep_sending() => {}
             () = retrying => {}
-            () = keep_reporting(&context.health, &connected) => {}
+            () = keep_reporting(&context.health, &context.connected) => {}
         }
         Ok(context.outbox.close().await)
     }

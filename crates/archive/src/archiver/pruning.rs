@@ -2,18 +2,20 @@
 
 use super::context::ArchiverContext;
 use crate::catalog::Catalog;
-use crate::name::{LogName, SnapshotName, TimelineId};
-use crate::policy::{RetentionRecord, RetentionSettings, describe, inherited, loss, policy_of};
+use crate::name::{SnapshotName, TimelineId};
+use crate::policy::{
+    INHERITED, RetentionRecord, RetentionSettings, describe, inherited, loss, policy_of,
+};
 use crate::retention::Retention;
 use etcd_base::fault::{Fault, is_planted};
 
 pub(super) struct Pruner<'a> {
     context: &'a ArchiverContext,
     settings: RetentionSettings,
-    /// The last log file of the archiver that ran here before.
-    earlier_log: Option<LogName>,
     /// The latest snapshot when a shorter setting was announced. It applies from the next one, so that a mistake can be corrected.
     announced_at: Option<Option<SnapshotName>>,
+    /// Whether an archiver of an earlier release writes here. It records nothing, and may keep more than the archive has by now.
+    has_earlier_neighbour: bool,
     /// The policy after the last audit.
     policy: Option<Retention>,
     /// The errors of the last attempts to record and to delete, each of which is logged once.
@@ -25,7 +27,7 @@ impl<'a> Pruner<'a> {
         Self {
             context,
             settings,
-            earlier_log: context.outbox.last(),
+            has_earlier_neighbour: false,
             announced_at: None,
             policy: None,
             errors: [None, None],
@@ -44,6 +46,7 @@ impl<'a> Pruner<'a> {
         catalog: &Catalog,
         id: TimelineId,
         may_be_full: bool,
+        has_earlier_neighbour: bool,
     ) -> bool {
         let records = catalog.retention.iter().cloned();
         let (own, mut others): (Vec<_>, Vec<_>) =
@@ -51,13 +54,16 @@ impl<'a> Pruner<'a> {
         let recorded = policy_of(&own);
         let mut wanted = self.settings.record(recorded);
         let mut missing = Vec::new();
-        // An archiver that has run here before has already applied its settings.
-        let is_newcomer = self
-            .earlier_log
-            .is_none_or(|it| catalog.timeline(it.timeline).is_none());
-        if catalog.retention.is_empty() && is_newcomer {
-            missing.extend(inherited(catalog, id, wanted.retention));
-            others.extend(missing.clone());
+        let mut outdated = Vec::new();
+        self.has_earlier_neighbour = has_earlier_neighbour;
+        if catalog.retention.is_empty() || has_earlier_neighbour {
+            let least = policy_of(&catalog.retention)
+                .map_or(wanted.retention, |it| it.longest(wanted.retention));
+            if let Some(record) = inherited(catalog, id, least) {
+                outdated.extend(others.extract_if(.., |it| it.owner == INHERITED));
+                others.push(record.clone());
+                missing.push(record);
+            }
         }
         let policy = policy_of(&others).map_or(wanted.retention, |it| it.longest(wanted.retention));
         let before = recorded.map_or(policy, |it| it.longest(policy));
@@ -93,9 +99,9 @@ impl<'a> Pruner<'a> {
             ));
         }
         missing.extend((!own.contains(&wanted)).then(|| wanted.clone()));
-        let outdated = own.iter().filter(|it| **it != wanted);
+        outdated.extend(own.into_iter().filter(|it| *it != wanted));
         let error = self
-            .replace(outdated.map(ToString::to_string).collect(), &missing)
+            .replace(outdated.iter().map(ToString::to_string).collect(), &missing)
             .await
             .err();
         self.report(0, "cannot record the retention in the archive", error);
@@ -132,7 +138,14 @@ impl<'a> Pruner<'a> {
         let Some(policy) = self.policy else {
             return false;
         };
-        let obsolete = policy.obsolete(catalog, id);
+        // Not the hours: its location may only have the same name, and then nobody else prunes this one.
+        let (days, weeks) = (usize::MAX, usize::MAX);
+        let spared = self.has_earlier_neighbour.then_some(Retention {
+            days,
+            weeks,
+            ..policy
+        });
+        let obsolete = spared.unwrap_or(policy).obsolete(catalog, id);
         // First, because a failure or a stop may come after some are gone. A store that keeps refusing would fill the journal.
         let has_failed = self.errors[1].is_some();
         let log = || {

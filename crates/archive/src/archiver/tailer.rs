@@ -1,7 +1,5 @@
 //! Fails over between members, and archives the log of one that has a leader.
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -11,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::backoff::Backoff;
 use super::collector::{Collector, Tip};
 use super::context::{ArchiverContext, SnapshotOrder};
-use super::environment::{ArchiverEvent, Source};
+use super::environment::ArchiverEvent;
 use super::health::{Activity, PastInstant};
 use super::member::Upstream;
 use super::resume::{Discontinuity, Resumption};
@@ -44,8 +42,6 @@ struct CatchUp {
 
 pub(super) struct Tailer<'a> {
     context: &'a ArchiverContext,
-    /// The member that gets reports.
-    connected: &'a RefCell<Option<Rc<dyn Source>>>,
     orders: mpsc::Receiver<SnapshotOrder>,
     /// Where this archiver's log ends, if it may be continued.
     tip: Option<Tip>,
@@ -62,14 +58,12 @@ pub(super) struct Tailer<'a> {
 impl<'a> Tailer<'a> {
     pub(super) async fn new(
         context: &'a ArchiverContext,
-        connected: &'a RefCell<Option<Rc<dyn Source>>>,
         orders: mpsc::Receiver<SnapshotOrder>,
     ) -> Self {
         let last = context.outbox.last();
         let tip = async { Tip::of(&last?, context.outbox.digest_key_of(last?).await?) };
         Self {
             context,
-            connected,
             orders,
             tip: tip.await,
             before: last.map(|log| log.timeline),
@@ -142,7 +136,7 @@ impl<'a> Tailer<'a> {
             source: context.environment.connect(endpoint).await?,
             environment: context.environment.clone(),
         };
-        self.connected.replace(Some(upstream.source.clone()));
+        context.connected.replace(Some(upstream.source.clone()));
         let resumption = Resumption::new(context, &upstream).await?;
         if self.has_followed && context.timeline.borrow().is_none() {
             // Maintenance has found another cluster in the timeline.

@@ -135,6 +135,7 @@ pub(super) struct Life {
     pub(super) members: Vec<ModelMember>,
     pub(super) term: u64,
     pub(super) ended: Option<i64>,
+    pub(super) has_earlier_archiver: bool,
 }
 
 impl Life {
@@ -164,6 +165,7 @@ impl Life {
             members,
             term: 1,
             ended: None,
+            has_earlier_archiver: false,
         }
     }
 
@@ -345,6 +347,10 @@ impl Source for ModelSource {
 
     async fn hash(&self) -> Result<KnownHash, String> {
         self.view().map(|_| KnownHash::default())
+    }
+
+    async fn has_earlier_neighbour(&self) -> Result<bool, String> {
+        self.view().map(|_| self.life.borrow().has_earlier_archiver)
     }
 
     async fn report(&self, report: ReportRequest) {

@@ -150,9 +150,11 @@ pub(super) async fn check_missing_keys(
     }
     // A conflict in files that a restore neither reads nor can read stays unknown to it.
     if complete.timelines.iter().all(|it| it.conflict.is_none()) {
-        let state = found.as_ref().ok().map(|it| it.state);
+        // Entries that change nothing are not applied after the last change, but a later snapshot has them.
+        let content = |state: Option<Model>| state.map(|it| (it.revision, it.content));
         assert_eq!(
-            state, expected,
+            content(found.as_ref().ok().map(|it| it.state)),
+            content(expected),
             "a missing key changed the result of {wanted:?}"
         );
     } else if let Ok(found) = &found {

@@ -2,7 +2,7 @@
 
 use rand::Rng;
 
-use crate::{Encryption, Keyring, PrivateKey};
+use crate::{Encryption, KeyId, Keyring, PrivateKey};
 
 /// The generations of keys that one host has on disk, or that its archiver was started with.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -45,6 +45,23 @@ impl Keys {
                 ..hosts[at]
             }
         }
+    }
+
+    /// A host that has all archive keys, and encrypts with any generation.
+    pub(super) fn any(&self, random: &mut impl Rng) -> HostKeys {
+        let newest = self.finished().newest;
+        HostKeys {
+            newest,
+            active: random.random_range(0..=newest),
+        }
+    }
+
+    pub(super) fn recovery_key(&self, id: KeyId) -> Keyring {
+        self.0
+            .iter()
+            .map(|it| it[1].clone())
+            .filter(|it| it.id() == id)
+            .collect()
     }
 
     pub(super) fn finished(&self) -> HostKeys {

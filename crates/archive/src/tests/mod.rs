@@ -51,7 +51,7 @@ fn the_life_cycle_of_a_year_keeps_the_retention_and_one_timeline() {
     }
     println!("{reached:?}");
     assert!(failed.is_empty(), "replay with ARCHIVE_SEED: {failed:?}");
-    assert!(reached.len() == 6 || is_traced, "{reached:?}");
+    assert!(reached.len() == 7 || is_traced, "{reached:?}");
 }
 
 #[test]

@@ -43,6 +43,32 @@ impl Backup {
         }
     }
 
+    /// A continuous archiver reports every 5 s.
+    pub const SILENCE_MILLISECONDS_MAX: u64 = 30 * 1000;
+
+    /// Whether its reports keep coming. Snapshots are hourly.
+    pub fn is_running(&self) -> bool {
+        let silence_max = if self.is_snapshot_only {
+            2 * 3600 * 1000
+        } else {
+            Self::SILENCE_MILLISECONDS_MAX
+        };
+        self.version > 0 && !self.is_forgotten && self.report_age_milliseconds <= silence_max
+    }
+
+    pub fn follows_retention(&self) -> bool {
+        self.details.as_ref().is_some_and(|it| it.follows_retention)
+    }
+
+    /// Whether it reports this location, or none.
+    pub fn may_be_at(&self, location: &str) -> bool {
+        let own = self
+            .details
+            .as_ref()
+            .map(|it| it.location.trim_end_matches('/'));
+        own.is_none_or(|own| own == location.trim_end_matches('/'))
+    }
+
     /// `None`: unknown.
     pub fn is_encrypted(&self) -> Option<bool> {
         let stated = self.details.as_ref().map(|it| it.is_encrypted);

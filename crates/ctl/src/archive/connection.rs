@@ -16,6 +16,7 @@ use etcd_base::pb::archivepb::{
     BarrierRequest, BarrierResponse, FollowRequest, KnownHash, ReportRequest,
 };
 use etcd_base::pb::etcdserverpb::{HashKvRequest, RangeRequest, StatusRequest};
+use etcd_base::pb::inspectpb::BackupsRequest;
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Deadline, Error};
 
@@ -148,6 +149,25 @@ impl Source for MemberConnection {
             revision: known.hash_revision,
             compact_revision: known.compact_revision,
         })
+    }
+
+    async fn has_earlier_neighbour(&self) -> Result<bool, String> {
+        let reports = match self.client.backups(BackupsRequest::default(), soon()).await {
+            Err(Error::Rpc {
+                code: Code::Unimplemented,
+                ..
+            }) => return Ok(false),
+            listed => listed.map_err(|error| self.failed(error))?.backups,
+        };
+        let location = self.archive.details().location;
+        let running = reports
+            .iter()
+            .filter(|it| !it.is_snapshot_only && it.is_running());
+        let earlier = running.filter(|it| it.may_be_at(&location) && !it.follows_retention());
+        let (own, others): (Vec<_>, Vec<_>) =
+            earlier.partition(|it| Some(&it.archiver) == self.archiver.as_ref());
+        // A member of an earlier release makes all reports look like that, including this archiver's.
+        Ok(own.is_empty() && !others.is_empty())
     }
 
     async fn report(&self, report: ReportRequest) {

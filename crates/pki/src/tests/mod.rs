@@ -430,6 +430,48 @@ async fn an_expired_ca_is_noticed_and_can_be_replaced() {
 }
 
 #[tokio::test]
+async fn a_ca_from_the_future_is_noticed_and_can_be_replaced() {
+    assert!(
+        generated(now() + 30 * DAY)
+            .0
+            .issue(Role::Agent, now(), DAY)
+            .is_ok()
+    );
+    let host = TestHost::initial_member(&generated(now()), now()).await;
+    let (store, ahead) = (&host.store, now() + 400 * DAY);
+    // As an earlier release has left it.
+    host.change(|state| {
+        let (active, first) = state.registry.active().unwrap();
+        let (peer, client) = generated(ahead);
+        let (peer, client) = (peer.to_pair(), client.to_pair());
+        let generation = crate::Generation {
+            peer: peer.chain,
+            client: client.chain,
+            ..first.clone()
+        };
+        let id = format!("{active}0");
+        state.registry.generations.insert(id.clone(), generation);
+        state.keys.insert(
+            id,
+            crate::state::AuthorityKeys {
+                peer: peer.key,
+                client: client.key,
+            },
+        );
+    });
+    let error = store.state().unwrap().check_unexpired(now()).unwrap_err();
+    assert!(error.to_string().contains("not valid until"), "{error}");
+    let added = host.change(|state| {
+        state
+            .add_generation(&generated(now()), false, now())
+            .unwrap()
+    });
+    host.change(|state| state.rotate(&(added.clone(), Stage::Active)));
+    store.state().unwrap().check_unexpired(now()).unwrap();
+    assert!(host.accepts_peer(&store.path(names::PEER_CERT)));
+}
+
+#[tokio::test]
 async fn a_clock_that_is_far_ahead_of_another_host_is_noticed() {
     let host = TestHost::initial_member(&generated(now()), now()).await;
     let other = TestHost::new("other").await;

@@ -210,6 +210,8 @@ families! {
     tls_reloads: Labelled<Counter> = Labelled::new(&["result", "usage"], Counter::new), "etcd_tls_reloads_total", "Number of TLS file reloads by result; after a failure the previous files remain in use.";
     tls_files_rejected: Labelled<Gauge> = Labelled::new(&["usage"], Gauge::new), "etcd_tls_files_rejected", "1 while the TLS files on disk cannot be loaded and the previous ones remain in use.";
     registry_version: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_registry_version", "Number of changes in this host's PKI registry; equal on hosts that are in sync.";
+    client_authorities: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_client_cas", "Number of client CAs that this host's PKI registry trusts; more than 1 until a rotation is finished.";
+    replaced_archive_keys: Labelled<Gauge> = Labelled::new(&["key"], Gauge::new), "etcd_backup_key_replaced", "1 for each archive key of the PKI registry that a rotation has replaced.";
     application_certificate_expiry: Labelled<Gauge> = Labelled::new(&["kind", "name"], Gauge::new), "etcd_tls_application_certificate_expiry_timestamp_seconds", "Unix time at which the newest certificate of an application expires.";
     configuration_problems: Labelled<Gauge> = Labelled::new(&["code"], Gauge::new), "etcd_server_configuration_problems", "1 for each kind of problem that etcd config check would report.";
     second_data_directory: Labelled<Gauge> = Labelled::new(&["contents", "path"], Gauge::new), "etcd_server_second_data_directory", "1 if the host has another member directory, which may hold the real data.";

@@ -1,4 +1,5 @@
-//! The settings of the backup units: their environment, and what `etcd-backup-setup prepare` has handed over.
+//! The settings of the backup units: their environment, and what `etcd-backup-setup prepare` has handed over. A cron job has
+//! neither, and reads backup.conf itself.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -7,10 +8,14 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::backup_location;
 use etcd_archive::Retention;
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
-use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, variable};
+use etcd_config::host_root;
+use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, variable};
+use etcd_ctl::print::eprint;
+use etcd_pki::{PkiStore, names};
 
 /// Variables that name a file with credentials; `packaging/etcd-backup-setup` has the same list.
 const KEY_VARIABLES: [&str; 4] = [
@@ -35,6 +40,8 @@ pub(super) struct BackupSettings {
     pub(super) retention: Retention,
     pub(super) compresses: bool,
     pub(super) etcdctl: PathBuf,
+    /// The key that `etcd cluster` has given this host, also if it has no settings for backups.
+    pub(super) cluster_key: Option<PathBuf>,
     /// Replace variables of the environment.
     overrides: BTreeMap<String, String>,
 }
@@ -57,14 +64,24 @@ impl BackupSettings {
             )));
         }
         let private = variable("RUNTIME_DIRECTORY", &[]).or(state);
-        let overrides = match private.as_ref().and_then(|it| it.split(':').next()) {
-            Some(private) if is_service => handed_over(private.as_ref())?,
-            _ => BTreeMap::new(),
+        let private = private
+            .as_ref()
+            .and_then(|it| it.split(':').next())
+            .filter(|_| is_service)
+            .map(Path::new);
+        let overrides = match private {
+            Some(private) => handed_over(private)?,
+            None => configured()?,
         };
+        let copy = private.map(|it| it.join(names::ARCHIVE_KEY));
+        let mut cluster_keys = copy
+            .into_iter()
+            .chain([PkiStore::below(&host_root()).path(names::ARCHIVE_KEY)]);
         Ok(Self {
             directory,
             is_service,
-            retention: retention()?,
+            retention: retention(&overrides)?,
+            cluster_key: cluster_keys.find(|it| std::fs::File::open(it).is_ok()),
             compresses: compresses()?,
             etcdctl: variable("ETCDCTL_COMMAND", &[])
                 .as_deref()
@@ -94,6 +111,34 @@ impl BackupSettings {
     }
 }
 
+/// The variables of backup.conf that the environment leaves open. Neither the keys nor the connection are mixed from both.
+fn configured() -> Result<BTreeMap<String, String>, Failure> {
+    let variables = match backup_location::settings() {
+        Err(why) if !nix::unistd::geteuid().is_root() => {
+            eprint(format_args!(
+                "etcd-backup: note: its keys and other settings do not apply, because {why}"
+            ));
+            Vec::new()
+        }
+        read => read.map_err(Failure::error)?,
+    };
+    let group = |name: &str| match name {
+        IDENTITY_VARIABLE | RECIPIENTS_VARIABLE => Some("keys".to_owned()),
+        "ETCDCTL_COMMAND" | "ETCDCTL_API" => None,
+        _ if name.starts_with("ETCDCTL_") => Some("connection".to_owned()),
+        _ => name
+            .starts_with("ETCD_BACKUP_KEEP_")
+            .then(|| name.to_owned()),
+    };
+    let own = std::env::vars_os().filter(|(_, value)| !value.is_empty());
+    let own: Vec<_> = own.filter_map(|(name, _)| group(name.to_str()?)).collect();
+    let mut variables = BTreeMap::from_iter(variables);
+    variables.retain(|name, value| {
+        !value.is_empty() && group(name).is_some_and(|it| !own.contains(&it))
+    });
+    Ok(variables)
+}
+
 /// Copies of keys that only root can read, and the connection to this machine's member.
 fn handed_over(private: &Path) -> Result<BTreeMap<String, String>, Failure> {
     let copied = KEY_VARIABLES
@@ -121,12 +166,18 @@ fn compresses() -> Result<bool, Failure> {
     })
 }
 
-fn retention() -> Result<Retention, Failure> {
-    let count = |name, default| {
-        variable(name, &[]).map_or(Ok(default), |text| {
-            text.parse()
+fn retention(configured: &BTreeMap<String, String>) -> Result<Retention, Failure> {
+    let count = |name: &str, default: usize| {
+        let parse = |text: &String| {
+            text.parse::<usize>()
                 .map_err(|_| Failure::error(format!("{name} must be a whole number, not '{text}'")))
-        })
+        };
+        match (variable(name, &[]), configured.get(name)) {
+            (Some(own), _) => parse(&own),
+            // Earlier releases applied the default to a cron job's directory, so a shorter setting would delete its snapshots.
+            (None, Some(configured)) => Ok(parse(configured)?.max(default)),
+            (None, None) => Ok(default),
+        }
     };
     let [hourly, daily, weekly] = KEEP_VARIABLES.map(|(name, _)| name);
     let retention = Retention {

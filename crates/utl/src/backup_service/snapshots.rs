@@ -5,10 +5,11 @@
 //! start one before and after a mistake, and must not lose the snapshot of that hour.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use jiff::{Timestamp, Zoned};
@@ -22,13 +23,15 @@ use etcd_cli::exit::Failure;
 use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
 use etcd_ctl::print::{eprint, say};
-use etcd_ctl::scratch::remove_on_signal;
+use etcd_ctl::scratch::{private_scratch, remove_on_signal};
 use etcd_platform::systemd::Notifier;
 
 /// The exit status if the snapshot is saved, but has a lower revision than the previous one.
 const REVISION_DECREASED: u8 = 3;
 /// systemd touches it whenever the timer elapses. `TRIGGER_UNIT` needs systemd 252, and is documented as unreliable.
 const TIMER_STAMP: &str = "/var/lib/systemd/timers/stamp-etcd-backup.timer";
+/// Without a quorum, `etcdctl role list` waits for ever.
+const ROLE_LIST_MAX: Duration = Duration::from_secs(10);
 const PLAIN: &str = ".db";
 const ENCRYPTED: &str = ".db.age";
 
@@ -46,7 +49,7 @@ pub(super) fn run(settings: &BackupSettings, is_once: bool) -> Result<(), Failur
     let follows_timer = settings.is_service && !is_once;
     let is_manual =
         is_once || io::stdin().is_terminal() || follows_timer && !take_timer_event(settings)?;
-    let (path, revision) = save(settings, is_manual).map_err(|failure| {
+    let (path, revision) = save(settings, is_manual, is_once).map_err(|failure| {
         let message = failure.message.unwrap_or_default();
         Failure::new(
             failure.code,
@@ -131,23 +134,31 @@ fn take_timer_event(settings: &BackupSettings) -> Result<bool, Failure> {
 }
 
 /// Returns the new file and its revision.
-fn save(settings: &BackupSettings, is_kept: bool) -> Result<(PathBuf, i64), Failure> {
+fn save(
+    settings: &BackupSettings,
+    is_kept: bool,
+    is_urgent: bool,
+) -> Result<(PathBuf, i64), Failure> {
     let directory = &settings.directory;
-    let [identity, recipients] =
-        [IDENTITY_VARIABLE, RECIPIENTS_VARIABLE].map(|it| settings.variable(it));
-    let encryption = encryption(identity, recipients).map_err(Failure::error)?;
+    let encryption = choose_encryption(settings)?;
     let keys = encryption.as_ref().map(Encryption::keys);
-    let previous = previous(directory, keys.is_some())?;
+    let previous = previous(directory, keys.is_some(), is_urgent)?;
 
     let files = UnverifiedFiles::new(directory)?;
     let [plain, _, encrypted] = &files.0;
+    // A directory that a cron job names may be a share, which must never see the plaintext.
+    let temporary = || {
+        settings
+            .variable("TMPDIR")
+            .unwrap_or_else(|| "/var/tmp".to_owned())
+    };
+    let scratch =
+        (keys.is_some() && !settings.is_service).then(|| private_scratch(temporary().as_ref()));
+    let scratch = scratch.transpose()?;
+    let plain = &scratch
+        .as_ref()
+        .map_or(plain.clone(), |it| it.path().join("snapshot.db"));
     download(settings, plain)?;
-    if encryption.is_none() && is_encryption_required(settings) {
-        return Err(Failure::error(format!(
-            "this cluster requires encrypted backups: set {IDENTITY_VARIABLE} in /etc/etcd/backup.conf, or run etcdctl role delete \
-             {ENCRYPTION_ROLE}"
-        )));
-    }
     let status = verified_status(plain).map_err(|it| {
         Failure::error(format!(
             "the new snapshot is damaged: {}",
@@ -200,8 +211,12 @@ fn save(settings: &BackupSettings, is_kept: bool) -> Result<(PathBuf, i64), Fail
 }
 
 /// The name of the latest snapshot. Fails if there are both kinds: a script that restores the latest `*.db` would take an
-/// outdated one.
-fn previous(directory: &Path, is_encrypting: bool) -> Result<Option<String>, Failure> {
+/// outdated one. An encrypted snapshot that `is_urgent` matters more than that.
+fn previous(
+    directory: &Path,
+    is_encrypting: bool,
+    is_urgent: bool,
+) -> Result<Option<String>, Failure> {
     let (own, other, remedy) = if is_encrypting {
         (
             ENCRYPTED,
@@ -236,7 +251,7 @@ fn previous(directory: &Path, is_encrypting: bool) -> Result<Option<String>, Fai
             .max()
             .cloned()
     };
-    match latest(other) {
+    match latest(other).filter(|_| !(is_encrypting && is_urgent)) {
         Some(name) => Err(Failure::error(format!(
             "{} has {name}, but {remedy}",
             directory.display()
@@ -337,21 +352,55 @@ fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
     ))
 }
 
-/// Members cannot tell this service from `etcdctl snapshot save`. Without a quorum, the snapshot matters more than the rule.
-fn is_encryption_required(settings: &BackupSettings) -> bool {
-    let output = etcdctl(settings, ["role", "list"])
+/// The configured keys or, unless the cluster is known to allow plaintext, the cluster's. Members cannot tell this service from
+/// `etcdctl snapshot save`, so it enforces their requirement itself.
+fn choose_encryption(settings: &BackupSettings) -> Result<Option<Encryption>, Failure> {
+    let [mut identity, recipients] =
+        [IDENTITY_VARIABLE, RECIPIENTS_VARIABLE].map(|it| settings.variable(it));
+    if identity.is_none() && recipients.is_none() {
+        match (is_encryption_required(settings), &settings.cluster_key) {
+            (Some(false), _) => {}
+            (_, Some(key)) => identity = Some(key.display().to_string()),
+            (Some(true), None) => {
+                return Err(Failure::error(format!(
+                    "this cluster requires encrypted backups: set {IDENTITY_VARIABLE} in /etc/etcd/backup.conf, or run etcdctl role \
+                     delete {ENCRYPTION_ROLE}"
+                )));
+            }
+            // Without a quorum, the snapshot matters more than the rule.
+            (None, None) => eprint(
+                "etcd-backup: note: etcdctl role list failed, so it is unknown whether the cluster requires encryption",
+            ),
+        }
+    }
+    encryption(identity, recipients).map_err(Failure::error)
+}
+
+/// `None`: the cluster does not say in time.
+fn is_encryption_required(settings: &BackupSettings) -> Option<bool> {
+    let mut command = etcdctl(settings, ["role", "list"]);
+    let mut child = command
         .env("ETCDCTL_WRITE_OUT", "simple")
         .stdout(Stdio::piped())
-        .output();
-    let Some(output) = output.ok().filter(|output| output.status.success()) else {
-        eprint(
-            "etcd-backup: note: etcdctl role list failed, so it is unknown whether the cluster requires encryption",
-        );
-        return false;
-    };
-    String::from_utf8_lossy(&output.stdout)
-        .lines()
-        .any(|role| role == ENCRYPTION_ROLE)
+        .spawn()
+        .ok()?;
+    let (mut stdout, (sender, output)) = (child.stdout.take()?, mpsc::channel());
+    std::thread::Builder::new()
+        .spawn(move || {
+            let mut roles = Vec::new();
+            sender.send(stdout.read_to_end(&mut roles).map(|_| roles))
+        })
+        .ok()?;
+    let roles = output.recv_timeout(ROLE_LIST_MAX).ok().and_then(Result::ok);
+    if roles.is_none() {
+        let _ = child.kill();
+    }
+    let roles = child.wait().ok().filter(ExitStatus::success).and(roles)?;
+    Some(
+        String::from_utf8_lossy(&roles)
+            .lines()
+            .any(|role| role == ENCRYPTION_ROLE),
+    )
 }
 
 fn report(settings: &BackupSettings, keys: Option<KeySet>) {
@@ -404,7 +453,7 @@ mod tests {
         for path in &paths {
             fs::write(path, "").unwrap();
         }
-        let found = previous(directory.path(), false).unwrap();
+        let found = previous(directory.path(), false, false).unwrap();
         assert_eq!(found.as_deref(), Some(names[2]));
         let retention = Retention {
             hours: 2,

@@ -1,4 +1,4 @@
-//! A year of one cluster, whose hosts have different retention settings and releases, and join, leave and lag.
+//! A year of one cluster, whose hosts have different retention settings, releases and keys, and join, leave and lag.
 
 use std::collections::BTreeMap;
 
@@ -40,6 +40,9 @@ pub(in crate::tests) fn run(seed: u64, is_traced: bool) -> BTreeMap<&'static str
             promised: BTreeMap::new(),
             reached: BTreeMap::new(),
         };
+        if seed.is_multiple_of(2) {
+            (0..2).for_each(|_| year.world.keys.add_generation());
+        }
         let ends = Instant::now() + Duration::from_secs(365 * DAY);
         if seed.is_multiple_of(3) {
             year.run_earlier_release().await;
@@ -86,27 +89,34 @@ impl Year {
         sleep(Duration::from_secs(12)).await;
     }
 
-    /// Its archiver leaves no record. A host of this release then takes over with the defaults.
+    /// Its archiver leaves no record. A host of this release joins with the defaults while the archive is young, and later takes over.
     async fn run_earlier_release(&mut self) {
         self.reach("earlier release");
         self.world.processes[0].retention = None;
+        self.world.lives[0].borrow_mut().has_earlier_archiver = true;
         self.world.start(0);
-        let ends = Instant::now() + Duration::from_secs((EARLIER.weeks as u64 + 2) * 7 * DAY);
-        while Instant::now() < ends {
-            self.pass_days().await;
-        }
-        let catalog = self.catalog();
-        let obsolete = EARLIER.obsolete(&catalog, catalog.timelines[0].id);
-        self.world
-            .store
-            .shared
-            .lock()
-            .files
-            .retain(|name, _| !obsolete.contains(name));
         self.promised.insert(usize::MAX, EARLIER);
-        let at = self.add_host();
-        self.start(at, [None; 3]).await;
+        for weeks in [self.world.random.random_range(1..16), EARLIER.weeks as u64] {
+            let ends = Instant::now() + Duration::from_secs(weeks * 7 * DAY);
+            while Instant::now() < ends {
+                self.pass_days().await;
+                self.check_deletions();
+                let catalog = self.catalog();
+                let obsolete = EARLIER.obsolete(&catalog, catalog.timelines[0].id);
+                self.world
+                    .store
+                    .shared
+                    .lock()
+                    .files
+                    .retain(|name, _| !obsolete.contains(name));
+            }
+            if self.world.processes.len() == 1 {
+                let at = self.add_host();
+                self.start(at, [None; 3]).await;
+            }
+        }
         self.world.stop(0).await;
+        self.world.lives[0].borrow_mut().has_earlier_archiver = false;
     }
 
     /// Its member gets a snapshot, so its log begins after the archive's end.
@@ -137,6 +147,7 @@ impl Year {
     async fn start(&mut self, at: usize, [hours, days, weeks]: [Option<usize>; 3]) {
         self.world.stop(at).await;
         self.check_deletions();
+        self.world.processes[at].keys = self.world.keys.any(&mut self.world.random);
         let owner = format!("host{at}");
         self.world.processes[at].retention = Some(RetentionSettings {
             owner,
@@ -189,11 +200,40 @@ impl Year {
                 self.world.store.shared.lock().fault = StoreFault::None;
                 sleep(Duration::from_secs(20)).await;
             }
+            4 if self.world.keys.is_encrypted() => self.check_keys().await,
             _ => self.pass_days().await,
         }
         self.check_deletions();
         let timelines = self.catalog().timelines.len();
         assert!(timelines == 1, "one history has {timelines} timelines");
+    }
+
+    /// Once the archivers have audited the archive, each key that a listing calls current restores the latest state alone.
+    async fn check_keys(&mut self) {
+        for _ in 0..2 {
+            advance(AUDIT).await;
+            self.world.happen(Event::Write).await;
+            sleep(Duration::from_secs(20)).await;
+        }
+        let (catalog, files) = (self.catalog(), self.world.files());
+        let mut periods = catalog.timelines[0].key_periods();
+        periods.retain(|it| catalog.timelines[0].is_current(it));
+        for period in &periods {
+            let key = self.world.keys.recovery_key(period.keys.recovery_keys()[0]);
+            let archive = open(&files, StoreFault::None, key).await.unwrap();
+            let (latest, scratch) = (wanted(Target::Latest, None), self.world.scratch.path());
+            let found = archive.recover::<Model>(&latest, scratch).await;
+            let found =
+                found.unwrap_or_else(|error| panic!("a current key restores nothing: {error}"));
+            assert_eq!(
+                found.state.content,
+                self.world.lives[0].borrow().state().content
+            );
+            assert!(archive.coverage(&latest, scratch).await.is_ok());
+        }
+        if periods.len() > 1 {
+            self.reach("different keys");
+        }
     }
 
     fn check_deletions(&mut self) {

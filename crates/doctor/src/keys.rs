@@ -1,0 +1,75 @@
+//! The rules about keys that a rotation has left in use.
+
+use super::backups::{neighbours, subject};
+use super::facts::Facts;
+use super::finding::{Finding, Severity};
+use etcd_base::pb::inspectpb::Backup;
+use etcd_core::backups::BackupTable;
+
+pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+    let mut table = BackupTable::default();
+    table.merge(facts.endpoints.iter().flat_map(|it| it.backups.clone()));
+    let running = table.active().filter(|it| it.is_running());
+    let findings = running.filter_map(|it| outdated(it, facts).or_else(|| differing(it, &table)));
+    findings.chain(unfinished_rotation(facts)).collect()
+}
+
+fn keys(backup: &Backup) -> Option<&str> {
+    let keys = backup.details.as_ref()?.keys.strip_prefix('k')?;
+    keys.chars()
+        .all(|c| c.is_ascii_hexdigit() || c == '.')
+        .then_some(keys)
+}
+
+fn outdated(backup: &Backup, facts: &Facts) -> Option<Finding> {
+    let key = keys(backup)?.split('.').next()?;
+    let is_replaced = facts.member_metrics().into_iter().any(|(_, metrics)| {
+        let replaced = metrics.active_labels("etcd_backup_key_replaced", "key");
+        replaced.iter().any(|it| it == key)
+    });
+    is_replaced.then(|| Finding {
+        severity: Severity::Warning,
+        code: "backup-key-outdated",
+        subject: subject(backup),
+        problem: format!("it still encrypts with the archive key {key}, which has been rotated, so the old keys read new changes"),
+        fix: "restart that archiver with the current /etc/etcd/pki/cluster/archive.key".to_owned(),
+    })
+}
+
+fn differing(backup: &Backup, table: &BackupTable) -> Option<Finding> {
+    fn sorted(backup: &Backup) -> Option<Vec<&str>> {
+        let mut ids = Vec::from_iter(keys(backup)?.split('.'));
+        ids.sort_unstable();
+        Some(ids)
+    }
+    let own = sorted(backup)?;
+    let other = neighbours(backup, table).find(|it| sorted(it).is_some_and(|it| it != own))?;
+    Some(Finding {
+        severity: Severity::Warning,
+        code: "backup-keys-differ",
+        subject: subject(backup),
+        problem: format!(
+            "it encrypts to the keys {}, and the {} to others, at the same location",
+            own.join(", "),
+            subject(other)
+        ),
+        fix:
+            "give all archivers the same identity file and ETCD_BACKUP_RECIPIENTS, and restart them"
+                .to_owned(),
+    })
+}
+
+fn unfinished_rotation(facts: &Facts) -> Option<Finding> {
+    let mut pages = facts.member_metrics().into_iter();
+    let is_unfinished = pages.any(|(_, it)| {
+        it.value("etcd_tls_client_cas")
+            .is_some_and(|count| count > 1.0)
+    });
+    is_unfinished.then(|| Finding {
+        severity: Severity::Warning,
+        code: "ca-rotation-unfinished",
+        subject: "the cluster".to_owned(),
+        problem: "a CA rotation is unfinished, so whoever has the old CA's key can still authenticate as root".to_owned(),
+        fix: "deploy new credentials to the applications, then run `etcd cert rotate-ca --finish`".to_owned(),
+    })
+}

@@ -1,0 +1,44 @@
+//! Changes of CAs and backup keys report what is in use, and lift no restriction.
+
+use std::fs;
+
+use super::INIT;
+use super::host::{Host, text};
+
+#[test]
+fn init_does_not_lift_a_restriction() {
+    let host = Host::new("a");
+    host.set("ETCD_CLIENT_CERT_ALLOWED_CN=web");
+    host.rejects(INIT, "would replace ETCD_CLIENT_CERT_ALLOWED_CN");
+}
+
+/// The stand-in for systemd does not restart an archiver when its key changes.
+#[test]
+fn a_rotation_names_an_archiver_that_keeps_the_old_key() {
+    let host = Host::new("a");
+    let recipient = etcd_archive::PrivateKey::generate(&[]).public();
+    let archive = host.path("srv/archive");
+    host.etcd(&format!(
+        "{INIT} --backup-to {} --backup-recipient {recipient}",
+        archive.display()
+    ));
+    // Otherwise the command would first wait for this archiver's snapshot.
+    let settings = host.path("etc/etcd/backup.conf");
+    let saved = fs::read(&settings).unwrap();
+    fs::write(&settings, "").unwrap();
+    let output = host.run("cluster rotate-backup-key --timeout 8s");
+    assert!(
+        !output.status.success() && text(&output).contains("still encrypt with an old one"),
+        "{}",
+        text(&output)
+    );
+    let is_outdated = || {
+        host.etcdctl("doctor -w json")
+            .contains("backup-key-outdated")
+    };
+    assert!(is_outdated());
+    fs::write(&settings, saved).unwrap();
+    host.systemctl("stop etcd-backup.service");
+    host.systemctl("start --no-block etcd-backup.service");
+    etcd_harness::until("the new key in a report", || !is_outdated());
+}
