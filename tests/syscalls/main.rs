@@ -37,6 +37,7 @@ use server::Acknowledged;
 /// Faults that have revealed a bug. Each sample has them.
 const REGRESSIONS: &[&str] = &[
     "defragmentation: EIO at sync_file_range 1 of m/member/snap/db.new",
+    "migration: EIO from read 1 of m/member/state.redb.new",
     "first_start: ENOSPC at fsync 1 of m/member/reserve.tmp",
 ];
 

@@ -34,6 +34,12 @@ longer setting or default records it again within 5 minutes, which brings no fil
 async fn run(invocation: Invocation) -> Result<(), Failure> {
     invocation.takes(0..=0, "pass the location with --from")?;
     let (flags, from) = (&invocation.flags, BackupLocation::of(&invocation)?);
+    let has_limit = LIMITS.iter().any(|name| flags.is_given(name));
+    if flags.bool("dry-run") && !has_limit {
+        return Err(Failure::args(
+            "--dry-run requires --keep-hourly, --keep-daily or --keep-weekly",
+        ));
+    }
     let archive = from.open(&ReaderKeys::for_listing(&from.variables)).await?;
     let records = &archive.catalog.retention;
     let policy = policy_of(records).ok_or_else(|| {
@@ -43,7 +49,7 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     for record in records {
         say(format_args!("  {}: {}", record.owner, record.retention))?;
     }
-    if !LIMITS.iter().any(|name| flags.is_given(name)) {
+    if !has_limit {
         return Ok(());
     }
     let [hours, days, weeks] = LIMITS.map(|name| {

@@ -47,12 +47,12 @@ impl Keys {
         }
     }
 
-    /// A host that has all archive keys, and encrypts with any generation.
-    pub(super) fn any(&self, random: &mut impl Rng) -> HostKeys {
+    /// A host that has all archive keys, and encrypts with one of them.
+    pub(super) fn using(&self, number: usize) -> HostKeys {
         let newest = self.finished().newest;
         HostKeys {
             newest,
-            active: random.random_range(0..=newest),
+            active: number % (newest + 1),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use etcd_base::disk::REBUILD;
+use etcd_base::disk::{REBUILD, Unreadable};
 use etcd_base::types::MemberId;
 use etcd_storage::bbolt::BboltError;
 use etcd_storage::store::StoreError;
@@ -112,6 +112,9 @@ pub enum Rejection {
 impl Rejection {
     /// Whether the rejection may be transient: a retry may succeed on unchanged data.
     pub fn is_transient(&self) -> bool {
+        if let Self::Log(WalError::Corrupt { what, .. }) = self {
+            return what == Unreadable::REASON;
+        }
         matches!(
             self,
             Self::InUse(_)

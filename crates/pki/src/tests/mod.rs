@@ -148,13 +148,9 @@ async fn certificates_renew_locally_after_any_delay_or_corruption() {
     // A clock that was ahead, and one that is far behind.
     assert_eq!(store.refresh(now() + 183 * DAY).unwrap(), all);
     assert_eq!(store.refresh(now()).unwrap(), all);
-    assert!(
-        store
-            .refresh(0)
-            .unwrap_err()
-            .to_string()
-            .contains("correct the clock")
-    );
+    assert_eq!(store.refresh(0).unwrap(), [""; 0]);
+    let error = store.state().unwrap().check_unexpired(0).unwrap_err();
+    assert!(error.to_string().contains("correct the clock"), "{error}");
     assert_eq!(store.refresh(now()).unwrap(), [""; 0]);
 
     // A crash between the replacement of a key and of its certificate.

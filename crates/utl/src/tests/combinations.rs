@@ -25,6 +25,7 @@ etcdctl usage: depth sort limit idle-since
 etcdctl version: release
 etcdutl backup list: from
 etcdutl backup prune: keep-hourly keep-daily keep-weekly
+etcdutl backup retention: from keep-hourly keep-daily keep-weekly dry-run
 etcdutl backup run: now verify
 etcdutl backup verify: from timeline identity allow-unencrypted scratch-dir max-age
 etcdutl log: from timeline identity allow-unencrypted data-dir wal-dir key prefix

@@ -147,7 +147,8 @@ impl Year {
     async fn start(&mut self, at: usize, [hours, days, weeks]: [Option<usize>; 3]) {
         self.world.stop(at).await;
         self.check_deletions();
-        self.world.processes[at].keys = self.world.keys.any(&mut self.world.random);
+        let switches = usize::from(self.world.random.random_bool(0.2));
+        self.world.processes[at].keys = self.world.keys.using(at + switches);
         let owner = format!("host{at}");
         self.world.processes[at].retention = Some(RetentionSettings {
             owner,
@@ -200,7 +201,7 @@ impl Year {
                 self.world.store.shared.lock().fault = StoreFault::None;
                 sleep(Duration::from_secs(20)).await;
             }
-            4 if self.world.keys.is_encrypted() => self.check_keys().await,
+            4 | 5 if self.world.keys.is_encrypted() => self.check_keys().await,
             _ => self.pass_days().await,
         }
         self.check_deletions();

@@ -133,7 +133,13 @@ fn convert(
         "cluster-id" = %member.metadata.cluster_id,
         "migrating the data of upstream etcd"
     );
-    let rejected = |error: StoreError| StartError::from(Rejection::from(error));
+    let rejected = |error| match error {
+        // The copy is at fault, or the disk, and a restart makes a new one.
+        StoreError::Damaged { reason, .. } => failed(format!(
+            "the new database cannot be read back ({reason}): check the disk; etcd's files are unchanged"
+        )),
+        error => StartError::from(Rejection::from(error)),
+    };
     let importer = Importer::vacant(disk.clone(), &settings.member_dir, cache_bytes);
     let imported = importer
         .and_then(|importer| member.import(&importer))
@@ -145,7 +151,7 @@ fn convert(
     if let Err(error) = state.map(drop) {
         drop((values, reader));
         imported.discard();
-        // Not as corruption, which would be repaired. The copy is at fault, or the disk, and a restart makes a new one.
+        // Not as corruption, which would be repaired.
         return Err(failed(error));
     }
     drop((values, reader));
