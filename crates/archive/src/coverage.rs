@@ -44,7 +44,7 @@ impl Archive {
                 .await
             {
                 Err(_) if self.has_readable_way(timeline, wanted, timelines[0]).await => None,
-                shortfall => shortfall?,
+                shortfall => shortfall.map_err(|error| self.with_readable_end(timeline, error))?,
             };
             if shortfall.is_none() || wanted.accepts_earlier {
                 let revisions = match wanted.target {
@@ -66,6 +66,23 @@ impl Archive {
             rejection.unwrap_or_default(),
             nearest(&selected, wanted.target)
         )))
+    }
+
+    /// Adds how far the keys at hand lead, if other keys are missing.
+    pub(super) fn with_readable_end(
+        &self,
+        timeline: &Timeline,
+        error: RecoveryError,
+    ) -> RecoveryError {
+        let end = self
+            .readable(timeline)
+            .and_then(|it| Some(it.reach(it.snapshots.last()?)));
+        match (error, end) {
+            (RecoveryError::Failed(why), Some(end)) => RecoveryError::Failed(format!(
+                "{why}. The latest state that the given keys restore is that of --index={end}"
+            )),
+            (error, _) => error,
+        }
     }
 
     /// Whether the files that the keys can read reach the target, although the best ones need another key.

@@ -58,7 +58,7 @@ pub use log_file::pack;
 #[cfg(any(test, feature = "test-support"))]
 pub use name::LogName;
 pub use name::{Name, SnapshotName, TimelineId};
-pub use policy::{RetentionRecord, RetentionSettings, loss, policy_of};
+pub use policy::{RetentionRecord, RetentionSettings, describe, loss, policy_of};
 pub use reader::{LogReadResult, read};
 pub use recovery::{Archive, Recovered, Replayed};
 pub use recovery_target::parse as parse_time;

@@ -124,7 +124,7 @@ pub(super) fn inherited(
     })
 }
 
-/// What an archive loses by a change of its policy, in words.
+/// The files that an archive loses by a change of its policy.
 pub fn loss(catalog: &Catalog, from: Retention, to: Retention) -> Vec<String> {
     let obsolete = |retention: Retention| {
         // Each cluster's archivers prune from its newest timeline.
@@ -137,13 +137,11 @@ pub fn loss(catalog: &Catalog, from: Retention, to: Retention) -> Vec<String> {
         let names = newest.flat_map(|it| retention.obsolete(catalog, it.id));
         names.collect::<BTreeSet<_>>()
     };
-    describe(&Vec::from_iter(
-        obsolete(to).difference(&obsolete(from)).cloned(),
-    ))
+    obsolete(to).difference(&obsolete(from)).cloned().collect()
 }
 
 /// A line for each snapshot among these files, and one for the log files of each timeline.
-pub(super) fn describe(paths: &[String]) -> Vec<String> {
+pub fn describe(paths: &[String]) -> Vec<String> {
     let (mut lines, mut logs) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
     for path in paths {
         match Name::parse(path) {

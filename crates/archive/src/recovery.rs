@@ -253,7 +253,7 @@ impl Archive {
         found
             .ok()
             .filter(|it| it.shortfall.is_none() && it.state.position().1 >= least)
-            .ok_or(error)
+            .ok_or_else(|| self.with_readable_end(timeline, error))
     }
 
     /// `None`: the keys read all of its files.
@@ -360,7 +360,7 @@ impl<S: Replayed> Replaying<'_, S> {
         {
             return Err(failed(why));
         }
-        let replayed = self.found.snapshot.index + 1..=self.read_index;
+        let replayed = self.found.snapshot.index + 1..self.read_index;
         let mut unchecked = self.timeline.unchecked.iter();
         if let Some((_, missing_key)) = unchecked.find(|(index, _)| replayed.contains(index)) {
             return Err(failed(missing_key));

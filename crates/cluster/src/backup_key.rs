@@ -103,34 +103,43 @@ async fn await_archivers(host: &Host) -> Outcome {
             .await?
             .backups;
         let active = state.registry.active_archive_key().map(|(_, it)| &it.id);
-        let (mut outdated, mut unknown) = (Vec::new(), Vec::new());
-        for report in reports.iter().filter(|it| {
-            !it.is_snapshot_only && it.is_running() && it.is_encrypted() != Some(false)
-        }) {
-            let keys = report
-                .details
-                .as_ref()
-                .and_then(|it| KeySet::parse(&it.keys));
-            let key = keys.map(|it| it.archive_key().to_string());
-            match state
-                .registry
-                .archive_keys
-                .values()
-                .find(|it| Some(&it.id) == key.as_ref())
-            {
-                Some(known) if Some(&known.id) == active => {}
-                Some(_) => outdated.push(&*report.archiver),
-                None => unknown.push(&*report.archiver),
+        let (mut outdated, mut foreign, mut silent) = (Vec::new(), Vec::new(), Vec::new());
+        for report in reports
+            .iter()
+            .filter(|it| !it.is_snapshot_only && it.is_running())
+        {
+            let keys = Vec::from_iter(
+                report
+                    .key_sets()
+                    .filter_map(KeySet::parse)
+                    .map(|it| it.archive_key().to_string()),
+            );
+            let is_ours =
+                |key: &String| state.registry.archive_keys.values().any(|it| it.id == *key);
+            if keys.iter().any(|key| is_ours(key) && Some(key) != active) {
+                outdated.push(&*report.archiver);
+            } else if !keys.iter().all(is_ours) {
+                foreign.push(&*report.archiver);
+            } else if keys.is_empty() && report.is_encrypted() != Some(false) {
+                silent.push(&*report.archiver);
             }
         }
         if outdated.is_empty() && Instant::now() >= settled_at {
-            if !unknown.is_empty() {
+            if !foreign.is_empty() {
                 host.report.note(format!(
-                    "the archivers on {} have keys of their own, or do not report theirs: check etcdutl backup list",
-                    unknown.join(", ")
+                    "the archivers on {} keep keys of their own",
+                    foreign.join(", ")
                 ));
             }
-            return Ok(());
+            if silent.is_empty() {
+                return Ok(());
+            }
+            return Err(format!(
+                "the new key is active, but the archivers on {} do not report theirs, because they or their members run an earlier \
+                 release: restart them, and check their keys with etcdutl backup list. Do not repeat this command",
+                silent.join(", ")
+            )
+            .into());
         }
         if !outdated.is_empty() {
             let names = outdated.join(", ");

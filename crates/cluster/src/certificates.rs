@@ -3,6 +3,7 @@
 use super::data;
 use super::host::{Host, Outcome};
 use super::recover::others;
+use super::settings::CLIENT_CRL;
 use etcd_pki::{Issued, Leaf, PkiState, Stage, files, names, now, time_text};
 
 pub(super) fn list(host: &Host) -> Outcome {
@@ -107,6 +108,12 @@ pub(super) async fn revoke(host: &Host, which: String) -> Outcome {
             .ok_or("this host's member has no data")?;
         let replicated = host.replicate(&others(&stored)).await;
         replicated.map_err(|error| format!("{error}\nThey accept the certificate until the revocation gets there, within 15 s of their return. Repeat this command then"))?;
+        let service = host.service_config()?;
+        if service.variable(CLIENT_CRL).map(std::path::PathBuf::from)
+            != Some(host.store.path(names::REVOKED))
+        {
+            return Err(format!("the revocation is recorded, but this member does not read it: {CLIENT_CRL} is not the cluster's CRL. Run etcd cluster repair").into());
+        }
         host.report
             .line(format_args!("All members reject {which}."));
     }

@@ -13,8 +13,8 @@ use super::network::{authority, authority_of, is_loopback, reach};
 use super::plan::Steps;
 use etcd_config::Config;
 use etcd_pki::{
-    Authority, Checked, ClusterMember, Error, HostDetails, HostIdentity, HostKey, PkiState,
-    Registry, Token, now, synchronize,
+    Authority, Channel, Checked, ClusterMember, Error, HostDetails, HostIdentity, HostKey,
+    PkiState, Registry, Token, now, synchronize,
 };
 use etcd_platform::net::Url;
 
@@ -355,16 +355,23 @@ impl Host {
         &self,
         force: bool,
     ) -> Outcome<Vec<ClusterMember>> {
-        let own = self.enrolled()?.own()?.details.peer_address.clone();
+        let state = self.enrolled()?;
+        let own = &state.own()?.details.peer_address;
         let stored = data::stored(&self.service_config()?.config)?;
         let stored = stored.ok_or("this host's member has no data: rotate on another one")?;
         let members = stored.membership.members();
         let members: Vec<_> = members.map(|it| api::member(it.to_wire())).collect();
         let (mut present, mut absent) = (Vec::new(), Vec::new());
         for member in members {
-            if member.peer_urls.iter().any(|url| authority_of(url) == own)
-                || reach(&member.peer_urls).await.is_ok()
-            {
+            let mut responds = false;
+            for address in member.peer_urls.iter().map(|url| authority_of(url)) {
+                responds = responds
+                    || address == own
+                    || Box::pin(Channel::connect(address, &state.host_key))
+                        .await
+                        .is_ok();
+            }
+            if responds {
                 present.push(member);
             } else {
                 absent.push(member);

@@ -93,6 +93,7 @@ pub(super) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
             );
         }
         None => {
+            host.require_unrestricted()?;
             require_unused(&service.config, stored.as_ref())?;
             let source = source_address(&token.addresses).await;
             let detect = || {

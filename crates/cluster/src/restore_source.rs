@@ -32,7 +32,8 @@ use etcd_utl::restore::{RestorePoint, snapshot_revision};
 const LISTING_INTERVAL: Duration = Duration::from_secs(1);
 /// Ends the token of a restore that must lose no member's writes. Unlike a flag, members of earlier releases accept it.
 const LATEST_SUFFIX: &str = "-latest";
-/// Likewise, followed by the revision up to which the operator has accepted their loss on the first member.
+/// Likewise, followed by the revision up to which the operator has accepted their loss on the first member, with a flag or by
+/// selecting an earlier timeline.
 const ACCEPTED_SUFFIX: &str = "-upto";
 
 pub(super) struct RestoreSource {
@@ -57,8 +58,6 @@ pub(super) struct FoundState {
     predecessor: Option<ClusterId>,
     /// The archived cluster, if the state must include all writes that this host's member has of it.
     compared_cluster: Option<ClusterId>,
-    /// Whether the operator has selected a timeline after which the history went on.
-    is_superseded: bool,
 }
 
 impl FoundState {
@@ -106,9 +105,9 @@ impl RestoreSource {
         found: &FoundState,
         member: Option<&MemberRevision>,
     ) -> String {
-        if self.target() != Some(Target::Latest) || found.is_superseded {
+        if self.target() != Some(Target::Latest) {
             String::new()
-        } else if self.is_latest {
+        } else if found.compared_cluster.is_some() {
             LATEST_SUFFIX.to_owned()
         } else {
             format!("{ACCEPTED_SUFFIX}{}", member.map_or(0, |it| it.revision))
@@ -245,7 +244,6 @@ impl RestoreSource {
             bytes: None,
             predecessor: None,
             compared_cluster: None,
-            is_superseded: false,
         })
     }
 }
@@ -317,9 +315,7 @@ async fn find_archived(
     let is_printed = wanted.target != Target::Latest;
     let is_compared = source.is_latest
         && member.is_none_or(|it| is_printed || it.is_selected(&archive.catalog, selector));
-    let family = archive.catalog.family(timeline.id);
     let found = FoundState {
-        is_superseded: selector.is_some() && family.iter().any(|it| it.ends() > timeline.ends()),
         compared_cluster: is_compared.then_some(cluster_id),
         state: RestoredState::Archived {
             timeline: timeline.id.to_string(),
@@ -355,7 +351,17 @@ fn require_own_history(
     let own = catalog.timelines.iter().rfind(is_own);
     let is_continued = own.is_some_and(|own| own.id.generation < selected.id.generation);
     let is_related = catalog.family(selected.id).iter().any(is_own);
-    if is_continued && member.revision > 1 && (!is_related || member.is_ahead_of(catalog)) {
+    let parents = std::iter::successors(selected.parent(), |(id, ..)| {
+        catalog.timeline(*id)?.parent()
+    });
+    let fork = parents
+        .take(catalog.timelines.len())
+        .find(|(id, ..)| id.cluster_id == member.cluster_id);
+    let has_own_writes = fork.is_some_and(|(.., revision)| member.revision > revision);
+    if is_continued
+        && member.revision > 1
+        && (!is_related || has_own_writes || member.is_ahead_of(catalog))
+    {
         return Err(RecoveryError::Ambiguous(format!(
             "this location holds several clusters: choose with --chain={} (the later one) or --chain={} (this member's)",
             selected.id.cluster_id, member.cluster_id

@@ -12,7 +12,7 @@ pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
     host.begin()?;
     let supplied = options.authorities.import(host)?;
     // Validity decides what is issued, and which applications count.
-    Box::pin(etcd_pki::check_clock(&host.store.state()?, now())).await?;
+    let clocks = Box::pin(etcd_pki::check_clock(&host.store.state()?, now())).await?;
     let members = if host.store.state()?.check_unexpired(now()).is_ok() {
         host.trust_only_members().await?
     } else {
@@ -27,6 +27,7 @@ pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
         }
         let authorities = supplied.map_or_else(generate_authorities, Ok)?;
         preview.add_generation(&authorities, options.force, now())?;
+        require_valid(&preview.registry, &clocks)?;
         host.step("add the new CAs", async {
             Ok(host.store.update(now(), |state| {
                 state
@@ -43,11 +44,19 @@ pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
             host.store.state()?.registry
         };
         let step = next_step(&registry, &options)?;
+        if step.is_some() {
+            require_valid(&registry, &clocks)?;
+        }
         if !host.is_dry_run() {
             host.replicate_or_advise(&members).await?;
         }
         let Some(step) = step else {
-            return conclude(host, &registry, &members);
+            let state = if host.is_dry_run() {
+                preview
+            } else {
+                host.store.state()?
+            };
+            return conclude(host, &state, &members);
         };
         let what = match step.1 {
             Stage::Trusted | Stage::Active => "issue the members' certificates from the new CAs",
@@ -59,6 +68,20 @@ pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
             Ok(host.store.update(now(), |state| Ok(state.rotate(&step)))?)
         })
         .await?;
+    }
+}
+
+/// A host keeps its old certificates while the new CAs are not valid by its clock.
+fn require_valid(registry: &Registry, clocks: &[(String, i64)]) -> Outcome {
+    let newest = registry.generations.values().next_back();
+    let own = ("this host".to_owned(), now());
+    match clocks.iter().chain([&own]).find(|(_, time)| newest.is_some_and(|it| !it.is_valid(*time))) {
+        Some((name, time)) => Err(format!(
+            "the new CAs are not valid at {}, the time of {name}: correct the clocks, or run etcd cert rotate-ca with other CAs",
+            time_text(*time)
+        )
+        .into()),
+        None => Ok(()),
     }
 }
 
@@ -124,7 +147,8 @@ fn awaiting(registry: &Registry) -> Vec<String> {
         .collect()
 }
 
-fn conclude(host: &Host, registry: &Registry, members: &[ClusterMember]) -> Outcome {
+fn conclude(host: &Host, state: &PkiState, members: &[ClusterMember]) -> Outcome {
+    let registry = &state.registry;
     let is_finished = registry.before(Stage::Retired).count() == 1;
     let report = &host.report;
     report.field("finished", is_finished);
@@ -143,7 +167,12 @@ fn conclude(host: &Host, registry: &Registry, members: &[ClusterMember]) -> Outc
             .iter()
             .for_each(|command| report.line(format_args!("    {command}")));
         report.line("    etcd cert rotate-ca --finish");
-        report.note("before --finish, restart the applications that read their own certificate only once, such as those with grpcio or jetcd");
+        report.note(if state.serves_old_trust_after_finish(now())? {
+            "before --finish, restart the applications that read their own certificate only once, such as those with grpcio or jetcd"
+        } else {
+            "before --finish, restart all applications with their new credentials: after it, not every TLS library can verify the \
+             members with the old ca.crt"
+        });
         let mut old = registry
             .before(Stage::Retired)
             .filter(|(_, it)| it.stage == Stage::ClientsOnly);
@@ -152,7 +181,7 @@ fn conclude(host: &Host, registry: &Registry, members: &[ClusterMember]) -> Outc
         }
     } else if registry.generations.len() > 1 {
         report.note(
-            "running applications keep working, but may still trust the old CA, whose key can impersonate a member: restart them with the new ca.crt",
+            "running applications may still trust the old CA, whose key can impersonate a member: restart them with the new ca.crt",
         );
     }
     Ok(())

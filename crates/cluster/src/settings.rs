@@ -7,7 +7,7 @@ use super::host::{Host, Outcome};
 use super::network::{authority, is_local};
 use etcd_config::{self as config, Config, SETTINGS_FILE, ServiceConfig};
 use etcd_pki::files::{self, FileAccess};
-use etcd_pki::{HostDetails, names};
+use etcd_pki::{HostDetails, Stage, names, now};
 use etcd_platform::net::Url;
 
 /// Variables and their values; an empty one is unset.
@@ -29,9 +29,10 @@ pub(super) const INHERITED: [&str; 10] = [
 pub(super) const METRICS: &str = "ETCD_LISTEN_METRICS_URLS";
 pub(super) const CLUSTER_STATE: &str = "ETCD_INITIAL_CLUSTER_STATE";
 
+pub(super) const CLIENT_CRL: &str = "ETCD_CLIENT_CRL_FILE";
 /// What an operator can set to reject certificates of a trusted CA.
 const RESTRICTIONS: [&str; 6] = [
-    "ETCD_CLIENT_CRL_FILE",
+    CLIENT_CRL,
     "ETCD_CLIENT_CERT_ALLOWED_CN",
     "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME",
     "ETCD_PEER_CRL_FILE",
@@ -152,8 +153,8 @@ impl Host {
         Ok(files::write(&path, contents, access).map(drop)?)
     }
 
-    /// [`Self::tls_settings`], unless they would lift a restriction. An enrolled host keeps those that it has got since.
-    pub(super) fn tls_changes(&self) -> Outcome<Changes> {
+    /// Those of [`Self::tls_settings`] that would lift a restriction of the operator's, and the others.
+    fn split_tls_settings(&self) -> Outcome<(Changes, Changes)> {
         let service = self.service_config()?;
         let lifts = |(name, value): &(&str, String)| {
             RESTRICTIONS.contains(name)
@@ -161,18 +162,46 @@ impl Host {
                     .variable(name)
                     .is_some_and(|it| !it.is_empty() && it != value)
         };
-        let (lifting, changes): (Changes, Changes) =
-            self.tls_settings().into_iter().partition(lifts);
-        if lifting.is_empty() || self.store.load()?.is_some() {
-            return Ok(changes);
+        Ok(self.tls_settings().into_iter().partition(lifts))
+    }
+
+    /// For a host that is about to be enrolled: its restrictions were made for other certificates than the cluster's.
+    pub(super) fn require_unrestricted(&self) -> Outcome {
+        let names: Vec<_> = self
+            .split_tls_settings()?
+            .0
+            .into_iter()
+            .map(|(name, _)| name)
+            .collect();
+        if names.is_empty() {
+            return Ok(());
         }
-        let names: Vec<_> = lifting.into_iter().map(|(name, _)| name).collect();
         Err(format!(
             "this command would replace {}, and so admit certificates that are rejected now if their CA stays trusted. Use CAs that have \
              signed none of those, such as generated ones, and remove that from {SETTINGS_FILE} first",
             names.join(" and ")
         )
         .into())
+    }
+
+    /// [`Self::tls_settings`], keeping the operator's restrictions. A member has only one client CRL, and needs the cluster's.
+    pub(super) fn tls_changes(&self) -> Outcome<Changes> {
+        let (lifting, mut changes) = self.split_tls_settings()?;
+        if let Some(crl) = lifting.into_iter().find(|(name, _)| *name == CLIENT_CRL) {
+            let registry = self.store.registry().ok().flatten().unwrap_or_default();
+            if registry
+                .before(Stage::Retired)
+                .any(|(_, it)| it.has_unknown_clients(now()))
+            {
+                return Err(format!(
+                    "{CLIENT_CRL} names a CRL of your own, but the member needs the cluster's. If yours lists certificates of the imported \
+                     client CA, run etcd cert rotate-ca on another member. Then remove that setting from {SETTINGS_FILE}"
+                )
+                .into());
+            }
+            changes.push(crl);
+        }
+        Ok(changes)
     }
 
     /// Mutual TLS with this host's PKI, on both ports.
@@ -183,7 +212,7 @@ impl Host {
             ("ETCD_CERT_FILE", path(names::SERVER_CERT)),
             ("ETCD_KEY_FILE", path(names::SERVER_KEY)),
             ("ETCD_TRUSTED_CA_FILE", path(names::CLIENT_CA)),
-            ("ETCD_CLIENT_CRL_FILE", path(names::REVOKED)),
+            (CLIENT_CRL, path(names::REVOKED)),
             ("ETCD_CLIENT_CERT_AUTH", yes()),
             ("ETCD_PEER_CERT_FILE", path(names::PEER_CERT)),
             ("ETCD_PEER_KEY_FILE", path(names::PEER_KEY)),

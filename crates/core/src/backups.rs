@@ -13,7 +13,7 @@ use etcd_base::types::MemberId;
 /// Entries kept, including tombstones. Those with the oldest reports are dropped.
 pub const ENTRIES_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 255;
-const KEYS_BYTES_MAX: usize = 64;
+const KEYS_BYTES_MAX: usize = 80;
 /// Longer errors and locations are truncated.
 pub const ERROR_BYTES_MAX: usize = 1024;
 /// Ages that differ by less are taken to be the same: they have been in transit.
@@ -177,6 +177,18 @@ impl BackupTable {
         if !is_valid_name(&report.archiver) {
             return Err(RejectedReport::InvalidName);
         }
+        let previous = self
+            .0
+            .iter()
+            .find(|it| key(it) == (&*report.archiver, report.is_snapshot_only));
+        let previous = previous.filter(|it| it.is_running());
+        let keys = |details: &BackupDetails| {
+            let other = previous.filter(|it| !it.may_be_at(&details.location));
+            let other = other.and_then(|it| it.key_sets().next());
+            other.map_or(details.keys.clone(), |other| {
+                format!("{} {other}", details.keys)
+            })
+        };
         self.merge([Backup {
             archiver: report.archiver.clone(),
             is_snapshot_only: report.is_snapshot_only,
@@ -193,7 +205,8 @@ impl BackupTable {
             details: report.details.as_ref().map(|details| BackupDetails {
                 location: without_secrets(&details.location).into_owned(),
                 verification_error: without_secrets(&details.verification_error).into_owned(),
-                ..details.clone()
+                keys: keys(details),
+                ..*details
             }),
             ..Backup::default()
         }]);

@@ -14,31 +14,34 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     findings.chain(unfinished_rotation(facts)).collect()
 }
 
-fn keys(backup: &Backup) -> Option<&str> {
-    let keys = backup.details.as_ref()?.keys.strip_prefix('k')?;
-    keys.chars()
-        .all(|c| c.is_ascii_hexdigit() || c == '.')
-        .then_some(keys)
+fn ids(keys: &str) -> Option<Vec<&str>> {
+    let keys = keys
+        .strip_prefix('k')
+        .filter(|it| it.chars().all(|c| c.is_ascii_hexdigit() || c == '.'))?;
+    Some(keys.split('.').collect())
 }
 
 fn outdated(backup: &Backup, facts: &Facts) -> Option<Finding> {
-    let key = keys(backup)?.split('.').next()?;
-    let is_replaced = facts.member_metrics().into_iter().any(|(_, metrics)| {
-        let replaced = metrics.active_labels("etcd_backup_key_replaced", "key");
-        replaced.iter().any(|it| it == key)
-    });
-    is_replaced.then(|| Finding {
+    let pages = facts.member_metrics().into_iter();
+    let replaced: Vec<_> = pages
+        .flat_map(|(_, it)| it.active_labels("etcd_backup_key_replaced", "key"))
+        .collect();
+    let mut keys = backup.key_sets().filter_map(|it| Some(ids(it)?[0]));
+    let key = keys.find(|key| replaced.iter().any(|it| it == key))?;
+    Some(Finding {
         severity: Severity::Warning,
         code: "backup-key-outdated",
         subject: subject(backup),
-        problem: format!("it still encrypts with the archive key {key}, which has been rotated, so the old keys read new changes"),
+        problem: format!(
+            "an archiver there still encrypts with the archive key {key}, which has been rotated, so the old keys read new changes"
+        ),
         fix: "restart that archiver with the current /etc/etcd/pki/cluster/archive.key".to_owned(),
     })
 }
 
 fn differing(backup: &Backup, table: &BackupTable) -> Option<Finding> {
     fn sorted(backup: &Backup) -> Option<Vec<&str>> {
-        let mut ids = Vec::from_iter(keys(backup)?.split('.'));
+        let mut ids = ids(backup.key_sets().next()?)?;
         ids.sort_unstable();
         Some(ids)
     }

@@ -182,8 +182,10 @@ impl DerivedFiles<'_> {
                 return self.file(cert_name, chain_of(&stored)?);
             }
         }
-        // A clock was ahead when the CA was created, or is behind now. The rotation that repairs this must be able to run.
-        if self.now < signer.not_before()? && !stored.chain.is_empty() {
+        // The agent reports an invalid CA. The rotation that replaces it must be able to change the state.
+        if !(signer.not_before()?..signer.not_after()?).contains(&self.now)
+            && !stored.chain.is_empty()
+        {
             return Ok(());
         }
         let issued = signer.issue(role, self.now, VALIDITY)?;

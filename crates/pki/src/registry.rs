@@ -83,9 +83,9 @@ impl Generation {
         is_valid(&self.peer, now) && is_valid(&self.client, now)
     }
 
-    /// Whether the client CA is the operator's, and valid. It may have signed certificates that the registry does not know.
+    /// Whether the client CA is the operator's, and has not expired. It may have signed certificates that the registry does not know.
     pub fn has_unknown_clients(&self, now: i64) -> bool {
-        !is_generated(&self.client) && is_valid(&self.client, now)
+        !is_generated(&self.client) && Leaf::of(&self.client).is_ok_and(|it| now < it.not_after)
     }
 }
 

@@ -4,6 +4,8 @@
 //! turn. Merging is idempotent and commutative, so an exchange may be interrupted, repeated or run beside others. Each side
 //! sends its bundle only to a host that its own registry lists and has not removed.
 
+use futures_util::future::join_all;
+
 use crate::authority::BACKDATING;
 use crate::channel::Channel;
 use crate::protocol::{Request, Response, call, unexpected};
@@ -27,21 +29,31 @@ pub async fn share_archive_keys(store: &PkiStore, address: &str) -> Result<(), E
     })
 }
 
-/// Fails if a CA that is created at `now` would not be valid yet on another host. Hosts that do not respond are not checked.
-pub async fn check_clock(state: &PkiState, now: i64) -> Result<(), Error> {
-    for (id, host) in state.registry.current_hosts() {
-        if id != state.host_key.id()
-            && let Ok(channel) = Channel::connect(&host.peer_address, &state.host_key).await
-            && channel.host() == id
-            && now - channel.agent_time()? >= BACKDATING
-        {
-            return Err(Error::Invalid(format!(
-                "this host's clock is a day or more ahead of that of {}: run timedatectl set-ntp true on both",
-                host.name
-            )));
-        }
+/// Returns the times of the other hosts, with their names. Fails if one differs from `now` by as much as certificates are backdated.
+/// Hosts that do not respond are not checked.
+pub async fn check_clock(state: &PkiState, now: i64) -> Result<Vec<(String, i64)>, Error> {
+    let others = state
+        .registry
+        .current_hosts()
+        .filter(|(id, _)| *id != state.host_key.id());
+    let asked = others.map(async |(id, host)| {
+        let channel = Channel::connect(&host.peer_address, &state.host_key)
+            .await
+            .ok()?;
+        (channel.host() == id).then(|| Ok((host.name.clone(), channel.agent_time()?)))
+    });
+    let times = join_all(asked).await.into_iter().flatten();
+    let times = times.collect::<Result<Vec<_>, Error>>()?;
+    match times
+        .iter()
+        .find(|(_, time)| (now - time).abs() >= BACKDATING)
+    {
+        Some((name, time)) => Err(Error::Invalid(format!(
+            "this host's clock is a day or more {} that of {name}: run timedatectl set-ntp true on both",
+            if now > *time { "ahead of" } else { "behind" }
+        ))),
+        None => Ok(times),
     }
-    Ok(())
 }
 
 async fn exchange(store: &PkiStore, address: &str) -> Result<(String, bool), Error> {

@@ -4,13 +4,14 @@
 //!
 //! The old client CA is retired separately, once applications have new certificates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::Error;
-use crate::authority::{Authority, certificates, first_of, pem};
+use crate::authority::{Authority, Role, certificates, first_of, pem};
 use crate::registry::{Generation, Issued, Registry, Stage};
 use crate::rehearsal::rehearse;
 use crate::state::{AuthorityKeys, PkiState};
+use crate::{DAY, Error};
+use etcd_platform::tls;
 
 impl PkiState {
     /// Adds a trusted generation of a peer CA and a client CA, and returns its ID. Unless `force` is set, it fails if
@@ -95,6 +96,24 @@ impl PkiState {
         self.registry = registry;
         self.keys.insert(id.clone(), keys);
         Ok(id)
+    }
+
+    /// Whether a client that trusts only an old client CA, and tries one path as OpenSSL does, verifies the members once that is retired.
+    pub fn serves_old_trust_after_finish(&self, now: i64) -> Result<bool, Error> {
+        let (active, mut finished) = (self.registry.active()?.0, self.clone());
+        finished.rotate(&(active.clone(), Stage::Retired));
+        let server =
+            self.client_authority()?
+                .issue(Role::Server("member", &BTreeSet::new()), now, DAY)?;
+        let leaf = pem(&first_of(&server.chain)?);
+        let sent = certificates(&(finished.registry.server_chain(active, &leaf, now)?.above))?;
+        let sent = [certificates(&leaf)?, sent].concat();
+        for (_, old) in self.registry.before(Stage::Retired) {
+            if tls::verify_without_backtracking(&sent, &certificates(&old.client)?, now).is_err() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     pub(crate) fn advance(&mut self, id: &str, stage: Stage) {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use crate::Error;
-use crate::authority::{certificates, intermediates};
+use crate::authority::{certificates, intermediates, pem};
 use crate::registry::{Registry, Stage, is_valid};
 use etcd_platform::tls;
 
@@ -48,17 +48,28 @@ impl Registry {
         let mut chain = self.chain_for_trusted(signer, leaf, now)?;
         // After the others, so that it changes no path that works without it. OpenSSL follows it where the chain ended at a root.
         let older = self.generations.range(..=signer.clone()).rev();
-        let retired = older
-            .clone()
-            .skip(1)
-            .filter(|(_, it)| it.stage == Stage::Retired);
-        for (id, _) in retired
+        let (retired, mut linked): (Vec<_>, Vec<_>) =
+            older.partition(|(id, it)| *id != signer && it.stage == Stage::Retired);
+        linked.retain(|(_, it)| is_valid(&it.client, now));
+        for (id, generation) in retired
+            .into_iter()
             .take(RETIRED_MAX)
             .filter(|(_, it)| is_valid(&it.client, now))
         {
-            let successor = older.clone().take_while(|(later, _)| *later > id).last();
-            let crossed = successor.and_then(|(_, it)| it.cross_signed.get(id));
-            chain.above += crossed.filter(|it| is_valid(it, now)).map_or("", |it| it);
+            let crossed = linked
+                .iter()
+                .rev()
+                .find_map(|(_, it)| it.cross_signed.get(id).filter(|it| is_valid(it, now)));
+            let Some(crossed) = crossed else { continue };
+            for certificate in certificates(
+                &(crossed.clone() + &intermediates(&certificates(&generation.client)?)),
+            )? {
+                let certificate = pem(&certificate);
+                if !chain.above.contains(&certificate) {
+                    chain.above += &certificate;
+                }
+            }
+            linked.push((id, generation));
         }
         Ok(chain)
     }

@@ -1,7 +1,7 @@
 //! `backup retention`: shows an archive's retention policy, and shortens it.
 
 use super::backup_location::{BackupLocation, FROM};
-use etcd_archive::{Retention, RetentionRecord, loss, policy_of};
+use etcd_archive::{Retention, RetentionRecord, describe, loss, policy_of};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_ctl::archive_keys::ReaderKeys;
@@ -79,7 +79,7 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
             "these files expire:"
         }
     ))?;
-    for files in lost {
+    for files in describe(&lost) {
         say(format_args!("  {files}"))?;
     }
     if flags.bool("dry-run") {
@@ -94,10 +94,18 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
             retention: record.retention.shortest(shorter),
             ..record.clone()
         };
-        shortened
-            .write(&*archive.storage)
-            .await
-            .map_err(Failure::error)?;
+        // A full store may take no record until those files are gone.
+        if shortened.write(&*archive.storage).await.is_err() {
+            archive
+                .storage
+                .delete(&lost)
+                .await
+                .map_err(Failure::error)?;
+            shortened
+                .write(&*archive.storage)
+                .await
+                .map_err(Failure::error)?;
+        }
         archive
             .storage
             .delete(&[record.to_string()])

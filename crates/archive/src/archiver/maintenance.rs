@@ -193,8 +193,8 @@ impl<'a> Maintenance<'a> {
                 tended.retry_pause > SNAPSHOT_PAUSE_MIN || health.is_failing(Activity::Sending);
             let source = context.connected.borrow().clone();
             let has_earlier = match source {
-                Some(source) => source.has_earlier_neighbour().await.unwrap_or(true),
-                None => true,
+                Some(source) => source.has_earlier_neighbour().await.ok(),
+                None => None,
             };
             tended.is_pruned &= !pruner.update(&catalog, id, may_be_full, has_earlier).await;
         }
@@ -242,8 +242,9 @@ impl<'a> Maintenance<'a> {
             base,
         ) {
             let is_recent = |it: &&SnapshotName| {
-                base.time.duration_since(it.time).as_secs()
-                    < SNAPSHOT_INTERVAL.as_secs().cast_signed()
+                it.index >= base.index
+                    || base.time.duration_since(it.time).as_secs()
+                        < SNAPSHOT_INTERVAL.as_secs().cast_signed()
             };
             let latest = own.snapshots.last().filter(is_recent);
             tended.needs_snapshot |= sent.is_some_and(|it| it.keys == keys)

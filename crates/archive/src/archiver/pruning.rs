@@ -46,7 +46,7 @@ impl<'a> Pruner<'a> {
         catalog: &Catalog,
         id: TimelineId,
         may_be_full: bool,
-        has_earlier_neighbour: bool,
+        has_earlier_neighbour: Option<bool>,
     ) -> bool {
         let records = catalog.retention.iter().cloned();
         let (own, mut others): (Vec<_>, Vec<_>) =
@@ -55,11 +55,19 @@ impl<'a> Pruner<'a> {
         let mut wanted = self.settings.record(recorded);
         let mut missing = Vec::new();
         let mut outdated = Vec::new();
-        self.has_earlier_neighbour = has_earlier_neighbour;
-        if catalog.retention.is_empty() || has_earlier_neighbour {
+        self.has_earlier_neighbour = has_earlier_neighbour != Some(false);
+        if catalog.retention.is_empty() || has_earlier_neighbour == Some(true) {
             let least = policy_of(&catalog.retention)
                 .map_or(wanted.retention, |it| it.longest(wanted.retention));
-            if let Some(record) = inherited(catalog, id, least) {
+            let mut record = inherited(catalog, id, least);
+            // Only the weeks: whatever is not pruned yet would pass for a longer retention.
+            if let Some(record) = record.as_mut().filter(|_| !catalog.retention.is_empty()) {
+                record.retention = Retention {
+                    weeks: record.retention.weeks,
+                    ..least
+                };
+            }
+            if let Some(record) = record.filter(|it| it.retention != least) {
                 outdated.extend(others.extract_if(.., |it| it.owner == INHERITED));
                 others.push(record.clone());
                 missing.push(record);
@@ -75,7 +83,7 @@ impl<'a> Pruner<'a> {
             self.context.notice(&format!(
                 "retention is shortened from {before} to {policy} with the next snapshot; to prevent that, restore the setting and restart"
             ));
-            for files in loss(catalog, before, policy) {
+            for files in describe(&loss(catalog, before, policy)) {
                 self.context.notice(&format!("will delete {files}"));
             }
         }

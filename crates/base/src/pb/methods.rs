@@ -60,6 +60,11 @@ impl Backup {
         self.details.as_ref().is_some_and(|it| it.follows_retention)
     }
 
+    /// The keys of its new files, then those of another archiver on the same host.
+    pub fn key_sets(&self) -> impl Iterator<Item = &str> {
+        self.details.iter().flat_map(|it| it.keys.split(' '))
+    }
+
     /// Whether it reports this location, or none.
     pub fn may_be_at(&self, location: &str) -> bool {
         let own = self

@@ -163,11 +163,9 @@ impl Source for MemberConnection {
         let running = reports
             .iter()
             .filter(|it| !it.is_snapshot_only && it.is_running());
-        let earlier = running.filter(|it| it.may_be_at(&location) && !it.follows_retention());
-        let (own, others): (Vec<_>, Vec<_>) =
-            earlier.partition(|it| Some(&it.archiver) == self.archiver.as_ref());
         // A member of an earlier release makes all reports look like that, including this archiver's.
-        Ok(own.is_empty() && !others.is_empty())
+        let mut others = running.filter(|it| Some(&it.archiver) != self.archiver.as_ref());
+        Ok(others.any(|it| it.may_be_at(&location) && !it.follows_retention()))
     }
 
     async fn report(&self, report: ReportRequest) {

@@ -72,7 +72,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     }
 }
 
-/// Only returns if that fails.
+/// Except for a single snapshot, it only returns if that fails.
 fn become_archiver(
     settings: &BackupSettings,
     location: &str,
@@ -86,17 +86,32 @@ fn become_archiver(
         let state = settings.directory.join("once");
         std::fs::create_dir_all(&state)
             .map_err(|error| Failure::error(path_error("mkdir", &state, &error)))?;
-        archiver.env("STATE_DIRECTORY", state).arg("--once");
-    } else {
-        // A default must not pass for a setting, which may shorten the archive's retention.
-        let Retention { hours, days, weeks } = settings.retention;
-        for ((name, flag), count) in KEEP_VARIABLES.into_iter().zip([hours, days, weeks]) {
-            archiver.args(settings.variable(name).map(|_| format!("--{flag}={count}")));
+        let status = archiver
+            .env("STATE_DIRECTORY", state)
+            .arg("--once")
+            .status();
+        let status = status.map_err(|error| settings.cannot_run_etcdctl(&error))?;
+        if status.success() {
+            return Ok(());
         }
-        let source = variable(IDENTITY_VARIABLE, &[]);
-        if source != settings.variable(IDENTITY_VARIABLE) {
-            archiver.args(source.map(|it| format!("--identity-source={it}")));
+        // A snapshot's place in the archive needs a quorum.
+        if snapshots::is_encryption_required(settings).is_some() {
+            return Err(Failure::silent(1));
         }
+        snapshots::run(settings, true)?;
+        return Err(Failure::error(format!(
+            "the cluster has no quorum, so the snapshot is in {}, not in the archive",
+            settings.directory.display()
+        )));
+    }
+    // A default must not pass for a setting, which may shorten the archive's retention.
+    let Retention { hours, days, weeks } = settings.retention;
+    for ((name, flag), count) in KEEP_VARIABLES.into_iter().zip([hours, days, weeks]) {
+        archiver.args(settings.variable(name).map(|_| format!("--{flag}={count}")));
+    }
+    let source = variable(IDENTITY_VARIABLE, &[]);
+    if source != settings.variable(IDENTITY_VARIABLE) {
+        archiver.args(source.map(|it| format!("--identity-source={it}")));
     }
     Err(settings.cannot_run_etcdctl(&archiver.exec()))
 }

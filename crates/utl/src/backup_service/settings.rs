@@ -31,6 +31,8 @@ pub(super) const KEEP_VARIABLES: [(&str, &str); 3] = [
     ("ETCD_BACKUP_KEEP_DAILY", "keep-daily"),
     ("ETCD_BACKUP_KEEP_WEEKLY", "keep-weekly"),
 ];
+/// The file that each unit is handed.
+const CONNECTION: &str = "connection";
 pub(super) const COMPRESS_VARIABLE: &str = "ETCD_BACKUP_COMPRESS";
 
 pub(super) struct BackupSettings {
@@ -70,8 +72,8 @@ impl BackupSettings {
             .filter(|_| is_service)
             .map(Path::new);
         let overrides = match private {
-            Some(private) => handed_over(private)?,
-            None => configured()?,
+            Some(private) if private.join(CONNECTION).exists() => handed_over(private)?,
+            _ => configured()?,
         };
         let copy = private.map(|it| it.join(names::ARCHIVE_KEY));
         let mut cluster_keys = copy
@@ -145,7 +147,7 @@ fn handed_over(private: &Path) -> Result<BTreeMap<String, String>, Failure> {
         .into_iter()
         .filter(|name| private.join(name).is_file());
     let copies = copied.map(|name| (name.to_owned(), private.join(name).display().to_string()));
-    let path = private.join("connection");
+    let path = private.join(CONNECTION);
     let connection = match std::fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read.map_err(|error| Failure::error(path_error("read", &path, &error)))?,

@@ -56,6 +56,9 @@ pub(super) fn run(settings: &BackupSettings, is_once: bool) -> Result<(), Failur
             format!("{message}; no older snapshot was removed"),
         )
     })?;
+    // A script that restores the latest `*.db` would take an outdated one.
+    let is_encrypted = path.to_string_lossy().ends_with(ENCRYPTED);
+    let plaintext = plaintext_snapshot(directory)?.filter(|_| is_encrypted && !is_once);
     let summary = if is_manual {
         // The timer may have elapsed meanwhile, and systemd then started nothing.
         if follows_timer {
@@ -69,6 +72,12 @@ pub(super) fn run(settings: &BackupSettings, is_once: bool) -> Result<(), Failur
         "saved {}: revision {revision}; {summary}",
         path.display()
     ))?;
+    if let Some(name) = plaintext {
+        return Err(Failure::error(format!(
+            "{} has {name}, but encryption is enabled: move the unencrypted snapshots away",
+            directory.display()
+        )));
+    }
     Notifier::default().ready();
     Ok(())
 }
@@ -137,12 +146,12 @@ fn take_timer_event(settings: &BackupSettings) -> Result<bool, Failure> {
 fn save(
     settings: &BackupSettings,
     is_kept: bool,
-    is_urgent: bool,
+    is_once: bool,
 ) -> Result<(PathBuf, i64), Failure> {
     let directory = &settings.directory;
-    let encryption = choose_encryption(settings)?;
+    let encryption = choose_encryption(settings, is_once)?;
     let keys = encryption.as_ref().map(Encryption::keys);
-    let previous = previous(directory, keys.is_some(), is_urgent)?;
+    let previous = previous(directory, keys.is_some())?;
 
     let files = UnverifiedFiles::new(directory)?;
     let [plain, _, encrypted] = &files.0;
@@ -154,7 +163,12 @@ fn save(
     };
     let scratch =
         (keys.is_some() && !settings.is_service).then(|| private_scratch(temporary().as_ref()));
-    let scratch = scratch.transpose()?;
+    let scratch = scratch.transpose().map_err(|it| {
+        Failure::error(format!(
+            "{}: set TMPDIR to a private directory with room for the snapshot",
+            it.message.unwrap_or_default()
+        ))
+    })?;
     let plain = &scratch
         .as_ref()
         .map_or(plain.clone(), |it| it.path().join("snapshot.db"));
@@ -210,26 +224,8 @@ fn save(
     Ok((path, revision))
 }
 
-/// The name of the latest snapshot. Fails if there are both kinds: a script that restores the latest `*.db` would take an
-/// outdated one. An encrypted snapshot that `is_urgent` matters more than that.
-fn previous(
-    directory: &Path,
-    is_encrypting: bool,
-    is_urgent: bool,
-) -> Result<Option<String>, Failure> {
-    let (own, other, remedy) = if is_encrypting {
-        (
-            ENCRYPTED,
-            PLAIN,
-            "encryption is enabled: move the unencrypted snapshots away",
-        )
-    } else {
-        (
-            PLAIN,
-            ENCRYPTED,
-            "no key is configured: set ETCD_BACKUP_IDENTITY_FILE, or move the encrypted snapshots away",
-        )
-    };
+/// The names of the snapshots in a directory, oldest first.
+fn snapshot_names(directory: &Path) -> Result<Vec<String>, Failure> {
     let (unreadable, mut names) = (failed("open", directory), Vec::<String>::new());
     for entry in directory.read_dir().map_err(&unreadable)? {
         let entry = entry.map_err(&unreadable)?;
@@ -241,23 +237,37 @@ fn previous(
             names.push(name);
         }
     }
-    // A name from a clock that was ahead would stay the latest, and every new snapshot would be compared with it.
-    let now = current_prefix();
-    names.retain(|it| it.ends_with(other) || *it < now || it.starts_with(&now));
-    let latest = |ending: &str| {
-        names
-            .iter()
-            .filter(|it| it.ends_with(ending))
-            .max()
-            .cloned()
+    names.sort();
+    Ok(names)
+}
+
+fn plaintext_snapshot(directory: &Path) -> Result<Option<String>, Failure> {
+    Ok(snapshot_names(directory)?
+        .into_iter()
+        .rfind(|it| it.ends_with(PLAIN)))
+}
+
+/// The name of the latest snapshot. Fails if plaintext would be added to encrypted ones, other than an emergency's among plaintext.
+fn previous(directory: &Path, is_encrypting: bool) -> Result<Option<String>, Failure> {
+    let names = snapshot_names(directory)?;
+    let has_plaintext = names.iter().any(|it| it.ends_with(PLAIN));
+    let is_obstacle = |it: &&String| {
+        !is_encrypting && it.ends_with(ENCRYPTED) && !(has_plaintext && it.contains("-kept"))
     };
-    match latest(other).filter(|_| !(is_encrypting && is_urgent)) {
-        Some(name) => Err(Failure::error(format!(
-            "{} has {name}, but {remedy}",
+    if let Some(name) = names.iter().rfind(is_obstacle) {
+        return Err(Failure::error(format!(
+            "{} has {name}, but no key is configured: set ETCD_BACKUP_IDENTITY_FILE, or move the encrypted snapshots away",
             directory.display()
-        ))),
-        None => Ok(latest(own)),
+        )));
     }
+    // A name from a clock that was ahead would stay the latest, and every new snapshot would be compared with it.
+    let (now, own) = (
+        current_prefix(),
+        if is_encrypting { ENCRYPTED } else { PLAIN },
+    );
+    Ok(names
+        .into_iter()
+        .rfind(|it| it.ends_with(own) && (*it < now || it.starts_with(&now))))
 }
 
 fn current_prefix() -> String {
@@ -354,12 +364,17 @@ fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
 
 /// The configured keys or, unless the cluster is known to allow plaintext, the cluster's. Members cannot tell this service from
 /// `etcdctl snapshot save`, so it enforces their requirement itself.
-fn choose_encryption(settings: &BackupSettings) -> Result<Option<Encryption>, Failure> {
+fn choose_encryption(
+    settings: &BackupSettings,
+    is_once: bool,
+) -> Result<Option<Encryption>, Failure> {
     let [mut identity, recipients] =
         [IDENTITY_VARIABLE, RECIPIENTS_VARIABLE].map(|it| settings.variable(it));
     if identity.is_none() && recipients.is_none() {
         match (is_encryption_required(settings), &settings.cluster_key) {
             (Some(false), _) => {}
+            // A periodic run continues what the directory has.
+            (None, _) if !is_once && plaintext_snapshot(&settings.directory)?.is_some() => {}
             (_, Some(key)) => identity = Some(key.display().to_string()),
             (Some(true), None) => {
                 return Err(Failure::error(format!(
@@ -377,7 +392,7 @@ fn choose_encryption(settings: &BackupSettings) -> Result<Option<Encryption>, Fa
 }
 
 /// `None`: the cluster does not say in time.
-fn is_encryption_required(settings: &BackupSettings) -> Option<bool> {
+pub(super) fn is_encryption_required(settings: &BackupSettings) -> Option<bool> {
     let mut command = etcdctl(settings, ["role", "list"]);
     let mut child = command
         .env("ETCDCTL_WRITE_OUT", "simple")
@@ -453,7 +468,7 @@ mod tests {
         for path in &paths {
             fs::write(path, "").unwrap();
         }
-        let found = previous(directory.path(), false, false).unwrap();
+        let found = previous(directory.path(), false).unwrap();
         assert_eq!(found.as_deref(), Some(names[2]));
         let retention = Retention {
             hours: 2,

@@ -28,6 +28,34 @@ fn report(archiver: &str, age: Option<u64>) -> ReportRequest {
     }
 }
 
+#[test]
+fn two_archivers_of_one_host_both_show_their_keys() {
+    let mut table = BackupTable::default();
+    for (location, keys, expected) in [
+        ("a", "k1", "k1"),
+        ("b", "k2", "k2 k1"),
+        ("a", "k1", "k1 k2"),
+        ("a", "k3", "k3"),
+    ] {
+        let details = BackupDetails {
+            location: location.to_owned(),
+            keys: keys.to_owned(),
+            ..BackupDetails::default()
+        };
+        table = after(
+            &table,
+            &ReportRequest {
+                details: Some(details),
+                ..report("host", None)
+            },
+        );
+        assert_eq!(
+            Vec::from_iter(table.all()[0].key_sets()).join(" "),
+            expected
+        );
+    }
+}
+
 fn forget(archiver: &str) -> ReportRequest {
     ReportRequest {
         forget: true,
@@ -173,7 +201,7 @@ fn reports_are_limited_and_a_full_table_fits_into_the_file() {
                 verification_age_milliseconds: Some(u64::MAX),
                 verification_error: "e".repeat(5_000),
                 follows_retention: true,
-                keys: "k".repeat(64),
+                keys: "k".repeat(80),
             }),
             ..report(&format!("{number:0255}"), Some(u64::MAX))
         };
