@@ -39,6 +39,16 @@ impl RetentionRecord {
         (record.to_string() == path).then_some(record)
     }
 
+    pub(super) fn is_of_host_named(&self, host_name: &str) -> bool {
+        self.owner.rsplitn(3, '.').nth(2) == Some(&plain_name(host_name))
+    }
+
+    pub(super) fn is_of_host_of(&self, owner: &str) -> bool {
+        let [own, other] =
+            [&*self.owner, owner].map(|it| it.rsplit_once('.').map(|(host, _)| host));
+        own.is_some() && own == other
+    }
+
     pub async fn write(&self, storage: &dyn Storage) -> Result<(), StorageError> {
         storage.put(&self.to_string(), bytes::Bytes::new()).await
     }
@@ -49,6 +59,14 @@ impl fmt::Display for RetentionRecord {
         let Retention { hours, days, weeks } = self.retention;
         write!(f, "retention-{}-{hours}h-{days}d-{weeks}w.txt", self.owner)
     }
+}
+
+fn plain_name(host_name: &str) -> String {
+    host_name
+        .chars()
+        .filter(|c| is_plain(*c))
+        .take(HOST_NAME_CHARS_MAX)
+        .collect()
 }
 
 fn is_plain(c: char) -> bool {
@@ -66,15 +84,14 @@ pub struct RetentionSettings {
 }
 
 impl RetentionSettings {
-    /// A name for an archiver. `identity` tells apart those with the same host name.
-    pub fn owner(host_name: &str, identity: &[u8]) -> String {
-        let name = host_name.chars().filter(|c| is_plain(*c));
-        let name: String = name.take(HOST_NAME_CHARS_MAX).collect();
-        let hash = Sha256::digest([host_name.as_bytes(), identity].concat());
-        format!(
-            "{name}.{:08x}",
-            u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
-        )
+    /// A name for an archiver: `NAME.MACHINE.INSTANCE`. The last two are hashes.
+    pub fn owner(host_name: &str, machine: &[u8], instance: &[u8]) -> String {
+        let [machine, instance] = [[host_name.as_bytes(), machine].concat(), instance.to_vec()]
+            .map(|bytes| {
+                let hash = Sha256::digest(bytes);
+                u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
+            });
+        format!("{}.{machine:08x}.{instance:08x}", plain_name(host_name))
     }
 
     /// What it asks for, given its `earlier` record: only a setting shortens that, never a default.
@@ -124,19 +141,9 @@ pub(super) fn inherited(
     })
 }
 
-/// The files that an archive loses by a change of its policy.
-pub fn loss(catalog: &Catalog, from: Retention, to: Retention) -> Vec<String> {
-    let obsolete = |retention: Retention| {
-        // Each cluster's archivers prune from its newest timeline.
-        let mut clusters = Vec::new();
-        let newest = catalog.timelines.iter().rev().filter(|it| {
-            let is_new = !clusters.contains(&it.id.cluster_id);
-            clusters.push(it.id.cluster_id);
-            is_new
-        });
-        let names = newest.flat_map(|it| retention.obsolete(catalog, it.id));
-        names.collect::<BTreeSet<_>>()
-    };
+/// The files that a timeline and its predecessors lose by a change of the policy.
+pub fn loss(catalog: &Catalog, id: TimelineId, from: Retention, to: Retention) -> Vec<String> {
+    let obsolete = |retention: Retention| BTreeSet::from_iter(retention.obsolete(catalog, id));
     obsolete(to).difference(&obsolete(from)).cloned().collect()
 }
 
@@ -169,7 +176,7 @@ mod tests {
     #[test]
     fn only_a_setting_shortens_a_record() {
         let settings = RetentionSettings {
-            owner: RetentionSettings::owner("db-1/é", b"id"),
+            owner: RetentionSettings::owner("db-1/é", b"id", b""),
             hours: Some(2),
             days: None,
             weeks: None,
@@ -191,6 +198,10 @@ mod tests {
             record.to_string().starts_with("retention-db-1."),
             "{record}"
         );
+        assert!(record.is_of_host_named("db-1/é") && !record.is_of_host_named("db"));
+        let is_of =
+            |machine| record.is_of_host_of(&RetentionSettings::owner("db-1/é", machine, b"other"));
+        assert!(is_of(b"id") && !is_of(b"no"));
         assert_eq!(RetentionRecord::parse(&record.to_string()), Some(record));
         for path in [
             "retention-a-1h-2d.txt",

@@ -118,10 +118,13 @@ async fn await_archivers(host: &Host) -> Outcome {
                 |key: &String| state.registry.archive_keys.values().any(|it| it.id == *key);
             if keys.iter().any(|key| is_ours(key) && Some(key) != active) {
                 outdated.push(&*report.archiver);
+            } else if report.key_sets().skip(1).any(str::is_empty)
+                || report.key_sets().next().is_none_or(str::is_empty)
+                    && report.is_encrypted() != Some(false)
+            {
+                silent.push(&*report.archiver);
             } else if !keys.iter().all(is_ours) {
                 foreign.push(&*report.archiver);
-            } else if keys.is_empty() && report.is_encrypted() != Some(false) {
-                silent.push(&*report.archiver);
             }
         }
         if outdated.is_empty() && Instant::now() >= settled_at {

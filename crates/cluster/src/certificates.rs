@@ -108,11 +108,18 @@ pub(super) async fn revoke(host: &Host, which: String) -> Outcome {
             .ok_or("this host's member has no data")?;
         let replicated = host.replicate(&others(&stored)).await;
         replicated.map_err(|error| format!("{error}\nThey accept the certificate until the revocation gets there, within 15 s of their return. Repeat this command then"))?;
-        let service = host.service_config()?;
-        if service.variable(CLIENT_CRL).map(std::path::PathBuf::from)
-            != Some(host.store.path(names::REVOKED))
-        {
-            return Err(format!("the revocation is recorded, but this member does not read it: {CLIENT_CRL} is not the cluster's CRL. Run etcd cluster repair").into());
+        let registry = host.store.state()?.registry;
+        let ignoring = registry
+            .current_hosts()
+            .filter(|(_, it)| it.ignores_revocations);
+        let ignoring: Vec<_> = ignoring.map(|(_, it)| &*it.name).collect();
+        if !ignoring.is_empty() {
+            return Err(format!(
+                "the revocation is recorded, but has no effect on {}: set {CLIENT_CRL}={} there, and restart the member",
+                ignoring.join(", "),
+                host.store.path(names::REVOKED).display()
+            )
+            .into());
         }
         host.report
             .line(format_args!("All members reject {which}."));

@@ -146,6 +146,7 @@ impl Identity {
                 .chain([address])
                 .collect(),
             prepared: true,
+            ignores_revocations: false,
         })
     }
 

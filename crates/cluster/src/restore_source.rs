@@ -357,7 +357,7 @@ fn require_own_history(
     let fork = parents
         .take(catalog.timelines.len())
         .find(|(id, ..)| id.cluster_id == member.cluster_id);
-    let has_own_writes = fork.is_some_and(|(.., revision)| member.revision > revision);
+    let has_own_writes = fork.is_none_or(|(.., revision)| member.revision > revision);
     if is_continued
         && member.revision > 1
         && (!is_related || has_own_writes || member.is_ahead_of(catalog))

@@ -187,6 +187,12 @@ impl Host {
     /// [`Self::tls_settings`], keeping the operator's restrictions. A member has only one client CRL, and needs the cluster's.
     pub(super) fn tls_changes(&self) -> Outcome<Changes> {
         let (lifting, mut changes) = self.split_tls_settings()?;
+        // They were made for other certificates, and may reject the cluster's.
+        if !self.is_configured(&self.service_config()?.config)
+            && let Some((name, _)) = lifting.iter().find(|(name, _)| *name != CLIENT_CRL)
+        {
+            return Err(format!("{name} was not set for this cluster's certificates: remove it from {SETTINGS_FILE}, and repeat this command").into());
+        }
         if let Some(crl) = lifting.into_iter().find(|(name, _)| *name == CLIENT_CRL) {
             let registry = self.store.registry().ok().flatten().unwrap_or_default();
             if registry

@@ -184,6 +184,7 @@ impl BackupTable {
         let previous = previous.filter(|it| it.is_running());
         let keys = |details: &BackupDetails| {
             let other = previous.filter(|it| !it.may_be_at(&details.location));
+            let other = other.filter(|it| it.is_encrypted() == Some(true));
             let other = other.and_then(|it| it.key_sets().next());
             other.map_or(details.keys.clone(), |other| {
                 format!("{} {other}", details.keys)

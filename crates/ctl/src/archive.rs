@@ -205,13 +205,12 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 /// The name of this archiver's retention record, which is the same after a restart.
 fn owner(state: Option<&Path>) -> String {
     let host_name = nix::unistd::gethostname().unwrap_or_default();
-    let mut identity = std::fs::read("/etc/machine-id").unwrap_or_default();
-    identity.extend(
-        state
-            .iter()
-            .flat_map(|it| it.as_os_str().as_encoded_bytes()),
-    );
-    RetentionSettings::owner(&host_name.to_string_lossy(), &identity)
+    let machine = std::fs::read("/etc/machine-id").unwrap_or_default();
+    let instance = state
+        .unwrap_or(Path::new(""))
+        .as_os_str()
+        .as_encoded_bytes();
+    RetentionSettings::owner(&host_name.to_string_lossy(), &machine, instance)
 }
 
 /// Returns once a copy is outdated. Only root can read the source, so a new copy takes a restart of the service.

@@ -1,5 +1,7 @@
 //! `backup retention`: shows an archive's retention policy, and shortens it.
 
+use std::collections::BTreeMap;
+
 use super::backup_location::{BackupLocation, FROM};
 use etcd_archive::{Retention, RetentionRecord, describe, loss, policy_of};
 use etcd_cli::exit::Failure;
@@ -16,16 +18,22 @@ pub(super) static COMMAND: Command = Command {
 
 Each archiver records its settings in the archive, and the longest applies. To change it, set
 ETCD_BACKUP_KEEP_* on every host that archives. The --keep flags shorten the records of all hosts,
-including those that are gone, and the listed files can be deleted at once. A running archiver with a
+including those that are gone, and delete the files that expire. A running archiver with a
 longer setting or default records it again within 5 minutes, which brings no file back.",
     examples: "  # List the files that 8 weeks would no longer keep
   etcdutl backup retention --keep-weekly=8 --dry-run",
     flags: &[
         FROM,
-        Flag::uint("keep-hourly", "shorten the point-in-time recovery window to this many hours"),
+        Flag::uint(
+            "keep-hourly",
+            "shorten the point-in-time recovery window to this many hours",
+        ),
         Flag::uint("keep-daily", "retain at most this many daily snapshots"),
         Flag::uint("keep-weekly", "retain at most this many weekly snapshots"),
-        Flag::bool("dry-run", "list the files that would expire, and change nothing"),
+        Flag::bool(
+            "dry-run",
+            "list the files that would expire, and change nothing",
+        ),
     ],
     run: Some(|invocation| Box::pin(run(invocation))),
     ..Command::NEW
@@ -70,7 +78,19 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     if [shorter.hours, shorter.days, shorter.weeks] == [0; 3] {
         return Err(Failure::args("all limits are 0, nothing would be kept"));
     }
-    let lost = loss(&archive.catalog, policy, shorter);
+    let timelines = &archive.catalog.timelines;
+    if let Some((_, why)) = timelines.iter().find_map(|it| it.unreadable.clone()) {
+        return Err(Failure::error(why));
+    }
+    let newest: BTreeMap<_, _> = timelines
+        .iter()
+        .map(|it| (it.id.cluster_id, it.id))
+        .collect();
+    let lost = Vec::from_iter(
+        newest
+            .into_values()
+            .flat_map(|id| loss(&archive.catalog, id, policy, shorter)),
+    );
     say(format_args!(
         "With {shorter}, {}",
         if lost.is_empty() {
@@ -85,6 +105,12 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     if flags.bool("dry-run") {
         return say("Nothing was changed.");
     }
+    // First, because a full store may take no record.
+    archive
+        .storage
+        .delete(&lost)
+        .await
+        .map_err(Failure::error)?;
     let mut owners = Vec::new();
     for record in records
         .iter()
@@ -94,18 +120,10 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
             retention: record.retention.shortest(shorter),
             ..record.clone()
         };
-        // A full store may take no record until those files are gone.
-        if shortened.write(&*archive.storage).await.is_err() {
-            archive
-                .storage
-                .delete(&lost)
-                .await
-                .map_err(Failure::error)?;
-            shortened
-                .write(&*archive.storage)
-                .await
-                .map_err(Failure::error)?;
-        }
+        shortened
+            .write(&*archive.storage)
+            .await
+            .map_err(Failure::error)?;
         archive
             .storage
             .delete(&[record.to_string()])
@@ -117,8 +135,8 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
         return say("Nothing was changed.");
     }
     say(format_args!(
-        "Shortened the records of {}. If one of them still archives, set ETCD_BACKUP_KEEP_* there too, or it restores its record. \
-         The archivers delete expired files within 5 minutes.",
+        "Deleted {}, and shortened the records of {}. If one of them still archives, set ETCD_BACKUP_KEEP_* there too, or it restores its record.",
+        etcd_cli::counted(lost.len(), "file"),
         owners.join(", ")
     ))
 }

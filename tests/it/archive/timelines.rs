@@ -335,6 +335,7 @@ fn the_retention_is_shortened_only_on_request() {
             .contains("only shortens")
     );
     retention(&shorten[..3]).expect("shortened");
+    assert!(!old(2001).exists() && old(2002).exists());
     assert!(
         retention(&[])
             .expect("shown")

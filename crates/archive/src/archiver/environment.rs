@@ -30,8 +30,8 @@ pub trait Source {
     async fn follow(&self, first_index: u64) -> Result<Entries, FollowError>;
     async fn snapshot(&self, to: &Path) -> Result<Downloaded, String>;
     async fn hash(&self) -> Result<KnownHash, String>;
-    /// Whether an archiver of an earlier release reports the same location.
-    async fn has_earlier_neighbour(&self) -> Result<bool, String>;
+    /// The hosts whose archivers report the same location as those of an earlier release do.
+    async fn earlier_neighbours(&self) -> Result<Vec<String>, String>;
     /// A report that does not arrive shows as a stale backup, so its failure needs no handling.
     async fn report(&self, report: ReportRequest);
 }

@@ -191,12 +191,7 @@ impl<'a> Maintenance<'a> {
         if let Some(pruner) = &mut self.pruner {
             let may_be_full =
                 tended.retry_pause > SNAPSHOT_PAUSE_MIN || health.is_failing(Activity::Sending);
-            let source = context.connected.borrow().clone();
-            let has_earlier = match source {
-                Some(source) => source.has_earlier_neighbour().await.ok(),
-                None => None,
-            };
-            tended.is_pruned &= !pruner.update(&catalog, id, may_be_full, has_earlier).await;
+            tended.is_pruned &= !pruner.update(&catalog, id, may_be_full).await;
         }
         if checked.is_ok() && !tended.is_pruned {
             checked = context.check_agreement(&mut catalog, |it| it != id).await;
@@ -329,12 +324,13 @@ impl<'a> Maintenance<'a> {
                     .environment
                     .notify(ArchiverEvent::AttemptFailed(&cause));
                 tended.retry_at = Instant::now() + tended.retry_pause;
+                // A shorter retention may be waiting for this snapshot, and the snapshot for room.
+                let is_first_failure = tended.retry_pause == SNAPSHOT_PAUSE_MIN;
                 tended.retry_pause = (2 * tended.retry_pause).min(SNAPSHOT_PAUSE_MAX);
-                let is_shortening = self.pruner.as_ref().is_some_and(Pruner::is_shortening);
-                if is_shortening {
+                if is_first_failure {
                     tended.audit_at = Instant::now();
                 }
-                is_shortening
+                is_first_failure
             }
         }
     }

@@ -36,6 +36,9 @@ const LAST_SENT: &str = "last-sent";
 const DIGEST_KEY: &str = "digest-key.age";
 /// Time after which a request that is still under way is reported.
 const RESPONSE_MAX: Duration = Duration::from_secs(30);
+/// How far back another archiver's files show that it runs.
+const RECENT_SECONDS: i64 = 120;
+const RECENT_FILES: usize = 32;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// The local directory for files that await upload.
@@ -67,6 +70,8 @@ pub(super) struct Outbox {
     health: Rc<Health>,
     waiting: RefCell<VecDeque<Waiting>>,
     last_sent: Cell<Option<LogName>>,
+    /// The last log files whose upload was attempted.
+    recent: RefCell<VecDeque<LogName>>,
     added: Notify,
     removed: Notify,
 }
@@ -123,6 +128,7 @@ impl Outbox {
             health,
             waiting: RefCell::new(waiting.into()),
             last_sent: Cell::new(last_sent),
+            recent: RefCell::new(last_sent.into_iter().collect()),
             added: Notify::new(),
             removed: Notify::new(),
         })
@@ -184,6 +190,22 @@ impl Outbox {
     /// The last log file that the store is known to have taken.
     pub(super) fn last_sent(&self) -> Option<LogName> {
         self.last_sent.get()
+    }
+
+    /// Whether the latest of a store's log files include one that was not written here.
+    pub(super) fn has_other_writer<'a>(
+        &self,
+        logs: impl Iterator<Item = &'a LogName> + Clone,
+    ) -> bool {
+        let recent = self.recent.borrow();
+        let since = recent.front().map(|it| it.time);
+        let latest = logs
+            .clone()
+            .map(|it| it.time.as_second())
+            .max()
+            .unwrap_or(0);
+        let mut latest = logs.filter(|it| it.time.as_second() > latest - RECENT_SECONDS);
+        latest.any(|it| !recent.contains(it) && Some(it.time) > since)
     }
 
     /// The last log file that was written here.
@@ -307,6 +329,13 @@ impl Outbox {
     async fn send(&self, file: Waiting) -> Result<(), String> {
         if self.is_location_mixed.get() != Some(false) {
             self.list().await?;
+        }
+        if let Some(log) = log_of(&file.name).filter(|it| self.recent.borrow().back() != Some(it)) {
+            let mut recent = self.recent.borrow_mut();
+            recent.push_back(log);
+            if recent.len() > RECENT_FILES {
+                recent.pop_front();
+            }
         }
         let name = file.name.to_string();
         let content = match file.content {

@@ -14,8 +14,8 @@ pub(super) struct Pruner<'a> {
     settings: RetentionSettings,
     /// The latest snapshot when a shorter setting was announced. It applies from the next one, so that a mistake can be corrected.
     announced_at: Option<Option<SnapshotName>>,
-    /// Whether an archiver of an earlier release writes here. It records nothing, and may keep more than the archive has by now.
-    has_earlier_neighbour: bool,
+    /// Whether an archiver of an earlier release writes here. It prunes by itself, and may keep more than the archive has by now.
+    is_suspended: bool,
     /// The policy after the last audit.
     policy: Option<Retention>,
     /// The errors of the last attempts to record and to delete, each of which is logged once.
@@ -27,16 +27,28 @@ impl<'a> Pruner<'a> {
         Self {
             context,
             settings,
-            has_earlier_neighbour: false,
+            is_suspended: false,
             announced_at: None,
             policy: None,
             errors: [None, None],
         }
     }
 
-    /// Whether a shorter setting has yet to apply.
-    pub(super) fn is_shortening(&self) -> bool {
-        self.announced_at.is_some()
+    /// Whether an archiver of an earlier release writes to this store; `None`: the member does not say. Its report alone proves nothing,
+    /// because each host may have a directory of that name.
+    async fn has_earlier_neighbour(&self, catalog: &Catalog) -> Option<bool> {
+        let logs = catalog.timelines.iter().flat_map(|it| &it.logs);
+        if !self.context.outbox.has_other_writer(logs) {
+            return Some(false);
+        }
+        let source = self.context.connected.borrow().clone()?;
+        let names = source.earlier_neighbours().await.ok()?;
+        // A member of an earlier release makes all reports look like that.
+        Some(
+            names
+                .iter()
+                .any(|name| !catalog.retention.iter().any(|it| it.is_of_host_named(name))),
+        )
     }
 
     /// Brings this archiver's record up to date. Returns whether the policy has changed. `may_be_full`: writes fail, so no next
@@ -46,28 +58,22 @@ impl<'a> Pruner<'a> {
         catalog: &Catalog,
         id: TimelineId,
         may_be_full: bool,
-        has_earlier_neighbour: Option<bool>,
     ) -> bool {
         let records = catalog.retention.iter().cloned();
-        let (own, mut others): (Vec<_>, Vec<_>) =
-            records.partition(|it| it.owner == self.settings.owner);
+        // To free a full store, an operator may run the host's archiver by hand.
+        let is_own = |it: &RetentionRecord| {
+            it.owner == self.settings.owner || may_be_full && it.is_of_host_of(&self.settings.owner)
+        };
+        let (own, mut others): (Vec<_>, Vec<_>) = records.partition(is_own);
         let recorded = policy_of(&own);
         let mut wanted = self.settings.record(recorded);
-        let mut missing = Vec::new();
-        let mut outdated = Vec::new();
-        self.has_earlier_neighbour = has_earlier_neighbour != Some(false);
+        let (mut missing, mut outdated) = (Vec::new(), Vec::new());
+        let has_earlier_neighbour = self.has_earlier_neighbour(catalog).await;
+        self.is_suspended = has_earlier_neighbour != Some(false);
         if catalog.retention.is_empty() || has_earlier_neighbour == Some(true) {
             let least = policy_of(&catalog.retention)
                 .map_or(wanted.retention, |it| it.longest(wanted.retention));
-            let mut record = inherited(catalog, id, least);
-            // Only the weeks: whatever is not pruned yet would pass for a longer retention.
-            if let Some(record) = record.as_mut().filter(|_| !catalog.retention.is_empty()) {
-                record.retention = Retention {
-                    weeks: record.retention.weeks,
-                    ..least
-                };
-            }
-            if let Some(record) = record.filter(|it| it.retention != least) {
+            if let Some(record) = inherited(catalog, id, least) {
                 outdated.extend(others.extract_if(.., |it| it.owner == INHERITED));
                 others.push(record.clone());
                 missing.push(record);
@@ -83,7 +89,7 @@ impl<'a> Pruner<'a> {
             self.context.notice(&format!(
                 "retention is shortened from {before} to {policy} with the next snapshot; to prevent that, restore the setting and restart"
             ));
-            for files in describe(&loss(catalog, before, policy)) {
+            for files in describe(&loss(catalog, id, before, policy)) {
                 self.context.notice(&format!("will delete {files}"));
             }
         }
@@ -143,17 +149,10 @@ impl<'a> Pruner<'a> {
     /// Follows [`Self::update`] with the same catalog. Returns whether it has deleted files. Nothing is lost if it fails, and
     /// credentials need not have the right to delete.
     pub(super) async fn prune(&mut self, catalog: &Catalog, id: TimelineId) -> bool {
-        let Some(policy) = self.policy else {
+        let Some(policy) = self.policy.filter(|_| !self.is_suspended) else {
             return false;
         };
-        // Not the hours: its location may only have the same name, and then nobody else prunes this one.
-        let (days, weeks) = (usize::MAX, usize::MAX);
-        let spared = self.has_earlier_neighbour.then_some(Retention {
-            days,
-            weeks,
-            ..policy
-        });
-        let obsolete = spared.unwrap_or(policy).obsolete(catalog, id);
+        let obsolete = policy.obsolete(catalog, id);
         // First, because a failure or a stop may come after some are gone. A store that keeps refusing would fill the journal.
         let has_failed = self.errors[1].is_some();
         let log = || {

@@ -349,8 +349,15 @@ impl Source for ModelSource {
         self.view().map(|_| KnownHash::default())
     }
 
-    async fn has_earlier_neighbour(&self) -> Result<bool, String> {
-        self.view().map(|_| self.life.borrow().has_earlier_archiver)
+    async fn earlier_neighbours(&self) -> Result<Vec<String>, String> {
+        self.view().map(|_| {
+            Vec::from_iter(
+                self.life
+                    .borrow()
+                    .has_earlier_archiver
+                    .then(|| "earlier".to_owned()),
+            )
+        })
     }
 
     async fn report(&self, report: ReportRequest) {

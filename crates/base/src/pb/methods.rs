@@ -60,7 +60,7 @@ impl Backup {
         self.details.as_ref().is_some_and(|it| it.follows_retention)
     }
 
-    /// The keys of its new files, then those of another archiver on the same host.
+    /// The keys of its new files, then those of another archiver on the same host that encrypts. Empty: none, or not reported.
     pub fn key_sets(&self) -> impl Iterator<Item = &str> {
         self.details.iter().flat_map(|it| it.keys.split(' '))
     }

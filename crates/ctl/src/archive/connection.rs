@@ -151,21 +151,20 @@ impl Source for MemberConnection {
         })
     }
 
-    async fn has_earlier_neighbour(&self) -> Result<bool, String> {
+    async fn earlier_neighbours(&self) -> Result<Vec<String>, String> {
         let reports = match self.client.backups(BackupsRequest::default(), soon()).await {
             Err(Error::Rpc {
                 code: Code::Unimplemented,
                 ..
-            }) => return Ok(false),
+            }) => return Ok(Vec::new()),
             listed => listed.map_err(|error| self.failed(error))?.backups,
         };
         let location = self.archive.details().location;
         let running = reports
             .iter()
             .filter(|it| !it.is_snapshot_only && it.is_running());
-        // A member of an earlier release makes all reports look like that, including this archiver's.
-        let mut others = running.filter(|it| Some(&it.archiver) != self.archiver.as_ref());
-        Ok(others.any(|it| it.may_be_at(&location) && !it.follows_retention()))
+        let earlier = running.filter(|it| it.may_be_at(&location) && !it.follows_retention());
+        Ok(earlier.map(|it| it.archiver.clone()).collect())
     }
 
     async fn report(&self, report: ReportRequest) {

@@ -247,14 +247,26 @@ fn plaintext_snapshot(directory: &Path) -> Result<Option<String>, Failure> {
         .rfind(|it| it.ends_with(PLAIN)))
 }
 
-/// The name of the latest snapshot. Fails if plaintext would be added to encrypted ones, other than an emergency's among plaintext.
+/// Whether the latest periodic snapshot is encrypted or, without one, the latest kept one.
+fn is_latest_encrypted(names: &[String]) -> Option<bool> {
+    let mut complete = names
+        .iter()
+        .filter(|it| it.ends_with(PLAIN) || it.ends_with(ENCRYPTED));
+    let latest = complete
+        .clone()
+        .rfind(|it| !it.contains("-kept"))
+        .or(complete.next_back());
+    latest.map(|it| it.ends_with(ENCRYPTED))
+}
+
+/// The name of the latest snapshot. Fails if plaintext would follow encrypted ones.
 fn previous(directory: &Path, is_encrypting: bool) -> Result<Option<String>, Failure> {
     let names = snapshot_names(directory)?;
-    let has_plaintext = names.iter().any(|it| it.ends_with(PLAIN));
-    let is_obstacle = |it: &&String| {
-        !is_encrypting && it.ends_with(ENCRYPTED) && !(has_plaintext && it.contains("-kept"))
-    };
-    if let Some(name) = names.iter().rfind(is_obstacle) {
+    let is_weakening = !is_encrypting && is_latest_encrypted(&names) == Some(true);
+    if let Some(name) = names
+        .iter()
+        .rfind(|it| is_weakening && it.ends_with(ENCRYPTED))
+    {
         return Err(Failure::error(format!(
             "{} has {name}, but no key is configured: set ETCD_BACKUP_IDENTITY_FILE, or move the encrypted snapshots away",
             directory.display()
@@ -371,11 +383,19 @@ fn choose_encryption(
     let [mut identity, recipients] =
         [IDENTITY_VARIABLE, RECIPIENTS_VARIABLE].map(|it| settings.variable(it));
     if identity.is_none() && recipients.is_none() {
-        match (is_encryption_required(settings), &settings.cluster_key) {
-            (Some(false), _) => {}
-            // A periodic run continues what the directory has.
-            (None, _) if !is_once && plaintext_snapshot(&settings.directory)?.is_some() => {}
-            (_, Some(key)) => identity = Some(key.display().to_string()),
+        let (is_required, has_encrypted) = (
+            is_encryption_required(settings),
+            is_latest_encrypted(&snapshot_names(&settings.directory)?),
+        );
+        // A periodic run continues what the directory has.
+        let encrypts = has_encrypted == Some(true)
+            || is_required.unwrap_or(is_once || has_encrypted.is_none());
+        identity = settings
+            .cluster_key
+            .as_ref()
+            .filter(|_| encrypts)
+            .map(|it| it.display().to_string());
+        match (is_required, &identity) {
             (Some(true), None) => {
                 return Err(Failure::error(format!(
                     "this cluster requires encrypted backups: set {IDENTITY_VARIABLE} in /etc/etcd/backup.conf, or run etcdctl role \
@@ -386,6 +406,7 @@ fn choose_encryption(
             (None, None) => eprint(
                 "etcd-backup: note: etcdctl role list failed, so it is unknown whether the cluster requires encryption",
             ),
+            _ => {}
         }
     }
     encryption(identity, recipients).map_err(Failure::error)

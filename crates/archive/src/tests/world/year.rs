@@ -270,10 +270,17 @@ impl Year {
         let catalog = self.catalog();
         let recorded = crate::policy_of(&catalog.retention).unwrap();
         let policy = self.policy();
-        assert!(
-            recorded == policy || self.promised.contains_key(&usize::MAX),
-            "{recorded} instead of {policy}"
-        );
+        // A host that has left before its next snapshot keeps its longer record.
+        assert_eq!(recorded.longest(policy), recorded);
+        for at in self.running() {
+            let settings = self.world.processes[at].retention.clone().unwrap();
+            let record = catalog
+                .retention
+                .iter()
+                .find(|it| it.owner == settings.owner)
+                .unwrap();
+            assert_eq!(*record, settings.record(Some(record.retention)));
+        }
         // Each archiver may save one in the same hour.
         let count = catalog.timelines[0].snapshots.len();
         assert!(

@@ -40,6 +40,7 @@ fn two_archivers_of_one_host_both_show_their_keys() {
         let details = BackupDetails {
             location: location.to_owned(),
             keys: keys.to_owned(),
+            is_encrypted: true,
             ..BackupDetails::default()
         };
         table = after(
