@@ -16,6 +16,13 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
         .filter(|it| it.ends_with(names::CLIENT_CA))
         .and_then(Path::parent);
     let store = directory.map(|it| PkiStore::new(it.to_owned()));
+    if let Some(store) = &store {
+        let is_ignored = config.client_tls.crl_file != Some(store.path(names::REVOKED));
+        metrics::global()
+            .cluster_crl_ignored
+            .with(&[])
+            .set(is_ignored.into());
+    }
     let exported = Mutex::new(Vec::<[String; 2]>::new());
     metrics::global().on_gather(move |metrics| {
         let rejected = listeners.iter().filter(|it| it.rejected().is_some());

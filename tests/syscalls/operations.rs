@@ -389,7 +389,6 @@ fn old_certificates(run: &Run, _: &mut Acknowledged) -> Result<()> {
         client_url: new_url().replace("http", "https"),
         names: ["127.0.0.1".to_owned()].into(),
         prepared: true,
-        ignores_revocations: false,
     };
     let authority = |purpose| Authority::generate(purpose, issued_at);
     let authorities = (authority("peer")?, authority("client")?);

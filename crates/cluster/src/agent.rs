@@ -40,8 +40,6 @@ impl LocalMember for ConfiguredMember {
         if config.settings.is_set("name") {
             details.name.clone_from(&config.member.name);
         }
-        details.ignores_revocations =
-            config.client_tls.crl_file != Some(self.store.path(names::REVOKED));
         details.names.extend(known_names(&config));
         if let Some(url) = secure(&config.cluster.advertise_peer_urls) {
             details.peer_address = url.authority().to_owned();

@@ -2,8 +2,10 @@
 
 use super::data;
 use super::host::{Host, Outcome};
+use super::peers::PeerPorts;
 use super::recover::others;
 use super::settings::CLIENT_CRL;
+use super::status::gather;
 use etcd_pki::{Issued, Leaf, PkiState, Stage, files, names, now, time_text};
 
 pub(super) fn list(host: &Host) -> Outcome {
@@ -108,14 +110,27 @@ pub(super) async fn revoke(host: &Host, which: String) -> Outcome {
             .ok_or("this host's member has no data")?;
         let replicated = host.replicate(&others(&stored)).await;
         replicated.map_err(|error| format!("{error}\nThey accept the certificate until the revocation gets there, within 15 s of their return. Repeat this command then"))?;
-        let registry = host.store.state()?.registry;
-        let ignoring = registry
-            .current_hosts()
-            .filter(|(_, it)| it.ignores_revocations);
-        let ignoring: Vec<_> = ignoring.map(|(_, it)| &*it.name).collect();
+        let members = Vec::from_iter(stored.membership.members().cloned());
+        let facts = gather(
+            &PeerPorts::new(host, &host.service_config()?.config)?,
+            &members,
+        )
+        .await;
+        let ignores = |id| {
+            facts
+                .metrics_of(id)
+                .and_then(|it| it.value("etcd_tls_cluster_crl_ignored"))
+                == Some(1.0)
+        };
+        let ignoring: Vec<_> = members
+            .iter()
+            .filter(|it| ignores(it.id))
+            .map(|it| &*it.name)
+            .collect();
         if !ignoring.is_empty() {
             return Err(format!(
-                "the revocation is recorded, but has no effect on {}: set {CLIENT_CRL}={} there, and restart the member",
+                "the revocation is recorded, but has no effect on {}: set {CLIENT_CRL}={} there, and restart the member. If the present CRL \
+                 lists certificates of an imported client CA, rotate that CA first",
                 ignoring.join(", "),
                 host.store.path(names::REVOKED).display()
             )

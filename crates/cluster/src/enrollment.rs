@@ -146,7 +146,6 @@ impl Identity {
                 .chain([address])
                 .collect(),
             prepared: true,
-            ignores_revocations: false,
         })
     }
 

@@ -270,7 +270,6 @@ fn check_plaintext(
                 .chain(registered.map(|url| url.host().to_owned()))
                 .collect(),
             prepared: false,
-            ignores_revocations: false,
         });
     } else {
         "this member advertises no TCP URL to clients: set ETCD_ADVERTISE_CLIENT_URLS"

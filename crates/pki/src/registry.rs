@@ -61,9 +61,6 @@ pub struct HostDetails {
     pub names: BTreeSet<String>,
     /// Whether its member can connect to peers with TLS, which `etcd cluster secure` waits for.
     pub prepared: bool,
-    /// Whether its member's settings name another CRL than the cluster's, or none.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub ignores_revocations: bool,
 }
 
 /// A peer CA and a client CA, which are rotated together.

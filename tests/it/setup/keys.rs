@@ -12,6 +12,23 @@ fn init_does_not_lift_a_restriction() {
     host.rejects(INIT, "would replace ETCD_CLIENT_CERT_ALLOWED_CN");
 }
 
+#[test]
+fn a_revocation_names_a_running_member_that_does_not_read_it() {
+    let host = Host::new("a");
+    host.etcd(INIT);
+    host.etcd("cert issue web --prefix /web/");
+    host.set("ETCD_CLIENT_CRL_FILE=");
+    host.systemctl("stop etcd.service");
+    host.systemctl("start --no-block etcd.service");
+    host.wait_ready();
+    let output = host.run("cert revoke web");
+    assert!(
+        !output.status.success() && text(&output).contains("has no effect on a"),
+        "{}",
+        text(&output)
+    );
+}
+
 /// The stand-in for systemd does not restart an archiver when its key changes.
 #[test]
 fn a_rotation_names_an_archiver_that_keeps_the_old_key() {

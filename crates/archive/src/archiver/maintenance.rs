@@ -5,6 +5,7 @@
 //! * Retention works on an audit's listing, and leaves timelines with a conflict alone. A file that cannot be read for that check
 //!   suspends retention, but not snapshots.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -38,6 +39,8 @@ pub(super) struct Maintenance<'a> {
     orders: mpsc::Sender<SnapshotOrder>,
     /// `None`: nothing is deleted.
     pruner: Option<Pruner<'a>>,
+    /// Whether the store has refused the last snapshot.
+    has_upload_failed: Cell<bool>,
     /// Whether a snapshot that is exempt from retention was requested.
     keeps_next: bool,
     /// Whether it is yet to be checked that the latest state can be restored with this archiver's keys alone.
@@ -70,6 +73,7 @@ impl<'a> Maintenance<'a> {
             context,
             orders,
             pruner: retention.map(|it| Pruner::new(context, it)),
+            has_upload_failed: Cell::new(false),
             keeps_next: false,
             may_have_new_keys: true,
             inherited: context.outbox.last(),
@@ -189,8 +193,7 @@ impl<'a> Maintenance<'a> {
         let is_recheck = tended.recheck_at.take_if(|at| *at <= began).is_some();
         let mut checked = context.check_agreement(&mut catalog, |it| it == id).await;
         if let Some(pruner) = &mut self.pruner {
-            let may_be_full =
-                tended.retry_pause > SNAPSHOT_PAUSE_MIN || health.is_failing(Activity::Sending);
+            let may_be_full = self.has_upload_failed.get() || health.is_failing(Activity::Sending);
             tended.is_pruned &= !pruner.update(&catalog, id, may_be_full).await;
         }
         if checked.is_ok() && !tended.is_pruned {
@@ -369,6 +372,7 @@ impl<'a> Maintenance<'a> {
             .store
             .upload(&name.to_string(), &local.path, &context.stop)
             .await;
+        self.has_upload_failed.set(uploaded.is_err());
         uploaded.map_err(|error| error.to_string())?;
         Ok(Some(name))
     }

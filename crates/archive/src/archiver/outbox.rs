@@ -193,10 +193,8 @@ impl Outbox {
     }
 
     /// Whether the latest of a store's log files include one that was not written here.
-    pub(super) fn has_other_writer<'a>(
-        &self,
-        logs: impl Iterator<Item = &'a LogName> + Clone,
-    ) -> bool {
+    pub(super) fn has_other_writer(&self, catalog: &Catalog) -> bool {
+        let logs = catalog.timelines.iter().flat_map(|it| &it.logs);
         let recent = self.recent.borrow();
         let since = recent.front().map(|it| it.time);
         let latest = logs

@@ -37,8 +37,7 @@ impl<'a> Pruner<'a> {
     /// Whether an archiver of an earlier release writes to this store; `None`: the member does not say. Its report alone proves nothing,
     /// because each host may have a directory of that name.
     async fn has_earlier_neighbour(&self, catalog: &Catalog) -> Option<bool> {
-        let logs = catalog.timelines.iter().flat_map(|it| &it.logs);
-        if !self.context.outbox.has_other_writer(logs) {
+        if !self.context.outbox.has_other_writer(catalog) {
             return Some(false);
         }
         let source = self.context.connected.borrow().clone()?;
@@ -61,8 +60,9 @@ impl<'a> Pruner<'a> {
     ) -> bool {
         let records = catalog.retention.iter().cloned();
         // To free a full store, an operator may run the host's archiver by hand.
+        let takes_over = may_be_full && !self.context.outbox.has_other_writer(catalog);
         let is_own = |it: &RetentionRecord| {
-            it.owner == self.settings.owner || may_be_full && it.is_of_host_of(&self.settings.owner)
+            it.owner == self.settings.owner || takes_over && it.is_of_host_of(&self.settings.owner)
         };
         let (own, mut others): (Vec<_>, Vec<_>) = records.partition(is_own);
         let recorded = policy_of(&own);

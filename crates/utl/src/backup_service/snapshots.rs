@@ -17,11 +17,11 @@ use jiff::{Timestamp, Zoned};
 use super::settings::BackupSettings;
 use crate::prune::prune;
 use crate::status::verified_status;
-use etcd_archive::{Encryption, KeySet};
+use etcd_archive::{Encryption, IdentityFile, KeySet, Keyring};
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
 use etcd_core::auth::ENCRYPTION_ROLE;
-use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
+use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption, keys_in_name};
 use etcd_ctl::print::{eprint, say};
 use etcd_ctl::scratch::{private_scratch, remove_on_signal};
 use etcd_platform::systemd::Notifier;
@@ -383,17 +383,22 @@ fn choose_encryption(
     let [mut identity, recipients] =
         [IDENTITY_VARIABLE, RECIPIENTS_VARIABLE].map(|it| settings.variable(it));
     if identity.is_none() && recipients.is_none() {
-        let (is_required, has_encrypted) = (
+        let (is_required, names) = (
             is_encryption_required(settings),
-            is_latest_encrypted(&snapshot_names(&settings.directory)?),
+            snapshot_names(&settings.directory)?,
         );
-        // A periodic run continues what the directory has.
+        // A periodic run continues what the directory has, but never with another key.
+        let has_encrypted = is_latest_encrypted(&names);
         let encrypts = has_encrypted == Some(true)
             || is_required.unwrap_or(is_once || has_encrypted.is_none());
+        let latest = names.iter().rev().find_map(|it| keys_in_name(it.as_ref()));
+        let fits = |key: &&PathBuf| {
+            encrypts && IdentityFile::read(key).is_ok_and(|it| Keyring::from(it).can_read(latest))
+        };
         identity = settings
             .cluster_key
             .as_ref()
-            .filter(|_| encrypts)
+            .filter(fits)
             .map(|it| it.display().to_string());
         match (is_required, &identity) {
             (Some(true), None) => {
