@@ -17,7 +17,7 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
         .and_then(Path::parent);
     let store = directory.map(|it| PkiStore::new(it.to_owned()));
     if let Some(store) = &store {
-        let is_ignored = config.client_tls.crl_file != Some(store.path(names::REVOKED));
+        let is_ignored = !store.is_crl(config.client_tls.crl_file.as_deref());
         metrics::global()
             .cluster_crl_ignored
             .with(&[])

@@ -83,15 +83,28 @@ pub struct RetentionSettings {
     pub weeks: Option<usize>,
 }
 
+fn short_hash(bytes: &[u8]) -> String {
+    let hash = Sha256::digest(bytes);
+    format!(
+        "{:08x}",
+        u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
+    )
+}
+
 impl RetentionSettings {
     /// A name for an archiver: `NAME.MACHINE.INSTANCE`. The last two are hashes.
     pub fn owner(host_name: &str, machine: &[u8], instance: &[u8]) -> String {
-        let [machine, instance] = [[host_name.as_bytes(), machine].concat(), instance.to_vec()]
-            .map(|bytes| {
-                let hash = Sha256::digest(bytes);
-                u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
-            });
-        format!("{}.{machine:08x}.{instance:08x}", plain_name(host_name))
+        let machine = short_hash(&[host_name.as_bytes(), machine].concat());
+        format!(
+            "{}.{machine}.{}",
+            plain_name(host_name),
+            short_hash(instance)
+        )
+    }
+
+    /// Whether the archiver has no state directory, like one that is run by hand.
+    pub(super) fn is_stateless(&self) -> bool {
+        self.owner.ends_with(&format!(".{}", short_hash(b"")))
     }
 
     /// What it asks for, given its `earlier` record: only a setting shortens that, never a default.
@@ -202,6 +215,11 @@ mod tests {
         let is_of =
             |machine| record.is_of_host_of(&RetentionSettings::owner("db-1/é", machine, b"other"));
         assert!(is_of(b"id") && !is_of(b"no"));
+        let service = RetentionSettings {
+            owner: RetentionSettings::owner("db-1/é", b"id", b"/var/lib/etcd-backup"),
+            ..settings
+        };
+        assert!(settings.is_stateless() && !service.is_stateless());
         assert_eq!(RetentionRecord::parse(&record.to_string()), Some(record));
         for path in [
             "retention-a-1h-2d.txt",

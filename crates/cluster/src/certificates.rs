@@ -6,6 +6,7 @@ use super::peers::PeerPorts;
 use super::recover::others;
 use super::settings::CLIENT_CRL;
 use super::status::gather;
+use etcd_datadir::migration::StoredMember;
 use etcd_pki::{Issued, Leaf, PkiState, Stage, files, names, now, time_text};
 
 pub(super) fn list(host: &Host) -> Outcome {
@@ -110,34 +111,47 @@ pub(super) async fn revoke(host: &Host, which: String) -> Outcome {
             .ok_or("this host's member has no data")?;
         let replicated = host.replicate(&others(&stored)).await;
         replicated.map_err(|error| format!("{error}\nThey accept the certificate until the revocation gets there, within 15 s of their return. Repeat this command then"))?;
-        let members = Vec::from_iter(stored.membership.members().cloned());
-        let facts = gather(
-            &PeerPorts::new(host, &host.service_config()?.config)?,
-            &members,
-        )
-        .await;
-        let ignores = |id| {
-            facts
-                .metrics_of(id)
-                .and_then(|it| it.value("etcd_tls_cluster_crl_ignored"))
-                == Some(1.0)
-        };
-        let ignoring: Vec<_> = members
-            .iter()
-            .filter(|it| ignores(it.id))
-            .map(|it| &*it.name)
-            .collect();
-        if !ignoring.is_empty() {
-            return Err(format!(
-                "the revocation is recorded, but has no effect on {}: set {CLIENT_CRL}={} there, and restart the member. If the present CRL \
-                 lists certificates of an imported client CA, rotate that CA first",
-                ignoring.join(", "),
-                host.store.path(names::REVOKED).display()
-            )
-            .into());
+        confirm_rejection(host, &stored, &which).await?;
+    }
+    Ok(())
+}
+
+/// Says which members reject a revoked certificate. Fails if one is known to ignore the CRL.
+async fn confirm_rejection(host: &Host, stored: &StoredMember, which: &str) -> Outcome {
+    let config = host.service_config()?.config;
+    let members = stored.membership.members().filter(|it| it.is_published());
+    let members = Vec::from_iter(members.cloned());
+    let facts = gather(&PeerPorts::new(host, &config)?, &members).await;
+    let is_unset_here = !host.store.is_crl(config.client_tls.crl_file.as_deref());
+    let (mut ignoring, mut unconfirmed) = (Vec::new(), Vec::new());
+    for member in &members {
+        let metrics = facts.metrics_of(member.id);
+        let is_ignored = metrics.and_then(|it| it.value("etcd_tls_cluster_crl_ignored"));
+        if is_ignored == Some(1.0) || member.id == stored.member_id.0 && is_unset_here {
+            ignoring.push(&*member.name);
+        } else if is_ignored.is_none() {
+            unconfirmed.push(&*member.name);
         }
+    }
+    let setting = format!("{CLIENT_CRL}={}", host.store.path(names::REVOKED).display());
+    if !ignoring.is_empty() {
+        return Err(format!(
+            "the revocation is recorded, but has no effect on {}: set {setting} there, and restart the member. If the present CRL \
+             lists certificates of an imported client CA, rotate that CA first",
+            ignoring.join(", "),
+        )
+        .into());
+    }
+    if unconfirmed.is_empty() {
         host.report
             .line(format_args!("All members reject {which}."));
+    } else {
+        host.report
+            .line(format_args!("The CRL of every host lists {which}."));
+        host.report.note(format!(
+            "could not confirm that the CRL is in use on {}: check that each was started with {setting}",
+            unconfirmed.join(", ")
+        ));
     }
     Ok(())
 }

@@ -47,6 +47,12 @@ impl PkiStore {
         self.directory.join(name)
     }
 
+    /// Whether a configured file is this store's CRL, or a link to it.
+    pub fn is_crl(&self, file: Option<&Path>) -> bool {
+        let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        file.map(resolved) == Some(resolved(&self.path(names::REVOKED)))
+    }
+
     fn private(&self, name: &str) -> PathBuf {
         self.path(PRIVATE).join(name)
     }

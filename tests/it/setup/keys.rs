@@ -21,11 +21,51 @@ fn a_revocation_names_a_running_member_that_does_not_read_it() {
     host.systemctl("stop etcd.service");
     host.systemctl("start --no-block etcd.service");
     host.wait_ready();
-    let output = host.run("cert revoke web");
+    let is_named = || {
+        let output = host.run("cert revoke web");
+        assert!(
+            !output.status.success() && text(&output).contains("has no effect on a"),
+            "{}",
+            text(&output)
+        );
+    };
+    is_named();
+    host.systemctl("stop etcd.service");
+    is_named();
+}
+
+#[test]
+fn only_the_periodic_snapshots_of_a_directory_decide_its_key() {
+    let host = Host::new("a");
+    let recipient = etcd_archive::PrivateKey::generate(&[]).public();
+    let archive = host.path("srv/archive");
+    host.etcd(&format!(
+        "{INIT} --backup-to {} --backup-recipient {recipient}",
+        archive.display()
+    ));
+    let own_key = host.path("own.key");
+    let key = etcd_archive::PrivateKey::generate(&[recipient]);
+    fs::write(&own_key, key.expose()).unwrap();
+    let backup = |directory: &str, flag: &str, is_own: bool| {
+        let directory = host.path(directory);
+        fs::create_dir_all(&directory).unwrap();
+        let arguments = format!("backup run {flag} {}", directory.display());
+        let mut command = host.command(env!("CARGO_BIN_EXE_etcdutl"), &arguments);
+        command.env("ETCDCTL_COMMAND", env!("CARGO_BIN_EXE_etcdctl"));
+        command.envs(is_own.then_some(("ETCD_BACKUP_IDENTITY_FILE", &own_key)));
+        let output = command.output().unwrap();
+        output.status.success().then_some(()).ok_or(text(&output))
+    };
+    backup("mixed", "", false).unwrap();
+    backup("mixed", "--now", true).unwrap();
+    backup("mixed", "", false).unwrap();
+
+    backup("own", "", true).unwrap();
+    backup("own", "--now", false).unwrap();
+    let error = backup("own", "", false).unwrap_err();
     assert!(
-        !output.status.success() && text(&output).contains("has no effect on a"),
-        "{}",
-        text(&output)
+        error.contains("not encrypted with this cluster's key"),
+        "{error}"
     );
 }
 

@@ -60,7 +60,9 @@ impl<'a> Pruner<'a> {
     ) -> bool {
         let records = catalog.retention.iter().cloned();
         // To free a full store, an operator may run the host's archiver by hand.
-        let takes_over = may_be_full && !self.context.outbox.has_other_writer(catalog);
+        let takes_over = may_be_full
+            && self.settings.is_stateless()
+            && !self.context.outbox.has_other_writer(catalog);
         let is_own = |it: &RetentionRecord| {
             it.owner == self.settings.owner || takes_over && it.is_of_host_of(&self.settings.owner)
         };

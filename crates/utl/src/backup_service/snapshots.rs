@@ -247,25 +247,22 @@ fn plaintext_snapshot(directory: &Path) -> Result<Option<String>, Failure> {
         .rfind(|it| it.ends_with(PLAIN)))
 }
 
-/// Whether the latest periodic snapshot is encrypted or, without one, the latest kept one.
-fn is_latest_encrypted(names: &[String]) -> Option<bool> {
+/// The snapshot that a periodic run continues: the latest periodic one or, without one, the latest kept one.
+fn latest_in_series(names: &[String]) -> Option<&String> {
     let mut complete = names
         .iter()
         .filter(|it| it.ends_with(PLAIN) || it.ends_with(ENCRYPTED));
-    let latest = complete
+    complete
         .clone()
         .rfind(|it| !it.contains("-kept"))
-        .or(complete.next_back());
-    latest.map(|it| it.ends_with(ENCRYPTED))
+        .or(complete.next_back())
 }
 
 /// The name of the latest snapshot. Fails if plaintext would follow encrypted ones.
 fn previous(directory: &Path, is_encrypting: bool) -> Result<Option<String>, Failure> {
     let names = snapshot_names(directory)?;
-    let is_weakening = !is_encrypting && is_latest_encrypted(&names) == Some(true);
-    if let Some(name) = names
-        .iter()
-        .rfind(|it| is_weakening && it.ends_with(ENCRYPTED))
+    if let Some(name) =
+        latest_in_series(&names).filter(|it| !is_encrypting && it.ends_with(ENCRYPTED))
     {
         return Err(Failure::error(format!(
             "{} has {name}, but no key is configured: set ETCD_BACKUP_IDENTITY_FILE, or move the encrypted snapshots away",
@@ -388,18 +385,20 @@ fn choose_encryption(
             snapshot_names(&settings.directory)?,
         );
         // A periodic run continues what the directory has, but never with another key.
-        let has_encrypted = is_latest_encrypted(&names);
-        let encrypts = has_encrypted == Some(true)
-            || is_required.unwrap_or(is_once || has_encrypted.is_none());
-        let latest = names.iter().rev().find_map(|it| keys_in_name(it.as_ref()));
-        let fits = |key: &&PathBuf| {
-            encrypts && IdentityFile::read(key).is_ok_and(|it| Keyring::from(it).can_read(latest))
-        };
-        identity = settings
-            .cluster_key
-            .as_ref()
-            .filter(fits)
-            .map(|it| it.display().to_string());
+        let latest = latest_in_series(&names);
+        let encrypts = latest.is_some_and(|it| it.ends_with(ENCRYPTED))
+            || is_required.unwrap_or(is_once || latest.is_none());
+        let key = settings.cluster_key.as_ref().filter(|_| encrypts);
+        if let (Some(key), Some(name), false) = (key, latest, is_once)
+            && IdentityFile::read(key)
+                .is_ok_and(|it| !Keyring::from(it).can_read(keys_in_name(name.as_ref())))
+        {
+            return Err(Failure::error(format!(
+                "{} has {name}, which is not encrypted with this cluster's key: set {IDENTITY_VARIABLE} to its key, or move the encrypted snapshots away",
+                settings.directory.display()
+            )));
+        }
+        identity = key.map(|it| it.display().to_string());
         match (is_required, &identity) {
             (Some(true), None) => {
                 return Err(Failure::error(format!(
