@@ -155,10 +155,12 @@ pub(super) struct BlockFile {
     /// The groups whose checksums have changed since they were last written.
     dirty_groups: Mutex<BTreeSet<usize>>,
     /// Blocks that redb has written but the file does not have yet. They are written before the head is, and before a
-    /// sync or a read of them.
+    /// sync.
     buffered: RwLock<WriteBuffer>,
     /// What redb has written since the last sync.
     unsynced_bytes: AtomicU64,
+    /// Whether that includes its header.
+    is_committing: AtomicBool,
     pub(super) readahead: Arc<Readahead>,
     pub(super) read_back: Arc<ReadBack>,
     is_draft: Arc<AtomicBool>,
@@ -221,6 +223,7 @@ impl BlockFile {
             dirty_groups: Mutex::default(),
             buffered: RwLock::default(),
             unsynced_bytes: AtomicU64::new(0),
+            is_committing: AtomicBool::new(false),
             readahead: Arc::default(),
             read_back: Arc::default(),
             is_draft: Arc::default(),
@@ -316,6 +319,7 @@ impl BlockFile {
     }
 
     fn write_head(&self, content: &[u8]) -> io::Result<()> {
+        self.is_committing.store(true, Ordering::Relaxed);
         self.write_rest()?;
         let mut head = self.head.lock();
         let position = head.content.get_mut(..content.len());
@@ -438,8 +442,13 @@ impl StorageBackend for BlockFile {
         let (block, mut corruption) = (offset / BLOCK_BYTES as u64 - 1, None);
         for run in runs(offset, out.len())? {
             let part = &mut out[run.buffer_offset..run.buffer_offset + run.blocks * BLOCK_BYTES];
-            let is_buffered = self.buffered.read().overlaps(run.file_offset, part.len());
-            if is_buffered {
+            let buffered = self.buffered.read();
+            if buffered.read(run.file_offset, part) {
+                continue;
+            }
+            let is_partly_buffered = buffered.overlaps(run.file_offset, part.len());
+            drop(buffered);
+            if is_partly_buffered {
                 self.write_buffered()?;
             }
             // Disk errors may be temporary, so nothing is salvaged after one: that would discard the rest of the page.
@@ -473,6 +482,9 @@ impl StorageBackend for BlockFile {
         // Checksums beyond the end can remain: those blocks are written before they are read again.
         let blocks = (len / BLOCK_BYTES as u64).saturating_sub(1);
         self.write_buffered()?;
+        if file_bytes(blocks) < self.file.size()? {
+            self.buffered.write().forget_written();
+        }
         self.shrink_head(blocks)?;
         self.file.set_size(file_bytes(blocks))?;
         self.read_back.truncated(file_bytes(blocks));
@@ -481,6 +493,10 @@ impl StorageBackend for BlockFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        // redb also syncs within a transaction, when the file grows.
+        if self.is_committing.swap(false, Ordering::Relaxed) {
+            self.buffered.write().forget_written();
+        }
         self.write_rest()?;
         timed(&self.traffic.write_nanoseconds, || self.write_sums())?;
         self.sync_file()
@@ -499,8 +515,7 @@ impl StorageBackend for BlockFile {
                 }
             })?;
             self.dirty_groups.lock().insert(run.group);
-            self.buffered.write().put(run.file_offset, part);
-            let bytes = part.len() as u64;
+            let bytes = self.buffered.write().put(run.file_offset, part);
             let before = self.unsynced_bytes.fetch_add(bytes, Ordering::Relaxed);
             if (before + bytes) / BUFFERED_BYTES_MAX > before / BUFFERED_BYTES_MAX {
                 self.write_buffered()?;

@@ -36,6 +36,31 @@ fn what_was_written_is_read_again_after_a_restart() {
 }
 
 #[test]
+fn a_checkpoint_that_exceeds_the_cache_is_written_once() {
+    // Within the write buffer, and beyond it.
+    for records in [1000, 4000] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut store = Store::create(Arc::new(RealDisk), directory.path(), 1 << 20).unwrap();
+        let change = |main: i64| sample::put(Revision::new(main, 0), b"key", &[main as u8; 4000]);
+        let checkpoint = Checkpoint {
+            changes: (2..2 + records).map(|main| [change(main)].into()).collect(),
+            ..Checkpoint::default()
+        };
+        let written = store.write(&checkpoint).unwrap().bytes;
+        assert!(
+            written < records as u64 * 5000,
+            "{written} bytes for {records} pages"
+        );
+        drop(store);
+        let reader = open(&directory).0.reader();
+        for main in 2..2 + records {
+            let found = reader.intact_record(Revision::new(main, 0)).unwrap();
+            assert!(found == Some(change(main).record), "revision {main}");
+        }
+    }
+}
+
+#[test]
 fn a_read_after_the_close_finds_no_corruption() {
     let directory = tempfile::tempdir().unwrap();
     let reader = create(&directory).reader();
