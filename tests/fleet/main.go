@@ -57,6 +57,14 @@ const (
 )
 
 func main() {
+	if path := os.Getenv(probeVariable); path != "" {
+		signal.Ignore(syscall.SIGINT, syscall.SIGHUP)
+		if err := serveProbe(path, os.Stdin, os.Stdout); err != nil {
+			fmt.Fprintln(os.Stderr, "fleet: probe:", err)
+			os.Exit(1)
+		}
+		return
+	}
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
@@ -159,9 +167,15 @@ func executeAll(ctx context.Context, runs []*run) (err error) {
 		if err != nil {
 			return err
 		}
+		if r.probe, err = startProbe(r.directory); err != nil {
+			return err
+		}
 		fmt.Println()
 		printHeading()
 		r.execute(ctx)
+		if err := r.probe.stop(); err != nil {
+			r.problems.add("the probe of the host failed: %v", err)
+		}
 		r.printSummary()
 		if len(r.problems.lines()) > 0 || *keepsData {
 			fmt.Printf("%s: logs in %s\n", r.name, r.directory)

@@ -52,6 +52,7 @@ type row struct {
 	*tally
 	phase, note          string
 	length, generatorCPU time.Duration
+	host                 hostLatency
 	// Summed over the members.
 	usage
 	// Of the largest member.
@@ -60,14 +61,14 @@ type row struct {
 	commits map[float64]float64
 }
 
-const rowFormat = "%-8s %-8s %7s %7s %6s %8s %6s %7s %7s %7s %7s %8s %7s %7s %7s %8s %7s %7s  %s"
+const rowFormat = "%-8s %-8s %7s %7s %6s %8s %6s %7s %7s %7s %7s %8s %7s %7s %7s %8s %7s %7s %13s %13s  %s"
 
 func printLine(cells ...any) { fmt.Println(strings.TrimRight(fmt.Sprintf(rowFormat, cells...), " ")) }
 
 func printHeading() {
-	printLine("", "", "", "server", "gen.", "", "", "write", "write", "write", "get", "", "lag", "anon.", "disk", "written", "read", "commit", "")
+	printLine("", "", "", "server", "gen.", "", "", "write", "write", "write", "get", "", "lag", "anon.", "disk", "written", "read", "commit", "host sync", "host CPU", "")
 	printLine("server", "phase", "s", "CPU s", "CPU s", "writes", "failed", "p50 ms", "p99 ms", "max ms", "p99 ms", "events", "max ms",
-		"MB", "MB", "MB", "MB", "p99 ms", "")
+		"MB", "MB", "MB", "MB", "p99 ms", "p99/max ms", "p99/max ms", "")
 }
 
 func (r *row) print(server string) {
@@ -79,7 +80,7 @@ func (r *row) print(server string) {
 		fmt.Sprintf("%.2f", r.generatorCPU.Seconds()), fmt.Sprint(r.writes.count), fmt.Sprint(r.failed),
 		r.writes.quantile(0.5), r.writes.quantile(0.99), r.writes.quantile(1), r.gets.quantile(0.99),
 		fmt.Sprint(r.events), milliseconds(r.lagMax), megabytes(r.anonymousBytes), megabytes(r.diskBytes),
-		megabytes(r.writtenBytes), megabytes(r.readBytes), r.commitP99(), strings.TrimPrefix(note, "; "))
+		megabytes(r.writtenBytes), megabytes(r.readBytes), r.commitP99(), r.host.sync, r.host.scheduler, strings.TrimPrefix(note, "; "))
 }
 
 func megabytes(size int64) string { return fmt.Sprintf("%.0f", float64(size)/1e6) }

@@ -14,6 +14,7 @@ type run struct {
 	name, program, directory string
 	members                  []*member
 	load                     *load
+	probe                    *probe
 	problems                 problems
 	abort                    context.CancelCauseFunc
 	rows                     chan *row
@@ -159,6 +160,8 @@ func (r *run) measure(ctx context.Context, name string, action func(*run, contex
 	note, err := action(r, ctx)
 	result := &row{phase: name, note: note, length: clock() - began, generatorCPU: ownCPU() - generatorCPU, commits: map[float64]float64{}}
 	r.load.locked(func() { result.tally, r.load.tally = r.load.tally, &tally{} })
+	host, probeErr := r.probe.take()
+	result.host, err = host, errors.Join(err, probeErr)
 	after := r.usage()
 	result.usage = usage{after.cpu - before.cpu, after.writtenBytes - before.writtenBytes, after.readBytes - before.readBytes}
 	for _, m := range r.members {
