@@ -486,7 +486,10 @@ fn lines(member: &Member, message: &str) -> Vec<Value> {
     all.filter(|line| line["msg"] == message)
         .map(|mut line| {
             let fields = line.as_object_mut().expect("object");
-            for name in ["took", "time spent", "start time", "remote"] {
+            for name in ["took", "time spent", "start time", "remote"]
+                .into_iter()
+                .chain(STAGES)
+            {
                 if let Some(value) = fields.get_mut(name) {
                     assert!(value.as_str().is_some_and(|text| !text.is_empty()));
                     *value = json!("*");
@@ -509,6 +512,15 @@ fn lines(member: &Member, message: &str) -> Vec<Value> {
         })
         .collect()
 }
+
+const STAGES: [&str; 6] = [
+    "admission time",
+    "raft time",
+    "sync time",
+    "apply time",
+    "cold read time",
+    "response time",
+];
 
 #[test]
 fn slow_requests_are_logged_and_counted() {
@@ -576,9 +588,15 @@ fn slow_requests_are_logged_and_counted() {
             "remote": "*", "response type": format!("/etcdserverpb.KV/{method}"),
             "request count": counts[0], "request size": counts[1],
             "response count": counts[2], "response size": counts[3],
-            "request content": content,
+            "request content": content, "admission time": "*", "raft time": "*", "sync time": "*",
+            "apply time": "*", "cold read time": "*", "response time": "*",
         })
     };
+    let log = member.log();
+    let put = log.lines().find(|it| it.contains("request stats")).unwrap();
+    let put: Value = serde_json::from_str(put).unwrap();
+    let is_spent = STAGES.map(|stage| put[stage] != "0s");
+    assert_eq!(is_spent, [true, true, true, true, false, true], "{put}");
     let all = lines(&member, "request stats");
     let header_bytes = all[0]["response size"].as_i64().expect("size") - 2;
     assert_eq!(

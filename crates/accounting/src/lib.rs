@@ -13,6 +13,7 @@ mod meter;
 mod registry;
 mod report;
 mod reserve;
+mod stages;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ pub use meter::Meter;
 pub use registry::{Clients, MemoryUsage, STREAM_WINDOW_BYTES_MIN};
 pub use reserve::{CALL_BYTES, MEMORY_TIMEOUT};
 pub use reserve::{RequestMemory, UNCOUNTED_BYTES_MAX};
+pub use stages::{CallStage, CallTimes};
 pub use task::cancellable;
 pub use write_order::OrderedWrite;
 pub use write_order::WriteOrders;

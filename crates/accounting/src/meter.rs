@@ -12,6 +12,7 @@ use super::accounts::{Account, ClientAddress, Count, Counters, Tenant};
 use super::connection::Connection;
 use super::memory::Claimant;
 use super::registry::Clients;
+use super::stages::{CallStage, CallTimes};
 use super::write_order::OrderedWrite;
 use crate::Overloaded;
 use etcd_base::pb::inspectpb::ExpensiveRequest;
@@ -64,6 +65,7 @@ pub(super) struct Call {
     /// Usage that is not charged yet, because the user is only known once the first request has been handled.
     pending: Counters,
     used_nanoseconds: AtomicU64,
+    times: Mutex<CallTimes>,
     keys: OnceLock<Box<(Bytes, Bytes)>>,
     /// A count of steps, and [`AWAITS_CLIENT`]. Only the call's task writes it.
     progress: AtomicU32,
@@ -154,6 +156,7 @@ impl Meter {
             account: OnceLock::new(),
             pending: Counters::default(),
             used_nanoseconds: AtomicU64::new(0),
+            times: Mutex::new(CallTimes::begin(Instant::now())),
             keys: OnceLock::new(),
             progress: AtomicU32::new(0),
             has_response_memory: AtomicBool::new(false),
@@ -259,6 +262,19 @@ impl Meter {
         let result = work();
         self.used(began.elapsed());
         result
+    }
+
+    /// Starts a stage, and returns the one that ends.
+    pub fn enter(&self, stage: CallStage) -> CallStage {
+        let enter = |call: &Arc<Call>| call.times.lock().enter(stage, Instant::now());
+        self.0.as_ref().map_or(stage, enter)
+    }
+
+    /// The time per stage until now; `None` for a call that is not counted.
+    pub fn times(&self) -> Option<CallTimes> {
+        let mut times = *self.0.as_ref()?.times.lock();
+        times.enter(CallStage::Response, Instant::now());
+        Some(times)
     }
 
     pub fn add_watchers(&self, watchers: i64) {

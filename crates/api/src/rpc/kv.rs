@@ -11,6 +11,7 @@ use super::read::ReadResponse;
 use super::server::Server;
 use super::slow;
 use super::status;
+use etcd_accounting::CallStage;
 use etcd_base::pb::etcdserverpb::{
     AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse,
     RangeRequest, TxnRequest,
@@ -62,15 +63,22 @@ impl Server {
         context: &Context,
         request: &RangeRequest,
     ) -> Result<ReadResponse, Status> {
-        if !request.serializable {
-            self.node.read_index().await?;
-        }
+        self.linearize(context, request.serializable).await?;
         let began = Instant::now();
         let result = self.respond(context, request).await;
         let seconds = began.elapsed().as_secs_f64();
         self.count_reads(&Operations::RANGE);
         metrics::global().observe_range(result.is_ok(), seconds);
         result
+    }
+
+    async fn linearize(&self, context: &Context, is_serializable: bool) -> Result<(), Status> {
+        if !is_serializable {
+            context.meter.enter(CallStage::Raft);
+            self.node.read_index().await?;
+        }
+        context.meter.enter(CallStage::Response);
+        Ok(())
     }
 
     pub(super) fn count_reads(&self, done: &Operations) {
@@ -142,9 +150,7 @@ impl Server {
         context: &Context,
         request: &TxnRequest,
     ) -> Result<ReadResponse, Status> {
-        if !is_serializable(request) {
-            self.node.read_index().await?;
-        }
+        self.linearize(context, is_serializable(request)).await?;
         let began = Instant::now();
         let result = self.respond(context, request).await;
         let took = began.elapsed();

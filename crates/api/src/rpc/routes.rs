@@ -47,11 +47,12 @@ macro_rules! unary {
 
 /// [`unary!`] for handlers that admit calls themselves, because learners serve some or all of them.
 macro_rules! admitting {
-    ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path $(, $check_call:ident)?) => {
+    ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path $(, $check_call:ident)?) => {{
+        let logger = $server.clone();
         serve!($server $call, $handler, [$($check_call)?], move |context, took, request, response| {
-            $slow.log(context, took, request, response, $sizes);
+            $slow.log(&logger.node, context, took, request, response, $sizes);
         })
-    };
+    }};
 }
 
 /// Serves a unary call that an archiver repeats all day, also at learners. It is neither logged nor counted as a client request.

@@ -12,11 +12,13 @@ use tonic::Status;
 use super::audit::Outcome;
 use super::kv_response::{DeleteResponsePieces, TxnResponsePieces};
 use super::read::ReadResponse;
+use etcd_accounting::CallStage;
 use etcd_base::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, TxnRequest,
 };
 use etcd_base::pb::text::Redacted;
 use etcd_http::grpc::Context;
+use etcd_member::node::NodeHandle;
 use etcd_platform::logging::GoDuration;
 use etcd_platform::metrics::{self, Request};
 use etcd_platform::net::address_text;
@@ -54,6 +56,7 @@ impl Slow {
     /// Logs a call if it was slow. Takes the request in encoded form and only decodes it if needed.
     pub(super) fn log<R>(
         self,
+        node: &NodeHandle,
         context: &Context,
         took: Duration,
         request: Bytes,
@@ -61,11 +64,26 @@ impl Slow {
         sizes: fn(Bytes, Option<&R>) -> Sizes,
     ) {
         if tracing::enabled!(tracing::Level::DEBUG) || took > self.after {
-            self.emit(context, took, &sizes(request, response));
+            self.emit(node, context, took, &sizes(request, response));
         }
     }
 
-    fn emit(self, context: &Context, took: Duration, sizes: &Sizes) {
+    fn emit(self, node: &NodeHandle, context: &Context, took: Duration, sizes: &Sizes) {
+        // Other calls do not mark their stages.
+        let is_kv = self.path.starts_with("/etcdserverpb.KV/");
+        let times = context
+            .meter
+            .times()
+            .filter(|it| is_kv || it.in_raft().is_some());
+        let sync = times.map(|it| {
+            it.in_raft()
+                .map_or(Duration::ZERO, |it| node.sync_time(&it))
+        });
+        let spent = |stage| times.map(|it| it.spent(stage));
+        let raft = spent(CallStage::Raft)
+            .zip(sync)
+            .map(|(all, sync)| all.saturating_sub(sync));
+        let text = |time: Option<Duration>| time.map(|it| GoDuration::from(it).to_string());
         let now = Zoned::now();
         let started = now.checked_sub(took).unwrap_or(now);
         macro_rules! emit {
@@ -80,6 +98,12 @@ impl Slow {
                     "response count" = sizes.responses,
                     "response size" = sizes.response_bytes,
                     "request content" = sizes.content,
+                    "admission time" = text(spent(CallStage::Admission)),
+                    "raft time" = text(raft),
+                    "sync time" = text(sync),
+                    "apply time" = text(spent(CallStage::Apply)),
+                    "cold read time" = text(spent(CallStage::ColdRead)),
+                    "response time" = text(spent(CallStage::Response)),
                     "request stats"
                 )
             };

@@ -25,6 +25,7 @@ mod proposals;
 mod single_member;
 mod status;
 mod succession;
+mod wakeups;
 mod witness;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -326,6 +327,11 @@ impl Core {
             self.node.step_without_lease(message)
         } else if self.must_defer(&message) {
             self.defer(message)
+        } else if self.is_commit_notification(&message) {
+            let stepped = self.node.step(message);
+            self.node
+                .retract_if(|it| it.get_msg_type() == MessageType::MsgAppendResponse && !it.reject);
+            stepped
         } else {
             self.node.step(message)
         };
@@ -370,6 +376,7 @@ impl Core {
         if done == 0 {
             return;
         }
+        let is_idle = cfg!(debug_assertions) && !self.awaits_persisted() && !self.has_output();
         self.vote_ticks = vote_ticks(self.write_ticks(), &self.config);
         for write in self.outstanding.drain(..done) {
             self.persisted_term = write.term;
@@ -389,6 +396,7 @@ impl Core {
         self.released.extend(due.map(|held| held.message));
         self.settle_applied();
         self.poll();
+        debug_assert!(!is_idle || !self.has_output(), "the write was not awaited");
     }
 
     /// Confirms that the state machine has applied entries up to and including this index.

@@ -389,8 +389,14 @@ impl<W: Proposer, R> Driver<W, R> {
     /// Confirms that the state machine has applied entries up to and including this index.
     pub fn applied(&mut self, index: u64) {
         if index > self.applied {
+            let is_idle =
+                cfg!(debug_assertions) && !self.awaits_applied() && !self.core.has_output();
             self.applied = index;
             self.core.applied(index);
+            debug_assert!(
+                !is_idle || !self.core.has_output(),
+                "the entry was not awaited"
+            );
         }
     }
 
@@ -428,7 +434,14 @@ impl<W: Proposer, R> Driver<W, R> {
             || begins_to_lead
             || has_changes
             || !self.confirmed.is_empty()
-            || self.core.is_backlogged()
+            || !self.core.is_steady()
+    }
+
+    /// Like [`Driver::awaits_applied`], for [`Core::persisted`].
+    pub fn awaits_persisted(&self) -> bool {
+        let is_waiting =
+            !(self.proposals.is_empty() && self.changes.is_empty() && self.forwarded.is_empty());
+        is_waiting || self.core.awaits_persisted()
     }
 
     /// Returns the work caused by inputs since the last call. Call it until it returns `None`.

@@ -7,7 +7,7 @@ use crate::node::admission::Permit;
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
 use etcd_accounting::{
-    CALL_BYTES, Limit, MEMORY_TIMEOUT, Meter, OrderedWrite, UNCOUNTED_BYTES_MAX,
+    CALL_BYTES, CallStage, Limit, MEMORY_TIMEOUT, Meter, OrderedWrite, UNCOUNTED_BYTES_MAX,
 };
 use etcd_base::pb::etcdserverpb::compare::CompareTarget;
 use etcd_base::pb::etcdserverpb::request_op::Request;
@@ -182,6 +182,7 @@ impl NodeHandle {
             Ok(guarded) => guarded.map(|exceeded| (permit.meter.clone(), exceeded)),
             Err(error) => return Either::Left(std::future::ready(Err(error))),
         };
+        permit.meter.enter(CallStage::Raft);
         let applied = self
             .proposals
             .propose_with(None, Some(permit), caller, command);

@@ -129,6 +129,13 @@ impl NodeHandle {
         self.proposals.read_index_from_raft().await
     }
 
+    /// How much of a wait for Raft this member's WAL can explain.
+    pub fn sync_time(&self, wait: &std::ops::Range<std::time::Instant>) -> std::time::Duration {
+        let (status, now) = (&self.shared.wal_status, std::time::Instant::now());
+        let age = status.write_age(self.shared.clock.now_milliseconds());
+        status.syncs.share_of(wait, now - age..now)
+    }
+
     /// Raises a NOSPACE alarm for this member.
     pub async fn raise_no_space(&self) {
         self.proposals.raise_no_space().await;

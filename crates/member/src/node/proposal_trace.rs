@@ -3,35 +3,14 @@
 //!
 //! The threads only record timestamps. The caller's task creates the spans when it has its result or is cancelled.
 
-use std::collections::VecDeque;
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use parking_lot::Mutex;
 
+use crate::node::threads::wal::syncs::RecentSyncs;
 use etcd_platform::traces::Parent;
-
-/// Number of fsyncs remembered. An entry is applied within a few of its own.
-const SYNCS_MAX: usize = 1024;
-
-/// The latest fsyncs of the log, with the indices of their entries.
-#[derive(Default)]
-pub(crate) struct RecentSyncs(Mutex<VecDeque<(RangeInclusive<u64>, Range<SystemTime>)>>);
-
-impl RecentSyncs {
-    pub(crate) fn push(&self, entries: RangeInclusive<u64>, time: Range<SystemTime>) {
-        let mut syncs = self.0.lock();
-        syncs.truncate(SYNCS_MAX - 1);
-        syncs.push_front((entries, time));
-    }
-
-    fn of(&self, index: u64) -> Option<Range<SystemTime>> {
-        let syncs = self.0.lock();
-        let found = syncs.iter().find(|(entries, _)| entries.contains(&index));
-        found.map(|(_, time)| time.clone())
-    }
-}
 
 /// How far a proposal has come.
 #[derive(Clone, Default)]
@@ -53,8 +32,10 @@ impl Stages {
 
     pub(crate) fn applying(&self, index: u64, syncs: &RecentSyncs) {
         let mut times = self.0.lock();
-        times.fsync = syncs.of(index);
-        times.applying = Some(SystemTime::now());
+        let now = SystemTime::now();
+        let fsync = syncs.of(index);
+        times.fsync = fsync.map(|it| now - it.start.elapsed()..now - it.end.elapsed());
+        times.applying = Some(now);
     }
 
     pub(crate) fn applied(&self) {

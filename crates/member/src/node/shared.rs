@@ -30,13 +30,16 @@ use crate::node::threads::wal::status::WalStatus;
 use crate::node::watches::Watches;
 use crate::node::witness_health::WitnessHealth;
 use etcd_accounting::Clients;
+use etcd_base::disk::Disk;
 use etcd_base::pb::etcdserverpb::AlarmType;
+use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::MemberId;
 use etcd_core::auth::Tokens;
 use etcd_core::lease::{Expiry, Zones};
 use etcd_core::machine::{APPLY_LEVEL, Published};
 use etcd_core::membership::Membership;
 use etcd_core::raft::WitnessRequest;
+use etcd_datadir::migration::snap_file;
 use etcd_peer::Peers;
 use etcd_platform::net::HttpClient;
 use etcd_storage::store::{Corruption, Importer, Reader, Values};
@@ -65,6 +68,7 @@ pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) limits: Limits,
     pub(crate) host: Arc<dyn Host>,
+    pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Clock,
     pub(crate) request_ids: RequestIds,
     pub(crate) values: Arc<Values>,
@@ -201,6 +205,23 @@ impl Shared {
             NodeError::TimeoutConnectionLost
         } else {
             NodeError::Timeout
+        }
+    }
+
+    /// Must precede the WAL's snapshot record: etcd's tools and `migration::summarize` need these files to read the log. A member
+    /// does not, so a failure is no reason to stop.
+    pub(crate) fn write_snap_file(
+        &self,
+        at: (u64, u64),
+        conf_state: ConfState,
+        members: &Membership,
+    ) {
+        let (disk, snap_dir) = (&*self.disk, self.settings.member_dir.join("snap"));
+        let written = snap_file::purge(disk, &snap_dir, self.settings.snapshot_files_max)
+            .and_then(|()| snap_file::write(disk, &snap_dir, at, conf_state, members.to_tree()));
+        if let Err(error) = written {
+            let path = snap_dir.display();
+            tracing::warn!(%path, %error, "cannot write the .snap file that etcd's tools read");
         }
     }
 

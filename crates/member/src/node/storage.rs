@@ -180,6 +180,11 @@ impl Storage {
             .mut_snapshot()
             .mut_metadata()
             .set_conf_state(received.conf_state());
+        shared.write_snap_file(
+            received.applied(),
+            received.conf_state(),
+            &received.membership(),
+        );
         let (rejected, response) = oneshot::channel();
         let input = RaftInput::Snapshot {
             message: Box::new(message),

@@ -139,7 +139,7 @@ fn a_downgrade_lowers_the_cluster_version_until_it_is_cancelled() {
     });
 }
 
-/// Raft wakes for the proposal, for its fsync, and when the entry is applied.
+/// Raft wakes for the proposal and for its fsync, but not when the entry is applied.
 #[test]
 fn a_lone_put_wakes_few_threads() {
     const PUTS: u64 = 200;
@@ -159,7 +159,7 @@ fn a_lone_put_wakes_few_threads() {
         let after = running.handle.progress();
         let (raft, apply) = (after.raft - before.raft, after.apply - before.apply);
         // Allow some more for ticks and the member's own tasks.
-        assert!(raft < PUTS * 7 / 2, "{raft} rounds for {PUTS} puts");
+        assert!(raft < PUTS * 5 / 2, "{raft} rounds for {PUTS} puts");
         assert!(apply < PUTS * 3 / 2, "{apply} rounds for {PUTS} puts");
         tokio::task::spawn_blocking(move || running.stop())
             .await

@@ -341,3 +341,50 @@ fn concurrent_membership_changes_are_all_applied() {
     assert_eq!(trio.responded, [10, 20, 30, 40]);
     assert_eq!(trio.at(2).core.conf_state().learners, [10, 20, 30, 40]);
 }
+
+#[test]
+fn a_write_takes_six_messages_and_a_lost_acknowledgement_is_repeated() {
+    let mut trio = Trio::new();
+    let exchange = |trio: &mut Trio, senders: &[u64], is_lost: fn(&Message) -> bool| {
+        let mut messages = Vec::from_iter(senders.iter().flat_map(|id| trio.act(*id)));
+        let sent = messages.len();
+        messages.retain(|it| !is_lost(it));
+        trio.deliver(messages);
+        sent
+    };
+    trio.propose(1, 7, None);
+    let rounds = [&[1][..], &[2, 3], &[1], &[2, 3]];
+    let sent = rounds.map(|senders| exchange(&mut trio, senders, |it| it.from == 3));
+    assert_eq!((sent, &trio.responded[..]), ([2, 2, 2, 0], &[7][..]));
+    let matched = |trio: &mut Trio| trio.at(1).core.status().progress[2].matched;
+    let last = trio.at(1).core.last_index();
+    assert_eq!(
+        (trio.at(3).committed(), matched(&mut trio)),
+        (last, last - 1)
+    );
+    trio.pass(1);
+    assert_eq!(matched(&mut trio), last);
+}
+
+#[test]
+fn a_sync_is_awaited_only_once_it_can_commit_or_deliver() {
+    let mut trio = Trio::new();
+    trio.stalled = Some(1);
+    trio.propose(1, 7, None);
+    let appends = trio.act(1);
+    assert!(!trio.at(1).awaits_persisted());
+    trio.deliver(appends);
+    let acknowledgement = trio.act(2);
+    trio.deliver(acknowledgement);
+    assert!(trio.at(1).awaits_persisted());
+    trio.recover();
+
+    trio.stalled = Some(3);
+    trio.propose(1, 8, None);
+    let appends = trio.act(1);
+    trio.deliver(appends);
+    trio.act(3);
+    assert!(!trio.at(3).awaits_persisted());
+    trio.settle();
+    assert!(trio.at(3).awaits_persisted());
+}

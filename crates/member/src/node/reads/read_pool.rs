@@ -22,7 +22,7 @@ use crate::node::admission::Admission;
 use crate::node::error::NodeError;
 use crate::node::reads::needs::{Need, Needs};
 use crate::node::reads::run_queue::RunQueue;
-use etcd_accounting::{CALL_BYTES, Connection, Limit, Meter, Tenant};
+use etcd_accounting::{CALL_BYTES, CallStage, Connection, Limit, Meter, Tenant};
 
 /// Maximum number of concurrent long reads per client and [`ReadKind`], because a snapshot that is not received can keep 2 MiB
 /// in memory.
@@ -279,9 +279,11 @@ impl LongRead {
     {
         let (responder, response) = oneshot::channel();
         let meter = self.meter.clone();
+        let before = meter.enter(CallStage::ColdRead);
         let step = move || {
             if !responder.is_closed() {
                 let result = meter.timed(|| step(&|| !responder.is_closed()));
+                meter.enter(before);
                 let _ = responder.send(result);
             }
         };

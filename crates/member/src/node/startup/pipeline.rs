@@ -161,6 +161,7 @@ pub(crate) fn assemble(
         corruption: opened.store.corruption(),
         reader: opened.store.reader(),
         repairs,
+        disk: disk.clone(),
         disk_space: DiskSpace::default(),
         importer: opened.store.importer(),
         raft: raft_sender,
@@ -188,7 +189,7 @@ pub(crate) fn assemble(
         settings,
     });
 
-    let reader = LogReader::new(disk.clone(), &shared.settings.wal_dir);
+    let reader = LogReader::new(disk, &shared.settings.wal_dir);
     let outputs = Outputs {
         effects: effect_sender,
         responses: response_sender,
@@ -214,7 +215,7 @@ pub(crate) fn assemble(
         ),
         wal: WalStage::new(opened.wal, wal_inputs, shared.clone()),
         apply: apply.map_err(failed)?,
-        checkpoint: CheckpointStage::new(disk, opened.store, checkpoint_inputs, shared.clone()),
+        checkpoint: CheckpointStage::new(opened.store, checkpoint_inputs, shared.clone()),
         watch: {
             let (inbox, published) = (shared.watches.0.clone(), shared.published.clone());
             let view = move || published.load().mvcc.clone();

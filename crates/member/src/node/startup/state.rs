@@ -111,7 +111,11 @@ impl Received {
 
     /// Raft's configuration as of that entry.
     pub fn conf_state(&self) -> ConfState {
-        self.state.machine.publish().membership.conf_state()
+        self.membership().conf_state()
+    }
+
+    pub(crate) fn membership(&self) -> Arc<etcd_core::membership::Membership> {
+        self.state.machine.publish().membership
     }
 
     pub(crate) fn compact_revision(&self) -> i64 {
@@ -255,7 +259,16 @@ mod tests {
     async fn send(leader: &Running, follower: &Running) {
         let (message, database) = prepare(leader, follower).await;
         let index = message.get_snapshot().get_metadata().index;
+        // Tools can read the log before the snapshot is installed.
+        let (release, held) = std::sync::mpsc::channel::<()>();
+        let mut paused = Box::pin(follower.handle.storage.ask(move |_| held.recv()));
+        assert!(futures_util::FutureExt::now_or_never(&mut paused).is_none());
         receive(follower, (message, database)).await.unwrap();
+        let snap_dir = follower.handle.shared.settings.member_dir.join("snap");
+        let names = RealDisk.names(&snap_dir).unwrap();
+        let ending = format!("-{index:016x}.snap");
+        assert!(names.iter().any(|it| it.ends_with(&ending)), "{names:?}");
+        drop(release);
         while follower.handle.status().applied_index < index {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }

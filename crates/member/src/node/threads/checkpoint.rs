@@ -16,8 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-
 use crate::node::error::NodeError;
 use crate::node::messages::{
     AfterCheckpoint, CheckpointInput, CheckpointTask, DefragmentResponder, Installed, RaftInput,
@@ -32,12 +30,9 @@ use crate::node::threads::checkpoint::sweeps::{Sweeps, Swept};
 use crate::node::threads::defragmentation::Defragmentation;
 use crate::node::threads::shrink::ShrinkPolicy;
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
-use etcd_base::disk::Disk;
 use etcd_base::failpoint;
-use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::BoxError;
 use etcd_core::membership::Membership;
-use etcd_datadir::migration::snap_file;
 use etcd_datadir::state::State;
 use etcd_platform::metrics;
 use etcd_storage::store::{
@@ -58,7 +53,6 @@ const READERS_INTERVAL: Duration = Duration::from_millis(100);
 const VALUE_CACHE_PART: u64 = 256;
 
 pub(crate) struct CheckpointStage {
-    disk: Arc<dyn Disk>,
     /// Declared before the store, so that it is dropped first.
     pins: Pins,
     pub(crate) store: Store,
@@ -133,13 +127,11 @@ impl PipelineStage for CheckpointStage {
 
 impl CheckpointStage {
     pub(crate) fn new(
-        disk: Arc<dyn Disk>,
         store: Store,
         inputs: Receiver<CheckpointInput>,
         shared: Arc<Shared>,
     ) -> Self {
         let mut this = Self {
-            disk,
             pins: Pins::new(),
             revision: shared.published.load().mvcc.revision(),
             file: FileState::default(),
@@ -293,7 +285,7 @@ impl CheckpointStage {
 
     fn install(&mut self, received: Received) -> Result<State, StoreError> {
         let shared = self.shared.clone();
-        let (at, conf_state) = (received.applied(), received.conf_state());
+        let (index, _) = received.applied();
         self.retain(&shared.read_pool.needs.all(), received.compact_revision())?;
         let state = self.watched(|store| received.install(store, &shared.values))?;
         failpoint::hit("raftAfterWALRelease");
@@ -301,10 +293,9 @@ impl CheckpointStage {
         self.file.generation += 1;
         self.measure();
         // The log already has this snapshot record.
-        self.write_snap_file(at, conf_state, state.machine.publish().membership.to_tree());
         self.unmarked_log_bytes = 0;
         let status = &shared.checkpoint_status;
-        status.index.store(at.0, Ordering::Release);
+        status.index.store(index, Ordering::Release);
         Ok(state)
     }
 
@@ -492,11 +483,8 @@ impl CheckpointStage {
                 "triggering snapshot"
             );
         }
-        self.write_snap_file(
-            (index, term),
-            checkpoint.conf_state.clone(),
-            members.to_tree(),
-        );
+        self.shared
+            .write_snap_file((index, term), checkpoint.conf_state.clone(), members);
         let mark = RaftInput::Checkpointed {
             index,
             term,
@@ -509,18 +497,6 @@ impl CheckpointStage {
         self.unmarked_log_bytes = 0;
         if is_due {
             tracing::info!("snapshot-index" = index, "saved snapshot to disk");
-        }
-    }
-
-    /// etcd's tools and `migration::summarize` need these files to read the log. A member does not, so a failure is no reason to stop.
-    fn write_snap_file(&self, at: (u64, u64), conf_state: ConfState, members: Bytes) {
-        let settings = &self.shared.settings;
-        let snap_dir = settings.member_dir.join("snap");
-        let written = snap_file::purge(&*self.disk, &snap_dir, settings.snapshot_files_max)
-            .and_then(|()| snap_file::write(&*self.disk, &snap_dir, at, conf_state, members));
-        if let Err(error) = written {
-            let path = snap_dir.display();
-            tracing::warn!(%path, %error, "cannot write the .snap file that etcd's tools read");
         }
     }
 }

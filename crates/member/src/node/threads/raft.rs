@@ -4,6 +4,7 @@
 mod held_writes;
 mod slow_reads;
 pub(crate) mod status;
+pub(crate) mod wakeup;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,6 +23,7 @@ use crate::node::threads::raft::held_writes::HeldWrites;
 use crate::node::threads::raft::slow_reads::SlowReads;
 use crate::node::threads::raft::status::Role;
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
+use etcd_accounting::CallStage;
 use etcd_base::failpoint;
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::{Message, MessageType};
@@ -90,12 +92,16 @@ impl PipelineStage for RaftStage {
         {
             self.release_writes()?;
         }
-        self.act()?;
+        let is_behind = self.act()?;
         self.shared
             .raft_status
             .rounds
             .fetch_add(1, Ordering::Relaxed);
-        Ok(Next::Input(Some(self.next_tick)))
+        Ok(if is_behind {
+            Next::Now
+        } else {
+            Next::Input(Some(self.next_tick))
+        })
     }
 
     fn wait(&mut self, deadline: Option<Instant>) {
@@ -312,23 +318,33 @@ impl RaftStage {
         }
     }
 
-    /// Passes on the progress of the other threads and performs raft's actions.
-    fn act(&mut self) -> Result<(), Fatal> {
-        self.poll_progress()?;
+    /// Passes on the progress of the other threads and performs raft's actions. Returns whether awaited progress has come meanwhile.
+    fn act(&mut self) -> Result<bool, Fatal> {
+        let (persisted, applied) = self.poll_progress()?;
         while let Some(actions) = self.driver.take_actions() {
             self.perform(actions);
         }
         // It also depends on what has been applied, which alone causes no actions.
         self.publish_sole_leader();
         self.publish_witness();
-        self.wal.flush();
-        self.fetches.flush();
-        self.apply.flush();
-        Ok(())
+        let has_backlog = !(self.wal.flush() & self.fetches.flush() & self.apply.flush());
+        let (driver, shared) = (&self.driver, &*self.shared);
+        let status = &shared.raft_status;
+        let has_persisted = status
+            .awaits_persisted
+            .request(has_backlog || driver.awaits_persisted(), || {
+                shared.wal_status.persisted() > persisted
+            });
+        let has_applied = status
+            .awaits_applied
+            .request(has_backlog || driver.awaits_applied(), || {
+                shared.published.applied_index() > applied
+            });
+        Ok(has_persisted || has_applied)
     }
 
-    /// Reads the progress of the `wal` and `apply` stages, which wake this one after they have published it.
-    fn poll_progress(&mut self) -> Result<(), Fatal> {
+    /// Reads the progress of the `wal` and `apply` stages. Returns the number of the last durable write, and the applied index.
+    fn poll_progress(&mut self) -> Result<(u64, u64), Fatal> {
         let state = self.shared.published.load();
         let applied = state.applied_index;
         if !Arc::ptr_eq(&state.membership, &self.membership) {
@@ -345,11 +361,10 @@ impl RaftStage {
             // Before a new member gets any entry.
             self.publish_sole_leader();
         }
-        self.driver
-            .core
-            .persisted(self.shared.wal_status.persisted());
+        let persisted = self.shared.wal_status.persisted();
+        self.driver.core.persisted(persisted);
         self.driver.applied(applied);
-        Ok(())
+        Ok((persisted, applied))
     }
 
     fn perform(&mut self, mut actions: Actions<Box<Waiter>, ReadResponder>) {
@@ -367,6 +382,10 @@ impl RaftStage {
             failpoint::hit("raftAfterApplySnap");
         }
         if !actions.committed.is_empty() {
+            let waiters = actions.committed.iter().filter_map(|it| it.1.as_ref());
+            for permit in waiters.filter_map(|it| it.permit.as_ref()) {
+                permit.meter.enter(CallStage::Apply);
+            }
             // Clients wait for these, so they come before the messages that tell other members of them.
             self.apply.send(ApplyInput::Entries(actions.committed));
             self.apply.reorder_if_planted();

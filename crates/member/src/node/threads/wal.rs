@@ -4,10 +4,11 @@
 //! messages sent that depend on it. They do not pass through the `raft` stage again, which would cost a wake-up.
 
 pub(crate) mod status;
+pub(crate) mod syncs;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use crate::node::disk_space::DiskSpace;
 use crate::node::messages::WalTask;
@@ -16,9 +17,9 @@ use crate::node::shared::Shared;
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_base::failpoint;
 use etcd_base::fault::{Fault, is_planted};
+use etcd_base::pb::raftpb::ConfState;
 use etcd_core::raft::Write;
 use etcd_platform::metrics;
-use etcd_platform::traces;
 use etcd_storage::wal::{Wal, WalError};
 
 /// Maximum number of writes merged into one fsync.
@@ -93,8 +94,7 @@ impl WalStage {
                         let metadata = snapshot.get_metadata();
                         let conf_state = metadata.get_conf_state();
                         failpoint::hit("raftBeforeSaveSnap");
-                        self.wal
-                            .append_snapshot(metadata.index, metadata.term, conf_state)?;
+                        self.append_snapshot(metadata.index, metadata.term, conf_state)?;
                         failpoint::hit("raftAfterSaveSnap");
                     }
                     let bytes = self.wal.append(write.hard_state.as_ref(), &write.entries)?;
@@ -112,7 +112,7 @@ impl WalStage {
                     kept_behind,
                 } => {
                     let began = Instant::now();
-                    self.wal.append_snapshot(index, term, &conf_state)?;
+                    self.append_snapshot(index, term, &conf_state)?;
                     metrics.snap_fsync.observe_duration(began.elapsed());
                     self.wal.release_to(kept_behind);
                     self.purge(self.shared.settings.wal_segments_max)?;
@@ -128,6 +128,22 @@ impl WalStage {
         Ok(())
     }
 
+    /// The record has a sync of its own.
+    fn append_snapshot(
+        &mut self,
+        index: u64,
+        term: u64,
+        conf_state: &ConfState,
+    ) -> Result<(), WalError> {
+        let began = Instant::now();
+        self.wal.append_snapshot(index, term, conf_state)?;
+        self.shared
+            .wal_status
+            .syncs
+            .push(None, began..Instant::now());
+        Ok(())
+    }
+
     /// Syncs the group, and sends the messages that depend on it.
     fn commit(&mut self) -> Result<(), WalError> {
         let began = Instant::now();
@@ -138,15 +154,9 @@ impl WalStage {
         }
         self.sync()?;
         let (status, mut group) = (&self.shared.wal_status, std::mem::take(&mut self.group));
-        if traces::is_enabled()
-            && let Some(first) = group.iter().find_map(|write| write.entries.first())
-        {
-            let now = SystemTime::now();
-            status.syncs.push(
-                first.index..=self.wal.last_index(),
-                now - began.elapsed()..now,
-            );
-        }
+        let first = group.iter().find_map(|write| write.entries.first());
+        let entries = first.map(|first| first.index..=self.wal.last_index());
+        status.syncs.push(entries, began..Instant::now());
         failpoint::hit("raftAfterSave");
         let mut messages = Vec::new();
         for write in &mut group {
@@ -159,7 +169,9 @@ impl WalStage {
             failpoint::hit("raftBeforeFollowerSend");
             self.shared.host.send(messages);
         }
-        self.shared.wake_raft();
+        if self.shared.raft_status.awaits_persisted.take() {
+            self.shared.wake_raft();
+        }
         Ok(())
     }
 

@@ -20,6 +20,7 @@ use crate::node::messages::{
 use crate::node::queue::Sender;
 use crate::node::responses::ResponseSender;
 use crate::node::shared::Shared;
+use etcd_accounting::{CallStage, Meter};
 use etcd_base::failpoint;
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::Entry;
@@ -252,8 +253,12 @@ impl Applier {
             &applied,
         );
         self.perform(&applied);
-        if let Some(permit) = permit {
+        if let Some(mut permit) = permit {
             permit.meter.used(took.unwrap_or_default());
+            if is_physical {
+                // Its call stays in this stage until the history is removed.
+                permit.meter = Meter::default();
+            }
             batch.permits.push(permit);
         }
         if let Some(stages) = stages {
@@ -293,6 +298,7 @@ impl Applier {
         let is_behind = self.checkpoint.bytes >= CHECKPOINT_BYTES_MAX * self.scale();
         for mut permit in batch.permits {
             permit.settle();
+            permit.meter.enter(CallStage::Response);
             if is_behind && permit.is_expensive() {
                 self.checkpoint.permits.push(*permit);
             }
@@ -370,6 +376,7 @@ impl Applier {
                 "index, term and revision went from {before:?} to {after:?}, with {committed} committed"
             )));
         }
+        let changes_members = !Arc::ptr_eq(&former.membership, &published.membership);
         // `former` keeps the old view from being freed while the watchers' lock is held.
         let published = Arc::new(published);
         self.shared.watches.0.advance(
@@ -379,7 +386,9 @@ impl Applier {
         );
         status.term.store(term, Ordering::Release);
         status.applied_index.store(applied_index, Ordering::Release);
-        self.shared.wake_raft();
+        if self.shared.raft_status.awaits_applied.take() || changes_members {
+            self.shared.wake_raft();
+        }
         for effect in self.unpublished_effects.drain(..) {
             let _ = self.outputs.effects.send(effect);
         }

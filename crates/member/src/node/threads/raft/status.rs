@@ -1,10 +1,11 @@
-//! The status that the `raft` thread publishes. It is the only writer.
+//! The status that the `raft` thread publishes. It is the only writer, except that other threads take its requests for a wake-up.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::wakeup::Wakeup;
 use etcd_core::raft::WitnessStatus;
 
 /// The current role of a member in its cluster.
@@ -30,6 +31,8 @@ pub(crate) struct RaftStatus {
     pub(super) leader_commit_index: AtomicU64,
     pub(super) snapshot_index: AtomicU64,
     pub(super) sole_leader: AtomicBool,
+    pub(crate) awaits_persisted: Wakeup,
+    pub(crate) awaits_applied: Wakeup,
     pub(super) rounds: AtomicU64,
     pub(super) witness: Mutex<Option<WitnessStatus>>,
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::node::proposal_trace::RecentSyncs;
+use super::syncs::RecentSyncs;
 
 #[derive(Default)]
 pub(crate) struct WalStatus {
@@ -11,7 +11,6 @@ pub(crate) struct WalStatus {
     /// Start of the current write in milliseconds on the member's clock, plus one; 0: none.
     pub(super) write_started: AtomicU64,
     pub(super) rounds: AtomicU64,
-    /// Only noted while tracing is enabled.
     pub(crate) syncs: RecentSyncs,
 }
 
