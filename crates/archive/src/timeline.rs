@@ -142,8 +142,18 @@ impl Timeline {
 
     /// Whether an archiver still wrote with these keys when the timeline ended.
     pub fn is_current(&self, period: &KeyPeriod) -> bool {
-        let until = self.followed_until().unwrap_or_default();
-        until.as_second() - period.to.as_second() <= CURRENT_SECONDS_MAX
+        let Some(until) = self.followed_until() else {
+            return true;
+        };
+        let snapshots = self
+            .snapshots
+            .iter()
+            .filter(|it| !is_from_future(it, until));
+        let logs = self.logs.iter().map(|it| (it.keys, it.time));
+        let mut files = logs.chain(snapshots.map(|it| (it.keys, it.time)));
+        files.any(|(keys, time)| {
+            keys == Some(period.keys) && until.as_second() - time.as_second() <= CURRENT_SECONDS_MAX
+        })
     }
 
     /// This timeline with only the files whose keys are accepted; `None`: all are. The others still show how far the history went.
@@ -372,5 +382,24 @@ impl Timeline {
             is_unproved && (is_older || pair[0].revision > pair[1].revision)
         };
         self.snapshots.windows(2).any(is_reversed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Catalog;
+
+    #[test]
+    fn a_snapshot_from_the_future_does_not_keep_its_key_current() {
+        let names = [
+            "20270710T122203Z-rev679-entry1029-4d97eb1d6aafc2e4-400b-k56ff004a.2fd03687.db.age",
+            "20270709T053729Z-rev691-entry1047-0bbae7b59475fe7e-400b-k444d63bf.b8acd601.db.age",
+            "20270709T053729Z-entries1048-1047-rev691-anchor1047-0bbae7b59475fe7e-0bbae7b59475fe7e-400b-k444d63bf.b8acd601.log.gz.age",
+        ];
+        let files = names.map(|it| (format!("a-0-t1.84d118eb/etcd-{it}"), 400));
+        let timeline = &Catalog::new(files).timelines[0];
+        let periods = timeline.key_periods();
+        let current = periods.iter().map(|it| timeline.is_current(it));
+        assert_eq!(Vec::from_iter(current), [true, false]);
     }
 }
