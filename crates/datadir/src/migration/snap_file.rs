@@ -74,6 +74,15 @@ pub fn purge(disk: &dyn Disk, snap_dir: &Path, kept: usize) -> io::Result<()> {
     Ok(())
 }
 
+/// Removes the files of later snapshots, which were received but never recorded. etcd would keep them and purge the one it needs.
+pub(super) fn remove_after(disk: &dyn Disk, snap_dir: &Path, index: u64) -> io::Result<()> {
+    let mut names = disk.names(snap_dir)?;
+    names.retain(|name| parse_name(name).is_some_and(|(of, _)| of > index));
+    names
+        .iter()
+        .try_for_each(|name| disk.remove_file(&snap_dir.join(name)))
+}
+
 fn name(index: u64, term: u64) -> String {
     format!("{term:016x}-{index:016x}{SUFFIX}")
 }
@@ -269,5 +278,10 @@ mod tests {
             );
         }
         assert_eq!(disk.names(snap_dir).unwrap().len(), 3);
+        remove_after(&disk, snap_dir, 8).unwrap();
+        assert_eq!(
+            disk.names(snap_dir).unwrap(),
+            [name(8, 2), "000000000000000a.snap.db".to_owned()]
+        );
     }
 }

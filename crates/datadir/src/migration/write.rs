@@ -158,6 +158,7 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     let database = database?;
     let upstream_bytes = defragmented_bytes(&state)?;
     let (at_end, members) = ((index, term), membership.to_tree());
+    snap_file::remove_after(&*disk, &snap_dir, index)?;
     snap_file::write(&*disk, &snap_dir, at_end, conf_state.clone(), members)?;
 
     let mut hard_state = log_tail.hard_state;

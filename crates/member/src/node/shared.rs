@@ -217,8 +217,7 @@ impl Shared {
         members: &Membership,
     ) {
         let (disk, snap_dir) = (&*self.disk, self.settings.member_dir.join("snap"));
-        let written = snap_file::purge(disk, &snap_dir, self.settings.snapshot_files_max)
-            .and_then(|()| snap_file::write(disk, &snap_dir, at, conf_state, members.to_tree()));
+        let written = snap_file::write(disk, &snap_dir, at, conf_state, members.to_tree());
         if let Err(error) = written {
             let path = snap_dir.display();
             tracing::warn!(%path, %error, "cannot write the .snap file that etcd's tools read");

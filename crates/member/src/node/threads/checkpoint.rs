@@ -33,6 +33,7 @@ use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_base::failpoint;
 use etcd_base::types::BoxError;
 use etcd_core::membership::Membership;
+use etcd_datadir::migration::snap_file;
 use etcd_datadir::state::State;
 use etcd_platform::metrics;
 use etcd_storage::store::{
@@ -482,6 +483,14 @@ impl CheckpointStage {
                 "snapshot-forced" = false,
                 "triggering snapshot"
             );
+        }
+        // Only here: the file of a received snapshot may never get a record, and must not displace one that has.
+        let settings = &self.shared.settings;
+        let snap_dir = settings.member_dir.join("snap");
+        if let Err(error) =
+            snap_file::purge(&*self.shared.disk, &snap_dir, settings.snapshot_files_max)
+        {
+            tracing::warn!(path = %snap_dir.display(), %error, "failed to purge .snap files");
         }
         self.shared
             .write_snap_file((index, term), checkpoint.conf_state.clone(), members);
