@@ -57,18 +57,18 @@ const SMOKE_SEEDS: u64 = 40;
 const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 /// Rare paths that the smoke set must reach, each with the seed at which its search starts.
 const PATHS: &[(&str, u64)] = &[
-    ("torn_large_record", 142),
-    ("retired_segment", 583),
+    ("torn_large_record", 166),
+    ("retired_segment", 607),
     ("compaction_on_full_disk", 90),
     ("deletion_on_full_disk", 42),
-    ("revocation_on_full_disk", 474),
+    ("revocation_on_full_disk", 506),
     ("shortened_wal", 58),
     ("stop_for_space", 58),
-    ("wait_after_no_space", 154),
+    ("wait_after_no_space", 186),
     ("writes_on_full_disk", 26),
     ("backpressure", 1),
-    ("compaction_with_lost_records", 319),
-    ("header_of_earlier_file", 271),
+    ("compaction_with_lost_records", 411),
+    ("header_of_earlier_file", 411),
     ("unreadable_at_start", 103),
     ("unreadable_block_rewritten", 87),
     ("unreadable_segment_found", 239),
@@ -79,7 +79,7 @@ const PATHS: &[(&str, u64)] = &[
     ("orderly_stop", 1),
     ("service_beside_outsiders", 3),
     ("disputed_by_stranger", 3),
-    ("stranger_stops", 12),
+    ("stranger_stops", 28),
 ];
 /// Seeds of leaders that crash or go silent.
 const FAILOVER_SEEDS: u64 = 4;

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use super::clock::local;
 use super::key_id::KeyId;
 use super::name::{Name, TimelineId};
-use super::policy::RetentionRecord;
+use super::retention_record::RetentionRecord;
 use super::timeline::{RecoveryWindow, Target, Timeline};
 
 /// Why a file is not used.

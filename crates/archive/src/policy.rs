@@ -3,75 +3,15 @@
 //! A record is a file beside the timelines, `retention-OWNER-24h-7d-5w.txt`. It is empty, so that a full disk still takes it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use sha2::{Digest, Sha256};
 
 use super::catalog::Catalog;
 use super::name::{Name, TimelineId};
-use super::retention::Retention;
-use super::storage::{Storage, StorageError};
+use super::retention_record::{Retention, RetentionRecord, plain_name};
 
 /// The owner of the retention that an archive had before it had records.
 pub(super) const INHERITED: &str = "earlier.release";
-const HOST_NAME_CHARS_MAX: usize = 40;
-
-/// What one archiver keeps.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RetentionRecord {
-    pub owner: String,
-    pub retention: Retention,
-}
-
-impl RetentionRecord {
-    pub(super) fn parse(path: &str) -> Option<Self> {
-        let name = path.strip_prefix("retention-")?.strip_suffix(".txt")?;
-        let mut fields = name.rsplitn(4, '-');
-        let mut count = |unit| fields.next()?.strip_suffix(unit)?.parse().ok();
-        let (weeks, days, hours) = (count('w')?, count('d')?, count('h')?);
-        let record = Self {
-            owner: fields
-                .next()
-                .filter(|it| it.chars().all(is_plain))?
-                .to_owned(),
-            retention: Retention { hours, days, weeks },
-        };
-        (record.to_string() == path).then_some(record)
-    }
-
-    pub(super) fn is_of_host_named(&self, host_name: &str) -> bool {
-        self.owner.rsplitn(3, '.').nth(2) == Some(&plain_name(host_name))
-    }
-
-    pub(super) fn is_of_host_of(&self, owner: &str) -> bool {
-        let [own, other] =
-            [&*self.owner, owner].map(|it| it.rsplit_once('.').map(|(host, _)| host));
-        own.is_some() && own == other
-    }
-
-    pub async fn write(&self, storage: &dyn Storage) -> Result<(), StorageError> {
-        storage.put(&self.to_string(), bytes::Bytes::new()).await
-    }
-}
-
-impl fmt::Display for RetentionRecord {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Retention { hours, days, weeks } = self.retention;
-        write!(f, "retention-{}-{hours}h-{days}d-{weeks}w.txt", self.owner)
-    }
-}
-
-fn plain_name(host_name: &str) -> String {
-    host_name
-        .chars()
-        .filter(|c| is_plain(*c))
-        .take(HOST_NAME_CHARS_MAX)
-        .collect()
-}
-
-fn is_plain(c: char) -> bool {
-    c.is_ascii_alphanumeric() || ".-_".contains(c)
-}
 
 /// The retention that an archiver is configured with. `None`: the operator has not set it.
 #[derive(Clone, Debug, PartialEq, Eq)]

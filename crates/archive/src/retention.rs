@@ -12,16 +12,9 @@ use jiff::tz::TimeZone;
 
 use super::catalog::Catalog;
 use super::name::{Name, SnapshotName, TimelineId};
+pub use super::retention_record::Retention;
 use super::timeline::{Timeline, is_from_future};
 use etcd_base::fault::{Fault, is_planted};
-
-/// Number of hours, days and weeks of which something is kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retention {
-    pub hours: usize,
-    pub days: usize,
-    pub weeks: usize,
-}
 
 /// Numbers the hours, days or weeks in UTC.
 type Period = fn(Timestamp) -> i64;

@@ -12,7 +12,7 @@ use super::host::{Host, Outcome};
 use super::network::reach;
 use super::plan::{Plan, Steps};
 use super::recover::{self, running};
-use super::restore_decision::{Earlier, Facts, Verdict, Wanted, decide};
+use super::restore_decision::{Earlier, Facts, RestoreVerdict, Wanted, decide};
 use super::restore_journal::{self as journal, Details, Phase, Progress};
 use super::restore_members::{current_members, members_of, own_member};
 use super::restore_source::{FoundState, RestoreSource, key_arguments, named_time};
@@ -128,7 +128,7 @@ async fn plan_work(
     let [completed, unfinished] =
         [&facts.completed, &facts.unfinished].map(|it| it.clone().map(|it| it.progress));
     let mut looked_up = None;
-    if let Verdict::LookUp(time) = decide(&facts) {
+    if let RestoreVerdict::LookUp(time) = decide(&facts) {
         if let (RestorePoint::Archive { wanted, .. }, Some(time)) = (&mut source.point, time) {
             wanted.target = Target::Time(time);
         }
@@ -145,30 +145,30 @@ async fn plan_work(
         looked_up = Some((found, member));
     }
     match (decide(&facts), completed, unfinished, looked_up) {
-        (Verdict::Resume, _, Some(earlier), _) => {
+        (RestoreVerdict::Resume, _, Some(earlier), _) => {
             if earlier.phase == Phase::Staged && earlier.is_first {
                 require_stopped(host, config, &members_of(&earlier.cluster)?, &source, &options).await?;
             }
             Ok((earlier, Work::Resume))
         }
-        (Verdict::Repeat, Some(earlier), ..) => {
+        (RestoreVerdict::Repeat, Some(earlier), ..) => {
             if earlier.is_short() {
                 host.report.note("that restore ended before its target. If the archive has been completed since, pass --again");
             }
             let (units, has_token) = (journal::stopped_units(host)?, options.initial_cluster_token.is_some());
             Ok((earlier, Work::Repetition { units, has_token }))
         }
-        (Verdict::RejectStoppedOthers, Some(earlier), ..) => Err(format!(
+        (RestoreVerdict::RejectStoppedOthers, Some(earlier), ..) => Err(format!(
             "this was restored at {}. To discard the writes since then, pass --again; otherwise start the other members",
             time_text(earlier.time)
         )
         .into()),
-        (Verdict::RejectMovedTime(former), ..) => Err(format!(
+        (RestoreVerdict::RejectMovedTime(former), ..) => Err(format!(
             "this command has already restored {}, and names another time now. To discard the writes since then, pass --again",
             local(former)
         )
         .into()),
-        (Verdict::New, completed, unfinished, Some((found, member))) => {
+        (RestoreVerdict::New, completed, unfinished, Some((found, member))) => {
             plan_new(host, config, options, (source, found), member, [completed, unfinished]).await
         }
         (verdict, ..) => Err(format!("internal error: the verdict {verdict:?} contradicts its facts").into()),

@@ -41,12 +41,12 @@ pub(super) struct Facts<'a> {
     pub(super) is_resumable: bool,
     pub(super) has_others: bool,
     pub(super) are_others_stopped: bool,
-    /// The state that the source has for the target, after [`Verdict::LookUp`].
+    /// The state that the source has for the target, after [`RestoreVerdict::LookUp`].
     pub(super) state: Option<RestoredState>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Verdict {
+pub(super) enum RestoreVerdict {
     /// Continue with the data of the unfinished restore.
     Resume,
     /// The member runs on that state already: keep its data.
@@ -60,7 +60,7 @@ pub(super) enum Verdict {
     RejectMovedTime(Timestamp),
 }
 
-pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
+pub(super) fn decide(facts: &Facts<'_>) -> RestoreVerdict {
     let options = facts.options;
     let is_recent = |earlier: &Earlier| facts.now - earlier.progress.time < RELATIVE_TIME_SECONDS;
     let mut wanted = facts.wanted;
@@ -73,7 +73,7 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
             former.is_some() || wanted == Wanted::Latest && facts.completed.is_some();
         if !has_target_moved || is_recent(unfinished) {
             if facts.is_resumable && !needs_other_data(options, &unfinished.progress) {
-                return Verdict::Resume;
+                return RestoreVerdict::Resume;
             }
             wanted = former.map_or(wanted, Wanted::Time);
         }
@@ -100,22 +100,22 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
                 && facts.has_others
                 && facts.are_others_stopped;
             return if strands_others {
-                Verdict::RejectStoppedOthers
+                RestoreVerdict::RejectStoppedOthers
             } else {
-                Verdict::Repeat
+                RestoreVerdict::Repeat
             };
         }
         if let Some(former) =
             former.filter(|_| completed.has_same_arguments && is_recent(completed))
         {
-            return Verdict::RejectMovedTime(former);
+            return RestoreVerdict::RejectMovedTime(former);
         }
     }
 
     match (&facts.state, wanted) {
-        (Some(_), _) => Verdict::New,
-        (None, Wanted::Time(time)) if wanted != facts.wanted => Verdict::LookUp(Some(time)),
-        (None, _) => Verdict::LookUp(None),
+        (Some(_), _) => RestoreVerdict::New,
+        (None, Wanted::Time(time)) if wanted != facts.wanted => RestoreVerdict::LookUp(Some(time)),
+        (None, _) => RestoreVerdict::LookUp(None),
     }
 }
 
@@ -167,7 +167,9 @@ fn has_options_of(options: &Restore, earlier: &Progress) -> bool {
 #[cfg(test)]
 mod tests {
     use super::super::restore_journal::{Details, Point};
-    use super::Verdict::{LookUp, New, RejectMovedTime, RejectStoppedOthers, Repeat, Resume};
+    use super::RestoreVerdict::{
+        LookUp, New, RejectMovedTime, RejectStoppedOthers, Repeat, Resume,
+    };
     use super::*;
 
     fn at(second: i64) -> Timestamp {
@@ -211,7 +213,7 @@ mod tests {
         }
     }
 
-    fn verdict(flags: &str, circumstances: &str) -> Verdict {
+    fn verdict(flags: &str, circumstances: &str) -> RestoreVerdict {
         #[derive(clap::Parser)]
         struct Line {
             #[command(flatten)]

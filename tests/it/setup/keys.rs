@@ -43,8 +43,10 @@ fn only_the_periodic_snapshots_of_a_directory_decide_its_key() {
         "{INIT} --backup-to {} --backup-recipient {recipient}",
         archive.display()
     ));
+    // As on a host that has joined without --backup-to.
+    fs::write(host.path("etc/etcd/backup.conf"), "").unwrap();
     let own_key = host.path("own.key");
-    let key = etcd_archive::PrivateKey::generate(&[recipient]);
+    let key = etcd_archive::PrivateKey::generate(&[]);
     fs::write(&own_key, key.expose()).unwrap();
     let backup = |directory: &str, flag: &str, is_own: bool| {
         let directory = host.path(directory);
@@ -52,7 +54,10 @@ fn only_the_periodic_snapshots_of_a_directory_decide_its_key() {
         let arguments = format!("backup run {flag} {}", directory.display());
         let mut command = host.command(env!("CARGO_BIN_EXE_etcdutl"), &arguments);
         command.env("ETCDCTL_COMMAND", env!("CARGO_BIN_EXE_etcdctl"));
-        command.envs(is_own.then_some(("ETCD_BACKUP_IDENTITY_FILE", &own_key)));
+        if is_own {
+            command.env("ETCD_BACKUP_IDENTITY_FILE", &own_key);
+            command.env("ETCD_BACKUP_RECIPIENTS", recipient.to_string());
+        }
         let output = command.output().unwrap();
         output.status.success().then_some(()).ok_or(text(&output))
     };

@@ -47,12 +47,11 @@ macro_rules! unary {
 
 /// [`unary!`] for handlers that admit calls themselves, because learners serve some or all of them.
 macro_rules! admitting {
-    ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path $(, $check_call:ident)?) => {{
-        let logger = $server.clone();
+    ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path $(, $check_call:ident)?) => {
         serve!($server $call, $handler, [$($check_call)?], move |context, took, request, response| {
-            $slow.log(&logger.node, context, took, request, response, $sizes);
+            $slow.log(context, took, request, response, $sizes);
         })
-    }};
+    };
 }
 
 /// Serves a unary call that an archiver repeats all day, also at learners. It is neither logged nor counted as a client request.
@@ -146,7 +145,7 @@ macro_rules! rpcs {
             {
                 let server = self.server.clone();
                 let slow = Slow {
-                    after: server.limits.warning_unary_duration,
+                    server: server.clone(),
                     path: call.method.path,
                 };
                 match rpc {

@@ -2,6 +2,7 @@
 //! took too long` for reads, even though they are served from a view and not applied.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,21 +13,20 @@ use tonic::Status;
 use super::audit::Outcome;
 use super::kv_response::{DeleteResponsePieces, TxnResponsePieces};
 use super::read::ReadResponse;
+use super::server::Server;
 use etcd_accounting::CallStage;
 use etcd_base::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, TxnRequest,
 };
 use etcd_base::pb::text::Redacted;
 use etcd_http::grpc::Context;
-use etcd_member::node::NodeHandle;
 use etcd_platform::logging::GoDuration;
 use etcd_platform::metrics::{self, Request};
 use etcd_platform::net::address_text;
 
-/// A call's path, and the duration above which it is logged.
-#[derive(Clone, Copy)]
+/// Logs the calls of one method.
 pub(super) struct Slow {
-    pub(super) after: Duration,
+    pub(super) server: Arc<Server>,
     pub(super) path: &'static str,
 }
 
@@ -56,19 +56,20 @@ impl Slow {
     /// Logs a call if it was slow. Takes the request in encoded form and only decodes it if needed.
     pub(super) fn log<R>(
         self,
-        node: &NodeHandle,
         context: &Context,
         took: Duration,
         request: Bytes,
         response: Option<&R>,
         sizes: fn(Bytes, Option<&R>) -> Sizes,
     ) {
-        if tracing::enabled!(tracing::Level::DEBUG) || took > self.after {
-            self.emit(node, context, took, &sizes(request, response));
+        if tracing::enabled!(tracing::Level::DEBUG)
+            || took > self.server.limits.warning_unary_duration
+        {
+            self.emit(context, took, &sizes(request, response));
         }
     }
 
-    fn emit(self, node: &NodeHandle, context: &Context, took: Duration, sizes: &Sizes) {
+    fn emit(self, context: &Context, took: Duration, sizes: &Sizes) {
         // Other calls do not mark their stages.
         let is_kv = self.path.starts_with("/etcdserverpb.KV/");
         let times = context
@@ -77,7 +78,7 @@ impl Slow {
             .filter(|it| is_kv || it.in_raft().is_some());
         let sync = times.map(|it| {
             it.in_raft()
-                .map_or(Duration::ZERO, |it| node.sync_time(&it))
+                .map_or(Duration::ZERO, |it| self.server.node.sync_time(&it))
         });
         let spent = |stage| times.map(|it| it.spent(stage));
         let raft = spent(CallStage::Raft)

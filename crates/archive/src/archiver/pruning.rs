@@ -3,10 +3,9 @@
 use super::context::ArchiverContext;
 use crate::catalog::Catalog;
 use crate::name::{SnapshotName, TimelineId};
-use crate::policy::{
-    INHERITED, RetentionRecord, RetentionSettings, describe, inherited, loss, policy_of,
-};
+use crate::policy::{INHERITED, RetentionSettings, describe, inherited, loss, policy_of};
 use crate::retention::Retention;
+use crate::retention_record::RetentionRecord;
 use etcd_base::fault::{Fault, is_planted};
 
 pub(super) struct Pruner<'a> {

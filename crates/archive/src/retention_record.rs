@@ -1,0 +1,72 @@
+//! The empty file whose name records what an archiver keeps (ADR 59).
+
+use std::fmt;
+
+use super::storage::{Storage, StorageError};
+
+const HOST_NAME_CHARS_MAX: usize = 40;
+
+/// Number of hours, days and weeks of which something is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention {
+    pub hours: usize,
+    pub days: usize,
+    pub weeks: usize,
+}
+
+/// What one archiver keeps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RetentionRecord {
+    pub owner: String,
+    pub retention: Retention,
+}
+
+impl RetentionRecord {
+    pub(super) fn parse(path: &str) -> Option<Self> {
+        let name = path.strip_prefix("retention-")?.strip_suffix(".txt")?;
+        let mut fields = name.rsplitn(4, '-');
+        let mut count = |unit| fields.next()?.strip_suffix(unit)?.parse().ok();
+        let (weeks, days, hours) = (count('w')?, count('d')?, count('h')?);
+        let record = Self {
+            owner: fields
+                .next()
+                .filter(|it| it.chars().all(is_plain))?
+                .to_owned(),
+            retention: Retention { hours, days, weeks },
+        };
+        (record.to_string() == path).then_some(record)
+    }
+
+    pub(super) fn is_of_host_named(&self, host_name: &str) -> bool {
+        self.owner.rsplitn(3, '.').nth(2) == Some(&plain_name(host_name))
+    }
+
+    pub(super) fn is_of_host_of(&self, owner: &str) -> bool {
+        let [own, other] =
+            [&*self.owner, owner].map(|it| it.rsplit_once('.').map(|(host, _)| host));
+        own.is_some() && own == other
+    }
+
+    pub async fn write(&self, storage: &dyn Storage) -> Result<(), StorageError> {
+        storage.put(&self.to_string(), bytes::Bytes::new()).await
+    }
+}
+
+impl fmt::Display for RetentionRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Retention { hours, days, weeks } = self.retention;
+        write!(f, "retention-{}-{hours}h-{days}d-{weeks}w.txt", self.owner)
+    }
+}
+
+pub(super) fn plain_name(host_name: &str) -> String {
+    host_name
+        .chars()
+        .filter(|c| is_plain(*c))
+        .take(HOST_NAME_CHARS_MAX)
+        .collect()
+}
+
+fn is_plain(c: char) -> bool {
+    c.is_ascii_alphanumeric() || ".-_".contains(c)
+}
