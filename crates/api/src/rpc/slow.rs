@@ -70,12 +70,13 @@ impl Slow {
     }
 
     fn emit(self, context: &Context, took: Duration, sizes: &Sizes) {
-        // Other calls do not mark their stages.
+        // Other calls do not mark their stages, or mostly wait for a lock.
         let is_kv = self.path.starts_with("/etcdserverpb.KV/");
+        let is_basic = self.path.starts_with("/etcdserverpb.");
         let times = context
             .meter
             .times()
-            .filter(|it| is_kv || it.in_raft().is_some());
+            .filter(|it| is_kv || is_basic && it.in_raft().is_some());
         let sync = times.map(|it| {
             it.in_raft()
                 .map_or(Duration::ZERO, |it| self.server.node.sync_time(&it))
