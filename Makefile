@@ -110,7 +110,7 @@ lint: deps
 fmt:
 	$(CARGO) fmt --all
 
-## witness-model  check the witness's rules exhaustively, within the bounds in docs/protocol.md
+## witness-model  check the witness's rules exhaustively, within the bounds in docs/internals/protocol.md
 witness-model: deps
 	WITNESS_MODEL_FULL=1 $(CARGO) test --package etcd-witness -- --nocapture
 
@@ -206,7 +206,7 @@ fleet: deps
 	done; exit $$status
 
 ## chaos      inject faults into clusters of the server (or ETCD=path) for $(SECONDS) s, and check their histories; needs root;
-##            OTHER=path, SEED=number, MEMBERS=3,5, WITNESS=1, STORE=gcs and more in docs/chaos.md
+##            OTHER=path, SEED=number, MEMBERS=3,5, WITNESS=1, STORE=gcs and more in docs/internals/chaos.md
 TEST_STORE = $(abspath $(or $(CARGO_TARGET_DIR),target)/tools/store)
 chaos: deps
 	$(if $(STORE),$(if $(and $(WITNESS),$(filter s3 gcs azure r2,$(STORE))),,$(error STORE needs WITNESS=1, and is s3, gcs, azure or r2)))
@@ -290,7 +290,7 @@ cloud: deps
 	cd tests/load && go test -count=1 -timeout 1h -run TestCloud -etcd $(abspath $(RELEASE)/etcd) \
 		$(if $(ETCD),-other $(abspath $(ETCD)))
 
-## diff       compare responses and state with ETCD=path; OLD_ETCD=path, SEEDS=number and more in docs/differential-testing.md
+## diff       compare responses and state with ETCD=path; OLD_ETCD=path, SEEDS=number and more in docs/internals/differential-testing.md
 diff: deps
 	@packaging/deps load
 	@packaging/deps nginx
@@ -402,7 +402,7 @@ PACKAGES ?= target/packages
 packages:
 	packaging/packages $(PACKAGES)
 
-## dist       build a release into $(DIST): packages, tarballs, images and repositories; see docs/releasing.md
+## dist       build a release into $(DIST): packages, tarballs, images and repositories; see docs/internals/releasing.md
 DIST ?= target/dist
 dist:
 	packaging/dist "$(DIST)"

@@ -1,4 +1,4 @@
-# Injects faults every night, with a new seed. docs/chaos.md says what it checks and how to repeat a failure.
+# Injects faults every night, with a new seed. docs/internals/chaos.md says what it checks and how to repeat a failure.
 name: Chaos
 
 on:

@@ -1,4 +1,4 @@
-# Builds a draft release from a tag. docs/releasing.md lists the variables and the secret that it needs.
+# Builds a draft release from a tag. docs/internals/releasing.md lists the variables and the secret that it needs.
 name: Release
 
 on:

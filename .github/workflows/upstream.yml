@@ -1,4 +1,4 @@
-# Compares this server with upstream's released programs every night: docs/differential-testing.md and docs/chaos.md.
+# Compares this server with upstream's released programs every night: docs/internals/differential-testing.md and docs/internals/chaos.md.
 name: Upstream
 
 on:

@@ -47,7 +47,7 @@ type intention struct {
 	reason  string
 }
 
-// docs/chaos.md explains them.
+// docs/internals/chaos.md explains them.
 var intentions = []intention{
 	{
 		[]string{noOperator}, func(s schedule) bool { return s.host.name == "force-alone" },

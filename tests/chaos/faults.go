@@ -124,7 +124,7 @@ func selectFaults(names []string) (selected []fault, err error) {
 	for _, name := range names {
 		i := slices.IndexFunc(faults, func(f fault) bool { return f.name == name })
 		if i < 0 {
-			return nil, fmt.Errorf("there is no fault %q; docs/chaos.md lists them", name)
+			return nil, fmt.Errorf("there is no fault %q; docs/internals/chaos.md lists them", name)
 		}
 		selected = append(selected, faults[i])
 	}

@@ -1,4 +1,4 @@
-// Chaos injects faults into clusters of real processes, and checks what their clients saw. See docs/chaos.md.
+// Chaos injects faults into clusters of real processes, and checks what their clients saw. See docs/internals/chaos.md.
 //
 // To extend it, add a row to faults (faults.go), workloads (workloads.go) or checks (checks.go).
 // With -control, it compares the server with etcd instead (control*.go).

@@ -1,5 +1,5 @@
 // Command diff sends the same requests to upstream etcd and to this server, or to a mixed cluster, and compares the
-// responses and the state. See docs/differential-testing.md.
+// responses and the state. See docs/internals/differential-testing.md.
 package main
 
 import (

@@ -13,7 +13,7 @@ import (
 // Go's sort is stable up to this number of elements.
 const stableSortMax = 12
 
-// normalize removes what may differ between two clusters of etcd, and the order of ties (docs/compatibility.md).
+// normalize removes what may differ between two clusters of etcd, and the order of ties (docs/reference/compatibility.md).
 func normalize(request proto.Message, outcome result) result {
 	for _, message := range outcome.messages {
 		if header := headerOf(message); header != nil {

@@ -16,7 +16,7 @@ const (
 	ttlSeconds = 100_000
 	// Maximum nesting of transactions that branch.
 	branchingDepth = 3
-	// This server rejects deeper nesting whatever --max-txn-ops is (docs/compatibility.md).
+	// This server rejects deeper nesting whatever --max-txn-ops is (docs/reference/compatibility.md).
 	txnDepthMax = 256
 )
 
@@ -163,7 +163,7 @@ func (g *generator) txn() *pb.TxnRequest {
 		return txn
 	}
 	txn := build(0)
-	// etcd panics if such a put follows the deletion of its key (docs/compatibility.md).
+	// etcd panics if such a put follows the deletion of its key (docs/reference/compatibility.md).
 	if hasDelete {
 		for _, put := range puts {
 			put.IgnoreValue, put.IgnoreLease = false, false

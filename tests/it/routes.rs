@@ -1,5 +1,5 @@
 //! Every route of every listener, with every kind of caller. The routes come from the routers' tables, and `routes.txt` has the
-//! decision for each, so a route cannot be added without one. `docs/threat-model.md` gives the reasons.
+//! decision for each, so a route cannot be added without one. `docs/reference/threat-model.md` gives the reasons.
 //!
 //! The PKI agent does not speak HTTP; `crates/pki/src/tests/callers.rs` does the same for it.
 

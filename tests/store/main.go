@@ -34,7 +34,7 @@ func run() error {
 	name := flag.String("profile", "", "s3, gcs, azure or r2")
 	directory := flag.String("directory", "", "where the objects are kept")
 	address := flag.String("listen", "127.0.0.1:0", "the address at which clients reach the store")
-	policy := flag.String("policy", "all", "backup or witness: grant only what docs/object-stores.md lists; all: everything")
+	policy := flag.String("policy", "all", "backup or witness: grant only what docs/reference/object-stores.md lists; all: everything")
 	initial := flag.String("settings", "{}", "the initial settings, as for POST /-/settings")
 	flag.Parse()
 	p := profiles[*name]

@@ -40,7 +40,7 @@ type profile struct {
 	isTimely func(header http.Header, now time.Time) bool
 
 	permissions map[operation]string
-	// The minimal policies of docs/object-stores.md.
+	// The minimal policies of docs/reference/object-stores.md.
 	policies map[string][]string
 	// Whether those policies are limited to the location's prefix.
 	confinesToPrefix bool

@@ -70,7 +70,7 @@ type scenario struct {
 	// All certificates that have been created.
 	created []*certificate
 	host    string
-	// Reasons for which we may reject what Go accepts, in the words of docs/compatibility.md.
+	// Reasons for which we may reject what Go accepts, in the words of docs/reference/compatibility.md.
 	differences []string
 }
 

@@ -1,7 +1,7 @@
 //! A member's stand-in for the witness. All of it is volatile: a restarted member needs a new election anyway.
 //!
 //! It compares what the member needs with the last record that it has seen, and asks for one read or swap at a time. See
-//! "The witness" in `docs/protocol.md`.
+//! "The witness" in `docs/internals/protocol.md`.
 //!
 //! Invariants:
 //! - Only the response to a successful swap in the current term gives a vote or confirms an engagement. A read confirms

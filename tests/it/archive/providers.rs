@@ -70,7 +70,7 @@ fn assert_fails<T>(result: Result<T, StorageError>, expected: &str) {
 
 #[test]
 fn the_store_grants_what_the_manual_lists() {
-    let manual = include_str!("../../../docs/object-stores.md");
+    let manual = include_str!("../../../docs/reference/object-stores.md");
     for policy in ["backup", "witness"] {
         Store::each(policy, |store| {
             let mark = format!("<!-- policy {} {policy} -->", store.profile);

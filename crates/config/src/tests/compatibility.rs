@@ -1,4 +1,4 @@
-//! The flags of earlier versions of etcd, and the tables of `docs/compatibility.md`.
+//! The flags of earlier versions of etcd, and the tables of `docs/reference/compatibility.md`.
 
 use super::super::gates::GATES;
 use super::super::legacy::VALUES;
@@ -84,7 +84,7 @@ fn the_page_of_differences_has_the_option_table() {
             earlier + &values.concat(),
         ),
     ];
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compatibility.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/compatibility.md");
     let page = std::fs::read_to_string(path).unwrap();
     let mut expected = page.clone();
     for (heading, rows) in tables {

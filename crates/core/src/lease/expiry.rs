@@ -2,7 +2,7 @@
 //!
 //! Every member tracks the TTL and the last checkpoint of each lease, so that it can take over. A new leader discards the
 //! deadlines that it has noted, and restarts each lease from its checkpoint or its TTL. See "Lease succession" in
-//! `docs/protocol.md`.
+//! `docs/internals/protocol.md`.
 //!
 //! Invariants:
 //! - On the leader, the queue has every lease exactly once. On other members it is empty.

@@ -1,7 +1,7 @@
 //! [`Core`]: one member of a raft group, with inputs and outputs. See the parent module for the rules.
 //!
 //! Inputs change the adapter (`node.rs`) and the state of the extensions; [`Core::take_output`] collects what follows. Each
-//! extension has its logic in `core/`, and its state in a file beside this one. `docs/protocol.md` has their safety
+//! extension has its logic in `core/`, and its state in a file beside this one. `docs/internals/protocol.md` has their safety
 //! arguments.
 //!
 //! This file orders messages after the writes that they depend on. A write is *outstanding* until [`Core::persisted`] names

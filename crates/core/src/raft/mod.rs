@@ -1,5 +1,5 @@
 //! Consensus. This is the only module that uses the `raft` crate, through the adapter in `node.rs`.
-//! `docs/protocol.md` describes what it adds to Raft, and why that is safe.
+//! `docs/internals/protocol.md` describes what it adds to Raft, and why that is safe.
 //!
 //! [`Core`] is one member of a raft group as a plain value. Inputs are method calls (a tick, a message from a peer,
 //! proposals, "this write is on disk", "this entry is applied"); all resulting work is returned by

@@ -1,7 +1,7 @@
 //! [`Leases`]: the operations that depend on the leader's clock. Other members forward them to the leader.
 //!
 //! The leader renews a lease in memory first, and then has a quorum confirm that it still leads. A later leader was
-//! therefore elected after the renewal, and restarts the TTL. See "Lease succession" in `docs/protocol.md`.
+//! therefore elected after the renewal, and restarts the TTL. See "Lease succession" in `docs/internals/protocol.md`.
 //!
 //! A renewal is acknowledged only if:
 //! - this member has led the same term throughout, and had applied that term's first entry, which starts its lease clock;

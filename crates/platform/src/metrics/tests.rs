@@ -311,7 +311,7 @@ fn external_values_are_read_at_each_gather() {
 
 #[test]
 fn the_page_of_differences_names_every_constant_metric() {
-    let page = include_str!("../../../../docs/compatibility.md");
+    let page = include_str!("../../../../docs/reference/compatibility.md");
     let families = fresh().gather();
     let constant: Vec<_> = families
         .iter()

@@ -1,6 +1,6 @@
 //! The model check.
 //!
-//! `make witness-model` uses the larger bounds in `docs/protocol.md`.
+//! `make witness-model` uses the larger bounds in `docs/internals/protocol.md`.
 
 mod claims;
 mod cluster;

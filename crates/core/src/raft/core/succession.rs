@@ -3,7 +3,7 @@
 //!
 //! Feature bits in messages tell a follower whether it may bind proposals to its leader's term, and whether that leader is
 //! *settled*: no earlier one can still renew leases for longer than the usual extension. See "Lease succession" in
-//! `docs/protocol.md`.
+//! `docs/internals/protocol.md`.
 //!
 //! Invariants:
 //! - A leader with other voters is settled only if its predecessor was, or after an election timeout and a margin.

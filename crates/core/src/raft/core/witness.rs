@@ -3,7 +3,7 @@
 //!
 //! Messages from `raft` to the witness never leave this file. The leader sends it no entries; while the proxy is engaged,
 //! its heartbeats are echoed and its durable entries acknowledged. Votes and pre-votes become requests to the store, and
-//! grants are stepped when the response arrives. See "The witness" in `docs/protocol.md`.
+//! grants are stepped when the response arrives. See "The witness" in `docs/internals/protocol.md`.
 //!
 //! Invariants:
 //! - At most one request to the store is in progress.

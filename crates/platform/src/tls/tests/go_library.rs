@@ -144,7 +144,7 @@ fn repository() -> PathBuf {
 }
 
 fn is_documented(difference: &str) -> bool {
-    let page = fs::read_to_string(repository().join("docs/compatibility.md"));
+    let page = fs::read_to_string(repository().join("docs/reference/compatibility.md"));
     page.unwrap().contains(difference)
 }
 
