@@ -194,7 +194,7 @@ soak: deps
 		-seconds $(if $(filter file,$(origin SECONDS)),3600,$(SECONDS)) -samples $(abspath $(SAMPLES))
 
 ## fleet      send the load of $(NODES) Kubernetes nodes to one and three members, with maintenance, and check the watches;
-##            needs root; NODES=number, MEMBERS=1 or 3, ETCD=path for comparison, FLAGS as in CONTRIBUTING.md
+##            needs root; NODES=number, MEMBERS=1 or 3, ETCD=path for comparison, FLAGS as in docs/internals/testing.md
 FLEET = $(abspath $(or $(CARGO_TARGET_DIR),target)/fleet)
 fleet: deps
 	@packaging/deps load
@@ -244,7 +244,7 @@ upstream = cd $(if $(ETCD_SOURCE),$(abspath $(ETCD_SOURCE))/tests/$(1),.) && \
 	$(abspath $(2)) -bin-dir $(abspath $(or $(CARGO_TARGET_DIR),target)/debug)
 # $(call programs,PATHS,VARIABLES): stops before the build unless there are paths, and all exist.
 programs = $(if $(strip $(1)),,$(error set $(2) to the path of a compiled test program of etcd; ETCD_SOURCE is only \
-	its working directory. See CONTRIBUTING.md))$(foreach path,$(1),$(if $(wildcard $(path)),,$(error $(path) does not exist)))
+	its working directory. See docs/internals/testing.md))$(foreach path,$(1),$(if $(wildcard $(path)),,$(error $(path) does not exist)))
 
 ## suites     run etcd's compiled tests COMMON_TESTS=path and E2E_TESTS=path in ETCD_SOURCE=path; SCENARIO=name
 # The two skipped tests panic when they fail, which would end the run.

@@ -1,5 +1,5 @@
 // Fleet sends the sustained load of a large Kubernetes cluster at a fixed rate, runs maintenance under it, and checks that
-// every watch is complete. See CONTRIBUTING.md.
+// every watch is complete. See docs/internals/testing.md.
 //
 //	go run . [flags] NAME=PATH...
 //

@@ -47,7 +47,8 @@ var (
 	}
 )
 
-// Constant data, but churning keys, leases, tokens, users, watches and connections: nothing may keep growing. See CONTRIBUTING.md.
+// Constant data, but churning keys, leases, tokens, users, watches and connections: nothing may keep growing.
+// See docs/internals/testing.md.
 // There are two clusters, because the proxy shares watches only without authentication, and disabling it would drop all tokens.
 func TestSoak(t *testing.T) {
 	windows := int(time.Duration(*seconds) * time.Second / soakWindow)

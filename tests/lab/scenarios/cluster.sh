@@ -75,6 +75,7 @@ scenario_production() {
     until_in m1 '[ "$(wc -l </var/tmp/acknowledged)" -gt 10 ]' || fail "load: $(run m1 tail -n 2 /var/tmp/errors)"
     stop_load 0
     at=$(make_mistake)
+    follow m1 "cluster restore check" "$at"
     together "cluster restore prepare" "s|^etcd|$store; etcd|; s|--prepare|& --from s3://bucket/etcd|" 2 3
     follow m1 "cluster restore command" "$at"
     command=$(sed -n 's/^    \(etcd cluster .*\)/\1/p' "$work/guide.log")

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
-# "Repairing a host" in docs/clusters.md. The client runs on m1, the faults hit m3, and no request may fail.
+# "Repairing a host" in docs/reference/cluster.md. The client runs on m1, the faults hit m3, and no request may fail.
 
 # m3 gets a disk, so that it can be rebooted and copied.
 cluster_under_load() {

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
-# The steps of tests/lab/installers: Kubespray and Autobase as in docs/install.md.
+# The steps of tests/lab/installers: Kubespray and Autobase as in docs/installers.md.
 
 # What Ansible needs, and what the playbooks would otherwise download.
 managed_packages=(python3 python3-apt python3-cryptography openssh-server sudo unzip acl ca-certificates gnupg apt-transport-https curl)

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
-# docs/restore.md.
+# docs/restore.md, docs/manual-restore.md, and the lost root password in docs/auth.md.
 
 revision_in() { sed -n 's/.*"revision":\([0-9]*\).*/\1/p' | grep . || fail "no revision in the response"; }
 
@@ -12,6 +12,30 @@ scenario_backup() {
     note "$(run m1 journalctl -u etcd-backup -o cat | sed -n /^saved/p)"
     follow m1 "member restore" 's|--from=.* --at=.* --bump|"$(ls /var/lib/etcd-backup/etcd-*.db)" --bump|'
     assert_value a 1
+}
+
+scenario_restore_keys() {
+    install_and_start
+    put /app/a 1
+    local at
+    at=$(make_mistake)
+    run m1 etcdctl del --prefix /app/ >/dev/null
+    follow m1 "restore keys: check" "$at"
+    assert_value /app/a ''
+    follow m1 "restore keys" "$at"
+    assert_value /app/a 1
+    assert_value a 2
+}
+
+scenario_root_password() {
+    install_and_start
+    quietly m1 'etcdctl user add root:lost; etcdctl auth enable; etcdctl --user root:lost put a 1'
+    local step
+    for step in save restore start; do follow m1 "root password: $step"; done
+    wait_active
+    follow m1 "root password: set" 's/passwd root/& --interactive=false <<<new/'
+    assert_eq "$(run m1 etcdctl --user root:new get a --print-value-only)" 1 "the last write"
+    ! run m1 etcdctl get a &>/dev/null || fail "authentication is disabled"
 }
 
 scenario_member_restore() {

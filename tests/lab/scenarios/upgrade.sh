@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
-# Upgrades of a cluster under load: docs/upgrade.md, and "Stopping a member safely" in docs/clusters.md.
+# Upgrades of a cluster under load: docs/upgrade.md, and "Stopping a member safely" in docs/reference/cluster.md.
 
 # assert_runs_installed NUMBER…: the member's program is the file that the package has installed last.
 assert_runs_installed() {
@@ -70,6 +70,7 @@ scenario_rolling_upgrade() {
     fields=$(sh_in m1 "$with_settings; etcdctl get --prefix /web/ --count-only -w fields" | awk '/^"(Revision|Count)"/ { print $3 }')
     read -r revision keys <<<"${fields//$'\n'/ }"
     for number in 1 2 3; do
+        follow m$number "upgrade check" "s|^etcdctl|$with_settings; &|"
         quietly m$number "$dpkg_install"
         until_in m1 "($with_settings; etcdctl endpoint health --cluster)" || fail "the cluster is unhealthy after the upgrade of m$number"
         sleep 5
