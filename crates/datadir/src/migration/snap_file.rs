@@ -63,13 +63,17 @@ pub fn write(
     disk.sync_dir(snap_dir)
 }
 
-/// Removes all files but the newest `kept`.
+/// Removes the files before the newest `kept` readable ones. A failed write leaves an unreadable file.
 pub fn purge(disk: &dyn Disk, snap_dir: &Path, kept: usize) -> io::Result<()> {
     let mut names = disk.names(snap_dir)?;
     names.retain(|name| name.ends_with(SUFFIX));
-    let obsolete = names.len().saturating_sub(kept);
-    for name in &names[..obsolete] {
-        disk.remove_file(&snap_dir.join(name))?;
+    let mut readable = 0;
+    for name in names.iter().rev() {
+        if readable == kept {
+            disk.remove_file(&snap_dir.join(name))?;
+        } else if let Some((index, term)) = parse_name(name) {
+            readable += usize::from(read(disk, snap_dir, index, term).is_some());
+        }
     }
     Ok(())
 }
@@ -268,6 +272,8 @@ mod tests {
         }
         disk.put(&snap_dir.join("000000000000000a.snap.db"), b"")
             .unwrap();
+        // What a failed write leaves.
+        disk.put(&snap_dir.join(name(10, 2)), b"").unwrap();
         purge(&disk, snap_dir, 2).unwrap();
         let found = [7, 8, 9].map(|index| read(&disk, snap_dir, index, 2));
         assert!(found[0].is_none());
@@ -277,7 +283,7 @@ mod tests {
                 std::slice::from_ref(&member)
             );
         }
-        assert_eq!(disk.names(snap_dir).unwrap().len(), 3);
+        assert_eq!(disk.names(snap_dir).unwrap().len(), 4);
         remove_after(&disk, snap_dir, 8).unwrap();
         assert_eq!(
             disk.names(snap_dir).unwrap(),
