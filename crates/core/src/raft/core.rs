@@ -535,7 +535,7 @@ impl Core {
             || self.install.is_some()
             || self.withheld.front().is_some_and(|it| self.can_deliver(it))
             || self.can_resume()
-            || self.witness.as_ref().is_some_and(|it| it.may_send())
+            || (self.witness.as_ref()).is_some_and(|it| it.may_send(self.node.term()))
             || self.reads.has_ready()
             || self.reads.can_open(&view)
             || self.node.log().has_requests()

@@ -31,15 +31,9 @@ pub(super) struct Witness {
     pub(super) proxy: WitnessProxy,
     /// The proxy's request, until it is returned in an output.
     pub(super) request: Option<StoreRequest>,
-    /// Until the next tick, all requests wait after a failure, and reads after a read. A rejected candidate reads once per term.
-    pub(super) has_failed: bool,
-    pub(super) has_read: bool,
-    /// The term to which `has_read` refers.
-    pub(super) read_term: u64,
+    pub(super) store: StoreState,
     /// The last term in which a request failed or a vote was rejected. Its election no longer waits for the store.
     pub(super) futile_term: u64,
-    /// Whether the last request failed.
-    pub(super) is_failing: bool,
     /// The last record that was seen, and this member's term at that time.
     pub(super) record: Record,
     pub(super) record_term: u64,
@@ -62,9 +56,50 @@ pub(super) struct Witness {
 }
 
 impl Witness {
-    pub(super) fn may_send(&self) -> bool {
-        let is_early = |it| self.has_failed || self.has_read && it == StoreRequest::Read;
-        self.request.is_some_and(|request| !is_early(request))
+    pub(super) fn may_send(&self, term: u64) -> bool {
+        (self.request).is_some_and(|request| self.store.admits(request, term))
+    }
+}
+
+/// How the last request to the store ended, and what has to wait because of that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum StoreState {
+    /// It succeeded, or there was none.
+    #[default]
+    Ready,
+    /// It succeeded. Further reads in this term wait.
+    Fresh { term: u64 },
+    /// It has just failed. All requests wait.
+    Backoff { term: u64 },
+    /// It failed.
+    Retrying,
+    /// It failed, and this member is a rejected candidate. Further reads in this term wait.
+    Abandoned { term: u64 },
+}
+
+impl StoreState {
+    pub(super) fn is_failing(self) -> bool {
+        !matches!(self, Self::Ready | Self::Fresh { .. })
+    }
+
+    fn admits(self, request: StoreRequest, current_term: u64) -> bool {
+        match self {
+            Self::Ready | Self::Retrying => true,
+            Self::Backoff { .. } => false,
+            Self::Fresh { term } | Self::Abandoned { term } => {
+                request != StoreRequest::Read || term != current_term
+            }
+        }
+    }
+
+    /// A tick ends the wait, except for the reads of a rejected candidate: without pre-votes, it would read with every tick.
+    pub(super) fn tick(&mut self, is_rejected_candidate: bool) {
+        *self = match *self {
+            Self::Backoff { term } if is_rejected_candidate => Self::Abandoned { term },
+            state if is_rejected_candidate => state,
+            state if state.is_failing() => Self::Retrying,
+            _ => Self::Ready,
+        };
     }
 }
 
@@ -96,6 +131,23 @@ pub(super) fn judge_snapshot(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_wait_for_a_tick_and_those_of_a_rejected_candidate_for_a_term() {
+        let reads = |state: StoreState| [3, 4].map(|term| state.admits(StoreRequest::Read, term));
+        for (response, is_failing, at_once) in [
+            (StoreState::Fresh { term: 3 }, false, [false, true]),
+            (StoreState::Backoff { term: 3 }, true, [false, false]),
+        ] {
+            assert_eq!(reads(response), at_once);
+            let mut state = response;
+            for (is_rejected, expected) in [(true, false), (true, false), (false, true)] {
+                state.tick(is_rejected);
+                assert_eq!(reads(state), [expected, true], "{response:?}");
+                assert_eq!(state.is_failing(), is_failing);
+            }
+        }
+    }
 
     #[test]
     fn a_snapshot_waits_for_a_slow_store_but_not_for_a_failing_one() {

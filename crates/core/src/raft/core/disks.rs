@@ -76,7 +76,7 @@ impl Core {
             return;
         };
         let witness = self.witness.as_ref();
-        let witness = witness.filter(|it| !it.is_failing && !it.proxy.may_be_holder());
+        let witness = witness.filter(|it| !it.store.is_failing() && !it.proxy.may_be_holder());
         let electors = better.iter().map(|(id, _)| *id);
         let is_quorum = node.is_quorum(electors.chain(witness.map(|it| it.id)));
         if disks::judge_leader(advantage_ticks, is_quorum, config) == Leadership::Keep {

@@ -22,7 +22,7 @@ use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::output::{Role, WitnessRequest};
 use crate::raft::succession::FENCED;
 use crate::raft::validate::{NUMBER_MAX, Rejected};
-use crate::raft::witness::{SnapshotCheck, Witness, WitnessStatus, judge_snapshot};
+use crate::raft::witness::{SnapshotCheck, StoreState, Witness, WitnessStatus, judge_snapshot};
 
 /// A candidate that the other member has not responded to by then asks the witness.
 const VOTE_TICKS: usize = 2;
@@ -45,13 +45,12 @@ impl Core {
         };
         let (was_engaged, claim) = (state.proxy.is_engaged(), state.proxy.claim());
         state.proxy.respond(response, &view);
-        (state.has_failed, state.has_read) = (true, true);
+        state.store = StoreState::Backoff { term: view.term };
         if let StoreResponse::Stored(record) = response {
-            (state.has_failed, state.unread_ticks) = (false, 0);
+            (state.store, state.unread_ticks) = (StoreState::Fresh { term: view.term }, 0);
             (state.record, state.record_term) = (record, view.term);
         }
-        state.is_failing = state.has_failed;
-        if state.has_failed || state.proxy.vote(&view).is_some_and(|it| it.is_err()) {
+        if state.store.is_failing() || state.proxy.vote(&view).is_some_and(|it| it.is_err()) {
             state.futile_term = view.term;
         }
         if state.proxy.claim() == ClaimState::Fenced && claim != ClaimState::Fenced {
@@ -261,11 +260,12 @@ impl Core {
         }
         if state.request.is_none() {
             // A leader that runs alone must learn of a revocation soon.
-            let is_urgent = state.proxy.is_engaged() || state.is_failing;
+            let is_urgent = state.proxy.is_engaged() || state.store.is_failing();
             let elections = if is_urgent { 1 } else { PROBE_ELECTIONS };
             let is_due = state.idle_ticks >= elections * self.config.election_ticks;
-            let wants_read =
-                is_due || state.pre_vote_wanted.is_some() || is_outdated && !state.is_failing;
+            let wants_read = is_due
+                || state.pre_vote_wanted.is_some()
+                || is_outdated && !state.store.is_failing();
             state.request = state
                 .proxy
                 .next_request(&view)
@@ -299,7 +299,8 @@ impl Core {
     }
 
     pub(super) fn take_witness_request(&mut self) -> Option<WitnessRequest> {
-        let state = self.witness.as_mut().filter(|it| it.may_send())?;
+        let term = self.node.term();
+        let state = self.witness.as_mut().filter(|it| it.may_send(term))?;
         state.idle_ticks = 0;
         Some(WitnessRequest {
             witness: state.id,
@@ -312,8 +313,6 @@ impl Core {
         let (node, Some(state)) = (&self.node, &mut self.witness) else {
             return;
         };
-        // The record of an earlier term is not used.
-        state.has_read &= std::mem::replace(&mut state.read_term, node.term()) == node.term();
         if !matches!(node.role(), Role::Candidate | Role::Leader) || state.removal.0 == node.term()
         {
             return;
@@ -337,8 +336,9 @@ impl Core {
         let Some(state) = &self.witness else {
             return self.replays_witness();
         };
-        let is_asking =
-            state.proxy.is_pending() && !state.is_failing && state.futile_term != self.node.term();
+        let is_asking = state.proxy.is_pending()
+            && !state.store.is_failing()
+            && state.futile_term != self.node.term();
         state.proxy.claim() == ClaimState::Unchecked
             || self.node.role() == Role::Candidate && is_asking
     }
@@ -361,7 +361,12 @@ impl Core {
             return Ok(());
         }
         let is_read = state.record_term >= message.term;
-        match judge_snapshot(is_read, state.is_failing, state.unread_ticks, &self.config) {
+        match judge_snapshot(
+            is_read,
+            state.store.is_failing(),
+            state.unread_ticks,
+            &self.config,
+        ) {
             SnapshotCheck::Done => Ok(()),
             SnapshotCheck::Pending => Err(Rejected::WitnessUnread),
             SnapshotCheck::Skipped => {
@@ -396,12 +401,11 @@ impl Core {
     pub(super) fn tick_witness(&mut self) {
         let is_outdated = self.has_outdated_record();
         if let Some(state) = &mut self.witness {
-            state.has_failed = false;
-            // Without pre-votes, a rejected candidate would read with every tick.
             // Only while its timer runs, because it takes a new term to end this.
-            state.has_read &= state.rejected.is_some()
+            let is_rejected_candidate = state.rejected.is_some()
                 && self.node.role() == Role::Candidate
                 && state.futile_term == self.node.term();
+            state.store.tick(is_rejected_candidate);
             state.unread_ticks += usize::from(is_outdated);
             state.idle_ticks += 1;
             self.tick_partner();
