@@ -83,12 +83,13 @@ fn alarms(shared: &Shared) -> impl Iterator<Item = (MemberId, AlarmSource)> {
 
 fn source(shared: &Shared, member: MemberId) -> AlarmSource {
     let (identity, membership) = (&shared.identity, &shared.view().membership);
+    // A restore forgets the former members. Without a quota, an unknown ID is more likely the operator's choice.
+    let has_quota = shared.settings.quota_bytes.is_some();
     let may_be_former = membership.is_removed(member)
-        || member.0 != 0 && identity.restore_id.is_some_and(RestoreId::is_of_snapshot);
+        || has_quota && member.0 != 0 && identity.restore_id.is_some_and(RestoreId::is_of_snapshot);
     if member == identity.member_id {
         // Without a quota, only a full disk makes a member raise one.
-        let had_cause =
-            shared.settings.quota_bytes.is_some() || shared.repairs.state().has_disk_alarm;
+        let had_cause = has_quota || shared.repairs.state().has_disk_alarm;
         if had_cause && shared.has_raised_no_space() {
             AlarmSource::ThisMember
         } else {
