@@ -32,7 +32,10 @@ pub(crate) struct Usage {
     pub(crate) fills_in: Option<u64>,
     /// It does so before every write, and so also gets what the reserve releases.
     pub(crate) is_greedy: bool,
+    /// Whether it has ever got that.
     pub(crate) was_greedy: bool,
+    /// Whether the last write found no space, so that what is free now comes from the reserve.
+    is_retrying: bool,
     /// Processes that have ended for lack of space since the disk last had some.
     pub(crate) failures: u64,
     named: BTreeMap<PathBuf, Arc<Blocks>>,
@@ -180,6 +183,7 @@ impl File {
         let mut usage = self.usage.lock();
         if usage.fills_in == Some(0) || usage.is_greedy && usage.foreign_bytes > 0 {
             usage.fill();
+            usage.was_greedy |= usage.is_retrying;
         }
         usage.fills_in = usage.fills_in.and_then(|it| it.checked_sub(1));
         let free_bytes = usage.free_bytes();
@@ -188,7 +192,8 @@ impl File {
             range.start / BLOCK..range.end.div_ceil(BLOCK),
         );
         let missing = wanted.clone().filter(|it| !blocks.contains(it)).count();
-        if missing as u64 * BLOCK > free_bytes {
+        usage.is_retrying = missing as u64 * BLOCK > free_bytes;
+        if usage.is_retrying {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
         Ok(blocks.extend(wanted))

@@ -200,11 +200,30 @@ impl World {
                 }
             }
             if self.now >= deadline {
-                return Err(self.outage_report("the quorum does not serve"));
+                let Some(id) = self.disruptive_outsider() else {
+                    return Err(self.outage_report("the quorum does not serve"));
+                };
+                self.admit(id);
+                deadline = self.now + SERVICE_TIME;
             }
             self.probe(lease);
             self.run_until(self.now + POLL_INTERVAL, |_| false)?;
         }
+    }
+
+    /// Without pre-votes, Raft cannot keep an outsider from taking the votes of the quorum in every term. Neither can etcd.
+    fn disruptive_outsider(&self) -> Option<u64> {
+        if self.swarm.pre_vote || self.current_leader().is_some() {
+            return None;
+        }
+        let has_vote_of = |id: u64, voter: &u64| {
+            let (status, candidate) = (self.status(*voter), self.status(id));
+            candidate.role == Role::Candidate && (status.term, status.vote) == (candidate.term, id)
+        };
+        let mut outsiders = self.outage.outsiders.iter().copied();
+        outsiders.find(|id| {
+            !is_witness(*id) && self.quorum().iter().any(|voter| has_vote_of(*id, voter))
+        })
     }
 
     /// Grants the lease until that has worked, and publishes members as they do when they start.

@@ -84,7 +84,10 @@ fn the_page_of_differences_has_the_option_table() {
             earlier + &values.concat(),
         ),
     ];
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/compatibility.md");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/compatibility.md"
+    );
     let page = std::fs::read_to_string(path).unwrap();
     let mut expected = page.clone();
     for (heading, rows) in tables {
