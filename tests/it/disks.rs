@@ -397,3 +397,35 @@ fn a_full_disk_stops_only_growth() {
     ctl(&member, &format!("compaction {revision} --physical")).unwrap();
     wait_for("room", || put(0).ok());
 }
+
+#[test]
+fn a_restored_member_without_a_quota_keeps_the_alarm_of_an_unknown_id() {
+    let mut members = [Member::start(&["--quota-backend-bytes=-1"])];
+    let directory = tempfile::tempdir().unwrap();
+    let snapshot = directory.path().join("snapshot");
+    let snapshot = snapshot.to_str().unwrap();
+    let endpoints = format!("--endpoints={}", members[0].endpoint);
+    let ctl = |arguments: &[&str]| {
+        let arguments = [&[endpoints.as_str()], arguments].concat();
+        run(env!("CARGO_BIN_EXE_etcdctl"), &arguments)
+    };
+    ctl(&["snapshot", "save", snapshot]);
+    members[0].terminate();
+    fs::remove_dir_all(members[0].data_dir()).unwrap();
+    crate::restore::restore(&members, 0, snapshot);
+    members[0].restart();
+
+    // The alarm of a learner that never starts is disarmed, which shows that both have been judged.
+    let learner = r#"{"peerURLs":["http://127.0.0.1:1"],"isLearner":true}"#;
+    let added = post(&members[0], "/v3/cluster/member/add", learner);
+    let added: Value = serde_json::from_str(added.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let learner = added["member"]["ID"].as_str().unwrap();
+    for id in ["1", learner] {
+        let alarm = format!(r#"{{"action":"ACTIVATE","alarm":"NOSPACE","memberID":"{id}"}}"#);
+        post(&members[0], "/v3/maintenance/alarm", &alarm);
+    }
+    let alarms = wait_for("the learner's alarm to end", || {
+        Some(ctl(&["alarm", "list"])).filter(|alarms| !alarms.contains(learner))
+    });
+    assert_eq!(alarms.trim(), "memberID:1 alarm:NOSPACE");
+}

@@ -211,9 +211,15 @@ impl World {
         }
     }
 
-    /// Without pre-votes, Raft cannot keep an outsider from taking the votes of the quorum in every term. Neither can etcd.
+    /// An outsider with a vote that the quorum needs. It may lead with the witness, while the other member can hear but not reach it.
+    /// Without pre-votes, it may win that vote in every term, as in etcd.
     fn disruptive_outsider(&self) -> Option<u64> {
-        if self.swarm.pre_vote || self.current_leader().is_some() {
+        if let Some((id, _)) = self.current_leader() {
+            let is_engaged = self.core(id)?.witness_status()?.is_engaged;
+            let is_cut_off = (self.quorum().iter()).all(|it| self.net.is_cut_between(*it, id));
+            return (self.is_outsider(id) && is_engaged && is_cut_off).then_some(id);
+        }
+        if self.swarm.pre_vote {
             return None;
         }
         let has_vote_of = |id: u64, voter: &u64| {
