@@ -9,7 +9,7 @@ use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use etcd_base::types::{LeaseId, MemberId};
 use etcd_core::machine::Command;
-use etcd_core::raft::Role;
+use etcd_core::raft::{CoreStatus, Role};
 use etcd_member::node::simulation::Thread;
 use etcd_witness::is_witness;
 
@@ -26,6 +26,8 @@ const SERVICE_TIME: Micros = 60 * SECOND;
 const TENURE: Micros = 5 * SECOND;
 /// After this time, delayed messages have arrived and stops that had begun are over.
 const SETTLING_TIME: Micros = 3 * SECOND;
+/// So many failed elections show that the members keep campaigning.
+const DISRUPTED_TERMS_MIN: u64 = 20;
 const POLL_INTERVAL: Micros = 250 * MILLISECOND;
 
 /// The faults that last.
@@ -187,6 +189,8 @@ impl World {
     fn expect_service(&mut self) -> Verdict {
         let mut deadline = self.now + SERVICE_TIME;
         let lease = LeaseId(self.next_id() as i64);
+        let terms = self.quorum().into_iter().map(|id| self.status(id).term);
+        let first_term = terms.max().unwrap_or(0);
         self.wake_clients();
         loop {
             while self.grow_quorum() {
@@ -200,7 +204,7 @@ impl World {
                 }
             }
             if self.now >= deadline {
-                let Some(id) = self.disruptive_outsider() else {
+                let Some(id) = self.disruptive_outsider(first_term) else {
                     return Err(self.outage_report("the quorum does not serve"));
                 };
                 self.admit(id);
@@ -211,25 +215,29 @@ impl World {
         }
     }
 
-    /// An outsider with a vote that the quorum needs. It may lead with the witness, while the other member can hear but not reach it.
-    /// Without pre-votes, it may win that vote in every term, as in etcd.
-    fn disruptive_outsider(&self) -> Option<u64> {
+    /// A running outsider with a vote that the quorum needs. It may lead with the witness, and serve where the other member cannot
+    /// reach it. Without pre-votes, it may win that vote in every term, as in etcd.
+    fn disruptive_outsider(&self, first_term: u64) -> Option<u64> {
+        let quorum = self.quorum();
+        let is_cut_off = |id: u64, member: &u64| self.net.is_cut_between(*member, id);
         if let Some((id, _)) = self.current_leader() {
-            let is_engaged = self.core(id)?.witness_status()?.is_engaged;
-            let is_cut_off = (self.quorum().iter()).all(|it| self.net.is_cut_between(*it, id));
-            return (self.is_outsider(id) && is_engaged && is_cut_off).then_some(id);
+            let status = self.status(id);
+            let serves_alone = self.core(id)?.witness_status()?.is_engaged
+                && status.commit == status.last_index
+                && quorum.iter().all(|member| is_cut_off(id, member));
+            return (self.is_outsider(id) && serves_alone).then_some(id);
         }
-        if self.swarm.pre_vote {
-            return None;
-        }
-        let has_vote_of = |id: u64, voter: &u64| {
-            let (status, candidate) = (self.status(*voter), self.status(id));
-            candidate.role == Role::Candidate && (status.term, status.vote) == (candidate.term, id)
+        let takes_votes = |id: &u64| {
+            let (candidate, mut voters) = (self.status(*id), quorum.iter());
+            let has_voted = |it: CoreStatus| (it.term, it.vote) == (candidate.term, *id);
+            candidate.role == Role::Candidate
+                && candidate.term >= first_term + DISRUPTED_TERMS_MIN
+                && quorum.iter().any(|member| is_cut_off(*id, member))
+                && voters.any(|voter| has_voted(self.status(*voter)))
         };
-        let mut outsiders = self.outage.outsiders.iter().copied();
-        outsiders.find(|id| {
-            !is_witness(*id) && self.quorum().iter().any(|voter| has_vote_of(*id, voter))
-        })
+        let outsiders = self.outage.outsiders.iter().copied();
+        let mut running = outsiders.filter(|id| !is_witness(*id) && self.is_running(*id));
+        running.find(takes_votes).filter(|_| !self.swarm.pre_vote)
     }
 
     /// Grants the lease until that has worked, and publishes members as they do when they start.

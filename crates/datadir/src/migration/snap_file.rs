@@ -67,6 +67,9 @@ pub fn write(
 pub fn purge(disk: &dyn Disk, snap_dir: &Path, kept: usize) -> io::Result<()> {
     let mut names = disk.names(snap_dir)?;
     names.retain(|name| name.ends_with(SUFFIX));
+    if names.len() <= kept {
+        return Ok(());
+    }
     let mut readable = 0;
     for name in names.iter().rev() {
         if readable == kept {
