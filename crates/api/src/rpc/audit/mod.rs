@@ -1,4 +1,4 @@
-//! The audit log: selects calls, and formats their records (docs/audit.md).
+//! The audit log: selects calls, and formats their records (docs/reference/security.md).
 
 mod record;
 mod subject;
