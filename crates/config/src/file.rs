@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use strsim::levenshtein;
 
+use super::file_duplicates::{FileKey, Flattener};
 use super::gates::FeatureGates;
 use super::legacy;
 use super::settings::{Origin, Settings, suite_name};
@@ -95,14 +96,6 @@ const NAME_LISTS: [[&str; 2]; 2] = [
     ["peer-cert-allowed-cn", "peer-cert-allowed-hostname"],
 ];
 
-/// Keys that only count in the last copy of a repeated section, as in etcd: from an earlier one they would weaken verification.
-const LAST_COPY_KEYS: [&str; 4] = [
-    "peer-transport-security.skip-client-san-verification",
-    "discovery-config.client.secure.insecure-skip-tls-verify",
-    "PeerTLSInfo.InsecureSkipVerify",
-    "PeerTLSInfo.ServerName",
-];
-
 /// Keys that etcd declares outside its main struct; only its errors show the difference.
 const OUTER_KEYS: [&str; 10] = [
     "listen-peer-urls",
@@ -124,148 +117,100 @@ pub(super) fn read(
     settings: &mut Settings,
     notes: &mut Vec<Line>,
 ) -> Result<(), LocatedFileError> {
-    let text = &yaml::decode(bytes).map_err(|error| LocatedFileError {
-        line: error.line,
-        error: FileError::Encoding(error.to_string()),
+    let rejected = |error, line| LocatedFileError {
+        error,
         path: path.to_owned(),
         key: None,
-    })?;
-    let mut file = File {
-        path,
-        keys: KeyIndex::default(),
-        decided: Vec::new(),
-        is_earlier_copy: false,
-        inherited: Vec::new(),
-        settings,
-        notes,
+        line,
     };
-    let root = yaml::parse(text).map_err(|error| LocatedFileError {
-        line: error.line,
-        ..file.reject(FileError::Yaml(error.to_string()), None)
-    })?;
-    file.keys = KeyIndex::new(text);
+    let text = &yaml::decode(bytes)
+        .map_err(|error| rejected(FileError::Encoding(error.to_string()), error.line))?;
+    let root = yaml::parse(text)
+        .map_err(|error| rejected(FileError::Yaml(error.to_string()), error.line))?;
     if yaml::has_more_documents(text) {
         let line = Line::warn("only the first YAML document of the configuration file is read");
         let line = line.display("path", path.display());
-        file.notes
-            .push(line.with("fix", "remove the --- between the settings"));
+        notes.push(line.with("fix", "remove the --- between the settings"));
     }
-    match root {
-        YamlNode::Null => Ok(()),
-        YamlNode::Map(entries) => {
-            let (tls_fields, mut entries): (Vec<_>, Vec<_>) =
-                entries.into_iter().partition(|(key, _)| has_go_fields(key));
-            // These come first, so that the usual keys replace them.
-            entries.sort_by_key(|(key, _)| field_at(&URL_FIELDS, key).is_none());
-            file.section("", entries)?;
-            // As in etcd, a list that is not empty wins over `AllowedCN` and `AllowedHostname`.
-            for [names, hosts] in NAME_LISTS {
-                if file.has_own_list(names) || file.has_own_list(hosts) {
-                    file.decided.extend([names, hosts]);
-                }
-            }
-            file.section("", tls_fields)?;
-            file.drop_replaced_lists();
-            Ok(())
-        }
+    let mut entries = match root {
+        YamlNode::Null => return Ok(()),
+        YamlNode::Map(entries) => entries,
         other => {
             let kind = other.json_kind();
             let text = format!("{kind} into Go value of type embed.configYAML");
-            Err(file.reject(FileError::Kind(text), None))
+            return Err(rejected(FileError::Kind(text), None));
         }
-    }
+    };
+    // The usual keys replace the Go fields of URLs, and those of TLS depend on the usual keys.
+    entries.sort_by_key(|(key, _)| (has_go_fields(key), field_at(&URL_FIELDS, key).is_none()));
+    let keys = &KeyIndex::new(text);
+    let apply = |all, settings: &mut Settings, notes: &mut Vec<Line>| {
+        File {
+            path,
+            keys,
+            settings,
+            notes,
+        }
+        .apply(all)
+    };
+    let flattener = Flattener {
+        is_section: |key| has_go_fields(key) || section_at(key).is_some(),
+        are_valid: &|some| apply(some.to_vec(), &mut settings.clone(), &mut Vec::new()).is_ok(),
+        warn: &mut |line, key| {
+            let line = line.display("path", path.display()).with("key", key);
+            notes.push(line.with("fix", "write it once"));
+        },
+    };
+    apply(flattener.flatten(entries), settings, notes)
 }
 
 struct File<'a> {
     path: &'a Path,
-    keys: KeyIndex,
-    /// Options that [`GO_FIELDS`] must not change.
-    decided: Vec<&'static str>,
-    /// Whether the current key, or a section around it, is repeated later.
-    is_earlier_copy: bool,
-    /// Options whose value comes from such a key, which etcd does not read.
-    inherited: Vec<&'static str>,
+    keys: &'a KeyIndex,
     settings: &'a mut Settings,
     notes: &'a mut Vec<Line>,
 }
 
 impl File<'_> {
-    fn section(
-        &mut self,
-        prefix: &str,
-        entries: Vec<(String, YamlNode)>,
-    ) -> Result<(), LocatedFileError> {
-        let mut rest = entries.into_iter();
-        while let Some((key, node)) = rest.next() {
+    fn apply(mut self, keys: Vec<FileKey>) -> Result<(), LocatedFileError> {
+        let (go_fields, usual): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| {
+            key.is_in_section && key.path.split('.').next().is_some_and(has_go_fields)
+        });
+        for key in usual {
             // Written as one key, it is unknown to etcd, and must not turn verification off.
-            if key.eq_ignore_ascii_case("PeerTLSInfo.InsecureSkipVerify") {
-                self.unknown(&key);
-                continue;
-            }
-            let is_repeated = rest.as_slice().iter().any(|(later, _)| *later == key);
-            let path = if prefix.is_empty() {
-                key
+            if key
+                .path
+                .eq_ignore_ascii_case("PeerTLSInfo.InsecureSkipVerify")
+            {
+                self.unknown(&key.path);
             } else {
-                format!("{prefix}.{key}")
-            };
-            if !is_repeated {
-                self.entry(&path, node)?;
-                continue;
+                self.entry(&key.path, key.node)?;
             }
-            let line = Line::warn("duplicate key in the configuration file")
-                .display("path", self.path.display())
-                .with("key", path.as_str());
-            self.notes.push(line.with("fix", "write it once"));
-            // etcd reads only the last one, so this one must not prevent a start. If it is valid it still applies, as in
-            // earlier releases: dropping a repeated section could turn TLS off.
-            let before = self.settings.clone();
-            let outer = std::mem::replace(&mut self.is_earlier_copy, true);
-            if self.entry(&path, node).is_err() {
-                *self.settings = before;
+        }
+        // As in etcd, a list that is not empty wins over `AllowedCN` and `AllowedHostname`.
+        let has_list = |lists: &[&'static str; 2]| {
+            lists
+                .iter()
+                .any(|list| !self.settings.texts(list).is_empty())
+        };
+        let listed: Vec<_> = NAME_LISTS.into_iter().filter(has_list).flatten().collect();
+        for key in go_fields {
+            if field_at(&GO_FIELDS, &key.path).is_some_and(|at| listed.contains(&OPTIONS[at].name))
+            {
+                let line = Line::warn("key has no effect beside a list of allowed names")
+                    .display("path", self.path.display())
+                    .with("key", key.path);
+                self.notes.push(line.with("fix", "remove it"));
+            } else {
+                self.entry(&key.path, key.node)?;
             }
-            self.is_earlier_copy = outer;
         }
         Ok(())
     }
 
-    fn set(&mut self, at: usize, value: Value, origin: Origin) {
-        let name = OPTIONS[at].name;
-        self.inherited.retain(|it| *it != name);
-        if self.is_earlier_copy {
-            self.inherited.push(name);
-        }
-        self.settings.set(at, value, origin);
-    }
-
-    fn has_own_list(&self, name: &'static str) -> bool {
-        !self.settings.texts(name).is_empty() && !self.inherited.contains(&name)
-    }
-
-    /// Common names and host names exclude each other, so an inherited list yields to the one that etcd reads.
-    fn drop_replaced_lists(&mut self) {
-        for [names, hosts] in NAME_LISTS {
-            for (list, other) in [(names, hosts), (hosts, names)] {
-                if self.inherited.contains(&list) && self.has_own_list(other) {
-                    let how = "replaced by a later list of allowed names";
-                    self.settings.derive(list, Value::Texts(Vec::new()), how);
-                }
-            }
-        }
-    }
-
     fn entry(&mut self, path: &str, node: YamlNode) -> Result<(), LocatedFileError> {
-        let mut sections = SECTIONS.into_iter();
-        if self.is_earlier_copy
-            && LAST_COPY_KEYS
-                .iter()
-                .any(|it| it.eq_ignore_ascii_case(path))
-        {
-            let line = Line::warn("key has no effect before a duplicate of it or its section")
-                .display("path", self.path.display())
-                .with("key", path);
-            self.notes.push(line.with("fix", "write it once"));
-        } else if let Some(section) = sections.find(|(known, _)| known.eq_ignore_ascii_case(path)) {
-            self.enter(section, self.keys.resolve(path, node))?;
+        if let Some(section) = section_at(path) {
+            self.section_without_keys(section, self.keys.resolve(path, node))?;
         } else if path == "CORS" && matches!(node, YamlNode::Map(_)) {
             // etcd adds this Go field to its default, which allows every origin.
             self.unknown(path);
@@ -276,15 +221,6 @@ impl File<'_> {
             self.settings.set(at, urls, origin);
         } else if !self.tls_field(path, &node) {
             match (node, field_at(&GO_FIELDS, path)) {
-                (YamlNode::Map(entries), _) if has_go_fields(path) => {
-                    self.section(path, entries)?
-                }
-                (_, Some(at)) if self.decided.contains(&OPTIONS[at].name) => {
-                    let line = Line::warn("key has no effect beside a list of allowed names")
-                        .display("path", self.path.display())
-                        .with("key", path);
-                    self.notes.push(line.with("fix", "remove it"));
-                }
                 (YamlNode::Text(text), Some(at)) if !text.is_empty() => {
                     let value = if OPTIONS[at].list_in_file {
                         Value::Texts(vec![text])
@@ -292,7 +228,7 @@ impl File<'_> {
                         Value::Text(text)
                     };
                     let origin = Origin::File(self.path.to_owned(), self.line(path));
-                    self.set(at, value, origin);
+                    self.settings.set(at, value, origin);
                 }
                 _ => self.unknown(path),
             }
@@ -335,28 +271,27 @@ impl File<'_> {
         true
     }
 
-    fn enter(
-        &mut self,
+    fn section_without_keys(
+        &self,
         (path, go_type): (&'static str, &str),
         node: YamlNode,
     ) -> Result<(), LocatedFileError> {
         let error = match node {
-            YamlNode::Map(entries) => return self.section(path, entries),
             YamlNode::Null if path == "peer-transport-security" => {
                 FileError::Value("invalid peer-transport-security".to_owned())
             }
             YamlNode::Null => return Ok(()),
             other => mismatch(&other, path, go_type),
         };
-        Err(self.reject(error, Some(path)))
+        Err(self.reject(error, path))
     }
 
-    fn reject(&self, error: FileError, key: Option<&str>) -> LocatedFileError {
+    fn reject(&self, error: FileError, key: &str) -> LocatedFileError {
         LocatedFileError {
             error,
             path: self.path.to_owned(),
-            key: key.map(str::to_owned),
-            line: key.and_then(|key| self.line(key)),
+            key: Some(key.to_owned()),
+            line: self.line(key),
         }
     }
 
@@ -392,9 +327,9 @@ impl File<'_> {
                     // is not known whether there are quotes.
                     _ => value_of(at, path, &node, &so_far),
                 })
-                .map_err(|error| self.reject(error, Some(path)))?,
+                .map_err(|error| self.reject(error, path))?,
         };
-        self.set(at, value, origin);
+        self.settings.set(at, value, origin);
         Ok(())
     }
 
@@ -415,6 +350,12 @@ impl File<'_> {
     fn line(&self, path: &str) -> Option<usize> {
         self.keys.find(path).map(|key| key.line)
     }
+}
+
+fn section_at(path: &str) -> Option<(&'static str, &'static str)> {
+    SECTIONS
+        .into_iter()
+        .find(|(known, _)| known.eq_ignore_ascii_case(path))
 }
 
 fn option_at(path: &str) -> Option<usize> {

@@ -35,6 +35,7 @@ mod environment_file;
 mod exit;
 mod failure;
 mod file;
+mod file_duplicates;
 pub mod gates;
 mod gather;
 mod help;
