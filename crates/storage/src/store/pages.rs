@@ -4,6 +4,7 @@
 //! written, whatever the block checksums say, and a stale page never matches.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -349,22 +350,36 @@ pub(super) fn catalog(pairs: Vec<LeafEntry>) -> Option<Catalog> {
     tables.map(|(name, it)| Some((name, tree(&it)?))).collect()
 }
 
+/// The kind of a page, and the number of its keys.
+pub(super) fn page_header(page: &[u8]) -> Option<(u8, usize)> {
+    let [kind, _, low, high] = *page.first_chunk()?;
+    Some((kind, u16::from_le_bytes([low, high]).into()))
+}
+
+/// Where consecutive keys or values claim to be. Those without a fixed width have a list of their ends.
+pub(super) fn extents(
+    page: &[u8],
+    width: Option<usize>,
+    ends_at: usize,
+    mut start: usize,
+) -> impl Iterator<Item = Range<usize>> {
+    (0..).map_while(move |at| {
+        let end = width.map_or_else(|| u32_at(page, ends_at + 4 * at), |it| Some(start + it))?;
+        Some(std::mem::replace(&mut start, end)..end)
+    })
+}
+
 /// Decodes a page, and returns the length that its checksum covers.
 pub(super) fn parse(page: &Bytes, (key_width, value_width): Widths) -> Option<(Node, usize)> {
-    let [kind, _, low, high] = *page.first_chunk::<4>()?;
-    let count = usize::from(u16::from_le_bytes([low, high]));
-    // Parts without a fixed width have a list of their ends.
+    let (kind, count) = page_header(page)?;
     let ends_bytes = |width: Option<usize>| if width.is_none() { 4 * count } else { 0 };
-    let parts = |width: Option<usize>, ends_at: usize, mut start: usize| {
+    let parts = |width, ends_at, mut end| {
         let mut parts = Vec::new();
-        for at in 0..count {
-            let end =
-                width.map_or_else(|| u32_at(page, ends_at + 4 * at), |it| Some(start + it))?;
-            page.get(start..end)?;
-            parts.push(page.slice(start..end));
-            start = end;
+        for extent in extents(page, width, ends_at, end).take(count) {
+            end = extent.end;
+            parts.push(page.slice_ref(page.get(extent)?));
         }
-        Some((parts, start))
+        (parts.len() == count).then_some((parts, end))
     };
     match kind {
         LEAF if count > 0 => {

@@ -9,15 +9,16 @@
 //! Corruption of any other page stops the process: a wrong row, or a branch that leads to the wrong
 //! page, would give wrong results.
 
+use std::ops::Range;
+
 use prost::encoding::{decode_key, decode_varint};
 
+use super::pages::{LEAF, extents, page_header};
 use super::schema::{
     RECORD_SUM_BYTES, REVISION_KEY_BYTES, RevisionKey, decode_record, revision_of,
 };
 
-/// redb's marker of a leaf, which is followed by the number of pairs. With fixed-size keys, the end offsets of the
-/// values start here.
-const LEAF: u8 = 1;
+/// With fixed-size keys, the end offsets of a leaf's values start here.
 const ENDS_AT: usize = 4;
 const END_BYTES: usize = 4;
 
@@ -38,12 +39,7 @@ pub(super) fn keep_records(page: &mut [u8]) -> bool {
 
 /// Whether a page has records, and all that end within it are intact.
 pub(super) fn looks_intact(page: &[u8]) -> bool {
-    let Some(([LEAF, _, low, high], rest)) = page.split_first_chunk::<ENDS_AT>() else {
-        return false;
-    };
-    let count = usize::from(u16::from_le_bytes([*low, *high]));
-    let ends = rest.as_chunks::<END_BYTES>().0.iter().take(count);
-    let within = ends.filter(|end| u32::from_le_bytes(**end) as usize <= page.len());
+    let within = layout(page).filter(|(_, value)| value.end <= page.len());
     let intact = intact_records(page).len();
     intact > 0 && intact == within.count()
 }
@@ -53,35 +49,33 @@ pub(super) fn intact_records(page: &[u8]) -> Vec<(RevisionKey, Vec<u8>)> {
     pairs(page, |key, stored| decode_record(key, stored).is_some())
 }
 
+/// The extents of each key and its value; none unless the page is a leaf.
+fn layout(page: &[u8]) -> impl Iterator<Item = (Range<usize>, Range<usize>)> {
+    let leaf = page_header(page).filter(|(kind, _)| *kind == LEAF);
+    let count = leaf.map_or(0, |(_, count)| count);
+    let keys_at = ENDS_AT + count * END_BYTES;
+    let keys = extents(page, Some(REVISION_KEY_BYTES), 0, keys_at);
+    let values = extents(page, None, ENDS_AT, keys_at + count * REVISION_KEY_BYTES);
+    keys.zip(values).take(count)
+}
+
 /// The pairs of a leaf accepted by `belongs`, as far as the page has the layout of a leaf.
 fn pairs(
     page: &[u8],
     belongs: impl Fn(&RevisionKey, &[u8]) -> bool,
 ) -> Vec<(RevisionKey, Vec<u8>)> {
     let mut kept: Vec<(RevisionKey, Vec<u8>)> = Vec::new();
-    let Some([LEAF, _, low, high]) = page.first_chunk() else {
-        return kept;
-    };
-    let count = usize::from(u16::from_le_bytes([*low, *high]));
-    let keys_at = ENDS_AT + count * END_BYTES;
-    let mut start = keys_at + count * REVISION_KEY_BYTES;
-    let mut free_from = start;
-    for at in 0..count {
-        let number = page
-            .get(ENDS_AT + at * END_BYTES..)
-            .and_then(<[u8]>::first_chunk);
-        let key = page.get(keys_at + at * REVISION_KEY_BYTES..);
-        let (Some(end), Some(key)) = (number, key.and_then(<[u8]>::first_chunk)) else {
+    let mut free_from = layout(page).next().map_or(0, |(_, value)| value.start);
+    for (key, Range { start, end }) in layout(page) {
+        let Some(key) = page.get(key).and_then(<[u8]>::first_chunk) else {
             break;
         };
-        let end = u32::from_le_bytes(*end) as usize;
         let stored = page.get(start..end).filter(|_| start >= free_from);
         let ascends = kept.last().is_none_or(|(last, _)| last < key);
         if let Some(stored) = stored.filter(|stored| ascends && belongs(key, stored)) {
             kept.push((*key, stored.to_vec()));
             free_from = end;
         }
-        start = end;
     }
     kept
 }
