@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio_util::sync::CancellationToken;
 
-use crate::rpc::{Limits, Services, TokenKind};
+use crate::rpc::{Limits, ResponseSizes, Services, TokenKind};
 use etcd_core::auth::Caller;
 use etcd_member::node::{Logins, Running, Settings, start};
 use etcd_member::test_support::{put, settings};
@@ -49,7 +49,18 @@ impl TestMember {
             stop_serving_on_defragment: false,
             token_kind: TokenKind::Simple,
         };
-        let services = Services::new(running.handle.clone(), limits, CancellationToken::new());
+        // Small, so that little data takes every path.
+        let sizes = ResponseSizes {
+            inline_bytes_max: 50_000,
+            whole_bytes_max: 100_000,
+            piece_bytes: 20_000,
+        };
+        let services = Services::with_sizes(
+            running.handle.clone(),
+            limits,
+            sizes,
+            CancellationToken::new(),
+        );
         Self {
             running: Some(running),
             services,

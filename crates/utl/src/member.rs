@@ -14,13 +14,6 @@ use etcd_core::membership::{ConfigurationChange, Membership, MembershipError};
 use etcd_storage::store::{Bucket, BucketWrite};
 use etcd_storage::wal::{Metadata, Options, Wal, WalError};
 
-/// Small in tests, whose simulated disks hold and copy every reserved byte.
-const SEGMENT_BYTES: u64 = if cfg!(test) {
-    256 * 1024
-} else {
-    etcd_storage::wal::SEGMENT_BYTES
-};
-
 impl NewCluster {
     /// Index of the last bootstrap entry. A restored member has applied all of them.
     pub(super) fn index(&self) -> u64 {
@@ -58,16 +51,13 @@ impl NewCluster {
         dir: &Path,
         restore_id: RestoreId,
         origin: Option<Origin>,
+        options: Options,
     ) -> Result<(), WalError> {
         let metadata = Metadata {
             node_id: self.own,
             cluster_id: self.cluster_id,
             restore_id: Some(restore_id),
             origin,
-        };
-        let options = Options {
-            segment_bytes: SEGMENT_BYTES,
-            ..Options::default()
         };
         let mut wal = Wal::create(disk.clone(), dir, metadata, options)?;
         let entries: Vec<_> = (1..)

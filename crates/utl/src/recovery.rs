@@ -61,6 +61,7 @@ impl Recovery<'_> {
             origin: None,
             member_dir,
             wal_dir,
+            wal_options: Default::default(),
             disable_auth: false,
         };
         member.write(&snapshot, || Ok(()), &disk)?;

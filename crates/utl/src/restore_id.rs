@@ -204,6 +204,7 @@ mod tests {
             origin: None,
             member_dir,
             wal_dir: &member_dir.join("wal"),
+            wal_options: crate::tests::SMALL_WAL,
             disable_auth,
         };
         let verify = || Ok(());

@@ -369,6 +369,7 @@ fn restore_on(disk: &SimulatedDisk, file: &File) -> (Result<(), String>, bool) {
             origin: None,
             member_dir,
             wal_dir: &member_dir.join("wal"),
+            wal_options: SMALL_WAL,
             disable_auth: true,
         };
         member.write(file, || Ok(()), &disk)
@@ -381,6 +382,11 @@ fn restore_on(disk: &SimulatedDisk, file: &File) -> (Result<(), String>, bool) {
     (restored.map_err(|error| error.to_string()), true)
 }
 
+/// A simulated disk holds and copies every reserved byte.
+pub(crate) const SMALL_WAL: etcd_storage::wal::Options = etcd_storage::wal::Options {
+    segment_bytes: 256 << 10,
+    sync: true,
+};
 const DEFAULT_URL: &str = "http://localhost:2380";
 const DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
 

@@ -48,6 +48,8 @@ pub(crate) use caller::token_user;
 pub use diagnose::Diagnose;
 pub use routes::Services;
 pub use server::Limits;
+#[cfg(any(test, feature = "test-support"))]
+pub(crate) use server::ResponseSizes;
 #[cfg(any(test, feature = "fuzz"))]
 pub use tokens::verify_token;
 pub use tokens::{TokenKind, TokenOptionError};

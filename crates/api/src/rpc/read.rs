@@ -22,17 +22,10 @@ use etcd_core::mvcc::{Deferred, MvccError, PlannedResponse, ResponseSummary, Vie
 use etcd_http::grpc::{Context, GrpcResponse, Outgoing, Pieces};
 use etcd_member::node::{LongRead, Meter, Reservation, UNCOUNTED_BYTES_MAX};
 
-/// Maximum number of keys examined, and of response bytes built, on the threads that serve connections.
+/// Maximum number of keys examined on the threads that serve connections.
 pub(super) const WORK_INLINE_MAX: u64 = 1000;
-const BYTES_INLINE_MAX: usize = if cfg!(test) { 50_000 } else { 512 * 1024 };
 /// Maximum number of records read from the database there, unless it is cold.
 const RECORDS_INLINE_MAX: usize = 50;
-/// Responses up to this size are complete before the first byte is sent.
-const BYTES_WHOLE_MAX: usize = if cfg!(test) { 100_000 } else { 1 << 20 };
-/// Size of the pieces of longer responses; up to two of them wait for the client.
-const PIECE_BYTES: usize = if cfg!(test) { 20_000 } else { 256 * 1024 };
-/// The memory of the first part and of the pieces that wait for the client.
-const BUFFERED_BYTES_MAX: u64 = (BYTES_WHOLE_MAX + 3 * PIECE_BYTES) as u64;
 /// Responses up to this size are compressed on the threads that serve connections.
 const COMPRESSED_INLINE_MAX: usize = 4 * 1024;
 
@@ -203,7 +196,7 @@ impl Server {
             let bytes_max = if is_compressed(context) {
                 COMPRESSED_INLINE_MAX
             } else {
-                BYTES_INLINE_MAX
+                self.sizes.inline_bytes_max
             };
             let bytes = short.response.about.bytes;
             if bytes <= bytes_max {
@@ -245,15 +238,17 @@ impl Server {
             let (values, bytes) = (self.node.values(), response.about.bytes);
             let mut written = Vec::new();
             let mut complete = false;
-            if !inline || bytes <= BYTES_INLINE_MAX {
-                written.reserve_exact(bytes.min(BYTES_WHOLE_MAX));
-                complete = response.write(values, BYTES_WHOLE_MAX, inline, &mut written)?;
+            if !inline || bytes <= self.sizes.inline_bytes_max {
+                written.reserve_exact(bytes.min(self.sizes.whole_bytes_max));
+                complete =
+                    response.write(values, self.sizes.whole_bytes_max, inline, &mut written)?;
                 if inline
                     && !complete
                     && response.pairs_left() <= RECORDS_INLINE_MAX
                     && !self.node.defers_cold_reads()
                 {
-                    complete = response.write(values, BYTES_WHOLE_MAX, false, &mut written)?;
+                    complete =
+                        response.write(values, self.sizes.whole_bytes_max, false, &mut written)?;
                 }
             }
             Ok(StartedResponse {
@@ -296,7 +291,10 @@ impl Server {
             Some(memory) => memory,
             None => {
                 let bytes = request.memory(&self.node.view().mvcc, is_compressed(context));
-                (context.meter.reserve_response(bytes + BUFFERED_BYTES_MAX)).await?
+                (context
+                    .meter
+                    .reserve_response(bytes + self.sizes.buffered_bytes_max()))
+                .await?
             }
         };
         let view = self.node.view();
@@ -323,7 +321,7 @@ impl Server {
                     &context.meter,
                     deferred,
                     is_compressed(context),
-                    BYTES_WHOLE_MAX,
+                    self.sizes.whole_bytes_max,
                 )
                 .await?;
             self.long_response(
@@ -366,18 +364,18 @@ impl Server {
         let mut read = self.node.begin_range(meter);
         read.needs(deferred.oldest());
         // Only cold, or slow to plan. The response that `apply` would have built is not counted either.
-        let mut is_counted = deferred.memory(true) > BYTES_INLINE_MAX as u64;
+        let mut is_counted = deferred.memory(true) > self.sizes.inline_bytes_max as u64;
         loop {
             let mut memory = Reservation::default();
             if is_counted {
-                let bytes = deferred.memory(is_buffered) + BUFFERED_BYTES_MAX;
+                let bytes = deferred.memory(is_buffered) + self.sizes.buffered_bytes_max();
                 memory = meter.reserve_response(bytes).await?;
             }
             let (server, deferred) = (self.clone(), deferred.clone());
             let begun = read.step_of(deferred.work(), move |wanted| {
                 let (mut response, mut written) = (deferred.respond(wanted)?, Vec::new());
                 // The estimate assumes records of the mean size.
-                if !is_counted && response.about.bytes > BYTES_INLINE_MAX {
+                if !is_counted && response.about.bytes > server.sizes.inline_bytes_max {
                     return Ok(None);
                 }
                 let complete =
@@ -418,7 +416,7 @@ impl Server {
             memory.shrink_to(begun.written.capacity() as u64);
             Rest::Whole(memory.attach_to(begun.written))
         } else {
-            memory.shrink_to(begun.response.memory() + BUFFERED_BYTES_MAX);
+            memory.shrink_to(begun.response.memory() + self.sizes.buffered_bytes_max());
             let pieces = self.pieces(read, begun).map(move |piece| {
                 let _until_the_end = &memory;
                 piece.map_err(explain)
@@ -444,8 +442,13 @@ impl Server {
             if complete {
                 return None;
             }
-            let mut piece = Vec::with_capacity(PIECE_BYTES);
-            let written = response.write(server.node.values(), PIECE_BYTES, false, &mut piece);
+            let mut piece = Vec::with_capacity(server.sizes.piece_bytes);
+            let written = response.write(
+                server.node.values(),
+                server.sizes.piece_bytes,
+                false,
+                &mut piece,
+            );
             complete = *written.as_ref().unwrap_or(&true);
             Some(written.map(|_| Bytes::from(piece)).map_err(overtaken))
         });
@@ -477,7 +480,12 @@ impl Server {
             if complete {
                 return Some(Ok(open.finish().unwrap_or_default()));
             }
-            match response.write(server.node.values(), PIECE_BYTES, false, &mut plain) {
+            match response.write(
+                server.node.values(),
+                server.sizes.piece_bytes,
+                false,
+                &mut plain,
+            ) {
                 Ok(written) => complete = written,
                 Err(error) => return Some(Err(overtaken(error))),
             }

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::audit::Audit;
 use super::diagnose::Diagnose;
-use super::server::{Limits, Server};
+use super::server::{Limits, ResponseSizes, Server};
 use super::slow::{self, Slow};
 use etcd_core::auth::Right;
 use etcd_http::grpc::{
@@ -255,6 +255,15 @@ rpcs! {
 impl Services {
     /// `streams_end` ends all streams that would otherwise last as long as their clients.
     pub fn new(node: NodeHandle, limits: Limits, streams_end: CancellationToken) -> Self {
+        Self::with_sizes(node, limits, ResponseSizes::PRODUCTION, streams_end)
+    }
+
+    pub(crate) fn with_sizes(
+        node: NodeHandle,
+        limits: Limits,
+        sizes: ResponseSizes,
+        streams_end: CancellationToken,
+    ) -> Self {
         let receive_bytes_max = limits.message_bytes_max();
         let counters = &metrics::global().grpc;
         let methods = RPCS.iter().filter_map(|(_, path, rpc, right)| {
@@ -272,7 +281,7 @@ impl Services {
             services,
         };
         Self {
-            server: Arc::new(Server::new(node, limits, streams_end)),
+            server: Arc::new(Server::new(node, limits, sizes, streams_end)),
             routes: Arc::new(routes),
         }
     }

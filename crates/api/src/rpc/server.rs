@@ -60,10 +60,35 @@ impl Limits {
     }
 }
 
+/// How responses to reads are built.
+#[derive(Clone, Copy)]
+pub(crate) struct ResponseSizes {
+    /// Responses up to this size are built on the threads that serve connections.
+    pub(crate) inline_bytes_max: usize,
+    /// Responses up to this size are complete before the first byte is sent.
+    pub(crate) whole_bytes_max: usize,
+    /// Size of the pieces of longer responses; up to two of them wait for the client.
+    pub(crate) piece_bytes: usize,
+}
+
+impl ResponseSizes {
+    pub(super) const PRODUCTION: Self = Self {
+        inline_bytes_max: 512 << 10,
+        whole_bytes_max: 1 << 20,
+        piece_bytes: 256 << 10,
+    };
+
+    /// The memory of the first part and of the pieces that wait for the client.
+    pub(super) fn buffered_bytes_max(self) -> u64 {
+        (self.whole_bytes_max + 3 * self.piece_bytes) as u64
+    }
+}
+
 /// State shared by all services.
 pub(super) struct Server {
     pub(super) node: NodeHandle,
     pub(super) limits: Limits,
+    pub(super) sizes: ResponseSizes,
     pub(super) serving: Serving,
     /// Ends streams and calls that would otherwise last as long as their clients.
     pub(super) streams_end: CancellationToken,
@@ -86,10 +111,16 @@ const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-versi
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 impl Server {
-    pub(super) fn new(node: NodeHandle, limits: Limits, streams_end: CancellationToken) -> Self {
+    pub(super) fn new(
+        node: NodeHandle,
+        limits: Limits,
+        sizes: ResponseSizes,
+        streams_end: CancellationToken,
+    ) -> Self {
         Self {
             node,
             limits,
+            sizes,
             serving: Serving::new(),
             streams_end,
             lock_limits: LockLimits::default(),

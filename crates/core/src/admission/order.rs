@@ -10,7 +10,7 @@ use etcd_base::pb::etcdserverpb::internal_raft_request::Command;
 use etcd_base::pb::etcdserverpb::request_op::Request;
 
 /// A write is compared with this many predecessors, and waits for any before them. That bounds the work per write.
-const COMPARED_MAX: usize = if cfg!(test) { 4 } else { 128 };
+const COMPARED_MAX: usize = 128;
 
 /// A key and a range end, as in requests.
 #[derive(Clone, Debug)]
@@ -95,6 +95,7 @@ pub struct Order<W> {
     /// Each write, with the later ones that wait for it.
     writes: BTreeMap<Position, (KeySet, Vec<W>)>,
     positions: u64,
+    compared_max: usize,
 }
 
 impl<W> Default for Order<W> {
@@ -102,6 +103,7 @@ impl<W> Default for Order<W> {
         Self {
             writes: BTreeMap::new(),
             positions: 0,
+            compared_max: COMPARED_MAX,
         }
     }
 }
@@ -130,8 +132,9 @@ impl<W> Order<W> {
     pub fn blocker(&self, position: Position) -> Option<Position> {
         let (keys, _) = self.writes.get(&position)?;
         let mut earlier = self.writes.range(..position).rev().enumerate();
-        let blocker = earlier
-            .find(|(distance, (_, write))| *distance >= COMPARED_MAX || write.0.overlaps(keys));
+        let blocker = earlier.find(|(distance, (_, write))| {
+            *distance >= self.compared_max || write.0.overlaps(keys)
+        });
         blocker.map(|(_, (position, _))| *position)
     }
 
@@ -191,9 +194,10 @@ mod tests {
     proptest! {
         #[test]
         fn no_write_overtakes_one_with_the_same_key_or_waits_in_vain(
-            events in prop::collection::vec((0..5_u8, ranges(), any::<prop::sample::Index>()), 0..60)
+            events in prop::collection::vec((0..5_u8, ranges(), any::<prop::sample::Index>()), 0..60),
+            compared_max in prop::sample::select(vec![4, COMPARED_MAX]),
         ) {
-            let mut order = Order::<Position>::default();
+            let mut order = Order::<Position> { compared_max, ..Order::default() };
             // The ranges of each write, whether the order knows them, and whether the write may proceed.
             let mut writes = BTreeMap::<Position, (Ranges, bool, bool)>::new();
             for (kind, ranges, index) in events {
@@ -226,7 +230,7 @@ mod tests {
                     prop_assert!(!proceeds || !earlier.iter().any(|write| share_a_key(&write.0, ranges)));
                     let is_clear = earlier.iter().all(|write| write.1 && !share_a_key(&write.0, ranges));
                     // One that once had too many predecessors still waits for the write that was too far away.
-                    let was_far = position.0 - writes.keys().next().unwrap().0 > COMPARED_MAX as u64;
+                    let was_far = position.0 - writes.keys().next().unwrap().0 > compared_max as u64;
                     prop_assert!(*proceeds || !is_clear || was_far);
                 }
             }

@@ -114,7 +114,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::mvcc::Mvcc;
+    use crate::mvcc::{Mvcc, StoreLimits};
     use etcd_base::pb::authpb::Permission;
     use etcd_base::pb::etcdserverpb::*;
     use etcd_storage::store::Values;
@@ -145,7 +145,7 @@ mod tests {
         fn zone_checks_match_per_key_checks(steps in prop::collection::vec(
             (0..10_u8, prop::collection::vec(0..3_u8, 1..3), prop::collection::vec(0..3_u8, 0..3), 0..3_i64), 1..60)
         ) {
-            let (mut mvcc, mut table, mut auth) = (Mvcc::new(Values::new(None, 1, 0)), Table::new(1), Arc::new(users()));
+            let (mut mvcc, mut table, mut auth) = (Mvcc::with_limits(Values::new(None, 1, 0), StoreLimits::SMALL), Table::new(1), Arc::new(users()));
             for id in [1, 2] {
                 table.grant(LeaseId(id), 60).unwrap();
             }

@@ -7,7 +7,7 @@ use crate::alarm::Alarms;
 use crate::auth::Auth;
 use crate::lease::{LeaseError, Table};
 use crate::membership::{ConfigurationChange, Member, Membership, MembershipError};
-use crate::mvcc::{CompactMarks, Loader, Mvcc};
+use crate::mvcc::{CompactMarks, Loader, Mvcc, StoreLimits};
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_base::pb::etcdserverpb::request_op::Request;
@@ -32,7 +32,7 @@ impl Fixture {
         };
         let machine = Machine::new(
             config,
-            Mvcc::new(Values::new(None, 1, 0)),
+            Mvcc::with_limits(Values::new(None, 1, 0), StoreLimits::SMALL),
             Table::new(2),
             Alarms::default(),
             Membership::default(),
@@ -288,7 +288,7 @@ impl RevisionSource for CorruptSource {
 fn a_corrupt_value_fails_only_requests_that_depend_on_it() {
     let mut fixture = Fixture::new(None);
     let values = Values::new(Some(std::sync::Arc::new(CorruptSource)), 2, 0);
-    let mut loader = Loader::default();
+    let mut loader = Loader::with_limits(StoreLimits::SMALL);
     loader.push(RowRef {
         revision: Revision::new(2, 0),
         tombstone: false,

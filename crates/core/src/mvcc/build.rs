@@ -2,14 +2,15 @@
 
 use super::history::Row;
 use super::keys::{KeyRef, Keys, separator};
-use super::leaf::{Head, LEAF_KEYS_MAX, Leaf};
-use super::tree::{Child, INNER_CHILDREN_MAX, Inner, Node, Tree};
+use super::leaf::{Head, Leaf};
+use super::limits::StoreLimits;
+use super::tree::{Child, Inner, Node, Tree};
 use etcd_base::types::Revision;
 
-/// Number of keys in a new leaf: slightly below the maximum, so that the next put does not split it.
-const LEAF_KEYS: usize = LEAF_KEYS_MAX * 7 / 8;
-/// Number of children of a new inner node.
-const INNER_CHILDREN: usize = INNER_CHILDREN_MAX * 7 / 8;
+/// A new node is not quite full, so that the next put does not split it.
+fn initial_size(size_max: usize) -> usize {
+    size_max * 7 / 8
+}
 
 #[derive(Default)]
 pub(super) struct Builder {
@@ -25,8 +26,8 @@ pub(super) struct Builder {
 
 impl Builder {
     /// Adds the next key with its latest revision.
-    pub(super) fn key(&mut self, key: &[u8], head: Head) {
-        if self.heads.len() == LEAF_KEYS {
+    pub(super) fn key(&mut self, key: &[u8], head: Head, limits: &StoreLimits) {
+        if self.heads.len() == initial_size(limits.leaf_keys_max) {
             self.finish_leaf();
         }
         self.keys.extend_from_slice(key);
@@ -56,14 +57,14 @@ impl Builder {
         self.last_key = greater.last_key;
     }
 
-    pub(super) fn finish(mut self) -> Tree {
+    pub(super) fn finish(mut self, limits: &'static StoreLimits) -> Tree {
         self.finish_leaf();
         while self.nodes.len() > 1 {
-            self.nodes = level(std::mem::take(&mut self.nodes));
+            self.nodes = level(std::mem::take(&mut self.nodes), limits);
         }
         match self.nodes.pop() {
-            Some((_, root)) => Tree { root },
-            None => Tree::default(),
+            Some((_, root)) => Tree { root, limits },
+            None => Tree::new(limits),
         }
     }
 
@@ -93,9 +94,11 @@ impl Builder {
 }
 
 /// Builds the level above some nodes.
-fn level(nodes: Vec<(Vec<u8>, Child)>) -> Vec<(Vec<u8>, Child)> {
+fn level(nodes: Vec<(Vec<u8>, Child)>, limits: &StoreLimits) -> Vec<(Vec<u8>, Child)> {
     // Distribute them evenly, so that the last node is not nearly empty.
-    let parents = nodes.len().div_ceil(INNER_CHILDREN);
+    let parents = nodes
+        .len()
+        .div_ceil(initial_size(limits.inner_children_max));
     let (share, extra) = (nodes.len() / parents, nodes.len() % parents);
     let mut nodes = nodes.into_iter();
     (0..parents)

@@ -18,13 +18,6 @@ use super::view::View;
 use etcd_base::types::Revision;
 use etcd_storage::store::{RevisionRow, StoreError};
 
-/// Maximum number of revisions collected from the index. If a range has more, all rows are scanned in order instead,
-/// which costs the same for any range but needs no sorting.
-const INDEX_REVISIONS_MAX: usize = if cfg!(test) { 8 } else { 4096 };
-
-/// Size of records after which no further main revision is read.
-const READ_BYTES_MAX: u64 = if cfg!(test) { 100 } else { 1 << 20 };
-
 /// A past change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PastChange {
@@ -78,10 +71,10 @@ impl View {
                     return ControlFlow::Break(false);
                 }
                 revisions.push((revision, tombstone, key, record_bytes));
-                match revisions.len() {
-                    INDEX_REVISIONS_MAX.. => ControlFlow::Break(true),
-                    _ => ControlFlow::Continue(()),
+                if revisions.len() >= self.limits().index_revisions_max {
+                    return ControlFlow::Break(true);
                 }
+                ControlFlow::Continue(())
             });
             match end {
                 ControlFlow::Break(true) => ControlFlow::Break(()),
@@ -98,7 +91,10 @@ impl View {
         changes_max: usize,
     ) -> Result<Changes, MvccError> {
         revisions.sort_unstable_by_key(|one| one.0);
-        let count = fitting(revisions.iter().map(|one| one.3));
+        let count = fitting(
+            revisions.iter().map(|one| one.3),
+            self.limits().changes_bytes_max,
+        );
         let next = cut(&mut revisions, changes_max.min(count), |one| one.0.main);
         let rows = revisions.into_iter().map(|(revision, tombstone, key, _)| {
             (
@@ -134,7 +130,10 @@ impl View {
         };
         let matching = rows.into_iter().filter(|row| range.contains(&row.key));
         let mut matching: Vec<_> = matching.map(|row| (row, false)).collect();
-        let count = fitting(matching.iter().map(|(row, _)| row.record_bytes));
+        let count = fitting(
+            matching.iter().map(|(row, _)| row.record_bytes),
+            self.limits().changes_bytes_max,
+        );
         let next = cut(&mut matching, count, |(row, _)| row.revision.main).unwrap_or(next);
         let (changes, corrupt) = self.with_records(matching, from)?;
         if self.values.pruned_revision() > from {
@@ -183,10 +182,10 @@ impl View {
 }
 
 /// How many records of these lengths are read at once: at least one.
-fn fitting(lengths: impl Iterator<Item = u32>) -> usize {
+fn fitting(lengths: impl Iterator<Item = u32>, bytes_max: u64) -> usize {
     let mut bytes = 0;
     let has_room = |length: &u32| {
-        let had_room = bytes < READ_BYTES_MAX;
+        let had_room = bytes < bytes_max;
         bytes += u64::from(*length);
         had_room
     };

@@ -6,8 +6,9 @@
 
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::fork::{FORKED_ROWS_MIN, Fork};
+use super::fork::Fork;
 use super::leaf::Head;
+use super::limits::StoreLimits;
 use etcd_base::types::Revision;
 
 /// Size of a block. A longer row gets one of its own.
@@ -21,6 +22,7 @@ const LEVELS_MAX: usize = 64;
 #[derive(Default)]
 pub(super) struct Collected {
     blocks: Vec<Block>,
+    pub(super) limits: &'static StoreLimits,
 }
 
 struct Block {
@@ -143,7 +145,7 @@ impl Collected {
             });
             self.rank(fork, rows, &first[..shared_bytes], same_bytes);
         }
-        sort_by_rank(fork, rows);
+        sort_by_rank(fork, rows, self.limits);
         self.sort_groups(fork, rows, shared_bytes + RANK_KEY_BYTES, levels - 1);
     }
 
@@ -155,7 +157,7 @@ impl Collected {
         prefix: &[u8],
         same_bytes: usize,
     ) -> bool {
-        if rows.len() > FORKED_ROWS_MIN {
+        if rows.len() > self.limits.forked_rows_min {
             let (one, other) = rows.split_at_mut(rows.len() / 2);
             let (one, other) = fork.both(
                 || self.rank(fork, one, prefix, same_bytes),
@@ -182,7 +184,7 @@ impl Collected {
         same_bytes: usize,
         levels: usize,
     ) {
-        if rows.len() > FORKED_ROWS_MIN {
+        if rows.len() > self.limits.forked_rows_min {
             let middle = rows.len() / 2;
             let rank = rows[middle].rank;
             let middle = middle + rows[middle..].partition_point(|row| row.rank == rank);
@@ -212,10 +214,13 @@ impl Collected {
 }
 
 /// Sorts rows that are in the order of history, which remains for the same rank.
-fn sort_by_rank(fork: &impl Fork, rows: &mut [RowPosition]) {
-    if rows.len() > FORKED_ROWS_MIN {
+fn sort_by_rank(fork: &impl Fork, rows: &mut [RowPosition], limits: &StoreLimits) {
+    if rows.len() > limits.forked_rows_min {
         let (one, other) = rows.split_at_mut(rows.len() / 2);
-        fork.both(|| sort_by_rank(fork, one), || sort_by_rank(fork, other));
+        fork.both(
+            || sort_by_rank(fork, one, limits),
+            || sort_by_rank(fork, other, limits),
+        );
     }
     // This sort detects and merges sorted runs.
     rows.sort_by_key(|row| row.rank);
@@ -272,7 +277,10 @@ mod tests {
     use crate::mvcc::fork::Sequential;
 
     fn sorted(keys: &[&[u8]]) -> Vec<(Vec<u8>, i64, bool)> {
-        let mut rows = Collected::default();
+        let mut rows = Collected {
+            limits: StoreLimits::SMALL,
+            ..Collected::default()
+        };
         for (number, key) in keys.iter().enumerate() {
             let head = Head::tombstone(Revision::new(number as i64, 0), 0);
             rows.push(key, head, false);

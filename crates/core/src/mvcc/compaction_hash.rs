@@ -16,11 +16,6 @@ use super::view::View;
 use etcd_base::types::Revision;
 use etcd_storage::store::RevisionRow;
 
-/// A segment ends with the main revision at which it reaches the size of a page, which a sweep reads anyway.
-const SEGMENT_BYTES: u64 = if cfg!(test) { 200 } else { 4 << 10 };
-/// Unchanged segments are read again in turn, which finds corruption in them: this much per compaction, or a quarter of what was
-/// written before the previous one.
-const VERIFIED_BYTES_MIN: u64 = if cfg!(test) { 500 } else { 32 << 20 };
 /// CRC-32C's polynomial, reflected.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 /// The polynomial 1, reflected.
@@ -101,7 +96,7 @@ impl CompactionHasher {
             removed: compaction.removed,
             between_reads: compaction.between_reads,
         };
-        let mut verified_bytes_left = VERIFIED_BYTES_MIN.max(self.written_bytes / 4);
+        let mut verified_bytes_left = view.limits().verified_bytes_min.max(self.written_bytes / 4);
         // The start of the segments that are still to be read.
         let (mut first, mut unread) = (0, 0);
         for Segment { last, crc, bytes } in std::mem::take(&mut self.segments) {
@@ -168,7 +163,7 @@ impl Pass<'_> {
             let rows = rows.iter().filter(|row| is_kept.is_none_or(|it| it(row)));
             for rows in batches(&Vec::from_iter(rows), |row| row.record_bytes) {
                 view.hashed_bytes(rows, |main, part| {
-                    if bytes >= SEGMENT_BYTES && main > *open.end() {
+                    if bytes >= view.limits().hash_segment_bytes && main > *open.end() {
                         close(&open, (crc, bytes));
                         (open, crc, bytes) = (main..=main, 0, 0);
                     }
@@ -242,6 +237,7 @@ mod tests {
     use super::super::Mvcc;
     use super::super::tests::Disk;
     use super::*;
+    use crate::mvcc::StoreLimits;
     use etcd_base::pb::etcdserverpb::PutRequest;
     use etcd_storage::store::Values;
 
@@ -257,7 +253,7 @@ mod tests {
         fn new() -> Self {
             let disk = Arc::new(Disk::default());
             Self {
-                mvcc: Mvcc::new(Values::new(Some(disk.clone()), 1, 0)),
+                mvcc: Mvcc::with_limits(Values::new(Some(disk.clone()), 1, 0), StoreLimits::SMALL),
                 disk,
                 hasher: CompactionHasher::default(),
                 unswept: Vec::new(),

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use super::MvccError;
 use super::leaf::{Found, Head};
 use super::range::KeyRange;
-use super::read::{BATCH_BYTES, KEYS_TOGETHER, StateReader};
+use super::read::{BATCH_BYTES, StateReader};
 use super::record::fields;
 use etcd_base::pb::etcdserverpb::Compare;
 use etcd_base::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -49,7 +49,7 @@ fn values_hold(
 ) -> Result<bool, MvccError> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     let broken = reader.tree.walk(range, reader.revision, 0, |found| {
-        if batch.len() >= KEYS_TOGETHER || bytes >= BATCH_BYTES {
+        if batch.len() >= reader.tree.limits.batch_keys || bytes >= BATCH_BYTES {
             match batch_holds(reader, compare, &batch) {
                 Ok(true) => batch.clear(),
                 other => return ControlFlow::Break(other),

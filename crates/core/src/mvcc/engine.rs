@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use super::MvccError;
 use super::deferred::DeferredRead;
+use super::limits::StoreLimits;
 use super::operations::Operations;
 use super::record::stored_bytes;
 use super::tally::Tallies;
@@ -82,8 +83,12 @@ pub struct Pruned {
 impl Mvcc {
     /// An empty store at revision 1.
     pub fn new(values: Arc<Values>) -> Self {
+        Self::with_limits(values, StoreLimits::PRODUCTION)
+    }
+
+    pub(crate) fn with_limits(values: Arc<Values>, limits: &'static StoreLimits) -> Self {
         Self {
-            tree: Tree::default(),
+            tree: Tree::new(limits),
             values,
             revision: 1,
             compact_revision: -1,

@@ -21,6 +21,3 @@ impl Fork for Sequential {
         (first(), second())
     }
 }
-
-/// Parts with fewer rows are not divided.
-pub(super) const FORKED_ROWS_MIN: usize = if cfg!(test) { 6 } else { 1 << 15 };

@@ -16,17 +16,13 @@ use std::cmp::Reverse;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use super::limits::StoreLimits;
 use etcd_base::types::Revision;
 
-/// Number of rows in the log before they become a block.
-const RECENT_ROWS_MAX: usize = if cfg!(test) { 12 } else { 64 };
 /// Spare capacity of a copied log.
 const RECENT_ROWS_SPARE: usize = 8;
 /// Blocks are merged up to this number of rows.
 const BLOCK_ROWS_MAX: usize = 4096;
-
-/// After a split, a leaf with at most this many rows in the chain copies them.
-const COPIED_ROWS_MAX: usize = if cfg!(test) { 16 } else { BLOCK_ROWS_MAX };
 
 /// An older revision of a key, in 20 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,8 +155,8 @@ impl History {
     }
 
     /// Creates a history from rows in historical order.
-    pub(super) fn from_log(mut rows: Vec<Row>) -> Self {
-        if rows.len() < RECENT_ROWS_MAX {
+    pub(super) fn from_log(mut rows: Vec<Row>, limits: &StoreLimits) -> Self {
+        if rows.len() < limits.recent_rows_max {
             return Self {
                 recent: rows,
                 blocks: None,
@@ -175,12 +171,12 @@ impl History {
     }
 
     /// Adds a row that is newer than all others of its key.
-    pub(super) fn push(&mut self, row: Row) {
+    pub(super) fn push(&mut self, row: Row, limits: &StoreLimits) {
         if self.recent.len() == self.recent.capacity() {
             self.recent.reserve_exact(RECENT_ROWS_SPARE);
         }
         self.recent.push(row);
-        if self.recent.len() >= RECENT_ROWS_MAX {
+        if self.recent.len() >= limits.recent_rows_max {
             self.seal();
         }
     }
@@ -245,14 +241,14 @@ impl History {
     }
 
     /// Replaces the chain by the rows of some tags (in ascending order), if these are few.
-    pub(super) fn unshare(&mut self, tags: &[u32]) {
+    pub(super) fn unshare(&mut self, tags: &[u32], limits: &StoreLimits) {
         let may_have_rows =
             |block: &&Arc<Block>| tags.first().is_some_and(|it| *it <= block.tag_max);
         let mut rows = Vec::new();
         for block in self.blocks().take_while(may_have_rows) {
             let own = tags.iter().flat_map(|tag| block.rows_of(*tag, i64::MAX));
-            rows.extend(own.take(COPIED_ROWS_MAX + 1));
-            if rows.len() > COPIED_ROWS_MAX {
+            rows.extend(own.take(limits.copied_rows_max + 1));
+            if rows.len() > limits.copied_rows_max {
                 return;
             }
         }
@@ -306,8 +302,8 @@ impl History {
     }
 
     /// The order of a key's rows across blocks is checked by its leaf.
-    pub(super) fn check_invariants(&self, tag_next: u32) {
-        assert!(self.recent.len() < RECENT_ROWS_MAX);
+    pub(super) fn check_invariants(&self, tag_next: u32, limits: &StoreLimits) {
+        assert!(self.recent.len() < limits.recent_rows_max);
         assert!(self.recent.iter().all(|row| row.tag() < tag_next));
         for block in self.blocks() {
             let rows = || block.rows.iter();
@@ -351,7 +347,7 @@ mod tests {
     fn a_hot_key_keeps_a_short_chain_and_is_found_at_every_revision() {
         let mut history = History::default();
         for main in 0..100_000 {
-            history.push(row((main % 3) as u32, main));
+            history.push(row((main % 3) as u32, main), StoreLimits::SMALL);
         }
         assert!(history.block_count() < 60, "{}", history.block_count());
         for at in (0..100_000).step_by(977) {
@@ -367,7 +363,7 @@ mod tests {
     fn a_chain_of_a_million_rows_drops_without_recursion() {
         let mut history = History::default();
         for main in 0..1_000_000 {
-            history.push(row(0, main));
+            history.push(row(0, main), StoreLimits::SMALL);
         }
         let held = history.clone();
         drop(history);
@@ -379,9 +375,9 @@ mod tests {
         for quiet_at in 10..200 {
             let mut history = History::default();
             for main in 10..200 {
-                history.push(row(0, main));
+                history.push(row(0, main), StoreLimits::SMALL);
                 if main == quiet_at {
-                    history.push(row(1, 2));
+                    history.push(row(1, 2), StoreLimits::SMALL);
                 }
             }
             let filtered = history.filter(5, |_| true);
@@ -395,7 +391,7 @@ mod tests {
     fn a_filter_sees_each_keys_rows_newest_first() {
         let mut history = History::default();
         for main in 0..1000 {
-            history.push(row((main % 5) as u32, main));
+            history.push(row((main % 5) as u32, main), StoreLimits::SMALL);
         }
         let mut last = [i64::MAX; 5];
         let filtered = history.filter(500, |row| {

@@ -1,7 +1,8 @@
-//! Checks the invariants of the index. Only tests call this, but also those built with the production constants.
+//! Checks the invariants of the index. Only tests call this.
 
 use super::engine::Mvcc;
-use super::tree::{Child, INNER_CHILDREN_MAX, Node, Tree};
+use super::limits::StoreLimits;
+use super::tree::{Child, Node, Tree};
 
 /// The shape of the index, from which tests tell which paths they have reached.
 #[derive(Default)]
@@ -32,7 +33,7 @@ impl Tree {
             Node::Leaf(_) => {}
             Node::Inner(root) => assert!(root.children.len() > 1, "a root with one child"),
         }
-        check(&self.root, None, None, &mut shape);
+        check(&self.root, None, None, &mut shape, self.limits);
         shape
     }
 }
@@ -43,6 +44,7 @@ fn check(
     low: Option<&[u8]>,
     high: Option<&[u8]>,
     shape: &mut Shape,
+    limits: &StoreLimits,
 ) -> (usize, Vec<u8>) {
     let summary = child.node.summary();
     assert_eq!(child.summary.usage, summary.usage);
@@ -50,7 +52,7 @@ fn check(
     assert!(child.summary.newest >= summary.newest);
     let (height, first) = match &*child.node {
         Node::Leaf(leaf) => {
-            leaf.check_invariants();
+            leaf.check_invariants(limits);
             assert!(leaf.len() > 0, "an empty leaf");
             let (first, last) = (leaf.keys().get(0), leaf.keys().get(leaf.len() - 1));
             assert!(low.is_none_or(|low| first.compare(low).is_ge()));
@@ -60,14 +62,14 @@ fn check(
         }
         Node::Inner(inner) => {
             inner.separators.check_invariants();
-            assert!(inner.children.len() <= INNER_CHILDREN_MAX);
+            assert!(inner.children.len() <= limits.inner_children_max);
             assert_eq!(inner.separators.len() + 1, inner.children.len());
             let separators: Vec<_> = inner.separators.iter().map(|key| key.to_vec()).collect();
             let bound = |at: usize| separators.get(at).map(Vec::as_slice);
-            let (height, first) = check(&inner.children[0], low, bound(0).or(high), shape);
+            let (height, first) = check(&inner.children[0], low, bound(0).or(high), shape, limits);
             for (at, child) in inner.children.iter().enumerate().skip(1) {
                 assert_eq!(
-                    check(child, bound(at - 1), bound(at).or(high), shape).0,
+                    check(child, bound(at - 1), bound(at).or(high), shape, limits).0,
                     height
                 );
             }

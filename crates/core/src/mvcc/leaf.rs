@@ -7,16 +7,12 @@ use std::ops::ControlFlow;
 
 use super::history::{History, Row};
 use super::keys::{KeyRef, Keys};
+use super::limits::StoreLimits;
 use etcd_base::pb::inspectpb::Usage;
 use etcd_base::types::Revision;
 
-/// Maximum number of keys in a leaf. Larger leaves make lookups and counts cheaper, smaller ones copies. The entries of a full
-/// leaf take nearly 2 KiB, where allocators round up to.
-pub(super) const LEAF_KEYS_MAX: usize = if cfg!(test) { 8 } else { 46 };
 /// Spare capacity added when a leaf grows.
 const GROWTH_ENTRIES: usize = 4;
-/// Number of tags assigned before they are renumbered. Small in tests, so that this is covered.
-const TAGS_MAX: u32 = if cfg!(test) { 500 } else { 1 << 30 };
 /// Leaves are only merged if they have at most this many older rows.
 const JOINED_ROWS_MAX: usize = 256;
 
@@ -200,8 +196,8 @@ impl Leaf {
         self.entries.len()
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.len() >= LEAF_KEYS_MAX
+    pub(super) fn is_full(&self, limits: &StoreLimits) -> bool {
+        self.len() >= limits.leaf_keys_max
     }
 
     pub(super) fn keys(&self) -> &Keys {
@@ -281,22 +277,25 @@ impl Leaf {
     }
 
     /// Sets the latest revision of a key; the previous one moves to the history.
-    pub(super) fn update(&mut self, at: usize, head: Head) {
+    pub(super) fn update(&mut self, at: usize, head: Head, limits: &StoreLimits) {
         let entry = &mut self.entries[at];
         let tag = entry.tag();
         let old = entry.head();
         *entry = Entry::new(&head, tag | HAS_OLDER);
         let row = Row::new(tag, old.revision, old.is_tombstone(), old.record_bytes);
-        self.history.push(row);
+        self.history.push(row, limits);
     }
 
     /// Inserts a key at the index returned by [`Keys::search`].
-    pub(super) fn insert(&mut self, at: usize, key: &[u8], head: Head) {
-        if self.tag_next >= TAGS_MAX {
-            self.renumber();
+    pub(super) fn insert(&mut self, at: usize, key: &[u8], head: Head, limits: &StoreLimits) {
+        if self.tag_next >= limits.tags_max {
+            self.renumber(limits);
         }
         if self.entries.len() == self.entries.capacity() {
-            let room = LEAF_KEYS_MAX.saturating_sub(self.entries.len()).max(1);
+            let room = limits
+                .leaf_keys_max
+                .saturating_sub(self.entries.len())
+                .max(1);
             self.entries.reserve_exact(GROWTH_ENTRIES.min(room));
         }
         self.keys.insert(at, key);
@@ -305,7 +304,7 @@ impl Leaf {
     }
 
     /// Splits off the keys from `at` on.
-    pub(super) fn split_off(&mut self, at: usize) -> Self {
+    pub(super) fn split_off(&mut self, at: usize, limits: &StoreLimits) -> Self {
         let keys = self.keys.split_off(at);
         let entries = self.entries[at..].to_vec();
         self.entries.truncate(at);
@@ -318,15 +317,15 @@ impl Leaf {
         };
         for half in [&mut *self, &mut right] {
             let older = half.entries.iter().copied().filter(Entry::has_older);
-            half.history.unshare(&tags(&Vec::from_iter(older)));
-            half.drop_foreign();
+            half.history.unshare(&tags(&Vec::from_iter(older)), limits);
+            half.drop_foreign(limits);
         }
         right
     }
 
     /// Appends the keys of the next leaf, unless the two have too much history. Returns whether it did.
-    pub(super) fn join(&mut self, right: &Self) -> bool {
-        if self.len() + right.len() > LEAF_KEYS_MAX * 3 / 4 {
+    pub(super) fn join(&mut self, right: &Self, limits: &StoreLimits) -> bool {
+        if self.len() + right.len() > limits.leaf_keys_max * 3 / 4 {
             return false;
         }
         let old = |leaf: &Self| leaf.history.log(&tags(&leaf.entries), JOINED_ROWS_MAX / 2);
@@ -339,7 +338,7 @@ impl Leaf {
         }
         rows.extend(right_rows.iter().map(|row| row.with_tag(row.tag() + shift)));
         rows.sort_by_key(|row| row.revision());
-        self.history = History::from_log(rows);
+        self.history = History::from_log(rows, limits);
         self.keys = Keys::pack(self.keys.iter().chain(right.keys.iter()));
         self.entries.reserve_exact(right.entries.len());
         self.entries.extend(right.entries.iter().map(|entry| Entry {
@@ -354,7 +353,12 @@ impl Leaf {
     /// removed revision, the length of its record and whether it was a tombstone.
     ///
     /// The latest revision at or below `revision` of every key is kept, unless it is a tombstone below it.
-    pub(super) fn pruned(&self, revision: i64, mut removed: impl FnMut(Row)) -> Option<Self> {
+    pub(super) fn pruned(
+        &self,
+        revision: i64,
+        limits: &StoreLimits,
+        mut removed: impl FnMut(Row),
+    ) -> Option<Self> {
         let mut work = Pruning::new(self, revision);
         let history = self.history.filter(revision, |row| {
             let keep = work.keep(row);
@@ -387,31 +391,31 @@ impl Leaf {
             history,
             tag_next: self.tag_next,
         };
-        leaf.mark_older();
+        leaf.mark_older(limits);
         Some(leaf)
     }
 
     /// Drops the history if none of it belongs to keys of this leaf.
-    fn drop_foreign(&mut self) {
+    fn drop_foreign(&mut self, limits: &StoreLimits) {
         if !self.entries.iter().any(Entry::has_older) {
             self.history = History::default();
-            self.renumber();
+            self.renumber(limits);
         }
     }
 
     /// Marks the keys that have older revisions.
-    fn mark_older(&mut self) {
+    fn mark_older(&mut self, limits: &StoreLimits) {
         for entry in &mut self.entries {
             let tag = entry.tag();
             if entry.has_older() && self.history.find(tag, i64::MAX).is_none() {
                 entry.tag = tag;
             }
         }
-        self.drop_foreign();
+        self.drop_foreign(limits);
     }
 
     /// Renumbers the tags from 0.
-    fn renumber(&mut self) {
+    fn renumber(&mut self, limits: &StoreLimits) {
         if !self.history.is_empty() {
             let old = tags(&self.entries);
             let rows = self.history.log(&old, usize::MAX).unwrap_or_default();
@@ -426,7 +430,7 @@ impl Leaf {
                     .ok()?;
                 Some(row.with_tag(by_tag[at].1))
             });
-            self.history = History::from_log(renamed.collect());
+            self.history = History::from_log(renamed.collect(), limits);
         }
         for (entry, tag) in self.entries.iter_mut().zip(0..) {
             entry.tag = tag | (entry.tag & HAS_OLDER);
@@ -438,11 +442,11 @@ impl Leaf {
         self.history.block_count()
     }
 
-    pub(super) fn check_invariants(&self) {
+    pub(super) fn check_invariants(&self, limits: &StoreLimits) {
         self.keys.check_invariants();
-        self.history.check_invariants(self.tag_next);
+        self.history.check_invariants(self.tag_next, limits);
         assert_eq!(self.keys.len(), self.len());
-        assert!(self.len() <= LEAF_KEYS_MAX);
+        assert!(self.len() <= limits.leaf_keys_max);
         assert!(
             tags(&self.entries).is_sorted_by(|a, b| a < b),
             "duplicate tag"
@@ -535,41 +539,43 @@ mod tests {
 
     #[test]
     fn a_job_queue_leaves_no_shared_chains_behind() {
+        let limits = StoreLimits::SMALL;
         let head = |main| Head {
             version: 1,
             ..Head::tombstone(Revision::new(main, 0), 1)
         };
         // The last key is hot, and stays in the leaf that gets the new jobs.
         let mut moving = Leaf::default();
-        moving.insert(0, &[0xff; 3], head(0));
+        moving.insert(0, &[0xff; 3], head(0), limits);
         for job in 1..100_u16 {
-            if moving.is_full() {
-                let right = moving.split_off(LEAF_KEYS_MAX - 2);
+            if moving.is_full(limits) {
+                let right = moving.split_off(limits.leaf_keys_max - 2, limits);
                 let behind = std::mem::replace(&mut moving, right);
-                behind.check_invariants();
+                behind.check_invariants(limits);
                 assert!(behind.block_count() <= 1, "job {job}");
             }
             let (at, main) = (moving.len() - 1, i64::from(job) * 100);
-            moving.insert(at, &job.to_be_bytes(), head(main));
-            moving.update(at, head(main + 1));
-            (2..50).for_each(|more| moving.update(at + 1, head(main + more)));
+            moving.insert(at, &job.to_be_bytes(), head(main), limits);
+            moving.update(at, head(main + 1), limits);
+            (2..50).for_each(|more| moving.update(at + 1, head(main + more), limits));
         }
         assert!(moving.block_count() > 1);
     }
 
     #[test]
     fn renumbering_after_a_split_keeps_each_keys_history() {
+        let limits = StoreLimits::SMALL;
         let head = |main| Head {
             version: 1,
             ..Head::tombstone(Revision::new(main, 0), 1)
         };
         let mut left = Leaf::default();
-        (0..4).for_each(|at| left.insert(at, &[at as u8], head(at as i64)));
-        (4..100).for_each(|main| left.update(main as usize % 4, head(main)));
-        let mut right = left.split_off(2);
-        right.tag_next = TAGS_MAX;
-        right.insert(2, &[4], head(100));
-        right.check_invariants();
+        (0..4).for_each(|at| left.insert(at, &[at as u8], head(at as i64), limits));
+        (4..100).for_each(|main| left.update(main as usize % 4, head(main), limits));
+        let mut right = left.split_off(2, limits);
+        right.tag_next = limits.tags_max;
+        right.insert(2, &[4], head(100), limits);
+        right.check_invariants(limits);
         assert_eq!(right.tag_next, 3);
         for main in (0..100).filter(|main| main % 4 >= 2) {
             let found = right.found(main as usize % 4 - 2, main).unwrap();

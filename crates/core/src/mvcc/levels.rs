@@ -22,9 +22,6 @@ const SEPARATOR: u8 = b'/';
 const ROWS: usize = 100;
 /// Maximum number of rows in a response.
 const ROWS_MAX: usize = 1000;
-/// Maximum number of rows compared to find the largest. Beyond it, only rows with at least this
-/// fraction of the total are considered.
-const ROWS_COMPARED_MAX: u64 = if cfg!(test) { 8 } else { 1000 };
 /// The largest prefix has at least this fraction of the total size.
 const LARGEST_PART: u64 = 3;
 /// Maximum number of levels that are descended to find the largest prefix.
@@ -32,7 +29,7 @@ const LARGEST_DEPTH_MAX: usize = 16;
 
 /// Ranges of keys that a caller may read, in order and without overlaps; each as in a `RangeRequest`.
 pub struct Visible {
-    view: View,
+    pub(super) view: View,
     ranges: Vec<(Bytes, Bytes)>,
 }
 
@@ -151,7 +148,7 @@ impl Visible {
         total: &Usage,
         rows_max: usize,
     ) -> Vec<UsageEntry> {
-        let least = measure(total) / ROWS_COMPARED_MAX;
+        let least = measure(total) / self.view.limits().compared_rows_max;
         let rows = self
             .rows_from(prefix, measure, 1, rows_max)
             .or_else(|| self.rows_from(prefix, measure, least, rows_max));
@@ -173,7 +170,7 @@ impl Visible {
         let end = prefix_end(prefix);
         let (mut from, mut top) = (prefix.to_vec(), Top::new(rows_max));
         // Every step passes at least `least`, and one more may remain of each range.
-        let mut steps = 2 * ROWS_COMPARED_MAX + self.ranges.len() as u64;
+        let mut steps = 2 * self.view.limits().compared_rows_max + self.ranges.len() as u64;
         while let Some(key) = self.reach(&from, &end, measure, least) {
             steps = steps.checked_sub(1)?;
             let row = self.row(prefix, &key);

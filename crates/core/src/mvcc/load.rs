@@ -15,8 +15,9 @@ use super::MvccError;
 use super::build::Builder;
 use super::collected::{Collected, RowPosition};
 use super::engine::{Mvcc, Pruning};
-use super::fork::{FORKED_ROWS_MIN, Fork, Sequential};
+use super::fork::{Fork, Sequential};
 use super::leaf::Head;
+use super::limits::StoreLimits;
 use super::record::stored_bytes;
 use etcd_base::types::{LeaseId, Revision};
 use etcd_storage::store::{Change, RowRef, Values};
@@ -39,6 +40,12 @@ pub struct Loader {
 }
 
 impl Loader {
+    pub fn with_limits(limits: &'static StoreLimits) -> Self {
+        let mut loader = Self::default();
+        loader.rows.limits = limits;
+        loader
+    }
+
     /// Adds the next row. Errors are reported by [`Loader::finish`].
     pub fn push(&mut self, row: RowRef<'_>) {
         if self.broken.is_some() {
@@ -87,14 +94,14 @@ impl Loader {
         let built = self.build(cores, &places);
         mvcc.stored_bytes = built.stored_bytes;
         mvcc.tombstone_bytes = built.tombstone_bytes;
-        mvcc.tree = built.tree.finish();
+        mvcc.tree = built.tree.finish(self.rows.limits);
         mvcc.load_marks(marks);
         Ok((mvcc, built.leased))
     }
 
     /// Builds the leaves for some keys.
     fn build(&self, cores: &impl Fork, places: &[RowPosition]) -> Built {
-        if places.len() > FORKED_ROWS_MIN {
+        if places.len() > self.rows.limits.forked_rows_min {
             let middle = places.len() / 2;
             let next_key = places[middle..].iter().position(|row| row.begins_key());
             if let Some(more) = next_key {
@@ -119,7 +126,7 @@ impl Loader {
             match number {
                 0 => {
                     let key = self.rows.key(*place);
-                    built.tree.key(key, head);
+                    built.tree.key(key, head, self.rows.limits);
                     if !tombstone {
                         built.tombstone_bytes += Change::tombstone_bytes(key.len());
                     }

@@ -32,6 +32,7 @@ mod invariants;
 mod keys;
 mod leaf;
 mod levels;
+mod limits;
 mod load;
 mod operations;
 mod prune;
@@ -57,9 +58,6 @@ mod model;
 mod script;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-#[path = "../../tests/workloads/mod.rs"]
-mod workloads;
 
 pub use changes::PastChange;
 pub use check::{
@@ -74,6 +72,7 @@ pub use hash::{CompactionHashes, KvHash};
 #[doc(hidden)]
 pub use invariants::Shape;
 pub use levels::Visible;
+pub use limits::StoreLimits;
 pub use load::{CompactMarks, Loader};
 pub use operations::Operations;
 pub use range::{KeyRange, RangeEnd};

@@ -85,7 +85,7 @@ pub(super) fn reads(put: &PutRequest) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::Mvcc;
+    use crate::mvcc::{Mvcc, StoreLimits};
     use etcd_base::pb::etcdserverpb::{Compare, DeleteRangeRequest, RangeRequest, RequestOp};
     use etcd_storage::store::Values;
 
@@ -107,7 +107,7 @@ mod tests {
     /// The numbers were recorded from etcd after the same operations.
     #[test]
     fn operations_are_counted_as_etcd_counts_them() {
-        let mut mvcc = Mvcc::new(Values::new(None, 1, 0));
+        let mut mvcc = Mvcc::with_limits(Values::new(None, 1, 0), StoreLimits::SMALL);
         mvcc.put(&put("a", false), &|_| true).unwrap();
         let counted = |mvcc: &Mvcc| {
             let Operations {

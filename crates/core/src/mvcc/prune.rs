@@ -8,13 +8,9 @@ use std::sync::Arc;
 
 use super::history::Row;
 use super::keys::{KeyRef, Keys};
-use super::leaf::{LEAF_KEYS_MAX, Leaf, Summary};
-use super::tree::{Child, INNER_CHILDREN_MAX, Inner, Node, Tree};
-
-/// Leaves with fewer keys are merged with a neighbour if possible.
-const LEAF_KEYS_MIN: usize = LEAF_KEYS_MAX / 4;
-/// Inner nodes with fewer children are merged with a neighbour if possible.
-const INNER_CHILDREN_MIN: usize = INNER_CHILDREN_MAX / 4;
+use super::leaf::{Leaf, Summary};
+use super::limits::StoreLimits;
+use super::tree::{Child, Inner, Node, Tree};
 
 impl Tree {
     /// Prunes the next leaf with prunable keys, starting with the one that contains `from`. Returns where to continue
@@ -30,9 +26,9 @@ impl Tree {
         };
         let upper = upper.map(KeyRef::to_vec);
         let looked_at = leaf.len();
-        if let Some(pruned) = leaf.pruned(revision, removed) {
+        if let Some(pruned) = leaf.pruned(revision, self.limits, removed) {
             let key = leaf.keys().get(0).to_vec();
-            replace(&mut self.root, &key, pruned);
+            replace(&mut self.root, &key, pruned, self.limits);
             self.lower_root();
         }
         (upper, looked_at)
@@ -73,14 +69,14 @@ fn next_prunable<'a>(
 }
 
 /// Replaces the leaf that contains `key`. `child` may end up without keys or children.
-fn replace(child: &mut Child, key: &[u8], leaf: Leaf) {
+fn replace(child: &mut Child, key: &[u8], leaf: Leaf, limits: &StoreLimits) {
     let node = Arc::make_mut(&mut child.node);
     match node {
         Node::Leaf(old) => *old = leaf,
         Node::Inner(inner) => {
             let at = inner.child_of(key);
-            replace(&mut inner.children[at], key, leaf);
-            inner.rebalance(at);
+            replace(&mut inner.children[at], key, leaf, limits);
+            inner.rebalance(at, limits);
         }
     }
     child.summary = Summary {
@@ -97,40 +93,40 @@ impl Node {
         }
     }
 
-    fn is_small(&self) -> bool {
+    fn is_small(&self, limits: &StoreLimits) -> bool {
         match self {
-            Self::Leaf(leaf) => leaf.len() < LEAF_KEYS_MIN,
-            Self::Inner(inner) => inner.children.len() < INNER_CHILDREN_MIN,
+            Self::Leaf(leaf) => leaf.len() < limits.leaf_keys_max / 4,
+            Self::Inner(inner) => inner.children.len() < limits.inner_children_max / 4,
         }
     }
 }
 
 impl Inner {
     /// Removes a child that has become empty, and merges one that has become small with a neighbour.
-    fn rebalance(&mut self, at: usize) {
+    fn rebalance(&mut self, at: usize, limits: &StoreLimits) {
         if self.children[at].node.is_empty() {
             self.children.remove(at);
             if self.separators.len() > 0 {
                 self.separators.remove(at.saturating_sub(1));
             }
-        } else if self.children[at].node.is_small() {
-            let _ = self.join(at) || at > 0 && self.join(at - 1);
+        } else if self.children[at].node.is_small(limits) {
+            let _ = self.join(at, limits) || at > 0 && self.join(at - 1, limits);
         }
     }
 
     /// Merges a child with the next one if they fit.
-    fn join(&mut self, at: usize) -> bool {
+    fn join(&mut self, at: usize, limits: &StoreLimits) -> bool {
         let Some(right) = self.children.get(at + 1) else {
             return false;
         };
         let joined = match (&*self.children[at].node, &*right.node) {
             (Node::Leaf(left), Node::Leaf(right)) => {
                 let mut left = left.clone();
-                left.join(right).then_some(Node::Leaf(left))
+                left.join(right, limits).then_some(Node::Leaf(left))
             }
-            (Node::Inner(left), Node::Inner(right)) => {
-                left.joined(self.separators.get(at), right).map(Node::Inner)
-            }
+            (Node::Inner(left), Node::Inner(right)) => left
+                .joined(self.separators.get(at), right, limits)
+                .map(Node::Inner),
             _ => None,
         };
         let Some(joined) = joined else {
@@ -142,8 +138,8 @@ impl Inner {
         true
     }
 
-    fn joined(&self, between: KeyRef<'_>, right: &Self) -> Option<Self> {
-        if self.children.len() + right.children.len() > INNER_CHILDREN_MAX * 3 / 4 {
+    fn joined(&self, between: KeyRef<'_>, right: &Self, limits: &StoreLimits) -> Option<Self> {
+        if self.children.len() + right.children.len() > limits.inner_children_max * 3 / 4 {
             return None;
         }
         let left = self.separators.iter();

@@ -26,10 +26,6 @@ use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use etcd_base::types::Revision;
 use etcd_storage::store::{Change, Values};
 
-/// Number of keys to skip before checking again whether the response is still wanted.
-const CANCEL_CHECK_KEYS: usize = if cfg!(test) { 4 } else { 8192 };
-/// Number of keys processed together; records are read in batches if the index lacks information.
-pub(super) const KEYS_TOGETHER: usize = if cfg!(test) { 3 } else { 1024 };
 /// The size of the records that are read together, not counting the last one.
 pub(super) const BATCH_BYTES: u64 = 1 << 20;
 
@@ -338,7 +334,7 @@ impl<'a> StateReader<'a> {
             });
             place += 1;
             bytes += u64::from(found.record_bytes);
-            if items.len() < KEYS_TOGETHER && bytes < BATCH_BYTES {
+            if items.len() < self.tree.limits.batch_keys && bytes < BATCH_BYTES {
                 return Ok(());
             }
             bytes = 0;
@@ -406,7 +402,7 @@ impl<'a> StateReader<'a> {
             if seen == take {
                 return ControlFlow::Break(Ok(()));
             }
-            if seen % CANCEL_CHECK_KEYS == 0 && !(self.wanted)() {
+            if seen % self.tree.limits.cancel_check_keys == 0 && !(self.wanted)() {
                 return ControlFlow::Break(Err(MvccError::Unwanted));
             }
             ControlFlow::Continue(())

@@ -23,9 +23,6 @@ const SUCCEEDED: u32 = 2;
 pub(super) const RESPONSES: u32 = 3;
 pub(super) const RESPONSE_RANGE: u32 = 1;
 
-/// Number of records looked up together.
-const RECORDS_TOGETHER: usize = if cfg!(test) { 3 } else { 128 };
-
 /// The encoded response to a range or a read-only transaction, without its header.
 pub struct PlannedResponse {
     pub about: ResponseSummary,
@@ -63,6 +60,8 @@ struct Part {
     field: u32,
     /// The main revision at which the pairs are read.
     at: i64,
+    /// Number of records looked up together.
+    batch_records: usize,
 }
 
 /// The response to one range while it is being planned.
@@ -150,6 +149,7 @@ impl StateReader<'_> {
             fields: Vec::new(),
             pairs: Vec::new(),
             field: KVS,
+            batch_records: self.tree.limits.batch_records,
             at,
         };
         let (pairs, pair_bytes) = match picked.pairs {
@@ -294,7 +294,7 @@ impl PlannedResponse {
                     bytes += pair.record_bytes as usize;
                     fits
                 };
-                let some = rest.iter().take(RECORDS_TOGETHER).take_while(fits);
+                let some = rest.iter().take(part.batch_records).take_while(fits);
                 let revisions: Vec<Revision> = some.map(|pair| pair.revision()).collect();
                 let lookup = self.lookup.get_or_insert_with(|| values.lookup());
                 lookup.only_memory = in_memory;

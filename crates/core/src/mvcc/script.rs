@@ -8,6 +8,7 @@ use bytes::Bytes;
 use goldenscript::{Argument, Command, Context};
 
 use super::*;
+use crate::mvcc::StoreLimits;
 use etcd_base::pb::KeyValue;
 use etcd_base::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_base::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -42,7 +43,7 @@ type Output = Result<String, Box<dyn Error>>;
 impl Script {
     fn new() -> Self {
         Self {
-            mvcc: Mvcc::new(Values::new(None, 1, 0)),
+            mvcc: Mvcc::with_limits(Values::new(None, 1, 0), StoreLimits::SMALL),
             views: BTreeMap::new(),
         }
     }

@@ -11,8 +11,6 @@ use etcd_base::pb::inspectpb::{SearchRequest, SearchResponse};
 
 /// Maximum number of names in a response.
 const NAMES_MAX: usize = 200;
-/// Number of names examined per step, which takes about a millisecond.
-const STEP_NAMES: usize = if cfg!(test) { 3 } else { 10_000 };
 
 /// A search in progress.
 pub struct Search {
@@ -56,7 +54,7 @@ impl Search {
     /// Collects names of a range. Returns where it stopped, unless it came to the end.
     fn look(&mut self, from: &[u8], end: &[u8], fits: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
         let Self { visible, found, .. } = self;
-        let (mut left, mut name) = (STEP_NAMES, Vec::new());
+        let (mut left, mut name) = (visible.view.limits().scan_step_keys, Vec::new());
         visible.walk(from, end, |key| {
             if left == 0 || found.len() == NAMES_MAX {
                 return ControlFlow::Break(key.to_vec());

@@ -9,11 +9,12 @@ use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use super::fork::Sequential;
-use super::leaf::{Head, LEAF_KEYS_MAX};
+use super::leaf::Head;
 use super::model::{LEASE, Model};
 use super::tree::Tree;
 use super::write::Applied;
 use super::*;
+use crate::mvcc::StoreLimits;
 use etcd_base::pb::etcdserverpb::compare::TargetUnion;
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::*;
@@ -256,7 +257,7 @@ impl World {
         let disk = Arc::new(Disk::default());
         let values = Values::new(Some(disk.clone()), 1, 0);
         Self {
-            mvcc: Mvcc::new(values.clone()),
+            mvcc: Mvcc::with_limits(values.clone(), StoreLimits::SMALL),
             model: Model::new(),
             values,
             disk,
@@ -407,7 +408,10 @@ impl World {
             finished: self.finished,
         };
         let rows = self.values.rows(0, i64::MAX, usize::MAX).unwrap();
-        let [mut loader, mut newer] = [Loader::default(), Loader::default()];
+        let [mut loader, mut newer] = [
+            Loader::with_limits(StoreLimits::SMALL),
+            Loader::with_limits(StoreLimits::SMALL),
+        ];
         let (one, other) = rows.split_at(rows.len() / 3);
         one.iter().for_each(|row| loader.push(row.into()));
         other.iter().for_each(|row| newer.push(row.into()));
@@ -543,7 +547,7 @@ proptest! {
 
 #[test]
 fn keys_put_in_order_leave_full_leaves() {
-    let mut tree = Tree::default();
+    let mut tree = Tree::new(StoreLimits::SMALL);
     for (main, key) in (1..).zip(0_u32..2000) {
         let head = Head {
             revision: Revision::new(main, 0),
@@ -560,7 +564,7 @@ fn keys_put_in_order_leave_full_leaves() {
         leaves += u32::from(at == 0);
         ControlFlow::Continue(())
     });
-    let full = 2000 / LEAF_KEYS_MAX as u32;
+    let full = 2000 / tree.limits.leaf_keys_max as u32;
     assert!(
         leaves < full * 4 / 3,
         "{leaves} leaves, {full} if all are full"
@@ -572,7 +576,7 @@ fn large_values_are_read_one_at_a_time_unless_the_response_has_them() {
     const VALUE_BYTES: usize = 1 << 20;
     let disk = Arc::new(Disk::default());
     let values = Values::new(Some(disk.clone()), 1, 0);
-    let mut mvcc = Mvcc::new(values.clone());
+    let mut mvcc = Mvcc::with_limits(values.clone(), StoreLimits::SMALL);
     for value_bytes in [VALUE_BYTES, 1] {
         for key in ["a", "b", "c", "d"] {
             usage::tests::put(&mut mvcc, key, value_bytes);
@@ -607,7 +611,10 @@ fn large_values_are_read_one_at_a_time_unless_the_response_has_them() {
 
 #[test]
 fn new_keys_add_no_step_to_a_compaction() {
-    let (mut mvcc, mut jobs) = (Mvcc::new(Values::new(None, 1, 0)), 0..);
+    let (mut mvcc, mut jobs) = (
+        Mvcc::with_limits(Values::new(None, 1, 0), StoreLimits::SMALL),
+        0..,
+    );
     let mut run_jobs = |mvcc: &mut Mvcc| {
         for key in jobs
             .by_ref()

@@ -11,12 +11,10 @@ use std::sync::Arc;
 
 use super::keys::{KeyRef, Keys, separator};
 use super::leaf::{Found, Head, Leaf, Summary};
+use super::limits::StoreLimits;
 use super::range::KeyRange;
 use etcd_base::pb::inspectpb::Usage;
 use etcd_base::types::Revision;
-
-/// Maximum number of children. Like all sizes here it is small in tests, so that small trees cover every shape.
-pub(super) const INNER_CHILDREN_MAX: usize = if cfg!(test) { 8 } else { 16 };
 
 #[derive(Clone)]
 pub(super) enum Node {
@@ -41,14 +39,7 @@ pub(super) struct Child {
 #[derive(Clone)]
 pub(super) struct Tree {
     pub(super) root: Child,
-}
-
-impl Default for Tree {
-    fn default() -> Self {
-        Self {
-            root: Child::new(Node::Leaf(Leaf::default())),
-        }
-    }
+    pub(super) limits: &'static StoreLimits,
 }
 
 impl Child {
@@ -102,6 +93,13 @@ struct Put {
 }
 
 impl Tree {
+    pub(super) fn new(limits: &'static StoreLimits) -> Self {
+        Self {
+            root: Child::new(Node::Leaf(Leaf::default())),
+            limits,
+        }
+    }
+
     /// Number of existing keys.
     pub(super) fn live(&self) -> u64 {
         self.root.summary.usage.keys
@@ -234,7 +232,7 @@ impl Tree {
         key: &[u8],
         head: impl FnOnce(Option<&Head>) -> Head,
     ) -> Option<Head> {
-        let put = put(&mut self.root, key, head);
+        let put = put(&mut self.root, key, head, self.limits);
         if let Some((key, right)) = put.split {
             let left = std::mem::replace(&mut self.root, right.clone());
             let mut separators = Keys::default();
@@ -248,21 +246,26 @@ impl Tree {
     }
 }
 
-fn put(child: &mut Child, key: &[u8], make: impl FnOnce(Option<&Head>) -> Head) -> Put {
+fn put(
+    child: &mut Child,
+    key: &[u8],
+    make: impl FnOnce(Option<&Head>) -> Head,
+    limits: &StoreLimits,
+) -> Put {
     let node = Arc::make_mut(&mut child.node);
     match node {
-        Node::Leaf(leaf) => put_in_leaf(leaf, &mut child.summary, key, make),
+        Node::Leaf(leaf) => put_in_leaf(leaf, &mut child.summary, key, make, limits),
         Node::Inner(inner) => {
             let at = inner.child_of(key);
             let before = inner.children[at].summary;
-            let mut put = put(&mut inner.children[at], key, make);
+            let mut put = put(&mut inner.children[at], key, make, limits);
             let Some((separator, right)) = put.split.take() else {
                 child.summary.replace(before, inner.children[at].summary);
                 return put;
             };
             inner.children.insert(at + 1, right);
             inner.separators.insert(at, &separator);
-            if inner.children.len() > INNER_CHILDREN_MAX {
+            if inner.children.len() > limits.inner_children_max {
                 let append = at + 2 == inner.children.len();
                 put.split = Some(split_inner(inner, append));
             }
@@ -277,13 +280,14 @@ fn put_in_leaf(
     summary: &mut Summary,
     key: &[u8],
     make: impl FnOnce(Option<&Head>) -> Head,
+    limits: &StoreLimits,
 ) -> Put {
     let at = match leaf.keys().search(key) {
         Ok(at) => {
             let previous = leaf.head(at);
             let head = make(Some(&previous));
             let was_prunable = leaf.is_prunable(at);
-            leaf.update(at, head);
+            leaf.update(at, head, limits);
             head.supersede(&previous, &mut summary.usage);
             summary.prunable += u64::from(!was_prunable);
             summary.newest = head.revision.main;
@@ -295,22 +299,22 @@ fn put_in_leaf(
         Err(at) => at,
     };
     let head = make(None);
-    let split = leaf.is_full().then(|| {
+    let split = leaf.is_full(limits).then(|| {
         // Keys inserted in ascending order should leave full leaves behind.
         let half = leaf.len() / 2;
         let cut = if at == leaf.len() { at - 1 } else { half };
-        let mut right = leaf.split_off(cut);
+        let mut right = leaf.split_off(cut, limits);
         if at > cut {
-            right.insert(at - cut, key, head);
+            right.insert(at - cut, key, head, limits);
         } else {
-            leaf.insert(at, key, head);
+            leaf.insert(at, key, head, limits);
         }
         let last = leaf.keys().get(leaf.len() - 1);
         let between = separator(last, right.keys().get(0));
         (between, Child::new(Node::Leaf(right)))
     });
     if split.is_none() {
-        leaf.insert(at, key, head);
+        leaf.insert(at, key, head, limits);
         summary.usage.add(head.usage());
         summary.prunable += u64::from(head.is_tombstone());
         summary.newest = head.revision.main;

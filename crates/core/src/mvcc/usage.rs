@@ -17,8 +17,6 @@ use etcd_base::pb::inspectpb::{Usage, UsageEntry, UsageRequest, UsageResponse};
 
 /// Separates the parts of a key, as in paths.
 const SEPARATOR: u8 = b'/';
-/// Number of keys visited in a step, which takes less than a millisecond: writers wait for processors meanwhile.
-const STEP_KEYS: usize = if cfg!(test) { 3 } else { 10_000 };
 
 /// Default length of each list.
 const ENTRIES: usize = 10;
@@ -126,7 +124,7 @@ impl UsageScan {
             self.request.range_end.clone(),
         );
         let range = KeyRange::new(&start, &end);
-        let (mut left, mut of_one_group) = (STEP_KEYS, None);
+        let (mut left, mut of_one_group) = (tree.limits.scan_step_keys, None);
         let visited = tree.walk_changed(&range, 0, |leaf, at| {
             if left == 0 {
                 return ControlFlow::Break(leaf.keys().get(at).to_vec());
@@ -248,12 +246,12 @@ fn size_of(usage: Usage, order: Order) -> u64 {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::mvcc::Mvcc;
+    use crate::mvcc::{Mvcc, StoreLimits};
     use etcd_base::pb::etcdserverpb::{DeleteRangeRequest, PutRequest};
     use etcd_storage::store::Values;
 
     pub(in crate::mvcc) fn store(keys: &[(&str, usize)]) -> Mvcc {
-        let mut mvcc = Mvcc::new(Values::new(None, 1, 0));
+        let mut mvcc = Mvcc::with_limits(Values::new(None, 1, 0), StoreLimits::SMALL);
         for (key, value_bytes) in keys {
             put(&mut mvcc, key, *value_bytes);
         }

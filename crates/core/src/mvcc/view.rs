@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::MvccError;
+use super::limits::StoreLimits;
 use super::read::{ALWAYS, StateReader};
 use super::response::PlannedResponse;
 use super::tree::Tree;
@@ -25,6 +26,10 @@ pub struct View {
 }
 
 impl View {
+    pub(crate) fn limits(&self) -> &'static StoreLimits {
+        self.tree.limits
+    }
+
     /// The current revision; 1 in a store without writes.
     pub fn revision(&self) -> i64 {
         self.revision

@@ -2,9 +2,8 @@
 //!
 //! The index counts and sums a range of any size quickly, so the estimates are nearly free.
 
-use super::leaf::LEAF_KEYS_MAX;
 use super::range::KeyRange;
-use super::read::{KEYS_TOGETHER, StateReader, StoredPair, has_filters, limit, needs_numbers};
+use super::read::{StateReader, StoredPair, has_filters, limit, needs_numbers};
 use super::view::View;
 use etcd_base::pb::etcdserverpb::compare::CompareTarget;
 use etcd_base::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -18,8 +17,6 @@ use etcd_base::pb::inspectpb::Usage;
 const BYTES_PER_KEY: u64 = 512;
 /// The memory of a pair that is being sorted, or of one without its value, assuming an ordinary key.
 const ITEM_BYTES: u64 = 192;
-/// Number of changed leaves that an estimate looks for. So many make a read too expensive to run inline.
-const CHANGED_LEAVES_MAX: u64 = 2 * EAGER_WORK_MAX / LEAF_KEYS_MAX as u64;
 /// The cost of the ranges that the apply thread reads for the response to one write.
 pub const EAGER_WORK_MAX: u64 = 1024;
 
@@ -39,16 +36,19 @@ impl StateReader<'_> {
             return 0;
         }
         let usage = self.range_usage(request);
+        let leaf_keys = self.tree.limits.leaf_keys_max as u64;
+        // So many changed leaves make a read too expensive to run inline.
+        let leaves_max = 2 * EAGER_WORK_MAX / leaf_keys;
         // Most revisions change one leaf, but a single one can change all.
         let leaves = past.map_or(0, |at| match (self.revision - at) as u64 {
-            behind @ CHANGED_LEAVES_MAX.. => behind,
-            behind => behind.max(self.tree.changed_leaves(&range, at, CHANGED_LEAVES_MAX)),
+            behind if behind >= leaves_max => behind,
+            behind => behind.max(self.tree.changed_leaves(&range, at, leaves_max)),
         });
         // Keys that were created since are counted, too.
         let keys = past.map_or(0, |_| {
             self.tree.count(&range, self.revision).max(usage.keys)
         });
-        let counted = keys.min(leaves.saturating_mul(LEAF_KEYS_MAX as u64));
+        let counted = keys.min(leaves.saturating_mul(leaf_keys));
         if request.count_only {
             return counted;
         }
@@ -113,7 +113,7 @@ impl View {
         };
         let sorted = usage
             .keys
-            .min(limit.max(KEYS_TOGETHER as u64).saturating_mul(3));
+            .min(limit.max(self.limits().batch_keys as u64).saturating_mul(3));
         let pair_bytes = if request.keys_only {
             ITEM_BYTES
         } else {
@@ -189,12 +189,12 @@ impl View {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::Mvcc;
+    use crate::mvcc::{Mvcc, StoreLimits};
     use etcd_storage::store::Values;
 
     #[test]
     fn work_counts_keys_visited_not_keys_returned() {
-        let mut mvcc = Mvcc::new(Values::new(None, 1, 0));
+        let mut mvcc = Mvcc::with_limits(Values::new(None, 1, 0), StoreLimits::SMALL);
         for number in 0..1000 {
             let put = PutRequest {
                 key: format!("k{number:04}").into(),
@@ -270,7 +270,10 @@ mod tests {
         let first = with(|request| request.limit = 1);
         let before = mvcc.view();
         super::super::usage::tests::put(&mut mvcc, "k1000", 1024);
-        assert_eq!(mvcc.view().range_work(&first), LEAF_KEYS_MAX as u64 + 1);
+        assert_eq!(
+            mvcc.view().range_work(&first),
+            before.limits().leaf_keys_max as u64 + 1
+        );
         let mut write = mvcc.write();
         write.delete_keys(keys.iter().map(String::as_str));
         write.finish();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::mvcc::{Mvcc, MvccError, check_txn};
+use crate::mvcc::{Mvcc, MvccError, StoreLimits, check_txn};
 use etcd_base::pb::etcdserverpb::internal_raft_request::Command;
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::*;
@@ -25,7 +25,7 @@ impl Store {
             "etcd-quota:1:keys=1:ab",
         ];
         let quotas: Arc<[Quota]> = Quota::of_roles(quotas.into_iter()).into();
-        let mut mvcc = Mvcc::new(Values::new(None, 1, 0));
+        let mut mvcc = Mvcc::with_limits(Values::new(None, 1, 0), StoreLimits::SMALL);
         mvcc.tally(quotas.iter().map(|quota| quota.prefix.clone()));
         Self { mvcc, quotas }
     }

@@ -22,11 +22,6 @@ use etcd_base::fault::{Fault, is_planted};
 use etcd_base::types::Revision;
 use etcd_storage::store::StoreError;
 
-/// Number of changes after which a step ends, and of rows per read.
-const STEP_CHANGES_MAX: usize = if cfg!(test) { 4 } else { 1024 };
-const READ_CHANGES_MAX: usize = if cfg!(test) { 2 } else { 1024 };
-/// Maximum number of reads per step; a read finds few changes if there are many unrelated ones.
-const STEP_READS_MAX: usize = if cfg!(test) { 2 } else { 4 };
 /// Size of records after which a step ends.
 const STEP_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of watchers examined, and of events delivered, per step.
@@ -76,8 +71,9 @@ impl HistoryRead {
             to: self.from,
         };
         let mut bytes = 0;
-        for _ in 0..STEP_READS_MAX {
-            let read = match view.changes(&self.range.keys(), chunk.to, READ_CHANGES_MAX) {
+        let limits = view.limits();
+        for _ in 0..limits.catch_up_reads_max {
+            let read = match view.changes(&self.range.keys(), chunk.to, limits.catch_up_rows_max) {
                 // Reported by the next step, after all earlier changes have been delivered.
                 Err(MvccError::Store(StoreError::DamagedRecord { .. })) if chunk.to > self.from => {
                     break;
@@ -89,7 +85,7 @@ impl HistoryRead {
             chunk.changes.extend(read.changes);
             chunk.to = read.next;
             if chunk.to > self.up_to
-                || chunk.changes.len() >= STEP_CHANGES_MAX
+                || chunk.changes.len() >= limits.catch_up_changes_max
                 || bytes >= STEP_BYTES_MAX
             {
                 break;

@@ -22,13 +22,10 @@ use super::delivery::{
 };
 use super::index::Index;
 use super::watcher::{WatchRange, Watcher};
-use crate::mvcc::{MvccError, View};
+use crate::mvcc::{MvccError, StoreLimits, View};
 use etcd_base::footprint::Footprint;
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
 use etcd_storage::store::{Change, RevisionRow, StoreError};
-
-/// Maximum size of the events in a response with several revisions. gRPC clients accept 4 MiB by default.
-pub(super) const PART_BYTES_MAX: usize = if cfg!(test) { 50 } else { 2 << 20 };
 
 /// A stream's slot in the hub; reused after the stream is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -109,6 +106,7 @@ pub(super) enum Origin {
 /// The result of matching changes against watchers; reused to save allocations.
 #[derive(Default)]
 pub(super) struct Scratch {
+    limits: &'static StoreLimits,
     /// Watcher and event, ordered by event.
     pub(super) hits: Vec<(u32, u32)>,
     pub(super) fields: Vec<Bytes>,
@@ -128,6 +126,12 @@ impl Hub {
             revision,
             ..Self::default()
         }
+    }
+
+    pub fn with_limits(revision: i64, limits: &'static StoreLimits) -> Self {
+        let mut hub = Self::new(revision);
+        hub.scratch.limits = limits;
+        hub
     }
 
     /// From now on, events may lack previous pairs, which the outbox must add with [`complete`](super::complete).
@@ -645,7 +649,7 @@ impl Scratch {
                 .iter()
                 .map(|hit| fields[hit.1 as usize].len() + self.unread_bytes(hit.1));
             bytes += sizes.sum::<usize>();
-            if count > 0 && bytes > PART_BYTES_MAX {
+            if count > 0 && bytes > self.limits.watch_response_bytes_max {
                 break;
             }
             count += hits.len();

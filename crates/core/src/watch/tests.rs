@@ -7,9 +7,9 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use prost::Message;
 
-use super::hub::{Counts, PART_BYTES_MAX};
+use super::hub::Counts;
 use super::*;
-use crate::mvcc::{CompactMarks, Loader, Mvcc, View};
+use crate::mvcc::{CompactMarks, Loader, Mvcc, StoreLimits, View};
 use etcd_base::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse,
 };
@@ -26,7 +26,7 @@ pub(super) struct Past {
 impl Past {
     pub(super) fn new() -> Self {
         Self {
-            mvcc: Mvcc::new(Values::new(None, 1, 0)),
+            mvcc: Mvcc::with_limits(Values::new(None, 1, 0), StoreLimits::SMALL),
             revisions: Vec::new(),
         }
     }
@@ -136,7 +136,7 @@ struct World {
 
 impl World {
     fn new(limit: usize) -> Self {
-        let mut hub = Hub::new(1);
+        let mut hub = Hub::with_limits(1, StoreLimits::SMALL);
         let streams = (0..3).map(|_| hub.open()).collect();
         Self {
             past: Past::new(),
@@ -264,7 +264,8 @@ impl World {
                     Self::check(&self.past, watcher, Some(part.revision));
                     let first = response.events[0].fields().kv.unwrap().fields();
                     assert!(
-                        encoded.len() <= PART_BYTES_MAX || first.mod_revision == last.mod_revision,
+                        encoded.len() <= StoreLimits::SMALL.watch_response_bytes_max
+                            || first.mod_revision == last.mod_revision,
                         "a response is larger than it has to be"
                     );
                     watcher.last_in_part.push(last.mod_revision);
@@ -447,7 +448,7 @@ proptest! {
 #[test]
 fn a_txn_that_writes_a_key_twice_has_the_pair_before_it_in_both_events() {
     let mut past = Past::new();
-    let (mut hub, mut queues) = (Hub::new(1), Queues::new(9));
+    let (mut hub, mut queues) = (Hub::with_limits(1, StoreLimits::SMALL), Queues::new(9));
     past.write(&[("k", Some("1"))]);
     hub.skip_to(2);
     let stream = hub.open();
@@ -474,7 +475,7 @@ fn a_txn_that_writes_a_key_twice_has_the_pair_before_it_in_both_events() {
 #[test]
 fn a_stream_gets_one_delivery_a_revision_and_events_are_encoded_once() {
     let mut past = Past::new();
-    let (mut hub, mut queues) = (Hub::new(1), Queues::new(9));
+    let (mut hub, mut queues) = (Hub::with_limits(1, StoreLimits::SMALL), Queues::new(9));
     let streams: Vec<_> = (0..5).map(|_| hub.open()).collect();
     for watcher in 0..100 {
         let prev_kv = watcher % 2 == 0;
@@ -516,7 +517,10 @@ fn catch_up_serves_the_watchers_of_a_stream_round_robin() {
         past.write(&[("old", Some("v"))]);
     }
     past.write(&[("new", Some("v"))]);
-    let (mut hub, mut queues) = (Hub::new(past.mvcc.revision()), Queues::new(1000));
+    let (mut hub, mut queues) = (
+        Hub::with_limits(past.mvcc.revision(), StoreLimits::SMALL),
+        Queues::new(1000),
+    );
     let stream = hub.open();
     for (key, start_revision) in [("old", 2), ("new", past.mvcc.revision())] {
         let request = WatchCreateRequest {
@@ -569,12 +573,12 @@ fn a_watcher_receives_all_events_before_a_corrupt_value_and_then_the_error() {
     }
     let disk = Arc::new(CorruptSource(past.revisions.clone(), DAMAGED));
     let values = Values::new(Some(disk), 9, 0);
-    let mut loader = Loader::default();
+    let mut loader = Loader::with_limits(StoreLimits::SMALL);
     past.all()
         .for_each(|change| loader.push((&change.row).into()));
     past.mvcc = loader.finish(CompactMarks::default(), values).unwrap();
 
-    let mut hub = Hub::new(past.mvcc.revision());
+    let mut hub = Hub::with_limits(past.mvcc.revision(), StoreLimits::SMALL);
     let mut queues = Queues::new(100);
     let stream = hub.open();
     let watchers = [
@@ -643,7 +647,7 @@ fn a_watcher_receives_all_events_before_a_corrupt_value_and_then_the_error() {
 
 #[test]
 fn progress_notifications_reach_all_watchers_after_a_full_stream_drains() {
-    let (mut hub, mut queues) = (Hub::new(7), Queues::new(1));
+    let (mut hub, mut queues) = (Hub::with_limits(7, StoreLimits::SMALL), Queues::new(1));
     let stream = hub.open();
     let request = WatchCreateRequest {
         key: "k".into(),
@@ -678,7 +682,10 @@ fn a_watcher_far_behind_is_served_though_others_fall_behind_again_and_again() {
     for _ in 0..20 {
         past.write(&[("old", Some("v"))]);
     }
-    let (mut hub, mut queues) = (Hub::new(past.mvcc.revision()), Queues::new(usize::MAX));
+    let (mut hub, mut queues) = (
+        Hub::with_limits(past.mvcc.revision(), StoreLimits::SMALL),
+        Queues::new(usize::MAX),
+    );
     let stream = hub.open();
     for (key, start_revision) in [("new 1", 0), ("new 2", 0), ("old", 2)] {
         let request = WatchCreateRequest {

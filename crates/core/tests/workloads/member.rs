@@ -7,10 +7,10 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::model::{Op, Span};
-use crate::mvcc::{CompactMarks, Loader, Mvcc};
 use etcd_base::disk::RealDisk;
 use etcd_base::pb::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use etcd_base::types::Revision;
+use etcd_core::mvcc::{CompactMarks, Loader, Mvcc, StoreLimits};
 use etcd_storage::bbolt;
 use etcd_storage::store::{
     Bucket, BucketWrite, Change, Checkpoint, Edit, Importer, PAGE_CACHE_BYTES, Snapshot, Store,
@@ -24,6 +24,7 @@ pub struct Member {
     store: Store,
     directory: TempDir,
     cache_bytes: usize,
+    limits: &'static StoreLimits,
 }
 
 fn concatenated(next: impl FnMut() -> Vec<u8>) -> Vec<u8> {
@@ -32,14 +33,14 @@ fn concatenated(next: impl FnMut() -> Vec<u8>) -> Vec<u8> {
 }
 
 impl Member {
-    pub fn new(cache_bytes: usize) -> Self {
+    pub fn new(cache_bytes: usize, limits: &'static StoreLimits) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::create(Arc::new(RealDisk), directory.path(), PAGE_CACHE_BYTES);
         store.unwrap().close().unwrap();
-        Self::open(directory, cache_bytes)
+        Self::open(directory, cache_bytes, limits)
     }
 
-    fn open(directory: TempDir, cache_bytes: usize) -> Self {
+    fn open(directory: TempDir, cache_bytes: usize, limits: &'static StoreLimits) -> Self {
         let (store, loaded) =
             Store::open(Arc::new(RealDisk), directory.path(), PAGE_CACHE_BYTES).unwrap();
         let values = Values::new(
@@ -47,7 +48,7 @@ impl Member {
             loaded.current_revision(),
             cache_bytes,
         );
-        let mut loader = Loader::default();
+        let mut loader = Loader::with_limits(limits);
         store
             .frozen()
             .unwrap()
@@ -70,6 +71,7 @@ impl Member {
             store,
             directory,
             cache_bytes,
+            limits,
         }
     }
 
@@ -135,7 +137,7 @@ impl Member {
         self.checkpoint();
         drop((self.mvcc, self.values));
         self.store.close().unwrap();
-        Self::open(self.directory, self.cache_bytes)
+        Self::open(self.directory, self.cache_bytes, self.limits)
     }
 
     /// A new member from a snapshot: a bbolt file or a stream.
@@ -159,6 +161,6 @@ impl Member {
             )
         };
         imported.unwrap().install().unwrap().close().unwrap();
-        Self::open(directory, self.cache_bytes)
+        Self::open(directory, self.cache_bytes, self.limits)
     }
 }

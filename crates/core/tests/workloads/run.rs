@@ -8,9 +8,9 @@ use super::generator::Generator;
 use super::member::Member;
 use super::model::{Model, Op, Span};
 use super::watchers::Watchers;
-use crate::mvcc::{MvccError, Shape, View};
 use etcd_base::pb::etcdserverpb::RangeRequest;
 use etcd_base::types::Revision;
+use etcd_core::mvcc::{MvccError, Shape, StoreLimits, View};
 
 /// Paths that a set of workloads must reach.
 pub const RARE_PATHS: [&str; 13] = [
@@ -45,13 +45,14 @@ impl Run {
         mut generator: Generator,
         rounds: usize,
         rows_max: usize,
+        limits: &'static StoreLimits,
     ) -> BTreeSet<&'static str> {
         let cache_bytes = *[0, 20_000, 8 << 20].choose(&mut generator.random).unwrap();
         let mut run = Self {
             generator,
-            member: Member::new(cache_bytes),
+            member: Member::new(cache_bytes, limits),
             model: Model::new(),
-            watchers: Watchers::new(1),
+            watchers: Watchers::new(1, limits),
             reached: BTreeSet::new(),
         };
         for round in 1..=rounds {

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use super::model::{Model, Row, Span};
-use crate::mvcc::View;
-use crate::watch::{Delivery, Hub, Outbox, StreamId};
 use etcd_base::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use etcd_base::pb::{EventFields, KeyValue, KeyValueFields};
 use etcd_base::types::Revision;
+use etcd_core::mvcc::{StoreLimits, View};
+use etcd_core::watch::{Delivery, Hub, Outbox, StreamId};
 use etcd_storage::store::Change;
 
 const DELIVERIES_MAX: usize = 50;
@@ -39,8 +39,8 @@ pub struct Watchers {
 }
 
 impl Watchers {
-    pub fn new(revision: i64) -> Self {
-        let mut hub = Hub::new(revision);
+    pub fn new(revision: i64, limits: &'static StoreLimits) -> Self {
+        let mut hub = Hub::with_limits(revision, limits);
         Self {
             stream: hub.open(),
             hub,

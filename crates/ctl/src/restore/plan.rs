@@ -16,7 +16,7 @@ use etcd_cli::exit::Failure;
 use etcd_client::Error;
 
 /// Number of keys in the first page. Pages grow from there, since the size of the values is not known yet.
-const FIRST_PAGE_KEYS: i64 = if cfg!(test) { 2 } else { 16 };
+const FIRST_PAGE_KEYS: i64 = 2;
 /// Upstream etcd counts the rest of the range for every page, so small pages would take quadratic time.
 const PAGE_KEYS_MAX: i64 = 8192;
 /// Size of a page above which the next one is smaller.

@@ -8,9 +8,6 @@ use crate::bbolt;
 use etcd_base::pb::KeyValueFields;
 use etcd_base::types::Revision;
 
-/// Size of a batch, which is written in a transaction. Small in tests, so that there are several.
-pub(super) const BATCH_BYTES: usize = if cfg!(test) { 2_000 } else { 4 << 20 };
-
 #[derive(Default)]
 pub(super) struct Batch {
     encoded: Vec<u8>,
@@ -19,12 +16,15 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Reads the next batch; `None` at the end.
-    pub(super) fn read(rows: &mut bbolt::Rows<'_>) -> Result<Option<Self>, StoreError> {
+    /// Reads the next batch, of about `bytes`; `None` at the end.
+    pub(super) fn read(
+        rows: &mut bbolt::Rows<'_>,
+        bytes: usize,
+    ) -> Result<Option<Self>, StoreError> {
         let mut batch = Self::default();
         // With room for the last record, unless it is a large one.
-        batch.encoded.reserve(BATCH_BYTES + (BATCH_BYTES >> 4));
-        while batch.encoded.len() < BATCH_BYTES {
+        batch.encoded.reserve(bytes + (bytes >> 4));
+        while batch.encoded.len() < bytes {
             let Some((key, record)) = rows.next()? else {
                 break;
             };

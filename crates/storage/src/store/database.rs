@@ -23,6 +23,7 @@ use super::schema::{
     ABOUT, ABOUT_CONTENT_BYTES, ABOUT_FORMAT, ABOUT_RESTORE, BUCKETS, FORMAT, RECORDS, ROWS,
 };
 use super::stale::is_stale;
+use super::steps::StepSizes;
 use super::{Corruption, DiskUse, StoreError};
 use etcd_base::disk::DiskFile;
 use etcd_base::types::RestoreId;
@@ -38,6 +39,7 @@ pub(super) struct Database {
     traffic: Arc<Traffic>,
     pub(super) readahead: Arc<Readahead>,
     pub(super) read_back: Arc<ReadBack>,
+    pub(super) steps: StepSizes,
     path: PathBuf,
     corruption: Arc<Corruption>,
     /// The original error; redb itself only reports that there was a previous one.
@@ -159,6 +161,7 @@ impl Database {
             readahead,
             read_back,
             path,
+            steps: paths.steps,
             corruption: paths.corruption().clone(),
             first_error: OnceLock::new(),
         })

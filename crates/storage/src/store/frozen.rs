@@ -20,10 +20,6 @@ use etcd_base::types::Revision;
 
 /// Name of the bucket of revisions, which is not a [`Bucket`].
 pub(super) const KEY_BUCKET: &str = "key";
-/// Amount of data read per step.
-const STEP_BYTES: usize = if cfg!(test) { 10_000 } else { 512 * 1024 };
-/// Number of rows examined per planning step.
-const STEP_ROWS: usize = if cfg!(test) { 100 } else { 20_000 };
 /// Marks a tombstone in the key of a revision.
 const TOMBSTONE_MARK: u8 = b't';
 
@@ -314,7 +310,7 @@ impl Hashing {
             }
             let from = &mut self.position.from;
             let ended = frozen.rows_from(bucket, from, &mut |key, value| {
-                if bytes >= STEP_BYTES {
+                if bytes >= frozen.database.steps.read_bytes {
                     return false;
                 }
                 bytes += key.len() + value.len();
@@ -361,7 +357,7 @@ impl Snapshot {
             let (file, mut rejected) = (&mut self.file, Ok(()));
             let ended =
                 frozen.sizes_from(bucket, &mut self.position.from, &mut |key, value_bytes| {
-                    if rows == STEP_ROWS {
+                    if rows == frozen.database.steps.plan_rows {
                         return false;
                     }
                     rows += 1;
@@ -391,7 +387,7 @@ impl Snapshot {
             let (file, mut rejected) = (&mut self.file, Ok(()));
             let from = &mut self.position.from;
             let ended = frozen.rows_from(bucket, from, &mut |key, value| {
-                if file.written().len() >= STEP_BYTES {
+                if file.written().len() >= frozen.database.steps.read_bytes {
                     return false;
                 }
                 rejected = file.row(key, value);

@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::batch::{BATCH_BYTES, Batch};
+use super::batch::Batch;
 use super::database::CurrentDatabase;
 use super::frozen::KEY_BUCKET;
 use super::loaded::load;
@@ -22,7 +22,7 @@ use etcd_base::types::RestoreId;
 
 /// Minimum page cache during an import. redb keeps dirty pages in half of it, and pages may be half empty. A page that is
 /// evicted before the commit of its batch is read back and written twice.
-const CACHE_BYTES_MIN: usize = 8 * BATCH_BYTES;
+const CACHE_BATCHES_MIN: usize = 8;
 
 /// Modifications during the import.
 #[derive(Clone, Debug, Default)]
@@ -145,13 +145,14 @@ impl Importer {
 
     /// Fills a database from `source`.
     fn fill(&self, source: ImportSource<'_>, edit: &Edit) -> Result<Finished, StoreError> {
-        let cache_bytes = self.cache_bytes.max(CACHE_BYTES_MIN);
+        let batch_bytes = self.paths.steps.batch_bytes;
+        let cache_bytes = self.cache_bytes.max(CACHE_BATCHES_MIN * batch_bytes);
         let mut successor = Successor::begin(&self.paths, cache_bytes)?;
         let mut writes = match source {
             ImportSource::File(file) => {
                 if let Some(bucket) = file.find_bucket(KEY_BUCKET)? {
                     let mut rows = file.rows(&bucket);
-                    while let Some(batch) = Batch::read(&mut rows)? {
+                    while let Some(batch) = Batch::read(&mut rows, batch_bytes)? {
                         successor.step(|transaction| transaction.append_batch(&batch))?;
                     }
                 }

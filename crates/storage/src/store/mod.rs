@@ -53,6 +53,7 @@ mod salvage;
 mod schema;
 mod scrub;
 mod stale;
+mod steps;
 #[allow(clippy::module_inception)]
 mod store;
 mod stream;
@@ -83,8 +84,8 @@ pub use peek::peek;
 pub use reader::Reader;
 pub use rescue::{Remains, Rescue};
 pub use scrub::{BlockScrub, ScrubView, TreeScrub};
+pub use steps::DEFRAGMENT_STEP_BYTES;
 pub use store::{Defragmented, Remover, Size, Store, Written};
 pub use stream::{STREAM_MAGIC, StreamReader, StreamWriter};
-pub use successor::DEFRAGMENT_STEP_BYTES;
 pub use unfinished::{Mark, Unfinished};
 pub use values::{Lookup, RevisionSource, Values};

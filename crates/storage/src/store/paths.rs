@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::steps::StepSizes;
 use super::{Corruption, StoreError, location};
 use etcd_base::disk::{Access, Disk, DiskFile, Overlay, RealDisk, follow_links, with_suffix};
 
@@ -35,6 +36,8 @@ pub(super) struct DatabasePaths {
     corruption: Arc<Corruption>,
     /// The IDs that tie the database to its log, as rows of the table `about`. Its successors have the same.
     pub(super) ids: Vec<(&'static str, u64)>,
+    /// Its successors have the same.
+    pub(super) steps: StepSizes,
 }
 
 impl DatabasePaths {
@@ -47,6 +50,7 @@ impl DatabasePaths {
             path,
             corruption: Arc::default(),
             ids: Vec::new(),
+            steps: StepSizes::PRODUCTION,
         }
     }
 
@@ -59,6 +63,7 @@ impl DatabasePaths {
             path: path.to_owned(),
             corruption: Arc::default(),
             ids: Vec::new(),
+            steps: StepSizes::PRODUCTION,
         }
     }
 

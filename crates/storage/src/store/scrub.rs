@@ -19,8 +19,6 @@ use super::schema::RevisionKey;
 use super::{Frozen, StoreError};
 use etcd_base::disk::{Access, BLOCK_BYTES, DiskFile, Overlay, Unreadable, read_around};
 
-/// Amount of data that a step of a [`TreeScrub`] reads.
-const STEP_BYTES: u64 = if cfg!(test) { 2_000 } else { 512 << 10 };
 /// Every page is read once, so only branches are worth caching.
 const CACHE_BYTES: usize = 1 << 20;
 /// A block of checksums and the blocks that it covers.
@@ -186,7 +184,7 @@ impl TreeScrub {
         let (frozen, database) = (&view.frozen, view.frozen.database());
         let (mut next, mut bytes) = (None, 0);
         frozen.tables().scan(database, self.next, &mut |stored| {
-            if bytes >= STEP_BYTES {
+            if bytes >= database.steps.read_bytes as u64 {
                 next = Some(stored.key);
                 return Ok(false);
             }

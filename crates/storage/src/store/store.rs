@@ -103,7 +103,10 @@ impl Store {
         directory: &Path,
         cache_bytes: usize,
     ) -> Result<Self, StoreError> {
-        let paths = DatabasePaths::new(disk, directory);
+        Self::create_at(DatabasePaths::new(disk, directory), cache_bytes)
+    }
+
+    pub(super) fn create_at(paths: DatabasePaths, cache_bytes: usize) -> Result<Self, StoreError> {
         paths.require_vacant()?;
         let successor = Successor::begin(&paths, cache_bytes)?;
         // Another process may have created one in the meantime, so check again while holding the lock of the new file.
@@ -128,7 +131,13 @@ impl Store {
         directory: &Path,
         cache_bytes: usize,
     ) -> Result<(Self, Loaded), StoreError> {
-        let paths = DatabasePaths::new(disk, directory);
+        Self::open_at(DatabasePaths::new(disk, directory), cache_bytes)
+    }
+
+    pub(super) fn open_at(
+        paths: DatabasePaths,
+        cache_bytes: usize,
+    ) -> Result<(Self, Loaded), StoreError> {
         let file = paths.open()?;
         let database = Database::open_recovering(file, &paths, cache_bytes)?;
         Self::loaded(database, paths, cache_bytes)

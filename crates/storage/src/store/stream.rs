@@ -11,10 +11,11 @@
 
 use std::io::Read;
 
-use super::batch::{BATCH_BYTES, Batch};
+use super::batch::Batch;
 use super::loaded::bucket_rows;
 use super::revisions::{corrupt_record, row_of};
 use super::schema::{REVISION_KEY_BYTES, RevisionKey, bucket_key, revision_of};
+use super::steps::StepSizes;
 use super::{Frozen, StoreError};
 
 /// The first bytes of a stream; those of a bbolt file are zeros.
@@ -81,10 +82,11 @@ impl StreamWriter {
                 Ok([&STREAM_MAGIC[..], &frame.finish()].concat())
             }
             Self::Revisions(from) => {
-                let mut frame = Frame::new(REVISIONS, BATCH_BYTES + BATCH_BYTES / 4);
+                let batch_bytes = database.steps.batch_bytes;
+                let mut frame = Frame::new(REVISIONS, batch_bytes + batch_bytes / 4);
                 let mut next = Self::Buckets;
                 frozen.tables().scan(database, from, &mut |stored| {
-                    if frame.data_bytes() + frame.index.len() >= BATCH_BYTES {
+                    if frame.data_bytes() + frame.index.len() >= batch_bytes {
                         next = Self::Revisions(stored.key);
                         return Ok(false);
                     }
@@ -198,7 +200,8 @@ impl StreamReader {
 
     /// Allocates no more than arrives, whatever size a frame claims.
     fn read(&mut self, bytes: u64) -> Result<Vec<u8>, StoreError> {
-        let mut read = Vec::with_capacity(bytes.min(2 * BATCH_BYTES as u64) as usize);
+        let mut read =
+            Vec::with_capacity(bytes.min(2 * StepSizes::PRODUCTION.batch_bytes as u64) as usize);
         let mut input = (&mut self.input).take(bytes);
         match input.read_to_end(&mut read) {
             Ok(count) if count as u64 == bytes => Ok(read),

@@ -16,10 +16,6 @@ use super::revisions::Revisions;
 use super::schema::{RevisionKey, bucket_key, revision_key};
 use etcd_base::types::Revision;
 
-/// Amount of data copied per defragmentation step. A step takes about 12 ms plus one sync, during which others may have
-/// to wait. Small in tests, so that there are several steps.
-pub const DEFRAGMENT_STEP_BYTES: u64 = if cfg!(test) { 2_000 } else { 2 << 20 };
-
 /// A database under construction.
 pub(super) struct Successor {
     database: Database,
@@ -205,7 +201,7 @@ fn copy_revisions(
     let mut next = None;
     let revisions = Revisions::open(current, &current.begin_read()?)?;
     revisions.scan(current, from, &mut |stored| {
-        if appender.appended_bytes() >= DEFRAGMENT_STEP_BYTES {
+        if appender.appended_bytes() >= current.steps.defragment_bytes {
             next = Some(stored.key);
             return Ok(false);
         }

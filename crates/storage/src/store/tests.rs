@@ -5,6 +5,7 @@ mod corruption;
 mod crash;
 mod lost_blocks;
 mod sample;
+mod small_steps;
 mod snapshots;
 
 use std::os::unix::fs::MetadataExt;

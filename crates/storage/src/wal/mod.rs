@@ -54,8 +54,8 @@ pub use tailer::LogTailer;
 use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::{ClusterId, MemberId, Origin, RestoreId};
 
-/// Size at which a new segment is started. Small in tests, which create many logs, partly in memory.
-pub const SEGMENT_BYTES: u64 = if cfg!(test) { 256 * 1024 } else { 64_000_000 };
+/// Size at which a new segment is started.
+pub const SEGMENT_BYTES: u64 = 64_000_000;
 
 /// The owner of a log; repeated in every segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use super::segment_reader::SegmentReader;
 use etcd_base::disk::{Access, Disk};
 
 /// Amount of data verified per step.
-const STEP_BYTES: u64 = if cfg!(test) { 2_000 } else { 1 << 20 };
+const STEP_BYTES: u64 = 1 << 20;
 
 /// A segment that has lost some of what was written to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +33,7 @@ pub struct LogScrub {
     held: Vec<Name>,
     /// The end of the durable records in the last segment.
     synced_offset: u64,
+    pub(super) step_bytes: u64,
     offset: u64,
     /// The value of the chain there, if known.
     crc: Option<u32>,
@@ -56,6 +57,7 @@ impl LogScrub {
             names: names.into_iter().collect(),
             held,
             synced_offset,
+            step_bytes: STEP_BYTES,
             offset: 0,
             crc: None,
             bytes: 0,
@@ -111,7 +113,7 @@ impl LogScrub {
             let (offset, crc) = decoder.position();
             self.bytes += offset - self.offset;
             (self.offset, self.crc) = (offset, Some(crc));
-            if offset - began >= STEP_BYTES {
+            if offset - began >= self.step_bytes {
                 return Ok(());
             }
         }

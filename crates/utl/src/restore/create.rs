@@ -147,6 +147,7 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
             origin: located.origin,
             member_dir: &member_dir,
             wal_dir: &wal_dir,
+            wal_options: Default::default(),
             disable_auth: options.disable_auth,
         };
         // What is open stays until it has been read.
@@ -381,6 +382,7 @@ pub(crate) struct NewMember<'a> {
     pub(crate) origin: Option<Origin>,
     pub(crate) member_dir: &'a Path,
     pub(crate) wal_dir: &'a Path,
+    pub(crate) wal_options: etcd_storage::wal::Options,
     pub(crate) disable_auth: bool,
 }
 
@@ -528,9 +530,13 @@ impl NewMember<'_> {
             .map_err(|error| format!("write a .snap file in {}: {error}", snap_dir.display()))?;
         let parent = self.wal_dir.parent().unwrap_or(self.wal_dir);
         create_dir_all(&**disk, parent).map_err(|error| path_error("mkdir", parent, &error))?;
-        Ok(self
-            .new_cluster
-            .write_log(disk, self.wal_dir, restore_id, self.origin)?)
+        Ok(self.new_cluster.write_log(
+            disk,
+            self.wal_dir,
+            restore_id,
+            self.origin,
+            self.wal_options,
+        )?)
     }
 }
 

@@ -26,9 +26,9 @@ use etcd_core::mvcc::{KeyRange, MvccError, PastChange, RangeEnd, View};
 /// How far the times of entries may be out of order at the edges of the window.
 const MARGIN_MILLISECONDS: i64 = 1000;
 /// Number of revisions, and of logged operations, kept in memory. Beyond that, the revision timestamps are the only bounds.
-const ITEMS_MAX: usize = if cfg!(test) { 48 } else { 500_000 };
+const ITEMS_MAX: usize = 500_000;
 /// Number of changes read from history in one step.
-const STEP_CHANGES: usize = if cfg!(test) { 4 } else { 1000 };
+const STEP_CHANGES: usize = 1000;
 /// Number of undecided changes in a response.
 const UNDECIDED_MAX: usize = 20;
 /// The upper bound of an unknown time.
@@ -99,6 +99,8 @@ pub(super) struct RevisionSearch {
     proposed: Vec<Proposed>,
     /// Number of entries and intents in `proposed`.
     items: usize,
+    items_max: usize,
+    step_changes: usize,
 }
 
 impl RevisionSearch {
@@ -131,6 +133,8 @@ impl RevisionSearch {
             last_index: end.index,
             proposed: Vec::new(),
             items: 0,
+            items_max: ITEMS_MAX,
+            step_changes: STEP_CHANGES,
         };
         search.cursor.1 = search.first_revision();
         Ok(search)
@@ -156,7 +160,7 @@ impl RevisionSearch {
             return Ok(true);
         }
         let range = KeyRange::new(&span.key, &span.range_end);
-        let read = self.view.changes(&range, from, STEP_CHANGES)?;
+        let read = self.view.changes(&range, from, self.step_changes)?;
         self.cursor.1 = read.next;
         for change in read.changes {
             let revision = change.row.revision.main;
@@ -165,7 +169,7 @@ impl RevisionSearch {
             }
             let sample = self.sample(change)?;
             self.samples.insert(revision, sample);
-            if self.samples.len() > ITEMS_MAX
+            if self.samples.len() > self.items_max
                 && let Some((dropped, _)) = self.samples.pop_last()
             {
                 self.last_revision = dropped - 1;
@@ -198,7 +202,7 @@ impl RevisionSearch {
     /// The index of the next entry that it asks for.
     pub(super) fn next_index(&self) -> Option<u64> {
         let is_needed = !self.samples.is_empty() || self.is_partly_compacted();
-        let has_room = self.items <= ITEMS_MAX;
+        let has_room = self.items <= self.items_max;
         (is_needed && has_room && self.next_index <= self.last_index).then_some(self.next_index)
     }
 
@@ -554,6 +558,7 @@ mod tests {
             let spans = vec![span("/a/0", ""), span("/a/1", "/a0")];
             let request = RevisionAtRequest { spans, time };
             let mut search = RevisionSearch::new(self.mvcc.view(), request, &self.marks)?;
+            (search.items_max, search.step_changes) = (48, 4);
             while search.read_history()? {}
             while has_log && let Some(index) = search.next_index() {
                 search.read_entry(Some(self.log[index as usize - 2].clone()));

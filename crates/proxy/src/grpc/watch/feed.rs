@@ -14,9 +14,6 @@ use etcd_base::pb::Event;
 use etcd_base::pb::etcdserverpb::watch_create_request::FilterType;
 use etcd_base::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 
-/// Recent events that a feed keeps for watchers that join it from a catch-up feed or after a pause.
-const RECENT_BYTES_MAX: usize = if cfg!(test) { 800 } else { 256 << 10 };
-
 /// A client's stream, and the watch ID on it.
 pub(super) type WatcherId = (u64, i64);
 
@@ -128,6 +125,7 @@ impl Feed {
         &mut self,
         mut response: WatchResponse,
         prefix_bytes: usize,
+        recent_bytes_max: usize,
     ) -> Option<Arc<Batch>> {
         self.partial.append(&mut response.events);
         if response.fragment {
@@ -138,7 +136,7 @@ impl Feed {
         self.advance(batch.last());
         self.recent_bytes += batch.bytes;
         self.recent.push_back(batch.clone());
-        while self.recent_bytes > RECENT_BYTES_MAX
+        while self.recent_bytes > recent_bytes_max
             && let Some(oldest) = self.recent.front()
         {
             self.forget(oldest.last());
@@ -176,7 +174,7 @@ mod tests {
     fn the_latest_events_are_kept() {
         let mut feed = Feed::new(Topic::default(), 2);
         for revision in 2..12 {
-            assert!(feed.push(puts(&[revision], 20), 0).is_some());
+            assert!(feed.push(puts(&[revision], 20), 0, 800).is_some());
         }
         let kept: Vec<_> = feed.since(0).iter().map(|batch| batch.last()).collect();
         assert_eq!(kept, (feed.floor..12).collect::<Vec<_>>());
@@ -193,8 +191,8 @@ mod tests {
             fragment: true,
             ..puts(&[2], 1)
         };
-        assert!(feed.push(first, 0).is_none() && feed.next == 2);
-        assert_eq!(feed.push(puts(&[2, 3], 1), 0).unwrap().events(), 3);
+        assert!(feed.push(first, 0, 800).is_none() && feed.next == 2);
+        assert_eq!(feed.push(puts(&[2, 3], 1), 0, 800).unwrap().events(), 3);
         assert_eq!(feed.next, 4);
     }
 

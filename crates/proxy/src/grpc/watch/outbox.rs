@@ -14,7 +14,7 @@ use super::batch::{Batch, EventFilter};
 use etcd_base::pb::etcdserverpb::WatchResponse;
 
 /// What may wait for a client before its watchers are paused.
-const WAITING_BYTES_MAX: usize = if cfg!(test) { 2_000 } else { 8 << 20 };
+pub(super) const WAITING_BYTES_MAX: usize = 8 << 20;
 /// Counted for each delivery in addition to its events.
 const DELIVERY_BYTES: usize = 256;
 
@@ -30,6 +30,7 @@ pub(super) enum Delivery {
 pub(super) struct Outbox {
     deliveries: mpsc::UnboundedSender<(Delivery, usize)>,
     waiting_bytes: Arc<AtomicUsize>,
+    waiting_bytes_max: usize,
     /// A batch for several watchers of the stream takes its memory once.
     last_batch: Weak<Batch>,
 }
@@ -40,12 +41,13 @@ pub(super) struct Inbox {
     waiting_bytes: Arc<AtomicUsize>,
 }
 
-pub(super) fn queue() -> (Outbox, Inbox) {
+pub(super) fn queue(waiting_bytes_max: usize) -> (Outbox, Inbox) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let waiting_bytes = Arc::new(AtomicUsize::new(0));
     let outbox = Outbox {
         deliveries: sender,
         waiting_bytes: waiting_bytes.clone(),
+        waiting_bytes_max,
         last_batch: Weak::new(),
     };
     let inbox = Inbox {
@@ -57,7 +59,7 @@ pub(super) fn queue() -> (Outbox, Inbox) {
 
 impl Outbox {
     pub(super) fn is_full(&self) -> bool {
-        self.waiting_bytes.load(Ordering::Relaxed) > WAITING_BYTES_MAX
+        self.waiting_bytes.load(Ordering::Relaxed) > self.waiting_bytes_max
     }
 
     /// Adds a delivery, also if the queue is full.

@@ -40,8 +40,10 @@ use etcd_platform::metrics;
 const NO_WATCH_ID: i64 = -1;
 /// How many responses a create response can overtake: the capacity of a watch stream's channel in etcd.
 const OVERTAKEN_MAX: u64 = 128;
+/// Recent events that a feed keeps for watchers that join it from a catch-up feed or after a pause.
+const RECENT_BYTES_MAX: usize = 256 << 10;
 /// Feeds keep an event only until this much has arrived after it, so that memory does not grow with their number.
-const RETAINED_BYTES_MAX: usize = if cfg!(test) { 1_200 } else { 16 << 20 };
+const RETAINED_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Default)]
 pub(super) struct Sharing {
@@ -57,6 +59,8 @@ pub(super) struct Sharing {
     /// The latest batches of all feeds, oldest first. A feed may have dropped them already.
     retained: VecDeque<Retained>,
     retained_bytes: usize,
+    retained_bytes_max: usize,
+    recent_bytes_max: usize,
     last_upstream_id: i64,
     /// `None`: not connected.
     upstream: Option<mpsc::UnboundedSender<WatchRequest>>,
@@ -130,6 +134,8 @@ impl Sharing {
         Self {
             prefix_bytes,
             needs_fragments: receive_bytes_max < ClientConfig::RESPONSE_BYTES_MAX,
+            retained_bytes_max: RETAINED_BYTES_MAX,
+            recent_bytes_max: RECENT_BYTES_MAX,
             ..Self::default()
         }
     }
@@ -302,7 +308,9 @@ impl Sharing {
         } else if let Some(feed) = self.feeds.get_mut(&id) {
             if response.events.is_empty() {
                 self.notify_progress(id, header);
-            } else if let Some(batch) = feed.push(response, self.prefix_bytes) {
+            } else if let Some(batch) =
+                feed.push(response, self.prefix_bytes, self.recent_bytes_max)
+            {
                 let watchers: Vec<_> = feed.watchers.iter().copied().collect();
                 let shared = batch.events() * watchers.len().saturating_sub(1);
                 metrics::global().proxy_events_coalescing.add(shared as u64);
@@ -324,7 +332,7 @@ impl Sharing {
             last_revision: batch.last(),
             bytes: batch.bytes,
         });
-        while self.retained_bytes > RETAINED_BYTES_MAX
+        while self.retained_bytes > self.retained_bytes_max
             && let Some(oldest) = self.retained.pop_front()
         {
             self.retained_bytes -= oldest.bytes;

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::super::namespace::{HasKeys, Namespace};
 use super::hub::Hub;
-use super::outbox::{Delivery, Inbox, queue};
+use super::outbox::{Delivery, Inbox, WAITING_BYTES_MAX, queue};
 use etcd_base::pb::etcdserverpb::WatchRequest;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_http::grpc::{MessageSource, Messages, Outgoing};
@@ -32,7 +32,7 @@ pub struct Watching<B> {
 
 impl<B> Watching<B> {
     pub fn new(hub: Arc<Hub>, namespace: Namespace, requests: Messages<B>) -> Self {
-        let (outbox, inbox) = queue();
+        let (outbox, inbox) = queue(WAITING_BYTES_MAX);
         let id = hub.sharing.lock().open(outbox);
         Self {
             hub,

@@ -11,6 +11,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::sample::{Model, put, state};
+use super::small_steps;
 use crate::bbolt::RowSource;
 use crate::store::paths::DatabasePaths;
 use crate::store::*;
@@ -26,7 +27,7 @@ fn sample() -> (Vec<u8>, Model) {
     disk.create_dir_all(Path::new("/member")).unwrap();
     let mut model = Model::with_small_values(3);
     let member = Path::new("/member");
-    let mut store = Store::create(Arc::new(disk.clone()), member, PAGE_CACHE_BYTES).unwrap();
+    let mut store = small_steps::create(Arc::new(disk.clone()), member, PAGE_CACHE_BYTES).unwrap();
     for _ in 0..4 {
         store.write(&model.next_checkpoint()).unwrap();
     }
@@ -49,7 +50,7 @@ impl Outcomes {
     fn count(&mut self, content: &[u8], model: &Model, what: &str) {
         let disk = SimulatedDisk::new();
         disk.put(Path::new(FILE), content).unwrap();
-        let opened = Store::open(Arc::new(disk), Path::new("/member"), PAGE_CACHE_BYTES);
+        let opened = small_steps::open(Arc::new(disk), Path::new("/member"), PAGE_CACHE_BYTES);
         let error = match opened {
             Err(error) => {
                 self.rejected_at_open += 1;
@@ -168,8 +169,8 @@ fn with_corrupt_values(value_bytes: fn(i64) -> usize, corrupt: &[i64]) -> (Simul
     let disk = SimulatedDisk::new();
     let member = Path::new("/member");
     disk.create_dir_all(member).unwrap();
-    let open = || Store::open(Arc::new(disk.clone()), member, PAGE_CACHE_BYTES);
-    let mut store = Store::create(Arc::new(disk.clone()), member, PAGE_CACHE_BYTES).unwrap();
+    let open = || small_steps::open(Arc::new(disk.clone()), member, PAGE_CACHE_BYTES);
+    let mut store = small_steps::create(Arc::new(disk.clone()), member, PAGE_CACHE_BYTES).unwrap();
     let change = |main: i64| -> Arc<[Change]> {
         let pair = pair(main, value_bytes(main));
         [put(
@@ -235,7 +236,7 @@ fn a_corrupt_value_affects_neither_its_neighbours_nor_the_store() {
         store.defragment().unwrap();
         check(&reader);
         drop((reader, store));
-        let opened = Store::open(Arc::new(disk), Path::new("/member"), PAGE_CACHE_BYTES);
+        let opened = small_steps::open(Arc::new(disk), Path::new("/member"), PAGE_CACHE_BYTES);
         let (mut store, _) = opened.unwrap();
         check(&store.reader());
         assert_eq!(store.corruption().count(), 2);

@@ -9,6 +9,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::sample::{Model, State, state};
+use super::small_steps;
 use crate::bbolt;
 use crate::store::*;
 use etcd_base::disk::{Fault, SimulatedDisk};
@@ -71,10 +72,10 @@ impl Life {
     /// Opens or creates the store and checks its contents. `None` if the power failed in the meantime.
     fn start(&mut self) -> Result<Store, StoreError> {
         let disk = Arc::new(self.disk.clone());
-        let opened = Store::open(disk.clone(), Path::new(DIRECTORY), CACHE_BYTES);
+        let opened = small_steps::open(disk.clone(), Path::new(DIRECTORY), CACHE_BYTES);
         let (mut store, mut loaded) = match opened {
             Err(StoreError::Missing(_)) if !self.created => {
-                let store = Store::create(disk, Path::new(DIRECTORY), CACHE_BYTES)?;
+                let store = small_steps::create(disk, Path::new(DIRECTORY), CACHE_BYTES)?;
                 self.created = true;
                 (store, Loaded::default())
             }

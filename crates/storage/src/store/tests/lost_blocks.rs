@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::sample::{Model, State, state};
+use super::small_steps;
 use crate::store::pages::parse;
 use crate::store::salvage::looks_intact;
 use crate::store::schema::{META_SCHEDULED_COMPACT, REVISION_KEY_BYTES, revision_key};
@@ -38,7 +39,7 @@ struct Sample {
 fn sample(seed: u64, checkpoints: usize, user_bytes: usize) -> Sample {
     let (disk, member) = (SimulatedDisk::new(), Path::new("/member"));
     disk.create_dir_all(member).unwrap();
-    let mut store = Store::create(Arc::new(disk.clone()), member, PAGE_CACHE_BYTES).unwrap();
+    let mut store = small_steps::create(Arc::new(disk.clone()), member, PAGE_CACHE_BYTES).unwrap();
     let (mut model, mut random) = (Model::new(seed), SmallRng::seed_from_u64(seed));
     let (mut states, mut before, mut reader) = (Vec::new(), Vec::new(), None);
     for number in 0..checkpoints {
@@ -241,7 +242,7 @@ fn lose(sample: &Sample, block: usize, loss: Loss, outcomes: &mut Outcomes) {
     if is_header_stale {
         return;
     }
-    let opened = Store::open(Arc::new(disk), Path::new("/member"), PAGE_CACHE_BYTES);
+    let opened = small_steps::open(Arc::new(disk), Path::new("/member"), PAGE_CACHE_BYTES);
     *match opened.and_then(|(store, loaded)| state(&store, &loaded)) {
         Ok(found) => {
             assert!(Some(&found) == sample.states.last(), "{what}");
@@ -280,7 +281,7 @@ fn a_stale_leaf_of_records_never_passes_for_another_page() {
             applied_index: u64::MAX,
             ..Checkpoint::default()
         };
-        let opened = Store::open(Arc::new(disk), Path::new("/member"), PAGE_CACHE_BYTES);
+        let opened = small_steps::open(Arc::new(disk), Path::new("/member"), PAGE_CACHE_BYTES);
         let written = opened.and_then(|(mut store, loaded)| {
             let found = state(&store, &loaded)?;
             assert!(Some(&found) == sample.states.last(), "block {block}");
@@ -416,7 +417,7 @@ fn a_scrub_rewrites_unreadable_blocks_from_the_cache_and_reports_the_others() {
             sample.without(&[], Loss::Zeros),
             (block * BLOCK_BYTES) as u64,
         );
-        let opened = Store::open(
+        let opened = small_steps::open(
             Arc::new(disk.clone()),
             Path::new("/member"),
             PAGE_CACHE_BYTES,

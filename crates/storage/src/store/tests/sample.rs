@@ -9,6 +9,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
+use super::small_steps;
 use crate::store::*;
 use etcd_base::disk::RealDisk;
 use etcd_base::pb::KeyValueFields;
@@ -16,11 +17,11 @@ use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::Revision;
 
 pub(super) fn create(directory: &TempDir) -> Store {
-    Store::create(Arc::new(RealDisk), directory.path(), PAGE_CACHE_BYTES).unwrap()
+    small_steps::create(Arc::new(RealDisk), directory.path(), PAGE_CACHE_BYTES).unwrap()
 }
 
 pub(super) fn open(directory: &TempDir) -> (Store, Loaded) {
-    Store::open(Arc::new(RealDisk), directory.path(), PAGE_CACHE_BYTES).unwrap()
+    small_steps::open(Arc::new(RealDisk), directory.path(), PAGE_CACHE_BYTES).unwrap()
 }
 
 pub(super) fn put(revision: Revision, key: &[u8], record: &[u8]) -> Change {

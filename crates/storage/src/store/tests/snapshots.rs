@@ -69,7 +69,8 @@ fn rows(file: &File) -> Rows {
 fn import(directory: &tempfile::TempDir, edit: &Edit) -> (Store, Loaded) {
     let file = etcd_snapshot();
     let disk = Arc::new(RealDisk);
-    let importer = Importer::vacant(disk, directory.path(), PAGE_CACHE_BYTES).unwrap();
+    let mut importer = Importer::vacant(disk, directory.path(), PAGE_CACHE_BYTES).unwrap();
+    importer.paths.steps = super::small_steps::SIZES;
     let imported = importer.import(&file, edit).unwrap();
     let loaded = imported.loaded().clone();
     (imported.install().unwrap(), loaded)

@@ -427,6 +427,7 @@ fn a_torn_value_that_contains_a_log_is_not_corruption() {
 
 fn scrub(wal: &Wal) -> Option<CorruptSegment> {
     let mut scrub = wal.scrub().unwrap();
+    scrub.step_bytes = 2_000;
     (0..1000).find_map(|_| scrub.step().unwrap())
 }
 

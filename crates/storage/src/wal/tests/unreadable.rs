@@ -19,6 +19,7 @@ fn every_lost_block_of_a_log_is_reported_by_a_scrub_and_a_start() {
         disk.make_unreadable(&last_segment(&disk), offset, true)
             .unwrap();
         let mut scrub = wal.scrub().unwrap();
+        scrub.step_bytes = 2_000;
         let corrupt = (0..100).find_map(|_| scrub.step().unwrap()).unwrap();
         let expected = format!("at offset {offset}: {}", Unreadable::REASON);
         assert!(corrupt.reason.contains(&expected), "{}", corrupt.reason);

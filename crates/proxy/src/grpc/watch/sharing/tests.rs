@@ -49,7 +49,7 @@ fn connect(sharing: &mut Sharing) -> Member {
 }
 
 fn open(sharing: &mut Sharing) -> Client {
-    let (outbox, inbox) = queue();
+    let (outbox, inbox) = queue(2_000);
     Client {
         id: sharing.open(outbox),
         inbox,
@@ -67,7 +67,11 @@ fn header(revision: i64) -> ResponseHeader {
 
 impl World {
     fn new(clients: usize) -> Self {
-        let mut sharing = Sharing::new(0, ClientConfig::RESPONSE_BYTES_MAX);
+        let mut sharing = Sharing {
+            retained_bytes_max: 1_200,
+            recent_bytes_max: 800,
+            ..Sharing::new(0, ClientConfig::RESPONSE_BYTES_MAX)
+        };
         Self {
             member: connect(&mut sharing),
             clients: (0..clients).map(|_| open(&mut sharing)).collect(),

@@ -1,6 +1,4 @@
 //! Seeded workloads on the store, its database and the watch hub, compared with a model.
-//!
-//! This module uses only the public interface, because it is built both as unit tests and with the production constants.
 
 mod generator;
 mod member;
@@ -11,6 +9,7 @@ mod watchers;
 use std::collections::BTreeSet;
 
 use etcd_base::types::Revision;
+use etcd_core::mvcc::StoreLimits;
 use generator::Generator;
 use member::Member;
 use model::{Model, Op, Span};
@@ -24,6 +23,7 @@ fn run_seeds(
     keys_max: usize,
     rounds: usize,
     rows_max: usize,
+    limits: &'static StoreLimits,
 ) {
     let mut missed = BTreeSet::from(RARE_PATHS);
     for seed in first..first + count {
@@ -32,7 +32,7 @@ fn run_seeds(
             (generator.keys, rounds) = (keys_max, 4);
         }
         println!("seed {seed}: {} keys", generator.keys);
-        missed = &missed - &Run::execute(generator, rounds, rows_max);
+        missed = &missed - &Run::execute(generator, rounds, rows_max, limits);
     }
     // A single seed is the replay of a failure.
     assert!(
@@ -41,9 +41,18 @@ fn run_seeds(
     );
 }
 
-/// The quick set, unless `make workloads` asks for long ones.
 #[test]
 fn workloads_match_the_model() {
+    run_workloads(StoreLimits::PRODUCTION);
+}
+
+#[test]
+fn workloads_match_the_model_with_small_limits() {
+    run_workloads(StoreLimits::SMALL);
+}
+
+/// The quick set, unless `make workloads` asks for long ones.
+fn run_workloads(limits: &'static StoreLimits) {
     let number = |name| {
         std::env::var(name)
             .ok()
@@ -57,8 +66,9 @@ fn workloads_match_the_model() {
             1_000_000,
             12,
             4096,
+            limits,
         ),
-        None => run_seeds(0, 12, 101, 1500, 6, 256),
+        None => run_seeds(0, 12, 101, 1500, 6, 256, limits),
     }
 }
 
@@ -74,7 +84,7 @@ fn a_wrongly_pruned_database_opens_and_a_compaction_repairs_it() {
     };
     for (compacted, next) in [(true, true), (true, false), (false, true)] {
         for kept in [Some(2), None] {
-            let (mut member, mut model) = (Member::new(0), Model::new());
+            let (mut member, mut model) = (Member::new(0, StoreLimits::SMALL), Model::new());
             for is_put in [true, false, true, compacted, next, true] {
                 member.write(&[op(is_put)]);
                 model.write(&[op(is_put)]);
