@@ -41,6 +41,7 @@ mod import;
 mod last_commit;
 mod loaded;
 mod location;
+mod page_layout;
 mod pages;
 mod paths;
 mod peek;

@@ -4,7 +4,6 @@
 //! written, whatever the block checksums say, and a stale page never matches.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -14,10 +13,8 @@ use twox_hash::XxHash3_128;
 use super::StoreError;
 use super::blocks::{logical_blocks, read_header, read_unverified};
 use super::branch::{BRANCH, REGION_BITS, blocks_of};
+use super::page_layout::{LEAF, extents, page_header, u32_at};
 use etcd_base::disk::{BLOCK_BYTES, DiskFile};
-
-/// The first byte of a leaf.
-pub(super) const LEAF: u8 = 1;
 
 /// The sizes of a tree's keys and values, if they are fixed.
 pub(super) type Widths = (Option<usize>, Option<usize>);
@@ -350,25 +347,6 @@ pub(super) fn catalog(pairs: Vec<LeafEntry>) -> Option<Catalog> {
     tables.map(|(name, it)| Some((name, tree(&it)?))).collect()
 }
 
-/// The kind of a page, and the number of its keys.
-pub(super) fn page_header(page: &[u8]) -> Option<(u8, usize)> {
-    let [kind, _, low, high] = *page.first_chunk()?;
-    Some((kind, u16::from_le_bytes([low, high]).into()))
-}
-
-/// Where consecutive keys or values claim to be. Those without a fixed width have a list of their ends.
-pub(super) fn extents(
-    page: &[u8],
-    width: Option<usize>,
-    ends_at: usize,
-    mut start: usize,
-) -> impl Iterator<Item = Range<usize>> {
-    (0..).map_while(move |at| {
-        let end = width.map_or_else(|| u32_at(page, ends_at + 4 * at), |it| Some(start + it))?;
-        Some(std::mem::replace(&mut start, end)..end)
-    })
-}
-
 /// Decodes a page, and returns the length that its checksum covers.
 pub(super) fn parse(page: &Bytes, (key_width, value_width): Widths) -> Option<(Node, usize)> {
     let (kind, count) = page_header(page)?;
@@ -411,10 +389,6 @@ fn page_at(bytes: &[u8], at: usize, checksum: Option<u128>) -> Option<Page> {
         blocks: blocks.end - blocks.start,
         checksum,
     })
-}
-
-fn u32_at(bytes: &[u8], at: usize) -> Option<usize> {
-    Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize)
 }
 
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {

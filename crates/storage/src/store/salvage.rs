@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use prost::encoding::{decode_key, decode_varint};
 
-use super::pages::{LEAF, extents, page_header};
+use super::page_layout::{LEAF, extents, page_header};
 use super::schema::{
     RECORD_SUM_BYTES, REVISION_KEY_BYTES, RevisionKey, decode_record, revision_of,
 };

@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::StoreError;
 use super::loaded::{Loaded, bucket_row, loaded_of};
+use super::page_layout::LEAF;
 use super::pages::{
-    Catalog, Commit, KeyRange, LEAF, LeafEntry, Node, Page, Pages, Tree, Widths, catalog, parse,
-    u64_at,
+    Catalog, Commit, KeyRange, LeafEntry, Node, Page, Pages, Tree, Widths, catalog, parse, u64_at,
 };
 use super::salvage::intact_records;
 use super::schema::{
