@@ -165,6 +165,10 @@ fn the_database_stays_on_the_volume_of_the_snap_directory() {
         .status();
     assert!(moved.expect("mv").success());
     std::os::unix::fs::symlink(&snap, member.join("snap")).expect("link");
+    let foreign = ["wal", "tmp", "backups"].map(|name| snap.join(name));
+    for path in &foreign {
+        std::fs::create_dir(path).expect("directory");
+    }
     for _ in 0..2 {
         let server = Server::start(Path::new(env!("CARGO_BIN_EXE_etcd")), directory.path());
         assert!(server.ask("endpoint hashkv --rev=49").contains("344836743"));
@@ -174,6 +178,7 @@ fn the_database_stays_on_the_volume_of_the_snap_directory() {
         let output = migrate(directory.path(), &["--to=3.5"]);
         assert!(output.status.success(), "{}", text(&output));
     }
+    assert!(foreign.iter().all(|path| path.is_dir()));
     for name in ["snap.before-take-over/db", "state.redb.before-migrate"] {
         assert!(member.join(name).exists() != snap.join(name).exists());
     }

@@ -21,8 +21,6 @@ const FORMER_FILES: &str = "snap.before-take-over";
 /// the disk: each restart during a downgrade is a migration.
 const LATER_FILES: &str = "snap.before-take-over.2";
 const DATABASE: &str = "db";
-/// Prefixes of the names in `snap` that are not etcd's.
-const STAYING: [&str; 3] = [FORMER_FILES, "state.redb", "lost+found"];
 
 impl From<Rejection> for StartError {
     fn from(rejection: Rejection) -> Self {
@@ -186,6 +184,22 @@ fn copy_snap_files(disk: &dyn Disk, kept: &Path, member_dir: &Path) {
     }
 }
 
+/// Whether etcd creates this name beside its database. `snap` may be a volume that also has the WAL, or the operator's files.
+fn is_auxiliary_file(name: &str) -> bool {
+    let name = name.strip_suffix(".broken").unwrap_or(name);
+    let numbers = [
+        name.strip_suffix(".snap"),
+        name.strip_suffix(".snap.db"),
+        name.strip_prefix("tmp"),
+        name.strip_prefix("db.tmp."),
+    ];
+    let is_number = |text: &str| {
+        text.split('-')
+            .all(|part| u64::from_str_radix(part, 16).is_ok())
+    };
+    numbers.into_iter().flatten().any(is_number)
+}
+
 /// Keeps etcd's files under a name that no etcd uses. They move one by one, because `snap` may be a mount point or a link. The
 /// database is last, so the next start continues an interrupted move.
 fn set_aside(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StartError> {
@@ -204,7 +218,7 @@ fn set_aside(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StartError> 
         }
         create_dir_all(disk, &kept)?;
         let mut others = disk.names(&snap_dir)?;
-        others.retain(|name| name != DATABASE && !STAYING.iter().any(|it| name.starts_with(it)));
+        others.retain(|name| is_auxiliary_file(name));
         for names in [others, vec![DATABASE.to_owned()]] {
             for name in names {
                 disk.rename(&snap_dir.join(&name), &kept.join(&name))?;
