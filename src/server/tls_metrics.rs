@@ -11,10 +11,17 @@ use etcd_platform::{metrics, tls};
 
 /// Exports rejected certificate files, and the expiry of the certificates that `etcd cert issue` has created.
 pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
-    let ca_file = config.client_tls.trusted_ca_file.as_deref();
-    let directory = ca_file
-        .filter(|it| it.ends_with(names::CLIENT_CA))
-        .and_then(Path::parent);
+    // The operator may have replaced either with a bundle.
+    let ca_files = [
+        (&config.client_tls, names::CLIENT_CA),
+        (&config.peer_tls, names::PEER_CA),
+    ];
+    let directory = ca_files.into_iter().find_map(|(tls, name)| {
+        tls.trusted_ca_file
+            .as_deref()
+            .filter(|it| it.ends_with(name))
+            .and_then(Path::parent)
+    });
     let store = directory.map(|it| PkiStore::new(it.to_owned()));
     if let Some(store) = &store {
         let is_ignored = !store.is_crl(config.client_tls.crl_file.as_deref());

@@ -104,9 +104,10 @@ async fn await_archivers(host: &Host) -> Outcome {
             .backups;
         let active = state.registry.active_archive_key().map(|(_, it)| &it.id);
         let (mut outdated, mut foreign, mut silent) = (Vec::new(), Vec::new(), Vec::new());
+        let mut absent = Vec::new();
         for report in reports
             .iter()
-            .filter(|it| !it.is_snapshot_only && it.is_running())
+            .filter(|it| !it.is_snapshot_only && !it.is_forgotten)
         {
             let keys = Vec::from_iter(
                 report
@@ -116,7 +117,10 @@ async fn await_archivers(host: &Host) -> Outcome {
             );
             let is_ours =
                 |key: &String| state.registry.archive_keys.values().any(|it| it.id == *key);
-            if keys.iter().any(|key| is_ours(key) && Some(key) != active) {
+            let has_old_key = keys.iter().any(|key| is_ours(key) && Some(key) != active);
+            if !report.is_running() {
+                absent.extend(has_old_key.then_some(&*report.archiver));
+            } else if has_old_key {
                 outdated.push(&*report.archiver);
             } else if report.key_sets().skip(1).any(str::is_empty)
                 || report.key_sets().next().is_none_or(str::is_empty)
@@ -128,6 +132,10 @@ async fn await_archivers(host: &Host) -> Outcome {
             }
         }
         if outdated.is_empty() && Instant::now() >= settled_at {
+            // No error: the removal of a host is the usual reason for a rotation.
+            if !absent.is_empty() {
+                host.report.note(format!("the archivers on {} have stopped reporting, and had an old key: restart any that still run", absent.join(", ")));
+            }
             if !foreign.is_empty() {
                 host.report.note(format!(
                     "the archivers on {} keep keys of their own",

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use super::INIT;
 use super::host::{Host, text};
+use super::{INIT, token};
 
 #[test]
 fn init_does_not_lift_a_restriction() {
@@ -32,6 +32,27 @@ fn a_revocation_names_a_running_member_that_does_not_read_it() {
     is_named();
     host.systemctl("stop etcd.service");
     is_named();
+}
+
+#[test]
+fn a_revocation_names_a_member_with_its_own_ca_bundle() {
+    let (first, second) = (Host::new("a"), Host::new("b"));
+    let token = token(&first.etcd(INIT));
+    let bundle = first.path("bundle.crt");
+    fs::copy(first.path("etc/etcd/pki/cluster/client-ca.crt"), &bundle).unwrap();
+    second.etcd(&format!("cluster join {token} --address 127.0.0.1"));
+    second.etcd("cert issue web --prefix /web/");
+    first.set("ETCD_CLIENT_CRL_FILE=");
+    first.set(&format!("ETCD_TRUSTED_CA_FILE={}", bundle.display()));
+    first.systemctl("stop etcd.service");
+    first.systemctl("start --no-block etcd.service");
+    first.wait_ready();
+    let output = second.run("cert revoke web");
+    assert!(
+        !output.status.success() && text(&output).contains("has no effect on a"),
+        "{}",
+        text(&output)
+    );
 }
 
 #[test]

@@ -88,7 +88,8 @@ impl<'a> Pruner<'a> {
         if before != policy && self.announced_at.is_none() {
             self.announced_at = Some(latest);
             self.context.notice(&format!(
-                "retention is shortened from {before} to {policy} with the next snapshot; to prevent that, restore the setting and restart"
+                "retention is shortened from {before} to {policy} with the next snapshot; to prevent that, restore the setting and restart. If \
+                 there is no space for that snapshot, shorten it now with etcdutl backup retention"
             ));
             for files in describe(&loss(catalog, id, before, policy)) {
                 self.context.notice(&format!("will delete {files}"));

@@ -155,14 +155,13 @@ fn save(
 
     let files = UnverifiedFiles::new(directory)?;
     let [plain, _, encrypted] = &files.0;
-    // A directory that a cron job names may be a share, which must never see the plaintext.
-    let temporary = || {
-        settings
-            .variable("TMPDIR")
-            .unwrap_or_else(|| "/var/tmp".to_owned())
-    };
-    let scratch =
-        (keys.is_some() && !settings.is_service).then(|| private_scratch(temporary().as_ref()));
+    // A share must never see the plaintext. The service's state directory is private, and /var/tmp may be too small for it.
+    let temporary = settings
+        .variable("TMPDIR")
+        .or_else(|| (!settings.is_service).then(|| "/var/tmp".to_owned()));
+    let scratch = temporary
+        .filter(|_| keys.is_some())
+        .map(|it| private_scratch(it.as_ref()));
     let scratch = scratch.transpose().map_err(|it| {
         Failure::error(format!(
             "{}: set TMPDIR to a private directory with room for the snapshot",
