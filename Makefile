@@ -46,6 +46,8 @@ BINARIES = etcd etcdctl etcdutl
 RELEASE = $(or $(CARGO_TARGET_DIR),target)/release
 # Quotes for the shell, which asks for the options only if there is something to build.
 BUILD_RELEASE = RUSTFLAGS="$(RUSTFLAGS) $$(packaging/profile flags)" $(CARGO) build --release --config packaging/release.toml
+# For long searches: several times faster, and still with debug assertions.
+OPTIMISED = $(foreach crate,base storage core member archive,--config profile.dev.package.etcd-$(crate).opt-level=2)
 # Directory from which `install` takes the binaries; set it to use existing ones.
 ETCD_BINARIES ?= $(RELEASE)
 ASSETS = $(or $(CARGO_TARGET_DIR),target)/assets
@@ -72,7 +74,7 @@ ETCD_MANUAL ?=
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim operator x509 crash syscalls power-cuts bit-flips watch lock doctor load soak fleet chaos chaos-control clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test lab-matrix lab-vm lab-podman lab-installers deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim failovers workloads witness-model archive-sim operator x509 crash syscalls power-cuts bit-flips watch lock doctor load soak fleet chaos chaos-control clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test lab-matrix lab-vm lab-podman lab-installers deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -86,16 +88,19 @@ cluster: deps
 	$(CARGO) build --bin etcd --bin etcdctl
 	@packaging/cluster $(or $(CARGO_TARGET_DIR),target)/debug
 
-## test       run all checks that must pass before a merge, and list those that this machine cannot run
+## test       run all tests and most linters, and list those that this machine cannot run
 test: deps
 	@CARGO='$(CARGO)' tests/run
 
-## check      quick loop: formatting, clippy, library tests and tidy; CRATE=core checks only etcd-core
-SELECTED = $(if $(CRATE),--package etcd-$(CRATE),--workspace)
+## check      quick loop: formatting, clippy, library tests without the searches, and tidy; CRATE=core checks only etcd-core
+# The features and the wrapper of `make test`, so that both share one build.
+SELECTED = $(if $(CRATE),--package etcd-$(CRATE),--workspace --features bench --test tidy)
+# Parts of the names of model checks, simulations and sweeps.
+SLOW_TESTS = the_rules_hold life_cycle it_catches tests::model:: fuzz:: go_library tests::clients:: permissions_match \
+	power_cut tests::crash:: tests::corruption:: lost_blocks migration::tests:: no_interruption
 check: deps
 	$(CARGO) fmt $(if $(CRATE),$(SELECTED),--all) --check
-	$(CARGO) clippy $(SELECTED) --all-targets --all-features -- -D warnings
-	$(CARGO) test $(SELECTED) --quiet --lib $(if $(CRATE),,--test tidy)
+	RUSTC_WORKSPACE_WRAPPER='$(CURDIR)/tests/clippy' $(CARGO) test $(SELECTED) --quiet --lib -- $(addprefix --skip ,$(SLOW_TESTS))
 
 ## lint       run rustfmt, clippy, rustdoc and the linters of other languages
 # With --examples, rustdoc gets the same dependency features as clippy, and reuses what clippy has checked.
@@ -116,17 +121,20 @@ witness-model: deps
 
 ## sim        simulate $(SEEDS) clusters with faults; WITNESS=1: two members and a witness
 sim: deps
-	$(CARGO) test --quiet --test sim -- --quiet --seeds $(SEEDS) $(if $(WITNESS),--witness)
+	$(CARGO) test $(OPTIMISED) --quiet --test sim -- --quiet --seeds $(SEEDS) $(if $(WITNESS),--witness)
+
+## failovers  simulate leaders that stop, crash or go silent under load, $(RUNS) times each; WITNESS=1 as for sim
+failovers: deps
+	$(CARGO) test $(OPTIMISED) --quiet --test sim -- --quiet --failovers $(RUNS) $(if $(WITNESS),--witness)
 
 ## workloads  compare the store with a model, with up to a million keys; WORKLOAD_SEEDS=number
 workloads: export WORKLOAD_SEEDS ?= 100
 workloads: deps
-	$(CARGO) test --package etcd-core $(foreach crate,core storage base,--config profile.dev.package.etcd-$(crate).opt-level=2) \
-		workloads_match -- --nocapture
+	$(CARGO) test --package etcd-core $(OPTIMISED) --test workloads workloads_match -- --nocapture
 
 ## archive-sim simulate the life cycles of $(SEEDS) archives
 archive-sim: deps
-	ARCHIVE_SEEDS=$(SEEDS) $(CARGO) test --quiet --package etcd-archive --lib life_cycle -- --nocapture
+	ARCHIVE_SEEDS=$(SEEDS) $(CARGO) test $(OPTIMISED) --quiet --package etcd-archive --lib life_cycle -- --nocapture
 
 ## operator   run, repeat, mistype and interrupt etcd cluster commands; OPERATOR_SEEDS=first..end
 operator: export OPERATOR_SEEDS ?= 0..200
@@ -177,12 +185,16 @@ doctor: deps
 
 ## load       test the server (or ETCD=path) with etcd's Go client; SCENARIO=name, steady load for $(SECONDS) s
 load: deps
+ifeq ($(SCENARIO),Faults)
+	$(MAKE) chaos OUTAGES=1 AUTH=no LEASES=0
+else
 	@packaging/deps load
 	@packaging/deps minio
 	$(if $(ETCD),,$(BUILD_RELEASE) --bins)
 	cd tests/load && go test -count=1 -v -timeout 3h -run 'Test$(SCENARIO)' -skip TestSoak . \
 		-etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -seconds $(SECONDS) \
 		$(if $(PROXY),-proxy $(abspath $(PROXY))) $(if $(OTHER),-other $(abspath $(OTHER)))
+endif
 
 ## soak       churn clusters of this tree (or PROGRAMS=directory) for an hour or SECONDS; nothing may keep growing
 SAMPLES ?= $(or $(CARGO_TARGET_DIR),target)/soak.tsv
@@ -219,7 +231,8 @@ chaos: deps
 		$(if $(filter file,$(origin MEMBERS)),,-members $(MEMBERS)) $(if $(FAULTS),-faults $(FAULTS)) \
 		$(if $(OTHER_MEMBERS),-other-members $(OTHER_MEMBERS)) $(if $(ELECTION_TIMEOUT),-election-timeout $(ELECTION_TIMEOUT)) \
 		$(if $(STORE),-store $(TEST_STORE) -store-profile $(STORE),$(if $(WITNESS),-minio $(MINIO))) \
-		$(if $(LAG_ONLY_TESTED),-lag-only-tested) $(if $(AUTH),-auth $(AUTH)) $(if $(LEASES),-leases $(LEASES))
+		$(if $(LAG_ONLY_TESTED),-lag-only-tested) $(if $(AUTH),-auth $(AUTH)) $(if $(LEASES),-leases $(LEASES)) \
+		$(if $(OUTAGES),-outages)
 
 ## chaos-control run the same fault schedules on the server (or ETCD=path) and on upstream etcd at CONTROL=path; needs root;
 ##            SCHEDULES=1-150, JOBS=4

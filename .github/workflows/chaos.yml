@@ -32,14 +32,13 @@ jobs:
           cache-dependency-path: tests/chaos/go.sum
       - name: Prepare the container
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Build release 0.2.0
+      - name: Build release 0.3.0
         if: matrix.cluster == 'mixed'
         run: |
-          git worktree add --detach "$RUNNER_TEMP/release" a5df14a
+          git worktree add --detach "$RUNNER_TEMP/release" 7f3e35d0
           make -C "$RUNNER_TEMP/release" deps
           cargo install --locked --path "$RUNNER_TEMP/release" --bin etcd --root "$RUNNER_TEMP/other"
           echo "OTHER=$RUNNER_TEMP/other/bin/etcd" >>"$GITHUB_ENV"
-          echo "LAG_ONLY_TESTED=1" >>"$GITHUB_ENV"
       - run: make chaos SECONDS=1200
       - uses: actions/upload-artifact@v4
         if: failure()

@@ -144,6 +144,12 @@ func planRounds() ([]plan, error) {
 	if *testStore != "" {
 		faults = append(faults, testStoreFaults...)
 	}
+	if *limitsOutages {
+		if hasWitness() {
+			return nil, errors.New("-outages has no limits for a witness")
+		}
+		*sizes, faults = "3", limitedFaults()
+	}
 	selected, err := selectFaults(split(*faultNames))
 	if err != nil {
 		return nil, err

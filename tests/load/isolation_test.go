@@ -310,3 +310,11 @@ func TestOffender(t *testing.T) {
 	time.Sleep(offenceLength)
 	fmt.Printf("%d succeeded, %d failed\n", succeeded.Load(), failed.Load())
 }
+
+func command(program string, arguments ...string) error {
+	output, err := exec.Command(program, arguments...).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("%s %q: %w: %s", program, arguments, err, output)
+	}
+	return nil
+}

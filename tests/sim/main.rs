@@ -10,7 +10,7 @@
 //! cargo test --test sim -- --planted SkipFsync 3     one planted fault with one seed, with its trace
 //! cargo test --test sim -- --away                a follower that was away is served from the log files
 //! cargo test --test sim -- --stops 3             leaders that stop under load, with the trace of this seed
-//! cargo test --test sim -- --failovers 100       leaders that crash or go silent under load, with seeds 1 to 100
+//! cargo test --test sim -- --failovers 100       leaders that stop, crash or go silent under load, with seeds 1 to 100
 //! cargo test --test sim -- --witness --seeds 1000    two members and a witness; also with one seed, or --planted
 //! ```
 //!
@@ -53,8 +53,6 @@ use world::{Summary, World};
 
 /// Seeds of the smoke set.
 const SMOKE_SEEDS: u64 = 40;
-/// Seeds of leaders that stop.
-const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 /// Rare paths that the smoke set must reach, each with the seed at which its search starts.
 const PATHS: &[(&str, u64)] = &[
     ("torn_large_record", 166),
@@ -82,7 +80,7 @@ const PATHS: &[(&str, u64)] = &[
     ("stranger_stops", 28),
 ];
 /// Seeds of leaders that crash or go silent.
-const FAILOVER_SEEDS: u64 = 4;
+const FAILOVER_SEEDS: u64 = 2;
 /// Seeds of two members and a witness, with random faults and with single failures.
 const WITNESS_SEEDS: u64 = 12;
 const PAIR_SEEDS: u64 = 2;
@@ -103,7 +101,7 @@ struct Options {
     /// Run seeds 1 to N, or FIRST-LAST
     #[arg(long, value_parser = parse_seeds)]
     seeds: Option<RangeInclusive<u64>>,
-    /// Run the scenario of leaders that crash or go silent, with seeds 1 to N, or FIRST-LAST
+    /// Run the scenarios of leaders that stop, crash or go silent, with seeds 1 to N, or FIRST-LAST
     #[arg(long, value_parser = parse_seeds, value_name = "SEEDS")]
     failovers: Option<RangeInclusive<u64>>,
     /// Search for every planted fault, or for this one
@@ -142,7 +140,9 @@ fn main() -> ExitCode {
     } else if let Some(seeds) = options.failovers.clone().filter(|_| options.witness) {
         seeds.flat_map(pair_scenarios).collect()
     } else if let Some(seeds) = options.failovers {
-        seeds.map(failovers).collect()
+        seeds
+            .flat_map(|seed| [failovers(seed), stops(seed, false)])
+            .collect()
     } else if let Some(seeds) = options.seeds {
         seeds
             .map(|seed| random_failures(seed, options.witness))
@@ -163,7 +163,7 @@ fn main() -> ExitCode {
         faults()
             .map(planted)
             .chain([away(), twice(7), every_copy_corrupt()])
-            .chain(STOPS_SEEDS.map(|seed| stops(seed, false)))
+            .chain([stops(1, false)])
             .chain((1..=FAILOVER_SEEDS).map(failovers))
             .chain((1..=SMOKE_SEEDS).map(|seed| random_failures(seed, false)))
             .chain((1..=WITNESS_SEEDS).map(|seed| random_failures(seed, true)))
