@@ -153,7 +153,7 @@ pub(super) fn read(
         }
         .apply(all)
     };
-    let flattener = Flattener {
+    let mut flattener = Flattener {
         is_section: |key| has_go_fields(key) || section_at(key).is_some(),
         are_valid: &|some| apply(some.to_vec(), &mut settings.clone(), &mut Vec::new()).is_ok(),
         warn: &mut |line, key| {
@@ -161,7 +161,7 @@ pub(super) fn read(
             notes.push(line.with("fix", "write it once"));
         },
     };
-    apply(flattener.flatten(entries), settings, notes)
+    apply(flattener.flatten("", entries), settings, notes)
 }
 
 struct File<'a> {
@@ -173,10 +173,10 @@ struct File<'a> {
 
 impl File<'_> {
     fn apply(mut self, keys: Vec<FileKey>) -> Result<(), LocatedFileError> {
-        let (go_fields, usual): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| {
+        let (go_fields, mut applied): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| {
             key.is_in_section && key.path.split('.').next().is_some_and(has_go_fields)
         });
-        for key in usual {
+        for key in &applied {
             // Written as one key, it is unknown to etcd, and must not turn verification off.
             if key
                 .path
@@ -184,15 +184,12 @@ impl File<'_> {
             {
                 self.unknown(&key.path);
             } else {
-                self.entry(&key.path, key.node)?;
+                self.entry(&key.path, key.node.clone())?;
             }
         }
         // As in etcd, a list that is not empty wins over `AllowedCN` and `AllowedHostname`.
-        let has_list = |lists: &[&'static str; 2]| {
-            lists
-                .iter()
-                .any(|list| !self.settings.texts(list).is_empty())
-        };
+        let has_list =
+            |lists: &[&'static str; 2]| lists.iter().any(|list| self.has_own_list(list, &applied));
         let listed: Vec<_> = NAME_LISTS.into_iter().filter(has_list).flatten().collect();
         for key in go_fields {
             if field_at(&GO_FIELDS, &key.path).is_some_and(|at| listed.contains(&OPTIONS[at].name))
@@ -202,10 +199,25 @@ impl File<'_> {
                     .with("key", key.path);
                 self.notes.push(line.with("fix", "remove it"));
             } else {
-                self.entry(&key.path, key.node)?;
+                self.entry(&key.path, key.node.clone())?;
+                applied.push(key);
+            }
+        }
+        // Common names and host names exclude each other, so a shadowed list yields to the one that etcd reads.
+        for (list, other) in NAME_LISTS
+            .into_iter()
+            .flat_map(|[names, hosts]| [(names, hosts), (hosts, names)])
+        {
+            if is_shadowed(list, &applied) && self.has_own_list(other, &applied) {
+                let how = "replaced by a later list of allowed names";
+                self.settings.derive(list, Value::Texts(Vec::new()), how);
             }
         }
         Ok(())
+    }
+
+    fn has_own_list(&self, name: &'static str, applied: &[FileKey]) -> bool {
+        !self.settings.texts(name).is_empty() && !is_shadowed(name, applied)
     }
 
     fn entry(&mut self, path: &str, node: YamlNode) -> Result<(), LocatedFileError> {
@@ -350,6 +362,19 @@ impl File<'_> {
     fn line(&self, path: &str) -> Option<usize> {
         self.keys.find(path).map(|key| key.line)
     }
+}
+
+/// Whether an option has its value from a key that etcd does not read.
+fn is_shadowed(name: &str, applied: &[FileKey]) -> bool {
+    let sets_it = |key: &&FileKey| {
+        let has_text = matches!(&key.node, YamlNode::Text(text) if !text.is_empty());
+        let field = field_at(&GO_FIELDS, &key.path).filter(|_| has_text);
+        option_at(&key.path).or(field) == position(name)
+    };
+    applied
+        .iter()
+        .rfind(sets_it)
+        .is_some_and(|key| key.is_shadowed)
 }
 
 fn section_at(path: &str) -> Option<(&'static str, &'static str)> {
@@ -640,6 +665,7 @@ mod tests {
             ("{}", "peer-skip-client-san-verification", "false"),
             ("{}", "peer-client-cert-auth", "true"),
             ("{}", names, "a"),
+            ("{allowed-cn: }\nPeerTLSInfo: {AllowedCN: b}", names, "a"),
             ("{allowed-hostname: [h]}", names, ""),
             ("{allowed-hostname: [h]}", hosts, "h"),
             ("{}\nPeerTLSInfo: {AllowedCN: b}", names, "b"),

@@ -1,7 +1,7 @@
 //! Flattens the configuration file, and decides what becomes of duplicate keys.
 //!
 //! etcd reads only the last copy of a key or section. Here an earlier copy applies too, because released versions apply it and
-//! dropping it could turn TLS off. But it must neither prevent a start nor weaken or contradict what etcd reads.
+//! dropping it could turn TLS off. But it must neither prevent a start nor weaken what etcd reads.
 
 use super::yaml::YamlNode;
 use etcd_platform::logging::Line;
@@ -14,22 +14,6 @@ const WEAKENING_KEYS: [&str; 4] = [
     "PeerTLSInfo.ServerName",
 ];
 
-/// The keys for the allowed names of clients, and of peers. Those of each group exclude each other.
-const NAME_KEYS: [[&str; 4]; 2] = [
-    [
-        "client-transport-security.allowed-cn",
-        "client-transport-security.allowed-hostname",
-        "ClientTLSInfo.AllowedCN",
-        "ClientTLSInfo.AllowedHostname",
-    ],
-    [
-        "peer-transport-security.allowed-cn",
-        "peer-transport-security.allowed-hostname",
-        "PeerTLSInfo.AllowedCN",
-        "PeerTLSInfo.AllowedHostname",
-    ],
-];
-
 /// A key of the file that is not a section.
 #[derive(Clone)]
 pub(super) struct FileKey {
@@ -37,27 +21,7 @@ pub(super) struct FileKey {
     pub(super) node: YamlNode,
     pub(super) is_in_section: bool,
     /// It, or a section around it, is repeated later.
-    is_shadowed: bool,
-}
-
-impl FileKey {
-    fn is_among(&self, paths: &[&str]) -> bool {
-        paths
-            .iter()
-            .any(|path| path.eq_ignore_ascii_case(&self.path))
-    }
-
-    fn has_names(&self) -> bool {
-        match &self.node {
-            YamlNode::List(names) => !names.is_empty() && !self.is_go_field(),
-            YamlNode::Text(name) => !name.is_empty() && self.is_go_field(),
-            _ => false,
-        }
-    }
-
-    fn is_go_field(&self) -> bool {
-        !self.path.contains('-')
-    }
+    pub(super) is_shadowed: bool,
 }
 
 pub(super) struct Flattener<'a> {
@@ -69,30 +33,17 @@ pub(super) struct Flattener<'a> {
 
 impl Flattener<'_> {
     /// The keys to apply, in the order of `entries`.
-    pub(super) fn flatten(mut self, entries: Vec<(String, YamlNode)>) -> Vec<FileKey> {
-        let mut keys = self.section("", entries);
-        for group in NAME_KEYS {
-            let has_names = |key: &FileKey| key.is_among(&group) && key.has_names();
-            let precedence = |key: &FileKey| (!key.is_shadowed, key.is_go_field());
-            let highest = keys
-                .iter()
-                .filter(|key| has_names(key))
-                .map(precedence)
-                .max();
-            keys.retain(|key| {
-                !(key.is_shadowed && has_names(key) && Some(precedence(key)) < highest)
-            });
-        }
-        keys
-    }
-
-    fn section(&mut self, prefix: &str, entries: Vec<(String, YamlNode)>) -> Vec<FileKey> {
+    pub(super) fn flatten(
+        &mut self,
+        prefix: &str,
+        entries: Vec<(String, YamlNode)>,
+    ) -> Vec<FileKey> {
         let (mut all, mut rest) = (Vec::new(), entries.into_iter());
         while let Some((name, node)) = rest.next() {
             let path = format!("{prefix}{name}");
             let mut keys = match node {
                 YamlNode::Map(entries) if (self.is_section)(&path) => {
-                    self.section(&format!("{path}."), entries)
+                    self.flatten(&format!("{path}."), entries)
                 }
                 node => vec![FileKey {
                     path: path.clone(),
@@ -111,7 +62,12 @@ impl Flattener<'_> {
     }
 
     fn shadow(&mut self, keys: &mut Vec<FileKey>) {
-        for key in keys.extract_if(.., |key| key.is_among(&WEAKENING_KEYS)) {
+        let weakens = |key: &mut FileKey| {
+            WEAKENING_KEYS
+                .iter()
+                .any(|it| it.eq_ignore_ascii_case(&key.path))
+        };
+        for key in keys.extract_if(.., weakens) {
             let line = Line::warn("key has no effect before a duplicate of it or its section");
             (self.warn)(line, &key.path);
         }
