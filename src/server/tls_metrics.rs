@@ -23,7 +23,7 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
             .and_then(Path::parent)
     });
     let store = directory.map(|it| PkiStore::new(it.to_owned()));
-    if let Some(store) = &store {
+    if let Some(store) = store.as_ref().filter(|it| trusts_client_ca(config, it)) {
         let is_ignored = !store.is_crl(config.client_tls.crl_file.as_deref());
         metrics::global()
             .cluster_crl_ignored
@@ -68,4 +68,12 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
             exported.push([issued.name.clone(), issued.kind.clone()]);
         }
     });
+}
+
+fn trusts_client_ca(config: &Config, store: &PkiStore) -> bool {
+    let options = tls::ServerOptions {
+        trusted_ca_file: config.client_tls.trusted_ca_file.clone(),
+        ..tls::ServerOptions::default()
+    };
+    tls::shared_authority(&options, &store.path(names::CLIENT_CA)).is_some()
 }

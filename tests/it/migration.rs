@@ -165,7 +165,7 @@ fn the_database_stays_on_the_volume_of_the_snap_directory() {
         .status();
     assert!(moved.expect("mv").success());
     std::os::unix::fs::symlink(&snap, member.join("snap")).expect("link");
-    let foreign = ["wal", "tmp", "backups"].map(|name| snap.join(name));
+    let foreign = ["wal", "tmp1", "backups", "2026-12-31.snap.db"].map(|name| snap.join(name));
     for path in &foreign {
         std::fs::create_dir(path).expect("directory");
     }

@@ -37,7 +37,8 @@ fn a_revocation_names_a_running_member_that_does_not_read_it() {
 #[test]
 fn a_revocation_names_a_member_with_its_own_ca_bundle() {
     let (first, second) = (Host::new("a"), Host::new("b"));
-    let token = token(&first.etcd(INIT));
+    let result = first.etcd(INIT);
+    let token = token(&result);
     let bundle = first.path("bundle.crt");
     fs::copy(first.path("etc/etcd/pki/cluster/client-ca.crt"), &bundle).unwrap();
     second.etcd(&format!("cluster join {token} --address 127.0.0.1"));

@@ -187,17 +187,12 @@ fn copy_snap_files(disk: &dyn Disk, kept: &Path, member_dir: &Path) {
 /// Whether etcd creates this name beside its database. `snap` may be a volume that also has the WAL, or the operator's files.
 fn is_auxiliary_file(name: &str) -> bool {
     let name = name.strip_suffix(".broken").unwrap_or(name);
-    let numbers = [
-        name.strip_suffix(".snap"),
-        name.strip_suffix(".snap.db"),
-        name.strip_prefix("tmp"),
-        name.strip_prefix("db.tmp."),
-    ];
-    let is_number = |text: &str| {
-        text.split('-')
-            .all(|part| u64::from_str_radix(part, 16).is_ok())
-    };
-    numbers.into_iter().flatten().any(is_number)
+    let is_index = |text: &str| text.len() == 16 && text.bytes().all(|it| it.is_ascii_hexdigit());
+    let indexes = name.strip_suffix(".snap").or(name.strip_suffix(".snap.db"));
+    // Go's temporary files end in a random 32-bit number.
+    let random = name.strip_prefix("db.tmp.").or(name.strip_prefix("tmp"));
+    indexes.is_some_and(|it| it.split('-').all(is_index))
+        || random.is_some_and(|it| it.len() > 4 && it.parse::<u32>().is_ok())
 }
 
 /// Keeps etcd's files under a name that no etcd uses. They move one by one, because `snap` may be a mount point or a link. The
