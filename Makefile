@@ -45,7 +45,7 @@ FUZZ_TARGETS ?= $(notdir $(wildcard fuzz/corpus/*))
 BINARIES = etcd etcdctl etcdutl
 RELEASE = $(or $(CARGO_TARGET_DIR),target)/release
 # Quotes for the shell, which asks for the options only if there is something to build.
-BUILD_RELEASE = RUSTFLAGS="$(RUSTFLAGS) $$(packaging/profile flags)" $(CARGO) build --release --config packaging/release.toml
+BUILD_RELEASE = RUSTFLAGS="$(RUSTFLAGS) $$(packaging/profile flags)" CARGO='$(CARGO)' packaging/build
 # For long searches: several times faster, and still with debug assertions.
 OPTIMISED = $(foreach crate,base storage core member archive,--config profile.dev.package.etcd-$(crate).opt-level=2)
 # Directory from which `install` takes the binaries; set it to use existing ones.
@@ -151,7 +151,7 @@ x509: deps
 
 ## crash      kill a member $(KILLS) times under load from 64 writers; nothing may be lost
 crash: deps
-	$(BUILD_RELEASE) --bin etcd
+	$(BUILD_RELEASE) etcd
 	$(CARGO) test --quiet --test crash -- --kills $(KILLS) --writers 64 --binary $(RELEASE)/etcd
 
 ## syscalls   fail each file system call in turn, and stop during downgrades; SCENARIO=name, OLD_ETCD=path of etcd 3.6
@@ -169,13 +169,13 @@ bit-flips: deps
 
 ## watch      test etcdctl watch across $(RESTARTS) restarts of the server (or of ETCD=path)
 watch: deps
-	$(BUILD_RELEASE) --bin etcd --bin etcdctl
+	$(BUILD_RELEASE) etcd etcdctl
 	$(CARGO) test --quiet --test ctl -- watch --restarts $(RESTARTS) \
 		--etcdctl $(RELEASE)/etcdctl --server $(or $(ETCD),$(RELEASE)/etcd)
 
 ## lock       test etcdctl lock with $(HAND_OVERS) changes of the holder, and with killed holders
 lock: deps
-	$(BUILD_RELEASE) --bin etcd --bin etcdctl
+	$(BUILD_RELEASE) etcd etcdctl
 	$(CARGO) test --quiet --test ctl -- lock --hand-overs $(HAND_OVERS) \
 		--etcdctl $(RELEASE)/etcdctl --server $(or $(ETCD),$(RELEASE)/etcd)
 
@@ -190,7 +190,7 @@ ifeq ($(SCENARIO),Faults)
 else
 	@packaging/deps load
 	@packaging/deps minio
-	$(if $(ETCD),,$(BUILD_RELEASE) --bins)
+	$(if $(ETCD),,$(BUILD_RELEASE))
 	cd tests/load && go test -count=1 -v -timeout 3h -run 'Test$(SCENARIO)' -skip TestSoak . \
 		-etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -seconds $(SECONDS) \
 		$(if $(PROXY),-proxy $(abspath $(PROXY))) $(if $(OTHER),-other $(abspath $(OTHER)))
@@ -200,7 +200,7 @@ endif
 SAMPLES ?= $(or $(CARGO_TARGET_DIR),target)/soak.tsv
 soak: deps
 	@packaging/deps load
-	$(if $(PROGRAMS),,$(BUILD_RELEASE) --bin etcd)
+	$(if $(PROGRAMS),,$(BUILD_RELEASE) etcd)
 	mkdir -p $(dir $(SAMPLES))
 	cd tests/load && go test -count=1 -v -timeout 0 -run 'TestGrowth|TestSoak' . -etcd $(abspath $(or $(PROGRAMS),$(RELEASE))/etcd) \
 		-seconds $(if $(filter file,$(origin SECONDS)),3600,$(SECONDS)) -samples $(abspath $(SAMPLES))
@@ -210,7 +210,7 @@ soak: deps
 FLEET = $(abspath $(or $(CARGO_TARGET_DIR),target)/fleet)
 fleet: deps
 	@packaging/deps load
-	$(BUILD_RELEASE) --bin etcd
+	$(BUILD_RELEASE) etcd
 	cd tests/fleet && go build -buildvcs=false -o $(FLEET)/fleet
 	status=0; for members in $(if $(filter file,$(origin MEMBERS)),1 3,$(MEMBERS)); do \
 		$(FLEET)/fleet -dir $(FLEET) -nodes $(NODES) -members $$members $(FLAGS) \
@@ -224,7 +224,7 @@ chaos: deps
 	$(if $(STORE),$(if $(and $(WITNESS),$(filter s3 gcs azure r2,$(STORE))),,$(error STORE needs WITNESS=1, and is s3, gcs, azure or r2)))
 	@packaging/deps chaos
 	$(if $(STORE),cd tests/store && go build -buildvcs=false -o $(TEST_STORE),$(if $(WITNESS),@packaging/deps minio))
-	$(if $(ETCD),,$(BUILD_RELEASE) --bin etcd --bin etcdctl)
+	$(if $(ETCD),,$(BUILD_RELEASE) etcd etcdctl)
 	cd tests/store && go test .
 	cd tests/chaos && go test . && go run . -etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -other '$(abspath $(OTHER))' \
 		-seconds $(SECONDS) -logs $(abspath $(LOGS)) $(if $(SEED),-seed $(SEED)) $(if $(RATE),-rate $(RATE)) \
@@ -239,7 +239,7 @@ chaos: deps
 chaos-control: deps
 	$(if $(CONTROL),,$(error set CONTROL to the path of upstream etcd))
 	@packaging/deps chaos
-	$(if $(ETCD),,$(BUILD_RELEASE) --bin etcd --bin etcdutl)
+	$(if $(ETCD),,$(BUILD_RELEASE) etcd etcdutl)
 	cd tests/chaos && go test . && go run . -etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -control $(abspath $(CONTROL)) \
 		-logs $(abspath $(LOGS)) $(if $(SCHEDULES),-schedules $(SCHEDULES)) $(if $(JOBS),-jobs $(JOBS))
 
@@ -247,7 +247,7 @@ chaos-control: deps
 ##            CLIENT=name, THROUGH=gateway or grpc-proxy, PROXY=path of another etcd for that
 clients: deps
 	@packaging/deps clients $(CLIENT)
-	$(if $(ETCD),,$(BUILD_RELEASE) --bin etcd)
+	$(if $(ETCD),,$(BUILD_RELEASE) etcd)
 	tests/clients/run --etcd $(or $(ETCD),$(RELEASE)/etcd) \
 		--libraries $(or $(CARGO_TARGET_DIR),target)/clients $(if $(THROUGH),--through $(THROUGH)) \
 		$(if $(PROXY),--proxy $(PROXY)) $(CLIENT)
@@ -290,7 +290,7 @@ fuzz: deps
 ## bench      compare with ETCD=path and ETCDCTL=path on this disk, or only measure ours; clusters with MEMBERS=3
 bench: deps cloud
 	$(BUILD_RELEASE)
-	$(BUILD_RELEASE) --features bench --bin etcd-bench
+	$(BUILD_RELEASE) --features=bench etcd-bench
 	$(RELEASE)/etcd-bench compare --ours $(RELEASE)/etcd $(if $(ETCD),--etcd $(ETCD)) --members $(MEMBERS)
 	$(RELEASE)/etcd-bench client --ours $(RELEASE)/etcdctl --server $(or $(ETCD),$(RELEASE)/etcd) \
 		$(if $(ETCDCTL),--etcdctl $(ETCDCTL))
@@ -299,7 +299,7 @@ bench: deps cloud
 ## cloud      the part of bench with three members, TLS, slow disks and network delay, and with leaders that fail
 cloud: deps
 	@packaging/deps load
-	$(BUILD_RELEASE) --bin etcd
+	$(BUILD_RELEASE) etcd
 	cd tests/load && go test -count=1 -timeout 1h -run TestCloud -etcd $(abspath $(RELEASE)/etcd) \
 		$(if $(ETCD),-other $(abspath $(ETCD)))
 
@@ -307,7 +307,7 @@ cloud: deps
 diff: deps
 	@packaging/deps load
 	@packaging/deps nginx
-	$(if $(PROGRAMS),,$(BUILD_RELEASE) --bin etcd --bin etcdutl)
+	$(if $(PROGRAMS),,$(BUILD_RELEASE) etcd etcdutl)
 	ETCD='$(abspath $(ETCD))' OURS=$(abspath $(or $(PROGRAMS),$(RELEASE)))/etcd PATH="$$PATH:/usr/sbin" \
 		$(CARGO) test --quiet --features diff --test it routes::surface -- --nocapture
 	cd tests/diff && CGO_ENABLED=0 go run . -etcd '$(abspath $(ETCD))' -old '$(abspath $(OLD_ETCD))' \
@@ -336,7 +336,7 @@ release: deps
 ## profile    find out which code is used most, for faster releases; before each release, and for each new compiler
 profile: deps
 	@packaging/deps load
-	$(BUILD_RELEASE) --features bench --bin etcd-bench
+	$(BUILD_RELEASE) --features=bench etcd-bench
 	packaging/profile record $(RELEASE)/etcd-bench
 
 ## reference  regenerate docs/reference
@@ -432,7 +432,7 @@ lab-test: deps
 	@packaging/deps lab
 	@packaging/deps dist
 	@packaging/deps minio
-	$(BUILD_RELEASE) --features bench --bin etcd-bench
+	$(BUILD_RELEASE) --features=bench etcd-bench
 	PACKAGES=$(PACKAGES) ETCD_BENCH=$(RELEASE)/etcd-bench tests/lab/run test
 
 ## lab-matrix install, upgrade, roll back and interrupt those packages with each kind of configuration; needs root, and 0.3.0 in

@@ -53,7 +53,7 @@ export CARGO_HOME="${CARGO_HOME:-$HOME/.cargo}"
 export RUSTFLAGS="-Cforce-frame-pointers=yes -Clink-arg=-Wl,-z,relro,-z,now \
 --remap-path-prefix=$PWD=/usr/src/etcd --remap-path-prefix=$CARGO_HOME=/usr/share/cargo $(packaging/profile flags)"
 export CFLAGS="${CFLAGS:-} -ffile-prefix-map=$PWD=/usr/src/etcd -ffile-prefix-map=$CARGO_HOME=/usr/share/cargo"
-cargo build --release --config packaging/release.toml --locked --bins
+packaging/build --locked
 %endif
 
 %install
