@@ -274,7 +274,10 @@ async fn check_owner(
         .iter()
         .any(|timeline| timeline.highest_revision() > 1);
     let own = data::metadata(config).filter(|_| !(is_replaced && has_keys));
-    let Some(newest) = foreign(catalog, own.map(|own| own.cluster_id)) else {
+    // A member with data keeps that ID, which says nothing about the archive if this host has never had one.
+    let is_first_setup = !host.is_configured(config) && host.backup_location()?.is_none();
+    let writer = own.filter(|_| !(is_first_setup && has_keys));
+    let Some(newest) = foreign(catalog, writer.map(|own| own.cluster_id)) else {
         return Ok(());
     };
     let own = own.unwrap_or_default();

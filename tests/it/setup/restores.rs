@@ -123,6 +123,22 @@ fn a_location_stays_with_its_cluster() {
 }
 
 #[test]
+fn members_with_the_same_id_do_not_share_a_location() {
+    let (a, b) = (Host::installed("a"), Host::installed("b"));
+    let cluster_id = |host: &Host| {
+        let put = format!("--endpoints 127.0.0.1:{} put k 1 -w json", host.client_port);
+        let response: Value = serde_json::from_str(&host.etcdctl(&put)).unwrap();
+        response["header"]["cluster_id"].as_u64().unwrap()
+    };
+    assert_eq!(cluster_id(&a), cluster_id(&b));
+    let init = |host: &Host| format!("{INIT} --backup-to {}", path(host, "srv/archive"));
+    a.etcd(&init(&a));
+    std::os::unix::fs::symlink(a.path("srv"), b.path("srv")).unwrap();
+    b.rejects(&init(&b), "holds the archive of another cluster");
+    assert_eq!(a.etcd(&init(&a))["changed"], false);
+}
+
+#[test]
 fn the_latest_state_includes_the_writes_of_every_member() {
     let (a, b) = (Host::new("a"), Host::new("b"));
     let first = a.etcd(&format!("{INIT} --backup-to {}", path(&a, "srv/archive")));
