@@ -175,6 +175,28 @@ scenario_rollback_while_unpacked() {
     quietly m1 'systemctl stop etcd; mv /var/lib/etcd /srv/; ln -s /srv/etcd /var/lib/; dpkg -P etcd-server; test -d /srv/etcd/member'
 }
 
+scenario_rollback_without_packages() {
+    local version pid
+    copy_upstream_files
+    version=$(run m1 /tmp/upstream/etcd --version | sed -n 's/^etcd Version: \(3\.[0-9]*\).*/\1/p')
+    sh_in m1 'echo ETCD_CLUSTER_VERSION_MAX=3.5 >/etc/default/etcd'
+    install_and_start
+    put old 1
+    if [[ $version == 3.4 ]]; then
+        quietly m1 'systemctl stop etcd'
+        ! run m1 etcdutl migrate --data-dir /var/lib/etcd --to=3.4 &>/dev/null || fail "a rollback to 3.4 is accepted"
+        return
+    fi
+    run m1 cp /tmp/upstream/etcd /usr/local/bin/
+    follow m1 "rollback without packages" "s/--to=3.7/--to=$version/"
+    assert_runs_upstream 1
+    assert_value old 1
+    pid=$(property MainPID)
+    # Longer than the unit's WatchdogSec.
+    sleep 70
+    assert_eq "$(property MainPID)" "$pid" "upstream's process"
+}
+
 # The other member's host is upgraded later.
 scenario_upgrade_without_quorum() {
     install_packages
