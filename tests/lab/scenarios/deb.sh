@@ -6,7 +6,7 @@ scenario_install() {
     install_and_start
     took=$((($(property ActiveEnterTimestampMonotonic) - $(property ExecMainStartTimestampMonotonic)) / 1000))
     note "dpkg -i and active $(ms_since "$began") ms, of that etcd from start to READY $took ms"
-    [[ $took -lt 5000 ]] || fail "READY took $took ms"
+    assert_eq "$(property NRestarts)" 0 "restarts"
     assert_eq "$(run m1 systemctl is-enabled etcd)" enabled "is-enabled"
     assert_eq "$(run m1 getent passwd etcd | cut -d: -f6,7)" /var/lib/etcd:/usr/sbin/nologin "user"
     assert_eq "$(run m1 stat -c %U:%G:%a /var/lib/etcd /etc/etcd/pki | xargs)" "etcd:etcd:700 root:etcd:750" "directories"

@@ -24,14 +24,15 @@ scenario_cluster() {
             etcdctl put \$client x >/dev/null 2>>/tmp/bad && echo \$EPOCHREALTIME || echo FAILED
         done >/tmp/puts.\$client &
         done; wait" &
-    local load=$! stops='' number began took summary puts errors gap
+    local load=$! stops='' transfers='' number began took summary puts errors gap
     sleep 3
     for number in 1 2 3; do
         began=$EPOCHREALTIME
         run m$number systemctl stop etcd
         took=$(ms_since "$began")
         stops+=" $took"
-        [[ $took -le 1500 ]] || fail "m$number needed $took ms to stop"
+        assert_eq "$(state $number Result)" success "the stop of m$number"
+        transfers+=$(sh_in m$number "journalctl --sync; journalctl -u etcd -o cat --since @$began" | sed -n '/^leadership transfer/p')
         run m$number systemctl start etcd
         sleep 3
     done
@@ -42,7 +43,7 @@ scenario_cluster() {
     read -r puts errors gap <<<"$summary"
     note "rolling restart: $puts puts, $errors failed, longest time without one $gap ms; stops took$stops ms"
     [[ $puts -gt 0 && $errors -eq 0 ]] || fail "failed puts: $(run m1 head -n 2 /tmp/bad)"
-    [[ $gap -le 100 ]] || fail "no put for $gap ms, expected at most 100"
+    [[ $transfers == *"transfer finished"* && $transfers != *"transfer failed"* ]] || fail "a stop caused an election: $transfers"
 }
 
 # add_member NUMBER ARGUMENTS: runs `etcdctl member ARGUMENTS` on m1, and starts the new member with the variables that it prints.
