@@ -12,7 +12,7 @@ use super::listeners::Listeners;
 use super::signals::Signals;
 use super::{announce, bootstrap, downgrade, listeners, memory, old_peers, settings};
 use etcd_api::rpc::{Audit, TokenKind};
-use etcd_base::disk::RealDisk;
+use etcd_base::disk::{self, RealDisk};
 use etcd_config::diagnostics::pitfalls;
 use etcd_config::{Config, InitialCluster};
 use etcd_member::node::{
@@ -142,11 +142,16 @@ impl Startup<'_> {
         tokio::select! {
             // If both are ready, the signal is left for the next phase.
             biased;
-            done = waiting(self.notifier, timeout, progress, work) => Ok(done),
-            () = self.signals.stop() => Err(Aborted::Requested {
-                is_downgrading: downgrade::is_enabled(&self.member_dir),
-            }),
+            done = waiting(self.notifier, timeout, progress, work) => return Ok(done),
+            () = self.signals.stop() => {}
         }
+        // On a slow disk, these reads can outlast the stop timeout.
+        let member_dir = self.member_dir.clone();
+        let read = tokio::task::spawn_blocking(move || downgrade::is_enabled(&member_dir));
+        let read = waiting(self.notifier, Duration::ZERO, disk::operations, read).await;
+        Err(Aborted::Requested {
+            is_downgrading: read.map_err(|error| Stop::Failure(error.to_string()))?,
+        })
     }
 
     fn needs_repair(&self) -> bool {

@@ -108,7 +108,7 @@ scenario_start_timeout() {
     took=$(ms_since "$began")
     note "stop during the replay: $took ms, exit status $(property ExecMainStatus)"
     assert_eq "$(property ExecMainStatus)/$(property Result)" 0/success "stop during the replay"
-    [[ $took -lt 5000 ]] || fail "the stop took $took ms"
+    assert_eq "$(sh_in m1 "journalctl --sync; journalctl -u etcd --since @$began" | count 'starting etcd server')" 0 "finished replays"
 
     slow_start /var/lib/etcd/member/snap/db pread64,preadv2 600s:when=3+
     began=$EPOCHREALTIME
