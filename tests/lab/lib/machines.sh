@@ -27,6 +27,12 @@ unpack_root() {
     # With these files, every machine would have the same name.
     rm -f "$root/etc/hostname"
     : >"$root/etc/machine-id"
+    # As on a real host, the address is there before a member binds to it.
+    printf '%s\n' '[Unit]' ConditionVirtualization=container DefaultDependencies=no Before=sysinit.target \
+        '[Service]' Type=oneshot RemainAfterExit=yes PassEnvironment=ADDRESS \
+        'ExecStart=ip addr add $ADDRESS dev host0' 'ExecStart=ip link set host0 up' >"$root/etc/systemd/system/lab-network.service"
+    mkdir -p "$root/etc/systemd/system/sysinit.target.wants"
+    ln -s ../lab-network.service "$root/etc/systemd/system/sysinit.target.wants/"
     copy_packages "$packages" "$root/packages"
     [[ -z $former ]] || copy_packages "$former" "$root/former"
     cp "$repo/debian/tests/smoke" "$repo/systemd/etcd-systemd254.conf" "$root/packages/"
@@ -100,7 +106,7 @@ boot() {
         done
         export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1
         exec setsid systemd-nspawn --quiet -D "$root" --machine="$name" --register=no --keep-unit \
-            --volatile=$volatile --network-bridge="$bridge" --hostname="$name" \
+            --volatile=$volatile --network-bridge="$bridge" --hostname="$name" --setenv=ADDRESS="$network.$((10 + $2))/24" \
             --capability=CAP_BPF,CAP_PERFMON,CAP_IPC_LOCK --system-call-filter=bpf \
             --system-call-filter=@memlock -b </dev/zero >"$work/$name.log" 2>&1
     ) &
@@ -114,8 +120,6 @@ boot() {
         [[ $tries -lt 150 ]] || fail "$name did not boot: $(tail -n 3 "$work/$name.log")"
         sleep 0.2
     done
-    run "$name" ip addr add "$network.$((10 + $2))/24" dev host0
-    run "$name" ip link set host0 up
 }
 
 # run NAME COMMAND…: runs a command on a machine, unless a subshell or a background job has already failed the scenario.
