@@ -156,6 +156,11 @@ impl Server {
         self.members.iter().map(count).sum()
     }
 
+    pub(crate) fn slow_watchers(&self) -> u64 {
+        let count = |member: &Member| member.metric("etcd_debugging_mvcc_slow_watcher_total");
+        self.members.iter().map(count).sum()
+    }
+
     /// Stops it with this signal and waits.
     pub(crate) fn stop(mut self, signal: Signal) -> Result<()> {
         for member in &self.members {

@@ -13,6 +13,7 @@ use tonic::transport::Channel;
 
 use super::{Figure, OpenWatch, Site, WATCH_CONNECTIONS, WATCHERS, figure, open_watchers, runtime};
 use crate::load::{self, histogram, key};
+use crate::server::Server;
 
 /// The watchers of one key.
 const STREAMS: u64 = 100;
@@ -21,9 +22,10 @@ const FAN_OUT_PUTS: u64 = 200;
 /// Puts per transaction, for the watchers of one key each.
 const BATCH: u64 = 50;
 const DELAY_SAMPLES: usize = 2000;
-/// The pause between the puts that stalled watchers would get, and the time in which those fill their buffers.
+/// The pause between the puts that stalled watchers would get.
 const BUSY_PAUSE: Duration = Duration::from_millis(1);
-const STALL_TIME: Duration = Duration::from_secs(5);
+const STALL_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) fn run(site: &Site<'_>) -> Result<Vec<Figure>> {
     let server = site.start()?;
@@ -50,9 +52,9 @@ pub(super) fn run(site: &Site<'_>) -> Result<Vec<Figure>> {
             .map(|first| Vec::from_iter(first..first + BATCH));
         let single = event_nanoseconds(own, streams, puts, share).await?;
 
-        let alone = delay_milliseconds(own).await?;
+        let alone = delay_milliseconds(&server, own, 0).await?;
         let _stalled = of_one_key(others).await?;
-        let beside = delay_milliseconds(own).await?;
+        let beside = delay_milliseconds(&server, own, STREAMS * STREAM_WATCHERS).await?;
         Ok::<_, anyhow::Error>(vec![
             figure("ns per event, 10,000 watchers of one key", fan_out),
             figure("ns per event, 100,000 watchers of one key each", single),
@@ -123,15 +125,22 @@ async fn receive((_, responses): &mut OpenWatch, count: u64) -> Result<()> {
     Ok(())
 }
 
-/// The p99 delay of a key's only watcher, while key 0 is busy.
-async fn delay_milliseconds(channel: &Channel) -> Result<f64> {
+/// The p99 delay of a key's only watcher, while key 0 is busy and its `stalled` watchers have filled their buffers.
+async fn delay_milliseconds(server: &Server, channel: &Channel, stalled: u64) -> Result<f64> {
     let mut kv = KvClient::new(channel.clone());
     let busy = tokio::spawn(async move {
         while put(&mut kv, vec![0]).await.is_ok() {
             tokio::time::sleep(BUSY_PAUSE).await;
         }
     });
-    tokio::time::sleep(STALL_TIME).await;
+    let deadline = Instant::now() + STALL_TIMEOUT;
+    loop {
+        tokio::time::sleep(STALL_POLL_INTERVAL).await;
+        if server.slow_watchers() >= stalled {
+            break;
+        }
+        ensure!(Instant::now() < deadline, "the watchers have not stalled");
+    }
     let mut stream = open_watchers(WatchClient::new(channel.clone()), [1].into_iter()).await?;
     let (mut kv, mut delays) = (KvClient::new(channel.clone()), histogram()?);
     for _ in 0..DELAY_SAMPLES {

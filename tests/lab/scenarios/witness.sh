@@ -110,7 +110,7 @@ scenario_witness_patroni() {
     run m1 tar -C /etc/etcd -c clients | run m2 tar -C /etc/etcd -x
     for number in 1 2; do
         install_from_debian m$number "${names[@]}"
-        # Patroni 3.0 exits if etcd is unreachable at its start, and a machine gets its address after it has booted.
+        # Patroni 3.0 exits if etcd is unreachable at its start.
         quietly m$number 'mkdir /etc/systemd/system/patroni@.service.d
             printf "[Service]\nRestart=on-failure\nRestartSec=3\n" >/etc/systemd/system/patroni@.service.d/restart.conf'
         follow m$number "patroni recipe" "s/--hostip=[0-9.]*/--hostip=$network.1$number/"
