@@ -234,6 +234,10 @@ async fn open_watchers(
     let mut responses = client.watch(requests).await?.into_inner();
     loop {
         let response = responses.message().await?.context("watch stream ended")?;
+        // A put of an earlier phase may still be in flight.
+        if !response.events.is_empty() {
+            continue;
+        }
         ensure!(response.created, "watch was not created");
         let Some(number) = numbers.next() else {
             break;
