@@ -1,6 +1,7 @@
 //! `--backup-to`: a location is tested before it replaces the current one, and kept only if the archiver saves a snapshot there.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use jiff::Timestamp;
@@ -28,6 +29,8 @@ const STATE_DIRECTORY: &str = "/var/lib/etcd-backup";
 /// A later upload is not the earlier archiver's.
 const SWITCH_MAX: Duration = Duration::from_secs(600);
 const LISTING_INTERVAL: Duration = Duration::from_millis(500);
+/// The ID that follows from the default peer URL and token.
+const UNCONFIGURED_CLUSTER: ClusterId = ClusterId(0xcdf8_1819_4e3a_8c32);
 
 pub(super) enum ArchivingHost<'a> {
     Member {
@@ -261,6 +264,15 @@ async fn is_growing(host: &Host, location: &str, timeline: &Timeline) -> Outcome
     }
 }
 
+/// Whether this host archives there, or the cluster has another host that might.
+fn may_archive_to(host: &Host, location: &str) -> Outcome<bool> {
+    let (current, state) = (host.backup_location()?, host.store.load()?);
+    Ok(
+        current.is_some_and(|it| Path::new(&it) == Path::new(location))
+            || state.is_some_and(|it| it.registry.current_hosts().count() > 1),
+    )
+}
+
 /// Fails if the location belongs to another cluster, whose restores would then be ambiguous.
 async fn check_owner(
     host: &Host,
@@ -274,10 +286,17 @@ async fn check_owner(
         .iter()
         .any(|timeline| timeline.highest_revision() > 1);
     let own = data::metadata(config).filter(|_| !(is_replaced && has_keys));
-    // A member with data keeps that ID, which says nothing about the archive if this host has never had one.
-    let is_first_setup = !host.is_configured(config) && host.backup_location()?.is_none();
-    let writer = own.filter(|_| !(is_first_setup && has_keys));
-    let Some(newest) = foreign(catalog, writer.map(|own| own.cluster_id)) else {
+    let Some(newest) = foreign(catalog, own.map(|own| own.cluster_id)) else {
+        let has_shared_id = own.is_some_and(|own| own.cluster_id == UNCONFIGURED_CLUSTER);
+        if has_keys && has_shared_id && !may_archive_to(host, location)? {
+            return Err(format!(
+                "{} may hold the archive of another cluster, because every member that started unconfigured has the cluster ID \
+                 {UNCONFIGURED_CLUSTER}. Use another location. If it is this member's archive, set ETCD_BACKUP_TO in {SETTINGS} to it, and \
+                 repeat this command",
+                without_secrets(location)
+            )
+            .into());
+        }
         return Ok(());
     };
     let own = own.unwrap_or_default();

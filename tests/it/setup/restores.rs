@@ -134,7 +134,9 @@ fn members_with_the_same_id_do_not_share_a_location() {
     let init = |host: &Host| format!("{INIT} --backup-to {}", path(host, "srv/archive"));
     a.etcd(&init(&a));
     std::os::unix::fs::symlink(a.path("srv"), b.path("srv")).unwrap();
-    b.rejects(&init(&b), "holds the archive of another cluster");
+    b.rejects(&init(&b), "may hold the archive of another cluster");
+    b.etcd(&format!("{INIT} --backup-to {}", path(&b, "srv/own")));
+    b.rejects(&init(&b), "may hold the archive of another cluster");
     assert_eq!(a.etcd(&init(&a))["changed"], false);
 }
 
