@@ -182,12 +182,14 @@ scenario_rollback_without_packages() {
     sh_in m1 'echo ETCD_CLUSTER_VERSION_MAX=3.5 >/etc/default/etcd'
     install_and_start
     put old 1
+    guide "rollback settings" | sh_in m1 'cat >>/etc/etcd/config/etcd.conf; install -D /tmp/upstream/etcd /opt/etcd/etcd'
+    ! sh_in m1 "$(guide "rollback without packages" | sed s/--to=3.7/--to=3.4/)" &>/dev/null || fail "a rollback to 3.4 is accepted"
+    quietly m1 'test ! -e /etc/systemd/system/etcd.service.d/upstream.conf; systemctl start etcd'
+    assert_value old 1
     if [[ $version == 3.4 ]]; then
-        quietly m1 'systemctl stop etcd'
-        ! run m1 etcdutl migrate --data-dir /var/lib/etcd --to=3.4 &>/dev/null || fail "a rollback to 3.4 is accepted"
+        note "the etcd of $release is too old for a rollback"
         return
     fi
-    run m1 cp /tmp/upstream/etcd /usr/local/bin/
     follow m1 "rollback without packages" "s/--to=3.7/--to=$version/"
     assert_runs_upstream 1
     assert_value old 1
@@ -195,6 +197,9 @@ scenario_rollback_without_packages() {
     # Longer than the unit's WatchdogSec.
     sleep 70
     assert_eq "$(property MainPID)" "$pid" "upstream's process"
+    put new 2
+    quietly m1 'rm /etc/systemd/system/etcd.service.d/upstream.conf; systemctl daemon-reload; systemctl restart etcd'
+    assert_value new 2
 }
 
 # The other member's host is upgraded later.
