@@ -34,6 +34,8 @@ scenario_journald_stalled() {
     lines=$(sh_in m1 'journalctl --sync; journalctl -u etcd -o cat' | count "request stats")
     note "p99 of puts for 10 s each: $before µs, with journald stopped $during µs, afterwards $after µs; $lines calls logged"
     [[ $lines -gt 100 ]] || fail "the daemon hardly logged, so nothing was shown"
+    # Other load on the machine affects p99 by as much.
+    [[ $during -le $(((before > after ? before : after) * 2)) ]] || fail "puts wait for journald"
 }
 
 # Runs alongside the other scenarios, on a machine of its own.
