@@ -17,6 +17,7 @@ pub use crate::node::host::Limits;
 use crate::node::host::{Host, Job};
 use crate::node::messages::{RaftInput, ReadResponder, Waiter};
 use crate::node::queue::OrderedOutbox;
+use crate::node::responses::respond;
 use crate::node::settings::Settings;
 use crate::node::startup::open::Opened;
 use crate::node::startup::pipeline::{Channels, Surroundings, assemble};
@@ -262,7 +263,9 @@ impl Pipeline {
                 outputs.push(Output::Witness(request));
             }
         } else if thread == Thread::Apply {
-            channels.responses.deliver_now();
+            while let Ok(batch) = channels.responses.try_recv() {
+                respond(batch);
+            }
         }
         let now = self.node.shared.clock.now();
         (

@@ -11,13 +11,12 @@ use crate::node::disk_space::DiskSpace;
 use crate::node::error::{Failure, StartError, failed};
 use crate::node::handle::NodeHandle;
 use crate::node::host::{Host, Limits};
-use crate::node::messages::{RaftDriver, Renewal};
+use crate::node::messages::{RaftDriver, Renewal, Responses};
 use crate::node::passwords::Passwords;
 use crate::node::queue::queue;
 use crate::node::reads::read_pool::ReadPool;
 use crate::node::repair::state::Repairs;
 use crate::node::request_id::RequestIds;
-use crate::node::responses::{ResponseReceiver, responses};
 use crate::node::settings::{Identity, Settings};
 use crate::node::shared::Shared;
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
@@ -75,7 +74,7 @@ pub(crate) struct Stages {
 /// The ends of channels that background tasks serve.
 pub(crate) struct Channels {
     pub(crate) inbox: Arc<Inbox>,
-    pub(crate) responses: ResponseReceiver,
+    pub(crate) responses: mpsc::UnboundedReceiver<Responses>,
     pub(crate) effects: mpsc::UnboundedReceiver<Effect>,
     pub(crate) failures: mpsc::UnboundedReceiver<Failure>,
     pub(crate) snapshots_wanted: mpsc::UnboundedReceiver<u64>,
@@ -105,7 +104,7 @@ pub(crate) fn assemble(
     let (fetch_sender, fetch_inputs) = queue(limits.fetch_inputs);
     let (checkpoint_sender, checkpoint_inputs) = queue(CHECKPOINTS_MAX);
     let (effect_sender, effects) = mpsc::unbounded_channel();
-    let (response_sender, responses) = responses().map_err(failed)?;
+    let (response_sender, responses) = mpsc::unbounded_channel();
     let (failure_sender, failures) = mpsc::unbounded_channel();
     let (snapshots_wanted_sender, snapshots_wanted) = mpsc::unbounded_channel();
     let (snapshots_incoming_sender, snapshots_incoming) = mpsc::channel(1);

@@ -17,6 +17,7 @@ use crate::node::messages::RaftInput;
 use crate::node::reads::read_pool::{Lane, SPARE_THREADS};
 use crate::node::repair::online;
 use crate::node::repair::values::{IS_APPLYING, ValueFetcher};
+use crate::node::responses;
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
 use crate::node::startup::pipeline::{Stages, Surroundings, assemble, rejoin_advice};
@@ -79,7 +80,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let threads = spawn_threads(stages, shared, cores, &reporter)?;
     let (proposals, storage) = (|| node.proposals.clone(), || node.storage.clone());
     let mut tasks: Vec<BoxFuture<'static, ()>> = vec![
-        Box::pin(channels.responses.deliver()),
+        Box::pin(responses::deliver(channels.responses)),
         Box::pin(background::follow_effects(
             proposals(),
             storage(),

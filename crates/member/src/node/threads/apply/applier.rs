@@ -18,7 +18,6 @@ use crate::node::messages::{
     AfterCheckpoint, ApplyInput, CheckpointTask, Committed, Responses, Waiter,
 };
 use crate::node::queue::Sender;
-use crate::node::responses::ResponseSender;
 use crate::node::shared::Shared;
 use etcd_accounting::{CallStage, Meter};
 use etcd_base::failpoint;
@@ -48,7 +47,7 @@ const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(5);
 /// Where the results of entries go.
 pub(crate) struct Outputs {
     pub(crate) effects: mpsc::UnboundedSender<Effect>,
-    pub(crate) responses: ResponseSender,
+    pub(crate) responses: mpsc::UnboundedSender<Responses>,
     /// The stage's own queue.
     pub(crate) apply: Sender<ApplyInput>,
 }
@@ -304,7 +303,8 @@ impl Applier {
             }
         }
         if !batch.responses.is_empty() {
-            self.outputs.responses.send(batch.responses);
+            // During shutdown, the receiver may be gone.
+            let _ = self.outputs.responses.send(batch.responses);
         }
         Ok(())
     }
