@@ -29,8 +29,6 @@ const STATE_DIRECTORY: &str = "/var/lib/etcd-backup";
 /// A later upload is not the earlier archiver's.
 const SWITCH_MAX: Duration = Duration::from_secs(600);
 const LISTING_INTERVAL: Duration = Duration::from_millis(500);
-/// The ID that follows from the default peer URL and token.
-const UNCONFIGURED_CLUSTER: ClusterId = ClusterId(0xcdf8_1819_4e3a_8c32);
 
 pub(super) enum ArchivingHost<'a> {
     Member {
@@ -287,12 +285,15 @@ async fn check_owner(
         .any(|timeline| timeline.highest_revision() > 1);
     let own = data::metadata(config).filter(|_| !(is_replaced && has_keys));
     let Some(newest) = foreign(catalog, own.map(|own| own.cluster_id)) else {
-        let has_shared_id = own.is_some_and(|own| own.cluster_id == UNCONFIGURED_CLUSTER);
-        if has_keys && has_shared_id && !may_archive_to(host, location)? {
+        // Equal IDs prove little: they follow from the peer URL and the token, which are often the defaults.
+        if let Some(newest) = catalog.timelines.last()
+            && has_keys
+            && !may_archive_to(host, location)?
+            && (!host.is_configured(config) || is_growing(host, location, newest).await?)
+        {
             return Err(format!(
-                "{} may hold the archive of another cluster, because every member that started unconfigured has the cluster ID \
-                 {UNCONFIGURED_CLUSTER}. Use another location. If it is this member's archive, set ETCD_BACKUP_TO in {SETTINGS} to it, and \
-                 repeat this command",
+                "{} may hold the archive of another cluster with the same ID: use another location. If it is this member's archive, stop \
+                 any archiver that writes to it, run etcd cluster init without --backup-to, and repeat this command",
                 without_secrets(location)
             )
             .into());

@@ -124,7 +124,12 @@ fn a_location_stays_with_its_cluster() {
 
 #[test]
 fn members_with_the_same_id_do_not_share_a_location() {
-    let (a, b) = (Host::installed("a"), Host::installed("b"));
+    let (a, b) = (Host::new("a"), Host::new("b"));
+    for host in [&a, &b] {
+        host.set("ETCD_INITIAL_CLUSTER_TOKEN=template");
+        host.systemctl("start --no-block etcd.service");
+        host.wait_ready();
+    }
     let cluster_id = |host: &Host| {
         let put = format!("--endpoints 127.0.0.1:{} put k 1 -w json", host.client_port);
         let response: Value = serde_json::from_str(&host.etcdctl(&put)).unwrap();
@@ -134,10 +139,22 @@ fn members_with_the_same_id_do_not_share_a_location() {
     let init = |host: &Host| format!("{INIT} --backup-to {}", path(host, "srv/archive"));
     a.etcd(&init(&a));
     std::os::unix::fs::symlink(a.path("srv"), b.path("srv")).unwrap();
+    a.systemctl("stop etcd-backup.service");
     b.rejects(&init(&b), "may hold the archive of another cluster");
+    a.etcd(&init(&a));
     b.etcd(&format!("{INIT} --backup-to {}", path(&b, "srv/own")));
     b.rejects(&init(&b), "may hold the archive of another cluster");
     assert_eq!(a.etcd(&init(&a))["changed"], false);
+}
+
+#[test]
+fn a_member_with_the_default_id_returns_to_its_earlier_location() {
+    let a = Host::installed("a");
+    a.etcdctl(&format!("--endpoints 127.0.0.1:{} put k 1", a.client_port));
+    for location in ["srv/first", "srv/second", "srv/first"] {
+        let init = format!("{INIT} --backup-to {}", path(&a, location));
+        assert_eq!(a.etcd(&init)["changed"], true);
+    }
 }
 
 #[test]
