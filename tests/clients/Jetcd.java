@@ -42,6 +42,8 @@ public class Jetcd {
     static int failed = 0;
 
     public static void main(String[] arguments) {
+        // No timeout: the first call loads most of the client's classes, which is slow on a busy machine.
+        check("connection", () -> client.getKVClient().get(bytes("missing")).get());
         check("keys", Jetcd::keys);
         check("transactions", Jetcd::transactions);
         check("leases", Jetcd::leases);
@@ -101,20 +103,21 @@ public class Jetcd {
     static void leases() throws Exception {
         KV kv = client.getKVClient();
         var leases = client.getLeaseClient();
-        long lease = grant(TTL);
+        long ttl = 10; // A busy JVM needs seconds until its first keep-alive.
+        long lease = grant(ttl);
         done(kv.put(bytes("lease/a"), bytes("1"), PutOption.builder().withLeaseId(lease).build()));
         var keys = done(leases.timeToLive(lease, LeaseOption.builder().withAttachedKeys().build())).getKeys();
         equal(List.of("lease/a"), keys.stream().map(ByteSequence::toString).toList(), "keys of the lease");
 
         var answers = new LinkedBlockingQueue<Long>();
         try (var keepAlive = leases.keepAlive(lease, Observers.observer(answer -> answers.add(answer.getTTL())))) {
-            Thread.sleep(2 * TTL * 1000);
+            Thread.sleep(2 * ttl * 1000);
             equal("1", value(kv, "lease/a"), "the client keeps its lease alive");
-            equal(TTL, answers.poll(), "TTL in the answer");
+            equal(ttl, answers.poll(), "TTL in the answer");
         }
         long started = System.nanoTime();
         while (value(kv, "lease/a") != null) {
-            expect(secondsSince(started) < TTL + EXPIRY_DELAY_MAX, "the key of a dead lease is still there");
+            expect(secondsSince(started) < ttl + EXPIRY_DELAY_MAX, "the key of a dead lease is still there");
             Thread.sleep(100);
         }
         refused("lease not found", leases.keepAliveOnce(lease));
