@@ -4,6 +4,8 @@
 
 # Debug information is not packaged.
 %global debug_package %{nil}
+# The install section strips the programs. rpm 4.18 would strip both hard links of the server concurrently, which can corrupt it.
+%global __brp_strip %{nil}
 # Supported by the rpm of every supported release.
 %global _binary_payload w6.xzdio
 %global homepage %(packaging/identity url)
