@@ -341,6 +341,7 @@ profile: deps
 
 ## reference  regenerate docs/reference
 reference: build
+	@packaging/deps python
 	packaging/reference $(or $(CARGO_TARGET_DIR),target)/debug
 
 ## manual     build the manual as a site with search into $(MANUAL)
