@@ -23,8 +23,12 @@ pub struct TestMember {
 
 impl TestMember {
     pub async fn new() -> Self {
+        Self::with(|_| {}).await
+    }
+
+    pub(crate) async fn with(change: fn(&mut Settings)) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut running = start(Settings {
+        let mut settings = Settings {
             request_bytes_max: 10_000,
             memory_budget_bytes: etcd_member::node::MEMORY_BUDGET_BYTES_MIN,
             quota_bytes: Some(1 << 20),
@@ -34,8 +38,9 @@ impl TestMember {
                 ..Logins::default()
             },
             ..settings(directory.path())
-        })
-        .unwrap();
+        };
+        change(&mut settings);
+        let mut running = start(settings).unwrap();
         running.spawn_tasks();
         running.ready().await.unwrap();
         let limits = Limits {

@@ -214,12 +214,16 @@ impl Stream {
 }
 
 fn run<F: AsyncFnOnce(&TestMember)>(test: F) {
+    run_with(|_| {}, test);
+}
+
+fn run_with<F: AsyncFnOnce(&TestMember)>(change: fn(&mut etcd_member::node::Settings), test: F) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .unwrap();
     runtime.block_on(async {
-        let world = TestMember::new().await;
+        let world = TestMember::with(change).await;
         test(&world).await;
         tokio::task::spawn_blocking(move || world.stop())
             .await

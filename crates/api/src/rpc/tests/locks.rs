@@ -8,11 +8,12 @@ use prost::Message;
 use tokio::task::JoinHandle;
 
 use super::users::{User, root_and};
-use super::{Sent, Stream, TestMember, asked, run, unframed};
+use super::{Sent, Stream, TestMember, asked, run, run_with, unframed};
 use etcd_base::pb::authpb::permission::Type::Readwrite;
 use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::v3electionpb::*;
 use etcd_base::pb::v3lockpb::*;
+use etcd_member::node::Settings;
 
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
@@ -174,7 +175,9 @@ fn a_winner_takes_its_key_back_from_a_repetition() {
 
 #[test]
 fn two_thousand_waiters_can_cancel_at_once() {
-    run(async |world| {
+    // The request timeout and the minimum TTL follow from it. Neither may expire on a slow machine.
+    let no_timeouts = |settings: &mut Settings| settings.election_timeout = 10 * WAIT_MAX;
+    run_with(no_timeouts, async |world| {
         let nobody = User::anonymous();
         grant(world, &nobody, 1..=2).await;
         end(lock(world, &nobody, 1)).await.unwrap();
