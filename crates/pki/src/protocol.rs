@@ -3,8 +3,6 @@
 //! A new host first sends `Check`, which changes nothing, and then `Enroll`. It sends its ticket only to an agent that the
 //! token's CA has certified, and saves its host key before `Enroll`, so that it can repeat the request if the response is lost.
 
-use std::time::Instant;
-
 use serde::{Deserialize, Serialize};
 
 use crate::channel::{Channel, MESSAGE_BYTES_MAX};
@@ -107,18 +105,17 @@ pub async fn check(
     key: &HostKey,
     callback: &str,
 ) -> Result<Checked, Error> {
-    let began = Instant::now();
     let mut channel = connect(address, token, key).await?;
     let request = Request::Check {
         ticket: token.ticket.clone(),
         callback: callback.to_owned(),
     };
-    // The request takes less time than the handshake did.
-    let uncertainty = i64::try_from(began.elapsed().as_millis()).unwrap_or(i64::MAX);
     let sent = jiff::Timestamp::now().as_millisecond();
     let Response::Checked(mut checked) = call(&mut channel, &request).await? else {
         return Err(unexpected());
     };
+    // The request may have arrived at any time during the round trip.
+    let uncertainty = (jiff::Timestamp::now().as_millisecond() - sent).max(0);
     let ahead = checked.clock_milliseconds.saturating_sub(sent);
     checked.clock_milliseconds = ahead - ahead.clamp(0, uncertainty);
     Ok(checked)

@@ -220,8 +220,24 @@ async fn ask_http(endpoint: &Endpoint, tls: Option<Arc<tls::Client>>, facts: &mu
     let parser = jiff::fmt::rfc2822::DateTimeParser::new();
     let date = response.headers().get(http::header::DATE);
     let date = date.and_then(|date| parser.parse_timestamp(date).ok());
-    // The date has a resolution of one second: on average half a second has passed.
-    facts.clock_ahead_seconds =
-        date.map(|date| date.as_second() as f64 + 0.5 - (before + after) / 2.0);
+    facts.clock_ahead_seconds = date.map(|date| clock_ahead(date.as_second(), before, after));
     facts.metrics = Some(Metrics::new(response.into_body()));
+}
+
+/// The part of the difference that the round trip does not explain, in seconds.
+fn clock_ahead(date: i64, sent: f64, received: f64) -> f64 {
+    // The date has a resolution of one second: on average half a second has passed.
+    let date = date as f64 + 0.5;
+    date - date.max(sent).min(received)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::clock_ahead;
+
+    #[test]
+    fn a_slow_response_is_not_clock_skew() {
+        let ahead = [90, 100, 107, 118].map(|date| clock_ahead(date, 100.0, 108.0));
+        assert_eq!(ahead, [-9.5, 0.0, 0.0, 10.5]);
+    }
 }

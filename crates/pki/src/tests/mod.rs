@@ -477,3 +477,30 @@ async fn a_clock_that_is_far_ahead_of_another_host_is_noticed() {
     let error = check_clock(&state, now() + 2 * DAY).await.unwrap_err();
     assert!(error.to_string().contains("that of other"), "{error}");
 }
+
+#[tokio::test]
+async fn a_delayed_request_is_not_clock_skew() {
+    use crate::channel::{Channel, MESSAGE_BYTES_MAX};
+    use crate::protocol::{Request, Response};
+
+    let host = TestHost::initial_member(&generated(now()), now()).await;
+    let (token, state) = (host.invite(1, DAY), host.store.state().unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    for hours in [0, 1, -1] {
+        let agent = async {
+            let stream = Stream::Tcp(listener.accept().await.unwrap().0);
+            let mut channel = Channel::accept(stream, &state, now()).await.unwrap();
+            let _: Request = channel.receive(MESSAGE_BYTES_MAX).await.unwrap();
+            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+            let response = Response::Checked(Checked {
+                clock_milliseconds: jiff::Timestamp::now().as_millisecond() + hours * 3_600_000,
+                callback_error: None,
+                overview: Ok(Overview::default()),
+            });
+            channel.send(&response).await.unwrap();
+        };
+        let (checked, ()) = tokio::join!(check(&address, &token, &host.key, &address), agent);
+        assert_eq!(checked.unwrap().clock_milliseconds.signum(), hours);
+    }
+}
