@@ -106,7 +106,7 @@ is_shared() {
     [ -n "$(ls -A /etc/etcd/pki 2>/dev/null)" ] && [ "$(stat -c %%U:%%G:%%a /etc/etcd/pki)" != root:etcd:750 ] &&
         { [ -n "$owners" ] || [ -e $units/etcd.service ] || [ -e /etc/systemd/system/etcd.service ]; }
 }
-if ! grep -qs /etc/etcd/pki /usr/lib/tmpfiles.d/etcd.conf && [ ! -e /etc/tmpfiles.d/etcd.conf ] &&
+if ! grep -qs /etc/etcd/pki %{_tmpfilesdir}/etcd.conf && [ ! -e /etc/tmpfiles.d/etcd.conf ] &&
     { is_shared || printf %%s "$owners" | grep -qvx etcd; }; then
     mkdir -p /etc/tmpfiles.d
     ln -sv /dev/null /etc/tmpfiles.d/etcd.conf
