@@ -500,7 +500,11 @@ async fn a_delayed_request_is_not_clock_skew() {
             });
             channel.send(&response).await.unwrap();
         };
+        let began = std::time::Instant::now();
         let (checked, ()) = tokio::join!(check(&address, &token, &host.key, &address), agent);
-        assert_eq!(checked.unwrap().clock_milliseconds.signum(), hours);
+        let ahead = checked.unwrap().clock_milliseconds;
+        assert_eq!(ahead.signum(), hours);
+        let error = u128::from(ahead.abs_diff(hours * 3_600_000));
+        assert!(error <= began.elapsed().as_millis() + 1, "{ahead}");
     }
 }
