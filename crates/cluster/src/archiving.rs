@@ -292,9 +292,9 @@ async fn check_owner(
             && (!host.is_configured(config) || is_growing(host, location, newest).await?)
         {
             return Err(format!(
-                "{} may hold the archive of another cluster with the same ID: use another location. To restore that archive, run etcd cluster \
-                 init without --backup-to, then etcd cluster restore --from that location, then this command. Omit the restore only if this \
-                 member still has the archive's data. No other archiver may be writing there",
+                "{} may hold the archive of another cluster with the same ID: use another location. If this member still has the \
+                 archive's data, stop any archiver that writes there, run etcd cluster init without --backup-to, and repeat this command. To \
+                 replace this member's data with the archive, as on a rebuilt host, run etcd cluster restore --from that location in between",
                 without_secrets(location)
             )
             .into());
