@@ -39,7 +39,7 @@ pub fn server<E>(executor: E, keepalive: Option<Keepalive>) -> server::conn::htt
     builder
 }
 
-/// Like [`server`]. Pings are sent only while calls are open.
+/// Like [`server()`]. Pings are sent only while calls are open.
 pub fn client(keepalive: Option<Keepalive>) -> client::conn::http2::Builder<TokioExecutor> {
     let mut builder = client::conn::http2::Builder::new(TokioExecutor::new());
     builder

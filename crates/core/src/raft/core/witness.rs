@@ -1,5 +1,5 @@
 //! Speaks for a witness (ADR 46). `raft` sees an ordinary voter, whose responses this member supplies as far as its
-//! [`WitnessProxy`](etcd_witness::WitnessProxy) permits. Without a witness, `Core::witness` is `None` and nothing here runs.
+//! [`WitnessProxy`] permits. Without a witness, `Core::witness` is `None` and nothing here runs.
 //!
 //! Messages from `raft` to the witness never leave this file. The leader sends it no entries; while the proxy is engaged,
 //! its heartbeats are echoed and its durable entries acknowledged. Votes and pre-votes become requests to the store, and
