@@ -175,10 +175,18 @@ pub(crate) async fn run(endpoint: &str, shape: &Shape, workload: &Workload) -> R
 /// Opens this number of connections, in turn to each of the endpoints, which are separated by commas. Like those of etcd's
 /// own client, they send a request's head and message together.
 pub(crate) async fn connect(endpoints: &str, count: usize) -> Result<Vec<Channel>> {
+    connect_with(endpoints, count, |endpoint| endpoint).await
+}
+
+pub(crate) async fn connect_with(
+    endpoints: &str,
+    count: usize,
+    configure: fn(Endpoint) -> Endpoint,
+) -> Result<Vec<Channel>> {
     ensure!(count > 0, "at least one connection");
     let mut channels = Vec::with_capacity(count);
     for address in endpoints.split(',').cycle().take(count) {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
+        let endpoint = configure(Endpoint::from_shared(format!("http://{address}"))?);
         let address = address.to_owned();
         let dial = tower::service_fn(move |_| {
             let address = address.clone();

@@ -9,7 +9,7 @@ use pb::kv_client::KvClient;
 use pb::request_op::Request;
 use pb::watch_client::WatchClient;
 use tokio::task::JoinSet;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 
 use super::{Figure, OpenWatch, Site, WATCH_CONNECTIONS, WATCHERS, figure, open_watchers, runtime};
 use crate::load::{self, histogram, key};
@@ -53,7 +53,8 @@ pub(super) fn run(site: &Site<'_>) -> Result<Vec<Figure>> {
         let single = event_nanoseconds(own, streams, puts, share).await?;
 
         let alone = delay_milliseconds(&server, own, 0).await?;
-        let _stalled = of_one_key(others).await?;
+        let unread = load::connect_with(&server.endpoint, WATCH_CONNECTIONS, for_stalling).await?;
+        let _stalled = of_one_key(&unread).await?;
         let beside = delay_milliseconds(&server, own, STREAMS * STREAM_WATCHERS).await?;
         Ok::<_, anyhow::Error>(vec![
             figure("ns per event, 10,000 watchers of one key", fan_out),
@@ -64,6 +65,14 @@ pub(super) fn run(site: &Site<'_>) -> Result<Vec<Figure>> {
     })?;
     server.stop(Signal::SIGKILL)?;
     Ok(figures)
+}
+
+/// etcd sends each event in its own frame, and h2 closes a connection when the overhead of unread frames exceeds half of the
+/// connection window. The stream windows must fill first.
+fn for_stalling(endpoint: Endpoint) -> Endpoint {
+    endpoint
+        .initial_stream_window_size(64 << 10)
+        .initial_connection_window_size(i32::MAX as u32)
 }
 
 async fn of_one_key(channels: &[Channel]) -> Result<Vec<OpenWatch>> {
