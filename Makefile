@@ -178,6 +178,7 @@ lock: deps
 	$(BUILD_RELEASE) etcd etcdctl
 	$(CARGO) test --quiet --test ctl -- lock --hand-overs $(HAND_OVERS) \
 		--etcdctl $(RELEASE)/etcdctl --server $(or $(ETCD),$(RELEASE)/etcd)
+	LOCK_DEFAULT_TIMEOUTS=1 $(CARGO) test --quiet --package etcd-api --lib two_thousand_waiters
 
 ## doctor     test every finding of etcdctl doctor
 doctor: deps
