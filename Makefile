@@ -378,7 +378,7 @@ install:
 	install -D -m 0644 systemd/etcd.sysusers $(DESTDIR)$(SYSUSERS_DIR)/etcd.conf
 	install -D -m 0644 systemd/etcd.tmpfiles $(DESTDIR)$(TMPFILES_DIR)/etcd.conf
 	install -D -m 0644 systemd/etcd.catalog $(DESTDIR)$(CATALOG_DIR)/etcd.catalog
-	install -d $(DESTDIR)$(SHARE_DIR)
+	install -D -m 0644 systemd/etcd.tmpfiles $(DESTDIR)$(SHARE_DIR)/tmpfiles.conf
 	for sample in config/etcd.conf packaging/backup.conf packaging/gateway.conf packaging/grpc-proxy.conf; do \
 		shared=$(DESTDIR)$(SHARE_DIR)/$${sample##*/}; \
 		settings=$(DESTDIR)$(SYSCONF_DIR)/etcd/$${sample#packaging/}; \

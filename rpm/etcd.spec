@@ -8,7 +8,12 @@
 %global __brp_strip %{nil}
 # Supported by the rpm of every supported release.
 %global _binary_payload w6.xzdio
+# Both packages have the same programs.
+%global _build_id_links none
+# The section of a Debian maintainer script that both formats run.
+%define shared() %(sed -n '/^# shared:/,/^# shared end/p' debian/etcd-server.%1)
 %global homepage %(packaging/identity url)
+%global directories /etc/etcd /etc/etcd/config /etc/etcd/pki /var/lib/etcd /var/log/etcd
 %global upgrade_drop_in /run/systemd/system/etcd.service.d/etcd-upgrade.conf
 # Runs `etcd package` in the host's namespaces: the unshare plugin of rpm 4.20 hides the network, /tmp and /home from scriptlets.
 %global etcd_package $([ /proc/1/root -ef / ] && nsenter -t 1 -m -n true 2>/dev/null && echo nsenter -t 1 -m -n) %{_libexecdir}/etcd/etcd package
@@ -48,6 +53,13 @@ This is an implementation in Rust for machines that run systemd. It is
 compatible with etcd 3.7, including flags, variables, API and snapshot files,
 and includes hardened units, a journal catalog and verified regular backups.
 
+%package tools
+Summary:        Tools to check the data, settings and health of any etcd
+
+%description tools
+The programs of etcd's implementation in Rust, in /usr/libexec/etcd-tools.
+This package has no service and no scripts, and replaces no program.
+
 %build
 %if ! 0%{?etcd_binaries:1}
 export CARGO_HOME="${CARGO_HOME:-$HOME/.cargo}"
@@ -67,6 +79,9 @@ make install DESTDIR=%{buildroot} PREFIX=%{_prefix} SYSCONF_DIR=%{_sysconfdir} \
 %{__strip} %{buildroot}%{_bindir}/etcdctl %{buildroot}%{_bindir}/etcdutl
 # The server keeps its symbol table, from which --enable-pprof names the functions.
 %{__strip} --strip-debug %{buildroot}%{_bindir}/etcd
+install -D -t %{buildroot}%{_libexecdir}/etcd-tools %{buildroot}%{_bindir}/etcd*
+%{__strip} %{buildroot}%{_libexecdir}/etcd-tools/etcd
+rm %{buildroot}%{_tmpfilesdir}/etcd.conf
 # These are still there when another etcd has replaced the programs, but not yet this package.
 ln %{buildroot}%{_bindir}/etcd %{buildroot}%{_libexecdir}/etcd/
 mv %{buildroot}%{_bindir}/etcdutl %{buildroot}%{_libexecdir}/etcd/
@@ -76,41 +91,15 @@ gzip -9n %{buildroot}%{_mandir}/man*/*
 install -d -m 0700 %{buildroot}%{_sharedstatedir}/etcd
 install -d -m 0750 %{buildroot}%{_sysconfdir}/etcd/pki %{buildroot}%{_localstatedir}/log/etcd
 
-# The expansion of %%sysusers_create_package, written out because files are owned by the user it creates.
 %pre
+set -e
+if [ $1 -gt 1 ]; then set -- upgrade; else set -- install; fi
+programs='/usr/bin/etcd /usr/bin/etcdctl /usr/bin/etcdutl'
+%shared preinst
+# The expansion of %%sysusers_create_package.
 systemd-sysusers --replace=%{_sysusersdir}/etcd.conf - <<'SYSUSERS' || :
 u etcd - "etcd key-value store" /var/lib/etcd /usr/sbin/nologin
 SYSUSERS
-set -e
-# Saves the units for `etcd package install`, unless an unfinished installation has. debian/etcd-server.preinst does the same.
-state=/var/lib/etcd-package units=/lib/systemd/system drop_in=/etc/systemd/system/etcd.service.d/00-etcd-package.conf
-# Another package's unit, or ours with edited directories.
-is_foreign() {
-    [ -e $units/etcd.service ] && { ! grep -q 'ETCD_DEFAULT_DATA_DIR=.S/etcd$' $units/etcd.service ||
-        grep -Eq '^[^#]*(ETCD_(DATA_DIR|WAL_DIR|CONFIG_FILE)|-(data-dir|wal-dir|config-file))' $units/etcd.service; }
-}
-if is_foreign || [ ! -e $state/unfinished ]; then
-    rm -rf $state
-    install -d -m 0700 $state
-    for unit in etcd.service etcd@.service; do
-        [ ! -e $units/$unit ] || install -D -m 0644 $units/$unit $state/usr$units/$unit
-    done
-    install -D -m 0644 /dev/null $state$drop_in
-    [ ! -e $drop_in ] || cp $drop_in $state$drop_in
-    ! is_foreign || touch $state/unfinished
-fi
-find $state -exec sync /var/lib {} +
-# Our tmpfiles.d file would take the data from a previous etcd with another user, and keys from its applications.
-owners=$(stat -c %%U /var/lib/etcd/member /var/lib/etcd/*/member 2>/dev/null || :)
-is_shared() {
-    [ -n "$(ls -A /etc/etcd/pki 2>/dev/null)" ] && [ "$(stat -c %%U:%%G:%%a /etc/etcd/pki)" != root:etcd:750 ] &&
-        { [ -n "$owners" ] || [ -e $units/etcd.service ] || [ -e /etc/systemd/system/etcd.service ]; }
-}
-if ! grep -qs /etc/etcd/pki %{_tmpfilesdir}/etcd.conf && [ ! -e /etc/tmpfiles.d/etcd.conf ] &&
-    { is_shared || printf %%s "$owners" | grep -qvx etcd; }; then
-    mkdir -p /etc/tmpfiles.d
-    ln -sv /dev/null /etc/tmpfiles.d/etcd.conf
-fi
 
 # Another etcd package is about to be unpacked. Saves the files of settings that it may create or replace.
 %triggerprein -- etcd
@@ -126,9 +115,9 @@ fi
 
 %post
 # The removal of 0.3.0 or of another etcd package has renamed the settings, without which the member may not find its data.
-if [ $1 -eq 1 ]; then
+if [ $1 -eq 1 ] && [ ! -e /var/lib/etcd-package.kept/existing ]; then
     file=%{_sysconfdir}/etcd/config/etcd.conf
-    if [ -e $file.rpmsave ] && [ "$(cat $file)" = "$(cat %{_datadir}/etcd/etcd.conf)" ]; then
+    if [ -e $file.rpmsave ] && [ ! -e $file ]; then
         mv -v $file.rpmsave $file
     elif [ ! -e %{_sharedstatedir}/etcd/member/state.redb ]; then
         [ -e /etc/etcd/etcd.conf ] || [ ! -e /etc/etcd/etcd.conf.rpmsave ] || touch /var/lib/etcd-package/fedora /var/lib/etcd-package/unfinished
@@ -136,11 +125,16 @@ if [ $1 -eq 1 ]; then
             [ -e $file ] || [ ! -e $file.rpmsave ] || mv -v $file.rpmsave $file
         done
     fi
+    # An installer's own unit stays enabled.
+    presets=$(for unit in etcd.service etcd.socket etcd-backup.timer etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service; do
+        systemctl is-enabled --quiet $unit || echo $unit
+    done)
+    %systemd_post $presets
+    [ -e %{_sharedstatedir}/etcd ] || install -d -m 0700 -o etcd -g etcd %{_sharedstatedir}/etcd
+    [ -e %{_localstatedir}/log/etcd ] || install -d -m 0750 -o etcd -g etcd %{_localstatedir}/log/etcd
 fi
-%tmpfiles_create etcd.conf
+%shared postinst
 %journal_catalog_update
-%{_libexecdir}/etcd/etcd-backup-setup protect || :
-%systemd_post etcd.service etcd.socket etcd-backup.timer etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
 # The scriptlets of the previous package would restart the member before any check. The file also tells %%posttrans that this is
 # an upgrade, which its argument does not in older versions of rpm.
 if [ $1 -gt 1 ] && [ -d /run/systemd/system ]; then
@@ -149,6 +143,7 @@ if [ $1 -gt 1 ] && [ -d /run/systemd/system ]; then
 fi
 
 %preun
+stop() { %{etcd_package} owned "$@" | xargs -r -d '\n' systemctl stop || :; }
 # After an interrupted upgrade, it would keep a removal or a rollback from stopping the member.
 [ $1 -ge 1 ] && [ %{_bindir}/etcd -ef %{_libexecdir}/etcd/etcd ] || ! rm %{upgrade_drop_in} 2>/dev/null || systemctl daemon-reload || :
 # Upstream etcd or an earlier release has been unpacked. A later release replaces both files, and has its own %%posttrans.
@@ -161,34 +156,48 @@ if [ $1 -ge 1 ] && [ ! %{_bindir}/etcd -ef %{_libexecdir}/etcd/etcd ]; then
         exit 1
     }
     case $version in *+rs) ;; *)
-        [ ! -d /run/systemd/system ] || systemctl stop etcd-backup.timer etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service || :
+        stop etcd-backup.timer etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
         case $state in active | activating | reloading) touch /run/etcd.rolled-back ;; esac
         ;;
     esac
     rm -rf /var/lib/etcd-package
 fi
-# rpm renames edited settings and deletes a link to the data, but the next package needs them.
-[ ! -L %{_sharedstatedir}/etcd ] || cp -aT %{_sharedstatedir}/etcd %{_sharedstatedir}/etcd.rpmkeep || exit 1
-settings=%{_sysconfdir}/etcd/config/etcd.conf
-[ ! -e $settings ] || cmp -s $settings %{_datadir}/etcd/etcd.conf || cp -a $settings $settings.rpmkeep || exit 1
+# rpm deletes these if they are links or empty, but the next package or another etcd needs them.
+for path in %{directories}; do
+    if [ -L $path ]; then
+        cp -aT $path $path.rpmkeep || exit 1
+    elif grep -qsx $path /var/lib/etcd-package.kept/existing; then
+        touch $path/.rpmkeep || :
+    fi
+done
 # The next version may lack these units, and a timer fails if its unit vanishes. Otherwise its %%posttrans starts the timer again.
 [ ! -d /run/systemd/system ] || systemctl stop etcd-archive-verify.timer etcd-archive-verify.service || :
 [ ! -d /run/systemd/system ] || systemctl reset-failed etcd-archive-verify.service 2>/dev/null || :
-[ $1 -ge 1 ] || [ ! -d /run/systemd/system ] || systemctl stop 'etcd@*.service' || :
-[ $1 -ge 1 ] || %{etcd_package} remove --rpm || echo "etcd: another etcd package may not find this one's data" >&2
-%systemd_preun etcd.service etcd.socket etcd-backup.timer etcd-backup-boot.service etcd-backup-now.service etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
+if [ $1 -eq 0 ]; then
+    stop etcd.socket etcd.service 'etcd@*.service' etcd-backup.timer etcd-backup-boot.service etcd-backup-now.service \
+        etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
+    %{etcd_package} remove --rpm || echo "etcd: another etcd package may not find this one's data" >&2
+    for name in config/etcd.conf backup.conf gateway.conf grpc-proxy.conf; do
+        ! cmp -s "%{_datadir}/etcd/${name##*/}" /etc/etcd/$name || rm /etc/etcd/$name
+    done
+fi
 
 %postun
-for path in %{_sysconfdir}/etcd/config/etcd.conf %{_sharedstatedir}/etcd; do
-    [ -e $path ] || ! mv -T $path.rpmkeep $path 2>/dev/null || rm -f $path.rpmsave
-    rm -f $path.rpmkeep
+%shared postrm
+for path in %{directories}; do
+    [ -e $path ] || [ ! -L $path.rpmkeep ] || mv -T $path.rpmkeep $path
+    rm -f $path.rpmkeep $path/.rpmkeep
 done
+[ $1 -ge 1 ] || { put_back && forget_units; }
 if [ -e /run/etcd.rolled-back ]; then
     rm /run/etcd.rolled-back
     systemctl daemon-reload && systemctl start etcd.service || exit 1
     exit 0
 fi
-%systemd_postun_with_restart etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
+# An earlier release cannot tell which of these are the package's.
+proxies='etcd-gateway.service etcd-grpc-proxy.service'
+proxies=$(%{etcd_package} owned $proxies 2>/dev/null || echo $proxies)
+%systemd_postun_with_restart $proxies etcd-pki.service
 # The installed release does not know encryption, and neither does its member, which would serve its archiver.
 if [ $1 -ge 1 ] && systemctl show -P Environment etcd-backup.service 2>/dev/null |
     grep -Eqs '^[^#;]*ETCD_BACKUP_IDENTITY_FILE[[:blank:]]*=.*/' - %{_sysconfdir}/etcd/backup.conf &&
@@ -204,7 +213,8 @@ fi
 
 # Not in %%postun, which is that of the package being replaced, and whose macro would wait for the store.
 %posttrans
-# A first installation leaves an etcd that was installed by hand running, because a restart converts its data.
+# Again, because the removal of the previous package has taken the tmpfiles.d rules away.
+%shared postinst
 restart=
 [ ! -e %{upgrade_drop_in} ] || restart=--restart
 rm -f %{upgrade_drop_in}
@@ -215,7 +225,7 @@ rm -f %{upgrade_drop_in}
     echo "etcd: correct that, and reinstall this package" >&2
     exit 1
 }
-%{_libexecdir}/etcd/etcd-backup-setup restart || :
+[ -z "$(%{etcd_package} owned etcd-backup.service)" ] || %{_libexecdir}/etcd/etcd-backup-setup restart || :
 
 %files
 %{_bindir}/etcd
@@ -228,21 +238,21 @@ rm -f %{upgrade_drop_in}
 %{_libexecdir}/etcd/etcdutl
 %{_unitdir}/etcd*
 %{_sysusersdir}/etcd.conf
-%{_tmpfilesdir}/etcd.conf
 %{_journalcatalogdir}/etcd.catalog
-%dir %{_sysconfdir}/etcd
-%dir %{_sysconfdir}/etcd/config
-%config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/config/etcd.conf
+# The scriptlets create these, because rpm would change the owners of existing ones.
+%ghost %dir %attr(0755, root, root) %{_sysconfdir}/etcd
+%ghost %dir %attr(0755, root, root) %{_sysconfdir}/etcd/config
+%ghost %config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/config/etcd.conf
 # Settings of other etcd packages, which etcd.service reads as well. An upgrade would otherwise take them away.
 %ghost %attr(0644, root, root) %config(noreplace) %{_sysconfdir}/etcd/etcd.conf
 %ghost %attr(0644, root, root) %config(noreplace) %{_sysconfdir}/default/etcd
 %ghost %attr(0644, root, root) %config(noreplace) %{_sysconfdir}/sysconfig/etcd
-%config(noreplace) %attr(0600, root, root) %{_sysconfdir}/etcd/backup.conf
-%config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/gateway.conf
-%config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/grpc-proxy.conf
+%ghost %config(noreplace) %attr(0600, root, root) %{_sysconfdir}/etcd/backup.conf
+%ghost %config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/gateway.conf
+%ghost %config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/grpc-proxy.conf
 %ghost %dir %attr(0750, root, etcd) %{_sysconfdir}/etcd/pki
-%dir %attr(0700, etcd, etcd) %{_sharedstatedir}/etcd
-%dir %attr(0750, etcd, etcd) %{_localstatedir}/log/etcd
+%ghost %dir %attr(0700, etcd, etcd) %{_sharedstatedir}/etcd
+%ghost %dir %attr(0750, etcd, etcd) %{_localstatedir}/log/etcd
 %{_datadir}/bash-completion/completions/etcd*
 %{_datadir}/zsh/site-functions/_etcd*
 %{_datadir}/fish/vendor_completions.d/etcd*.fish
@@ -252,6 +262,10 @@ rm -f %{upgrade_drop_in}
 %{_mandir}/man1/etcd*.1.gz
 %{_mandir}/man5/etcd.conf.5.gz
 %{_mandir}/man8/etcd*.8.gz
+
+%files tools
+%{_libexecdir}/etcd-tools
+%license LICENSE THIRD-PARTY-NOTICES
 
 %changelog
 * %(LC_ALL=C date -u -d "@$(packaging/identity epoch)" '+%%a %%b %%d %%Y') %{packager} - %{version}-%{release}

@@ -20,5 +20,5 @@ pub fn etcd() -> std::process::ExitCode {
     if first.to_str().is_some_and(etcd_cluster::is_command) {
         return etcd_cluster::main();
     }
-    server::main(etcd_cluster::commands)
+    etcd_cluster::run_previous_program().unwrap_or_else(|| server::main(etcd_cluster::commands))
 }

@@ -132,17 +132,62 @@ fn a_failed_reload_does_not_block_starts() {
 }
 
 #[test]
-fn a_first_installation_does_not_start_on_the_data_of_another_etcd() {
+fn an_installation_beside_another_etcd_calls_no_systemctl() {
+    let host = Host::new();
+    host.write("/run/systemd/system/empty", "");
+    host.write("/var/lib/etcd-package/kind", "other process 7\n");
+    host.package("install --start --restart", "");
+    host.package("install --start --restart", "systemctl");
+}
+
+#[test]
+fn the_previous_program_and_unit_stay_in_effect_until_the_checks_pass() {
+    const COPY: &str = "/usr/local/lib/systemd/system/etcd.service";
     let (host, member) = (Host::new(), used_member());
     host.run_as_service(&member);
     host.write("/show", "MainPID=0; eval echo \\$$3");
-    host.write("/disable", ": >disabled");
-    let directory = host.path("/data");
-    host.write(SETTINGS, &format!("ETCD_DATA_DIR={}", directory.display()));
-    host.write("/data/default.etcd/member/snap/db", "");
-    host.write("/var/lib/etcd-package/saved", "");
-    host.package("install --start", "");
-    assert!(host.path("/disabled").exists());
+    let unit = format!(
+        "[Service]\nUser=etcd\nEnvironment=ETCD_DATA_DIR={}\nExecStart=/usr/bin/etcd",
+        host.path("/data").display()
+    );
+    host.write(SAVED_UNIT, &unit);
+    host.write(
+        COPY,
+        &format!("# Temporary copy by the etcd package\n{unit}"),
+    );
+    host.write("/data/member/snap/db", "not a database");
+    host.write(
+        "/data/member/wal/0000000000000000-0000000000000000.wal",
+        "not a log",
+    );
+    for (source, path) in [
+        (ETCD, "/usr/bin/etcd"),
+        ("/bin/echo", "/var/lib/etcd-package/usr/bin/etcd"),
+    ] {
+        // Not by this process, whose other threads could pass the open file on to a child.
+        Command::new("install")
+            .args(["-D", source])
+            .arg(host.path(path))
+            .capture()
+            .expect_success();
+    }
+    let start = || {
+        Command::new(host.path("/usr/bin/etcd"))
+            .env("ETCDROOT", host.0.path())
+            .arg("--unknown")
+            .capture()
+            .stdout
+    };
+
+    host.package("install", "would not start");
+    assert!(
+        host.path(UNFINISHED).exists() && host.path(COPY).exists() && !host.path(DROP_IN).exists()
+    );
+    assert_eq!(start(), "--unknown\n");
+    fs::remove_dir_all(host.path("/data/member")).unwrap();
+    host.package("install", "");
+    assert!(!host.path(COPY).exists() && host.path(DROP_IN).exists());
+    assert_ne!(start(), "--unknown\n");
 }
 
 #[test]

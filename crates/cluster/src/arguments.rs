@@ -100,6 +100,8 @@ pub(super) enum PackageCommand {
         #[arg(long)]
         rpm: bool,
     },
+    /// Print those of the units that the package may stop or restart
+    Owned { units: Vec<String> },
 }
 
 #[derive(Subcommand)]

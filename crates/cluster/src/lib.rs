@@ -57,6 +57,7 @@ use clap::{CommandFactory, Parser};
 
 use arguments::{CertCommand, ClusterCommand, Command, Common};
 use host::{Host, Outcome};
+pub use package::run_previous_program;
 use plan::execute;
 
 pub fn is_command(word: &str) -> bool {

@@ -1,18 +1,29 @@
 //! The files that the scripts have saved before unpacking, and the drop-in that carries their settings over.
 
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
+
 use etcd_base::disk::parent_of;
+use etcd_config::host_root;
 use etcd_config::replacement::{
     DEBIAN_UNIT, DROP_IN, ENVIRONMENT_FILES, FEDORA_UNIT, Installation, VENDOR_UNIT,
 };
 use etcd_pki::files::{self, FileAccess};
 
 use crate::host::{Host, Outcome};
+use crate::report::say;
 use crate::service::{has_systemd, systemctl};
 
 /// Has the saved files under their paths. An empty one did not exist.
 pub(super) const STATE: &str = "/var/lib/etcd-package";
 /// `etcd.service` does not start while this exists.
 pub(super) const UNFINISHED: &str = "/var/lib/etcd-package/unfinished";
+/// Has the operator's files that the package has replaced, until its removal.
+const KEPT: &str = "/var/lib/etcd-package.kept";
+pub(super) const PROGRAM: &str = "/usr/bin/etcd";
+/// Overrides the packaged unit. It is a copy of the previous one if it starts with [`COPY_HEADER`].
+const LOCAL_UNIT: &str = "/usr/local/lib/systemd/system/etcd.service";
+const COPY_HEADER: &[u8] = b"# Temporary copy by the etcd package";
 /// Markers that name the previous package, whose unit may already be gone.
 const DISTRIBUTIONS: [(&str, &str); 2] = [("debian", DEBIAN_UNIT), ("fedora", FEDORA_UNIT)];
 const TEMPLATE: &str = "/usr/lib/systemd/system/etcd@.service";
@@ -36,14 +47,96 @@ pub(super) fn installation(host: &Host) -> Outcome<Installation> {
     Ok(former)
 }
 
-/// Whether this installation is the first to give the host an `etcd.service`.
-pub(super) fn had_no_unit(host: &Host) -> bool {
-    let traces = [
-        &format!("{STATE}{VENDOR_UNIT}"),
-        UNFINISHED,
-        "/etc/systemd/system/etcd.service",
-    ];
-    host.path(STATE).exists() && !traces.iter().any(|it| host.path(it).exists())
+/// What has shown `preinst` an etcd that no package has installed, if this is a first installation beside one.
+pub(super) fn other_etcd(host: &Host) -> Outcome<Option<String>> {
+    let kind = files::read_text(&host.path(STATE).join("kind"))?.unwrap_or_default();
+    Ok(kind.trim().strip_prefix("other ").map(str::to_owned))
+}
+
+/// Whether the first installation found another etcd.
+pub(super) fn had_other_etcd(host: &Host) -> bool {
+    is_kept(host, "/existing")
+}
+
+pub(super) fn is_kept(host: &Host, path: &str) -> bool {
+    host.path(&format!("{KEPT}{path}"))
+        .symlink_metadata()
+        .is_ok()
+}
+
+pub(super) fn replaces_program(host: &Host) -> bool {
+    host.path(&format!("{STATE}{PROGRAM}")).exists()
+}
+
+/// The units that may run the replaced program; for a template, the pattern of its instances.
+pub(super) fn member_units(host: &Host) -> Outcome<Vec<String>> {
+    let paths = files::read_text(&host.path(STATE).join("units"))?.unwrap_or_default();
+    let names = paths.lines().filter_map(|it| it.rsplit('/').next());
+    // That is an alias of etcd.service.
+    let names = names.filter(|it| *it != "etcd2.service");
+    Ok(names.map(|it| it.replace("@.", "@*.")).collect())
+}
+
+/// Whether `etcd.service` is the operator's file, which no package replaces.
+pub(super) fn has_own_unit(host: &Host) -> bool {
+    ["/etc/systemd/system/etcd.service", LOCAL_UNIT]
+        .iter()
+        .any(|it| host.path(it).is_file())
+}
+
+/// Executes the program that an unfinished installation has replaced, so that no start converts data before the checks have
+/// passed. Returns `None` if there is none, or if the arguments are for this one.
+pub fn run_previous_program() -> Option<ExitCode> {
+    let below_root = |path: &str| host_root().join(path.trim_start_matches('/'));
+    let previous = below_root(&format!("{STATE}{PROGRAM}"));
+    let first = std::env::args_os().nth(1).unwrap_or_default();
+    if first == "config"
+        || first == "--version"
+        || !previous.exists()
+        || std::env::current_exe().ok()? != below_root(PROGRAM)
+    {
+        return None;
+    }
+    say(format_args!(
+        "the installation of the etcd package has not finished: running {}",
+        previous.display()
+    ));
+    let error = Command::new(&previous)
+        .arg0(PROGRAM)
+        .args(std::env::args_os().skip(1))
+        .exec();
+    say(format_args!(
+        "Error: {error}: finish the installation, or undo it"
+    ));
+    Some(ExitCode::FAILURE)
+}
+
+/// Runs a command with the packaged unit in effect. If that refuses, the previous unit is in effect again.
+pub(super) async fn without_previous_unit(
+    host: &Host,
+    command: impl Future<Output = Outcome>,
+) -> Outcome {
+    if host.is_dry_run() {
+        return command.await;
+    }
+    let (unit, inactive) = (
+        host.path(LOCAL_UNIT),
+        host.path(&format!("{LOCAL_UNIT}.inactive")),
+    );
+    if files::read(&unit)?.is_some_and(|it| it.starts_with(COPY_HEADER)) {
+        files::rename(&unit, &inactive)?;
+    }
+    let outcome = command.await;
+    if inactive.exists() && outcome.is_err() && replaces_program(host) {
+        // First, because that unit may find its data only with its own drop-in.
+        let saved = files::read_text(&host.path(&format!("{STATE}{DROP_IN}")))?;
+        write_drop_in(host, &saved.unwrap_or_default()).await?;
+        files::rename(&inactive, &unit)?;
+        reload(host).await?;
+    } else if inactive.exists() {
+        files::remove(&inactive)?;
+    }
+    outcome
 }
 
 pub(super) fn is_unfinished(host: &Host) -> bool {
@@ -51,6 +144,9 @@ pub(super) fn is_unfinished(host: &Host) -> bool {
 }
 
 pub(super) async fn block_starts(host: &Host) -> Outcome {
+    if is_unfinished(host) {
+        return Ok(());
+    }
     host.step(
         "keep etcd.service from starting until the installation has finished",
         async { write(host, UNFINISHED, "") },
@@ -84,6 +180,10 @@ pub(super) async fn write_drop_in(host: &Host, contents: &str) -> Outcome {
                 .await?;
         }
     }
+    reload(host).await
+}
+
+async fn reload(host: &Host) -> Outcome {
     if has_systemd(host) && !host.is_dry_run() {
         systemctl(&["daemon-reload"]).await?;
     }

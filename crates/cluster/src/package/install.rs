@@ -9,8 +9,8 @@ use etcd_datadir::migration::{self, Found};
 use etcd_storage::store::{Store, database_path};
 use tokio::process::Command;
 
-use super::former::{self, STATE};
-use super::running::{self, MainProcess};
+use super::former::{self, PROGRAM, STATE};
+use super::running::{self, INSTANCES, MainProcess};
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
 use crate::service::{self, MEMBER, has_systemd, systemctl};
@@ -19,51 +19,61 @@ use crate::{data, stop_check};
 /// Upstream etcd may overwrite pages while they are read.
 const READ_ATTEMPTS: usize = 3;
 const READ_PAUSE: Duration = Duration::from_millis(300);
+const GUIDE: &str = "/usr/share/doc/etcd-server/migration.md";
 
 pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outcome {
-    let former = former::installation(host)?;
-    let drop_in = match plan_drop_in(host, &former).await {
-        Ok(drop_in) => drop_in,
-        Err(error) => {
-            former::block_starts(host).await?;
-            return Err(format!("{MEMBER} was not restarted: {error}").into());
-        }
-    };
-    if let Some(drop_in) = drop_in {
-        former::write_drop_in(host, &drop_in).await?;
-    }
-    // dpkg has enabled the unit, whose start would convert that data.
-    if may_start && former::had_no_unit(host) && has_foreign_data(host) && has_systemd(host) {
-        let what =
-            format!("disable {MEMBER}, because its data directory has the data of another etcd");
-        host.step(what, async {
-            systemctl(&["disable", MEMBER]).await.map(drop)
-        })
-        .await?;
-        host.report.note(
-            format!("to migrate that data, stop that etcd for good, give its directory to the user etcd, set ETCD_DATA_DIR to it in {SETTINGS_FILE}, and run systemctl enable --now etcd")
-        );
+    let other = former::other_etcd(host)?;
+    if let Some(other) = other.as_ref().filter(|_| !former::is_unfinished(host)) {
+        host.report.note(format!(
+            "this host has another etcd ({other}), so nothing was enabled or started. To switch to this server, follow {GUIDE}"
+        ));
         return former::forget(host);
     }
-    former::forget(host)?;
-    if !has_systemd(host) {
-        return Ok(());
+    let former = former::installation(host)?;
+    if let Some(drop_in) = or_refuse(host, plan_drop_in(host, &former).await).await? {
+        former::write_drop_in(host, &drop_in).await?;
     }
-    for unit in [vec![MEMBER.to_owned()], running::instances(host).await?].concat() {
-        match MainProcess::of(host, &unit).await? {
-            Some(process) if !process.is_current(host) => {
-                Box::pin(restart(host, &former, &unit, &process, may_restart)).await?
-            }
-            None if unit == MEMBER => {
-                check_stopped(host).await?;
-                if may_start {
-                    start(host).await?;
-                }
-            }
-            _ => {}
-        }
+    let is_migration = former.is_upstream() || former::replaces_program(host);
+    let listed = former::member_units(host)?;
+    let mut outdated = Vec::new();
+    for unit in running::expand(
+        host,
+        listed.iter().map(String::as_str).chain([MEMBER, INSTANCES]),
+    )
+    .await?
+    {
+        // The default directory of a unit that nobody uses may be another etcd's.
+        let is_used = listed.contains(&unit) || !former::had_other_etcd(host);
+        let checked = Box::pin(check_unit(host, &unit, is_migration, is_used)).await;
+        outdated.extend(or_refuse(host, checked).await?.map(|config| (unit, config)));
+    }
+    former::forget(host)?;
+    if other.is_some() {
+        return Ok(host.report.note(format!(
+            "{PROGRAM} is now this server, which converts the data of a member at its next start. Nothing was restarted: follow {GUIDE}, \
+             or remove the package to get the previous files back"
+        )));
+    }
+    for (unit, config) in outdated.iter().filter(|_| may_restart) {
+        Box::pin(restart(host, unit, config)).await?;
+    }
+    let is_operators = former::had_other_etcd(host) && former::has_own_unit(host);
+    if may_start
+        && !is_operators
+        && has_systemd(host)
+        && MainProcess::of(host, MEMBER).await?.is_none()
+    {
+        start(host).await?;
     }
     Ok(())
+}
+
+/// After a failed check, no start may do what the installation has refused.
+async fn or_refuse<T>(host: &Host, checked: Outcome<T>) -> Outcome<T> {
+    if checked.is_err() {
+        former::block_starts(host).await?;
+    }
+    checked.map_err(|error| format!("no member was restarted: {error}").into())
 }
 
 /// The drop-in with which the new `etcd.service` finds the data of the previous one; `None` keeps the present one.
@@ -74,16 +84,21 @@ async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<Stri
     );
     let old = match former.service(MEMBER) {
         Ok(old) => old,
-        Err(error) if former.is_upstream() => return Err(format!("{error}. {way_out}").into()),
+        Err(error) if former.is_upstream() && !former::has_own_unit(host) => {
+            return Err(format!("{error}. {way_out}").into());
+        }
         // Our units read the same files, so the new one cannot start with these either.
         Err(_) => return Ok(None),
     };
-    for unit in [vec![MEMBER.to_owned()], running::instances(host).await?].concat() {
+    for unit in running::expand(host, [MEMBER, INSTANCES]).await? {
         if let (Some(_), Ok(service)) = (MainProcess::of(host, &unit).await?, former.service(&unit))
             && !running::runs_other_program(host, &service)
         {
             running::require_persistence(&service)?;
         }
+    }
+    if former::has_own_unit(host) {
+        return Ok(None);
     }
     let current = Installation::current(&host.root);
     if former.is_upstream()
@@ -130,58 +145,77 @@ async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<Stri
     Ok(Some(drop_in))
 }
 
-/// Restarts a member after all checks have passed. A failed one is an error only for a migration, which the operator must resolve
-/// before upstream etcd stops. A member of this server can keep running, and waiting for a quorum is routine.
-async fn restart(
+/// Returns the next configuration of a member that can be restarted. A failed check is an error only for a migration, which the
+/// operator must resolve before upstream etcd stops. A member of this server can keep running.
+async fn check_unit(
     host: &Host,
-    former: &Installation,
     unit: &str,
-    process: &MainProcess,
-    may_restart: bool,
-) -> Outcome {
-    let defer = |reason: &dyn std::fmt::Display| {
-        Ok(host
-            .report
-            .note(format!("{unit} still runs the previous program: {reason}")))
+    is_migration: bool,
+    is_used: bool,
+) -> Outcome<Option<Config>> {
+    let process = match MainProcess::of(host, unit).await? {
+        Some(process) if process.is_current(host) => return Ok(None),
+        Some(process) if process.is_packaged(host).unwrap_or(false) => process,
+        process => {
+            if process.is_some() {
+                host.report.note(format!(
+                    "{unit} was not restarted: its main process is not {PROGRAM}"
+                ));
+            }
+            let will_start = process.is_some() || service::is_enabled(unit).await?;
+            if is_used || will_start {
+                let checked = check_next_start(host, unit, is_migration, will_start).await;
+                checked.map_err(|error| format!("{unit} would not start: {error}"))?;
+            }
+            return Ok(None);
+        }
     };
+    let (is_migration, checked) = match process.config(host) {
+        Ok(config) => (
+            is_migration || needs_migration(&config),
+            Box::pin(check(host, unit, &process, &config)).await,
+        ),
+        Err(error) => (is_migration, Err(error)),
+    };
+    match checked {
+        Ok(next) => Ok(Some(next)),
+        Err(error) if is_migration => {
+            Err(format!("{unit} still runs upstream etcd: {error}").into())
+        }
+        Err(error) => defer(host, unit, error).map(|()| None),
+    }
+}
+
+fn defer(host: &Host, unit: &str, reason: impl std::fmt::Display) -> Outcome {
+    Ok(host
+        .report
+        .note(format!("{unit} still runs the previous program: {reason}")))
+}
+
+async fn restart(host: &Host, unit: &str, config: &Config) -> Outcome {
     let later = match unit {
         MEMBER => "Later, run: etcd cluster ok-to-stop && systemctl restart etcd".to_owned(),
         _ => format!("When its cluster can spare it, run: systemctl restart {unit}"),
     };
-    let config = match process.is_packaged(host) {
-        Ok(true) => process.config(host),
-        Ok(false) => {
-            return Ok(host.report.note(format!(
-                "{unit} was not restarted: its main process is not /usr/bin/etcd"
-            )));
-        }
-        Err(error) => Err(error),
-    };
-    let config = match config {
-        Ok(config) => config,
-        Err(error) => return defer(&error),
-    };
-    let config = match Box::pin(check(host, unit, process, &config)).await {
-        Ok(next) => next,
-        Err(error) if needs_migration(&config) || former.is_upstream() => {
-            return Err(format!(
-                "{unit} still runs upstream etcd, and may not survive a restart: {error}"
-            )
-            .into());
-        }
-        Err(error) => return defer(&error),
-    };
-    if !may_restart {
-        return Ok(());
+    if unit != MEMBER && !unit.starts_with("etcd@") {
+        return defer(
+            host,
+            unit,
+            format!("it is not a unit of the package. {later}"),
+        );
     }
     if !running::is_permitted(host, unit, "restart") {
-        return defer(&format!("policy-rc.d forbids a restart. {later}"));
+        return defer(
+            host,
+            unit,
+            format!("policy-rc.d forbids a restart. {later}"),
+        );
     }
     // A cluster without a quorum may need hosts that are upgraded after this one, so that restart is not waited for.
     let is_serving =
-        service::is_ready(unit).await? && Box::pin(has_quorum(host, &config)).await.unwrap_or(true);
-    if let Err(error) = Box::pin(stop_check::wait_for_turn(host, unit, &config)).await {
-        return defer(&format!("{error}. {later}"));
+        service::is_ready(unit).await? && Box::pin(has_quorum(host, config)).await.unwrap_or(true);
+    if let Err(error) = Box::pin(stop_check::wait_for_turn(host, unit, config)).await {
+        return defer(host, unit, format!("{error}. {later}"));
     }
     invoke(host, "restart", unit, is_serving).await
 }
@@ -216,46 +250,55 @@ async fn check(
     process.require_same_data(&config)?;
     check_migration(&config).await?;
     if next.program.is_some() {
-        // In another process, because it switches to the unit's user.
-        let mut command = Command::new(std::env::current_exe()?);
-        let output = command
-            .args(["config", "check", &format!("--unit={unit}")])
-            .output()
-            .await?;
-        if !output.status.success() {
-            let text =
-                String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-            return Err(format!(
-                "etcd config check --unit={unit} fails:\n{}",
-                text.trim_end()
-            )
-            .into());
-        }
+        check_configuration(unit).await?;
     }
     Ok(config)
 }
 
-/// Reports data that cannot be migrated now, rather than at the next start.
-async fn check_stopped(host: &Host) -> Outcome {
-    match Installation::current(&host.root).service(MEMBER) {
+/// In another process, because it switches to the unit's user.
+async fn check_configuration(unit: &str) -> Outcome {
+    let mut command = Command::new(std::env::current_exe()?);
+    let output = command
+        .args(["config", "check", &format!("--unit={unit}")])
+        .output()
+        .await?;
+    if !output.status.success() {
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        return Err(format!(
+            "etcd config check --unit={unit} fails:\n{}",
+            text.trim_end()
+        )
+        .into());
+    }
+    Ok(())
+}
+
+/// For a unit that does not run the replaced program now: reports a migration that would fail at its next start.
+async fn check_next_start(
+    host: &Host,
+    unit: &str,
+    is_migration: bool,
+    will_start: bool,
+) -> Outcome {
+    match Installation::current(&host.root).service(unit) {
         Ok(next) if next.program.is_some() && !running::runs_other_program(host, &next) => {
-            Ok(check_migration(&next.config)
-                .await
-                .map_err(|error| format!("{MEMBER} would not start: {error}"))?)
+            check_migration(&next.config).await?;
+            if will_start && needs_migration(&next.config) {
+                check_configuration(unit).await?;
+            }
+            Ok(())
+        }
+        Err(error)
+            if is_migration
+                && will_start
+                && service::property(unit, "ExecStart")
+                    .await?
+                    .contains(PROGRAM) =>
+        {
+            Err(error.into())
         }
         _ => Ok(()),
     }
-}
-
-/// Whether the data directory has data that is not this server's, as that of a static pod or a container.
-fn has_foreign_data(host: &Host) -> bool {
-    let Ok(service) = Installation::current(&host.root).service(MEMBER) else {
-        return false;
-    };
-    let member = &service.config.member;
-    let mut nested = member.data_dir.read_dir().into_iter().flatten().flatten();
-    needs_migration(&service.config)
-        || !member.member_dir().exists() && nested.any(|it| it.path().join("member").exists())
 }
 
 fn needs_migration(config: &Config) -> bool {
@@ -288,10 +331,10 @@ async fn start(host: &Host) -> Outcome {
     if !service::is_enabled(MEMBER).await? || !running::is_permitted(host, MEMBER, "start") {
         return Ok(());
     }
-    let config = Installation::current(&host.root)
-        .service(MEMBER)
-        .ok()
-        .map(|it| it.config);
+    let config = match Installation::current(&host.root).service(MEMBER) {
+        Ok(next) if running::runs_other_program(host, &next) => return Ok(()),
+        next => next.ok().map(|it| it.config),
+    };
     let is_waited_for =
         !config.as_ref().is_some_and(awaits_other_members) && !service::is_started(MEMBER).await?;
     let is_waited_for = match &config {

@@ -10,15 +10,18 @@ mod running;
 
 use crate::arguments::PackageCommand;
 use crate::host::{Host, Outcome};
+pub use former::run_previous_program;
 
 pub(crate) async fn run(host: &Host, command: PackageCommand) -> Outcome {
     match command {
         PackageCommand::Install { restart, start } => {
-            Box::pin(install::run(host, restart, start)).await
+            former::without_previous_unit(host, Box::pin(install::run(host, restart, start))).await
         }
         PackageCommand::Rollback { version, unpacked } => {
-            Box::pin(rollback::run(host, &version, unpacked)).await
+            former::without_previous_unit(host, Box::pin(rollback::run(host, &version, unpacked)))
+                .await
         }
         PackageCommand::Remove { rpm } => rollback::remove(host, rpm).await,
+        PackageCommand::Owned { units } => running::print_owned(host, units).await,
     }
 }

@@ -12,7 +12,7 @@ use etcd_storage::store::{Store, locate};
 use tokio::process::Command;
 
 use super::former;
-use super::running::{self, MainProcess};
+use super::running::{self, INSTANCES, MainProcess};
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
 use crate::service::{self, MEMBER, SOCKET, has_systemd};
@@ -47,7 +47,7 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
     if process.is_some() && is_affected {
         running::require_persistence(&old)?;
     }
-    for unit in running::instances(host).await? {
+    for unit in running::expand(host, [INSTANCES]).await? {
         let instance = former.service(&unit)?;
         if !running::runs_other_program(host, &instance)
             && (is_upstream || !instance.fits_earlier_sandbox())
@@ -71,17 +71,25 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
 
 pub(super) async fn remove(host: &Host, is_rpm: bool) -> Outcome {
     let current = Installation::current(&host.root);
-    let old = current.service(MEMBER)?;
+    let old = current.service(MEMBER);
+    let converted = old
+        .iter()
+        .map(|it| &it.config.member)
+        .find(|it| Store::exists(&RealDisk, &it.member_dir()));
+    let has_operators_unit =
+        former::has_own_unit(host) || former::is_kept(host, VENDOR_UNIT.trim_start_matches("/usr"));
+    let is_unused = old.as_ref().is_ok_and(|old| matches!(data::stored(&old.config), Ok(it) if it.as_ref().is_none_or(|it| it.is_unused)));
+    if let Some(member) = converted.filter(|_| !is_unused || has_operators_unit) {
+        host.report.note(format!(
+            "the data in {} is kept, but upstream etcd cannot read it. For a rollback, convert it with etcdutl migrate --to, from the package etcd-tools",
+            member.data_dir.display()
+        ));
+    }
     if former::is_unfinished(host)
-        || matches!(data::stored(&old.config), Ok(it) if it.as_ref().is_none_or(|it| it.is_unused))
+        || is_unused
+        || former::had_other_etcd(host) && (has_operators_unit || converted.is_none())
     {
         return Ok(());
-    }
-    if Store::exists(&RealDisk, &old.config.member.member_dir()) {
-        host.report.note(format!(
-        "the data in {} is kept, but upstream etcd cannot read it. For a rollback, install this package again, and then upstream's over it",
-        old.config.member.data_dir.display()
-    ));
     }
     let mut next = current
         .clone()
@@ -89,7 +97,7 @@ pub(super) async fn remove(host: &Host, is_rpm: bool) -> Outcome {
     if is_rpm && !host.path(FEDORA_SETTINGS).exists() {
         next = next.with(FEDORA_SETTINGS, "ETCD_DATA_DIR=/var/lib/etcd/default.etcd");
     }
-    let drop_in = carry_over(&old, &[next, current])?;
+    let drop_in = carry_over(&old?, &[next, current])?;
     if !drop_in.is_empty() {
         host.report.note(format!("{DROP_IN} overrides the settings of any later etcd.service: delete it before you set up another member"));
     }

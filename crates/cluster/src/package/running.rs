@@ -1,5 +1,6 @@
 //! The members that run on this host. Their processes, not their units' files, tell which data they serve.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -10,10 +11,11 @@ use etcd_config::replacement::{Installation, Service};
 use etcd_storage::store::{database_path, locate};
 use procfs::process::{FDTarget, Process};
 
+use super::former::{self, PROGRAM, STATE};
 use crate::host::{Host, Outcome};
 use crate::service::{has_systemd, property, systemctl};
 
-const PROGRAM: &str = "/usr/bin/etcd";
+pub(super) const INSTANCES: &str = "etcd@*.service";
 
 /// The main process of a unit.
 pub(super) struct MainProcess(Process);
@@ -34,7 +36,10 @@ impl MainProcess {
     /// Whether it was started from the packages' path.
     pub(super) fn is_packaged(&self, host: &Host) -> Outcome<bool> {
         let path = self.0.exe()?.display().to_string();
-        Ok(Path::new(path.trim_end_matches(" (deleted)")) == host.path(PROGRAM))
+        Ok(
+            Path::new(path.trim_end_matches(" (deleted)")) == host.path(PROGRAM)
+                || path.starts_with(STATE),
+        )
     }
 
     pub(super) fn is_current(&self, host: &Host) -> bool {
@@ -119,25 +124,58 @@ pub(super) fn require_persistence(service: &Service) -> Outcome {
     Ok(())
 }
 
-/// The instances of `etcd@.service` that are started.
-pub(super) async fn instances(host: &Host) -> Outcome<Vec<String>> {
-    if !has_systemd(host) {
-        return Ok(Vec::new());
+/// Replaces each pattern with the started units that match it, and omits duplicates.
+pub(super) async fn expand(
+    host: &Host,
+    units: impl IntoIterator<Item = impl AsRef<str>>,
+) -> Outcome<Vec<String>> {
+    let mut expanded = BTreeSet::new();
+    for unit in units.into_iter().filter(|_| has_systemd(host)) {
+        let (unit, states) = (unit.as_ref(), "--state=active,activating,reloading");
+        let listed = if unit.contains('*') {
+            systemctl(&[
+                "list-units",
+                "--plain",
+                "--full",
+                "--no-legend",
+                states,
+                unit,
+            ])
+            .await?
+        } else {
+            unit.to_owned()
+        };
+        expanded.extend(
+            listed
+                .lines()
+                .filter_map(|it| Some(it.split_whitespace().next()?.to_owned())),
+        );
     }
-    let states = "--state=active,activating,reloading";
-    let listed = systemctl(&[
-        "list-units",
-        "--plain",
-        "--full",
-        "--no-legend",
-        states,
-        "etcd@*.service",
-    ])
-    .await?;
-    Ok(listed
-        .lines()
-        .filter_map(|it| Some(it.split_whitespace().next()?.to_owned()))
-        .collect())
+    Ok(expanded.into_iter().collect())
+}
+
+/// Prints the units whose file or program is the package's. An operator's unit can have the same name.
+pub(super) async fn print_owned(host: &Host, units: Vec<String>) -> Outcome {
+    for unit in expand(host, units).await? {
+        let file = property(&unit, "FragmentPath").await?;
+        let file = file.trim_start_matches("/usr");
+        let service = unit
+            .replace(".timer", ".service")
+            .replace(".socket", ".service");
+        let is_ours = |it: MainProcess| {
+            it.is_current(host)
+                || it.is_packaged(host).unwrap_or(false) && !former::is_kept(host, PROGRAM)
+        };
+        if file.starts_with("/lib/") && !former::is_kept(host, file)
+            || property(&service, "ExecStart")
+                .await?
+                .contains("/usr/libexec/etcd/")
+            || MainProcess::of(host, &service).await?.is_some_and(is_ours)
+        {
+            host.report.line(unit);
+        }
+    }
+    Ok(())
 }
 
 /// Whether Debian's `policy-rc.d` lets packages take an action.
