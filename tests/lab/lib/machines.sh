@@ -8,7 +8,9 @@ root_packages=systemd,systemd-sysv,dbus,iproute2,procps,rpm,adduser,libnss-syste
 copy_packages() {
     mkdir -p "$2"
     cp "$1"/etcd-{server,client}_*_"$architecture".deb "$2/"
-    find "$1/" -maxdepth 1 -name "*.$(uname -m).rpm" -exec cp -t "$2" {} +
+    find "$1/" -maxdepth 1 -name "etcd-*.$(uname -m).rpm" -exec cp -t "$2" {} +
+    find "$1/" -maxdepth 1 \( -name "etcd-tools_*_$architecture.deb" -o -name "etcd_tools-*.$(uname -m).rpm" \) \
+        -exec install -D -m 0644 -t "$2/tools" {} +
 }
 
 # Unpacks the Debian root $work/$release, which is created once per list of packages and cached as a tarball.

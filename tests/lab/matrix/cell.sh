@@ -45,8 +45,11 @@ remove_package() {
     stage=removal
     if [[ $format == deb ]]; then manage 'dpkg -r etcd-server'; else manage 'rpm -e etcd'; fi
     [[ $outcome -eq 0 ]] || cell_fails "exit status $outcome"
-    # Whichever program it runs, as with Debian's and Fedora's packages.
-    [[ $(property MainPID) -eq 0 ]] || cell_fails "etcd still runs"
+    if [[ $before == tarball-local ]]; then
+        assert_not_stopped
+    else
+        [[ $(property MainPID) -eq 0 ]] || cell_fails "etcd still runs"
+    fi
 }
 
 # The service may fail to start, but must not serve other data.
@@ -149,6 +152,7 @@ resume_with() {
 remedy() {
     [[ $1 != *leftover* ]] || run m1 sed -i /leftover/d "$leftover"
     [[ $1 != *vendor-unit* ]] || sh_in m1 "cp /matrix/edited.service $own_unit; systemctl daemon-reload"
+    [[ $before:$1 != tarball-local:*vendor-unit* ]] || run m1 rm $vendor_unit
     if [[ $1 == *v2* ]]; then
         resume_with upstream
         quietly m1 "ETCDCTL_API=2 $upstream_ctl rm /old"

@@ -24,6 +24,33 @@ DIMENSIONS = {
 }
 Cell = namedtuple("Cell", "root format before setting data wal operation")
 
+# Hosts with a hand-written unit, on which the package is installed and taken away again; see by-hand.sh.
+HAND_DIMENSIONS = {
+    "root": "trixie bookworm",
+    "format": "deb rpm",
+    "before": "by-hand",
+    "name": "etcd store",
+    "directory": "etc lib",
+    "user": "root etcd nobody",
+    "program": "usr local opt",
+    "setting": "flags variables config",
+    "state": "running stopped",
+    "keys": "v3 v2",
+    "operation": "removed purged rebooted",
+}
+HandCell = namedtuple("HandCell", "root format before name directory user program setting state keys operation")
+HAND_REQUIRED = """
+    trixie.deb.by-hand.store.etc.root.opt.variables.running.v3.rebooted
+    bookworm.deb.by-hand.etcd.lib.root.opt.flags.running.v3.removed
+    bookworm.deb.by-hand.etcd.etc.root.local.config.running.v3.purged
+    bookworm.deb.by-hand.etcd.lib.etcd.usr.config.running.v2.rebooted
+    trixie.rpm.by-hand.etcd.lib.etcd.usr.config.running.v3.rebooted
+    trixie.deb.by-hand.etcd.lib.etcd.usr.config.running.v3.purged
+    trixie.rpm.by-hand.store.etc.nobody.usr.flags.stopped.v2.rebooted
+    bookworm.rpm.by-hand.etcd.lib.root.usr.flags.running.v3.removed
+    trixie.deb.by-hand.etcd.etc.nobody.usr.variables.running.v3.rebooted
+"""
+
 # The most common hosts, and known faults that need more than two values.
 REQUIRED = """
     trixie.deb.distro.none.default.inside.rollback
@@ -96,12 +123,28 @@ INFEASIBLE = {
 }
 
 
+def hand_refusals(cell):
+    """Unlike those of other cells, these must occur."""
+    is_overwritten = (cell.name, cell.directory) == ("etcd", "lib")
+    reasons = {
+        "overwrite": is_overwritten and cell.program != "usr",
+        "settings": is_overwritten and cell.program == "usr" and (cell.user, cell.setting) != ("etcd", "config"),
+        "v2": cell.program == "usr" and cell.keys == "v2",
+    }
+    return [reason for reason, applies in reasons.items() if applies]
+
+
 def obstacles(cell):
+    if cell.before == "by-hand":
+        is_converted = cell.program == "usr" and cell.operation == "rebooted" and not hand_refusals(cell)
+        return ["there is no rollback to 3.4"] if is_converted and cell.root == "bookworm" else []
     return [reason for reason, applies in INFEASIBLE.items() if applies(cell)]
 
 
 def install_refusals(cell):
     """The reasons for which the package under test may refuse to replace what is there."""
+    if cell.before == "by-hand":
+        return hand_refusals(cell)
     reasons = {
         "sandbox": is_lost_at_stop(cell),
         "v2": cell.before == "v2",
@@ -122,22 +165,23 @@ def is_shallow(cell):
 
 
 def pairs(cell):
-    return itertools.combinations(zip(Cell._fields, cell), 2)
+    return itertools.combinations(zip(cell._fields, cell), 2)
 
 
 def pairs_of(cells):
     return {pair for cell in cells for pair in pairs(cell)}
 
 
-def combinations():
-    return map(Cell._make, itertools.product(*(values.split() for values in DIMENSIONS.values())))
+def combinations(kind=Cell, dimensions=DIMENSIONS):
+    return map(kind._make, itertools.product(*(values.split() for values in dimensions.values())))
 
 
 def parse(name):
     values = name.split(".")
-    if len(values) != len(DIMENSIONS) or any(value not in known.split() for value, known in zip(values, DIMENSIONS.values())):
-        sys.exit(f"no cell {name}; a name has one of each:" + "".join(f"\n  {key}: {text}" for key, text in DIMENSIONS.items()))
-    cell = Cell(*values)
+    kind, dimensions = (HandCell, HAND_DIMENSIONS) if "by-hand" in values else (Cell, DIMENSIONS)
+    if len(values) != len(dimensions) or any(value not in known.split() for value, known in zip(values, dimensions.values())):
+        sys.exit(f"no cell {name}; a name has one of each:" + "".join(f"\n  {key}: {text}" for key, text in dimensions.items()))
+    cell = kind(*values)
     if obstacles(cell):
         sys.exit(f"{name} is infeasible: {obstacles(cell)[0]}")
     return cell
@@ -171,6 +215,14 @@ def generate():
     return cells
 
 
+def generate_by_hand():
+    feasible = [cell for cell in combinations(HandCell, HAND_DIMENSIONS) if not obstacles(cell)]
+    feasible.sort(key=lambda cell: zlib.crc32(".".join(cell).encode()))
+    cells = [parse(name) for name in HAND_REQUIRED.split()]
+    # A refusal before unpacking tests few of a cell's values.
+    return cells + cover(*([cell for cell in some if "overwrite" not in hand_refusals(cell)] for some in (cells, feasible)))
+
+
 def print_infeasible():
     feasible = pairs_of(cell for cell in combinations() if not obstacles(cell))
     found: dict[tuple, list[set[str]]] = {}
@@ -185,7 +237,7 @@ def main(arguments):
     if arguments == ["--infeasible"]:
         print_infeasible()
         return
-    for cell in [parse(name) for name in arguments] or generate():
+    for cell in [parse(name) for name in arguments] or generate() + generate_by_hand():
         print(".".join(cell), ",".join(install_refusals(cell)) or "none", ",".join(rollback_refusals(cell)) or "none")
 
 

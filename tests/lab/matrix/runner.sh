@@ -32,7 +32,9 @@ run_cell() {
     mount -t tmpfs tmpfs "$MATRIX_WORK/private"
     set_up
     ln -s "$MATRIX_WORK/$release" "$work/$release"
-    run_test "$1" $cell_seconds read_cell boot_cell arrange_cell operate >"$work/report" 2>&1
+    local steps=(read_cell boot_cell arrange_cell operate)
+    [[ $1 != *.by-hand.* ]] || steps=(read_hand_cell boot_cell arrange_by_hand operate_by_hand)
+    run_test "$1" $cell_seconds "${steps[@]}" >"$work/report" 2>&1
     cat "$work/report"
 }
 

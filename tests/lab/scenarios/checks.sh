@@ -14,7 +14,7 @@ host_lintian() {
     # Only a signed release needs a maintainer.
     [[ $(dpkg-deb --field "$packages"/etcd-client_*_"$architecture".deb Maintainer) != *@localhost* ]] ||
         options+=(--suppress-tags 'bogus-mail-host,bogus-mail-host-in-debian-changelog')
-    lintian "${options[@]}" "$packages"/etcd-{server,client}_*.deb &>"$report" || fail "lintian: $(tail -n 5 "$report")"
+    lintian "${options[@]}" "$packages"/etcd-{server,client,tools}_*.deb &>"$report" || fail "lintian: $(tail -n 5 "$report")"
     note "lintian: $(count ^E: "$report") errors, $(count ^W: "$report") warnings, $(count ^I: "$report") notes"
     ! grep '^[EW]:' "$report" || fail "lintian complains"
 }

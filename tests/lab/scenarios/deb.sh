@@ -136,7 +136,7 @@ scenario_customized_debian() {
     run m1 systemctl restart etcd
     assert_value old 1
     assert_eq "$(property WatchdogUSec)" 0 "the watchdog, which upstream etcd does not feed"
-    quietly m1 'systemd-tmpfiles --create etcd.conf; runuser -u nobody cat /etc/etcd/pki/client.key'
+    quietly m1 'systemd-tmpfiles --create --prefix=/etc/etcd --prefix=/var/lib/etcd; runuser -u nobody cat /etc/etcd/pki/client.key'
 }
 
 scenario_tarball_of_another_user() {
@@ -145,7 +145,7 @@ scenario_tarball_of_another_user() {
         printf "%s\n" [Service] Type=notify User=nobody "ExecStart=/usr/local/bin/etcd --data-dir /var/lib/etcd" >/etc/systemd/system/etcd.service
         systemctl start etcd; /tmp/upstream/etcdctl put old 1'
     install_packages
-    quietly m1 'systemd-tmpfiles --create etcd.conf; systemctl restart etcd'
+    quietly m1 'systemd-tmpfiles --create --prefix=/etc/etcd --prefix=/var/lib/etcd; systemctl restart etcd'
     assert_value old 1
 }
 
@@ -275,7 +275,12 @@ migrate_stopped_cluster() {
     local number
     assert_refused 1 "$dpkg_install"
     grep -q 'runs etcd 3.4' "$work/output" || fail "m1 gives another reason: $(tail -n 5 "$work/output")"
-    ! run m1 systemctl restart etcd 2>/dev/null || fail "the member started beside etcd 3.4"
+    # As after a power failure: m1 starts first, and finds no peer whose version it could check.
+    at_once 'systemctl stop etcd' 1 2 3
+    run m1 systemctl start --no-block etcd
+    until_in m1 'ss -Hltn sport 2380 | grep -q .' 30 || fail "m1 does not start after the refusal"
+    at_once 'systemctl start etcd' 2 3
+    assert_runs_upstream 1
     until_in m2 'etcdctl put new 2' 60 || fail "the other members do not serve"
     at_once 'systemctl stop etcd' 1 2 3
     for number in 1 2 3; do at_once "$dpkg_install" $number; done

@@ -1,0 +1,117 @@
+# shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
+# Hosts with an etcd that no package has installed: docs/migration.md and docs/migration-tarball.md.
+
+# tarball_member NUMBER UNIT USER DIRECTORY: a member of three, with its settings in /etc/etcd.env.
+tarball_member() {
+    tar -C "$work/upstream-$release" -c etcd etcdctl | sh_in "m$1" "mkdir -p $4; tar -x -C $4; install -d -m 0700 -o $3 /var/lib/etcd"
+    printf '%s\n' "ETCD_NAME=m$1" ETCD_DATA_DIR=/var/lib/etcd ETCD_{LISTEN,INITIAL_ADVERTISE}_PEER_URLS="http://$network.1$1:2380" \
+        ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 "ETCD_ADVERTISE_CLIENT_URLS=http://$network.1$1:2379" \
+        "ETCD_INITIAL_CLUSTER=m1=http://$network.11:2380,m2=http://$network.12:2380,m3=http://$network.13:2380" |
+        sh_in "m$1" 'cat >/etc/etcd.env'
+    printf '%s\n' '[Service]' Type=notify "User=$3" EnvironmentFile=/etc/etcd.env "ExecStart=$4/etcd" '[Install]' WantedBy=multi-user.target |
+        quietly "m$1" "cat >/etc/systemd/system/$2.service; systemctl enable --now --no-block $2"
+    guide "tarball variables" | sed "s|unit=.* data=|unit=$2 user=$3 bin=$4 data=|" | sh_in "m$1" 'cat >/tmp/variables'
+}
+
+# follow_tarball NUMBER NAME: doctor may warn, for example of the missing TLS.
+follow_tarball() {
+    follow "m$1" "$2" '1s|^\(tools=.*\)\?|PATH=/usr/local/bin:$PATH; . /tmp/variables; |; s/doctor$/& || [ $? = 1 ]/'
+}
+
+# assert_server NUMBER PATH COUNT: the host's only etcd runs that program, which is ours if the count is 1.
+assert_server() {
+    assert_eq "$(sh_in "m$1" 'readlink /proc/$(pgrep -x etcd)/exe')" "$2" "the program on m$1"
+    assert_eq "$(run "m$1" "$2" --version | count Rust)" "$3" "whether $2 on m$1 is ours"
+    until_in "m$1" '/usr/libexec/etcd-tools/etcdctl endpoint health --cluster' 60 || fail "the cluster is unhealthy after m$1"
+}
+
+scenario_cluster_from_tarball() {
+    local number bins=([1]=/usr/local/bin /opt/etcd/bin /usr/bin) pid
+    local client_settings="export PATH=/tmp/upstream:/usr/bin ETCDCTL_ENDPOINTS=${all_endpoints//https/http}"
+    copy_upstream_files
+    if [[ $(run m1 /tmp/upstream/etcd --version) == *'Version: 3.4'* ]]; then
+        note "the etcd of $release is too old for a rolling migration"
+        return
+    fi
+    boot m2 2
+    boot m3 3
+    tarball_member 1 etcd root "${bins[1]}"
+    tarball_member 2 store nobody "${bins[2]}"
+    tarball_member 3 etcd root "${bins[3]}"
+    until_in m1 '/tmp/upstream/etcdctl endpoint health --cluster' 60 || fail "upstream's cluster does not start"
+    start_load "$client_settings"
+    for number in 1 2 3; do
+        quietly m$number 'dpkg -i /packages/tools/*.deb'
+        follow_tarball $number "migration check"
+        assert_server $number "${bins[number]}/etcd" 0
+        follow_tarball $number "tarball switch"
+        follow_tarball $number "migration verify"
+        assert_server $number "${bins[number]}/etcd" 1
+    done
+    for number in 1 2 3; do
+        pid=$(run m$number pgrep -x etcd)
+        quietly m$number "$dpkg_install"
+        ! sh_in m$number ". /tmp/variables; $(guide "tarball move")" &>/dev/null || fail "m$number has moved without its settings"
+        assert_eq "$(run m$number pgrep -x etcd)" "$pid" "the process on m$number"
+        sh_in m$number '{ cat /etc/etcd.env; echo ETCD_CLUSTER_VERSION_MAX=3.5; } >>/etc/etcd/config/etcd.conf'
+        follow_tarball $number "tarball move"
+        quietly m$number 'echo ETCD_QUOTA_BACKEND_BYTES=3000000000 >>/etc/etcd/config/etcd.conf
+            PATH=/usr/local/bin:$PATH; etcd config check --unit; systemctl restart etcd; journalctl --sync'
+        assert_prints m$number 3000000000 journalctl -u etcd --all -o verbose
+        assert_server $number /usr/bin/etcd 1
+    done
+    for number in 1 2 3; do
+        follow_tarball $number "tarball move back"
+        follow_tarball $number "tarball rollback"
+        quietly m$number 'dpkg -P etcd-server etcd-client'
+        assert_server $number "${bins[number]}/etcd" 0
+    done
+    stop_load
+}
+
+# The tools replace nothing, whichever etcd is installed.
+scenario_tools_beside_debian() {
+    local pid
+    install_from_debian m1 etcd-server etcd-client
+    until_in m1 'etcdctl put old 1' 30 || fail "Debian's etcd does not accept a put"
+    pid=$(property MainPID)
+    sh_in m1 'echo tools=/usr/libexec/etcd-tools unit=etcd data=/var/lib/etcd/default >/tmp/variables'
+    quietly m1 'dpkg -i /packages/tools/*.deb'
+    follow_tarball 1 "migration check"
+    quietly m1 'dpkg -P etcd-tools; rpm -i --nodeps /packages/tools/*.rpm'
+    follow_tarball 1 "migration check"
+    quietly m1 'rpm -e etcd-tools'
+    assert_eq "$(run m1 dpkg --verify etcd-server etcd-client)$(property MainPID)" "$pid" "changed files, and the process"
+}
+
+# An installer deploys its unit and settings before the package.
+scenario_unit_before_package() {
+    upstream_unit --name=own --data-dir=/var/lib/etcd/own | sh_in m1 'cat >/etc/systemd/system/etcd.service'
+    install_and_start
+    assert_eq "$(run m1 etcdctl member list | cut -d' ' -f3)" "own," "name of the member"
+}
+
+# Data of root, as a container leaves it, is not converted until the operator starts the unit.
+scenario_data_of_root() {
+    copy_upstream_files
+    quietly m1 'systemd-run -u other -p Type=notify /tmp/upstream/etcd --data-dir /var/lib/etcd; /tmp/upstream/etcdctl put old 1
+        systemctl stop other; printf "[Unit]\nWants=etcd.service\n" >/etc/systemd/system/application.service'
+    assert_refused 1 "$dpkg_install"
+    quietly m1 "systemctl mask etcd; $dpkg_install; systemctl unmask etcd"
+    assert_eq "$(property UnitFileState) $(run m1 stat -c %U /var/lib/etcd)" "disabled root" "the unit, and the owner of the data"
+    quietly m1 'systemctl enable --now etcd'
+    follow m1 "cluster init"
+    assert_value old 1
+}
+
+scenario_move_data() {
+    install_from_debian m1 etcd-server etcd-client
+    until_in m1 'etcdctl put old 1' 30 || fail "Debian's etcd does not accept a put"
+    install_and_start
+    sh_in m1 'mkdir /data; mount -t tmpfs none /data; echo ETCD_DATA_DIR=/data/typo >>/etc/etcd/config/etcd.conf'
+    ! run m1 etcd config check --unit >/dev/null || fail "the check accepts an empty data directory"
+    run m1 sed -i /typo/d /etc/etcd/config/etcd.conf
+    follow m1 "move data"
+    assert_prints m1 /data/etcd/member/snap/db ls -l "/proc/$(property MainPID)/fd"
+    assert_value old 1
+}
