@@ -74,7 +74,7 @@ ETCD_MANUAL ?=
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim failovers workloads witness-model archive-sim operator x509 crash syscalls power-cuts bit-flips watch lock doctor load soak fleet chaos chaos-control clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test lab-matrix lab-vm lab-podman lab-installers deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim failovers workloads witness-model archive-sim operator x509 crash syscalls power-cuts bit-flips watch lock doctor load soak fleet chaos chaos-control clients suites robustness fuzz bench agents cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test lab-matrix lab-vm lab-podman lab-installers deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -289,13 +289,22 @@ fuzz: deps
 	done
 
 ## bench      compare with ETCD=path and ETCDCTL=path on this disk, or only measure ours; clusters with MEMBERS=3
-bench: deps cloud
+bench: deps cloud agents
 	$(BUILD_RELEASE)
 	$(BUILD_RELEASE) --features=bench etcd-bench
 	$(RELEASE)/etcd-bench compare --ours $(RELEASE)/etcd $(if $(ETCD),--etcd $(ETCD)) --members $(MEMBERS)
 	$(RELEASE)/etcd-bench client --ours $(RELEASE)/etcdctl --server $(or $(ETCD),$(RELEASE)/etcd) \
 		$(if $(ETCDCTL),--etcdctl $(ETCDCTL))
 	$(RELEASE)/etcd-bench proxy --ours $(RELEASE)/etcd --server $(RELEASE)/etcd $(if $(ETCD),--etcd $(ETCD))
+
+## agents     the part of bench with $(AGENTS) clients, each with a connection, a lease and a watch; SCENARIO=Cluster, Proxy,
+##            Passwords or JSON; half of them freeze for FREEZE=duration
+AGENTS ?= 5000
+agents: deps
+	@packaging/deps load
+	$(BUILD_RELEASE) etcd
+	cd tests/load && go test -count=1 -v -timeout 1h -run 'TestAgents/$(or $(SCENARIO),TLS)' -etcd $(abspath $(RELEASE)/etcd) \
+		-agents $(AGENTS) -freeze $(or $(FREEZE),0) $(if $(ETCD),-other $(abspath $(ETCD)))
 
 ## cloud      the part of bench with three members, TLS, slow disks and network delay, and with leaders that fail
 cloud: deps

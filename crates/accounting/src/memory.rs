@@ -236,7 +236,14 @@ impl Owner {
 impl Drop for Reservation {
     fn drop(&mut self) {
         if let Some((memory, id)) = &self.0 {
-            memory.change(|budget| budget.release(*id));
+            let mut budget = memory.budget.lock();
+            // A round of grants visits every waiting connection, and live events free nothing for them.
+            let frees_memory = !budget.is_live(*id);
+            let _owner = budget.release(*id);
+            if frees_memory {
+                budget.grant(Owner::notify);
+            }
+            drop(budget);
         }
     }
 }
@@ -246,6 +253,13 @@ impl Reservation {
     pub fn shrink_to(&mut self, bytes: u64) {
         if let Some((memory, id)) = &self.0 {
             memory.change(|budget| budget.shrink(*id, bytes));
+        }
+    }
+
+    /// See [`Budget::resize_events`].
+    pub fn resize_events(&mut self, bytes: usize) {
+        if let Some((memory, id)) = &self.0 {
+            memory.budget.lock().resize_events(*id, bytes as u64);
         }
     }
 

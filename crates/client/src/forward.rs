@@ -17,6 +17,8 @@ pub type ForwardedBody = ResponseBody;
 
 /// How long a refused call waits for a first connection to another server.
 const UNTRIED_WAIT: Duration = Duration::from_secs(2);
+/// How long a server may take to accept or refuse a watch that requires a leader. It may be as unreachable as that leader.
+const WATCH_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Client {
     /// A client that shares these connections but sends another caller's token.
@@ -74,12 +76,19 @@ impl Client {
         let (balancer, mut tried) = (&self.inner.balancer, Vec::new());
         // After this text, clientv3 repeats even a write.
         let mut failure = Status::unavailable("there is no connection available");
+        let mut may_time_out = path == "/etcdserverpb.Watch/Watch" && self.has_several_endpoints();
+        let mut is_refused = false;
         while let Some(mut request) = request() {
             let connection = if tried.is_empty() {
                 balancer.next().await
             } else {
                 match timeout(UNTRIED_WAIT, balancer.next_untried(&tried)).await {
                     Ok(Some(connection)) => connection,
+                    // All are slow, or wait for the first request.
+                    _ if may_time_out && !is_refused => {
+                        (may_time_out, tried) = (false, Vec::new());
+                        balancer.next().await
+                    }
                     _ => break,
                 }
             };
@@ -89,7 +98,22 @@ impl Client {
             let mut uri = connection.origin.clone().into_parts();
             uri.path_and_query = Some(path.clone());
             *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
-            match connection.call(request).await {
+            let has_timeout = may_time_out
+                && request
+                    .headers()
+                    .get("hasleader")
+                    .is_some_and(|it| it == "true");
+            let call = connection.call(request);
+            let called = if has_timeout {
+                timeout(WATCH_ATTEMPT_TIMEOUT, call).await
+            } else {
+                Ok(call.await)
+            };
+            let Ok(called) = called else {
+                tried.push(connection.peer.clone());
+                continue;
+            };
+            match called {
                 Err(status) if connection.was_unsent() => failure = status,
                 Err(status) => return Err(status),
                 Ok(response) => {
@@ -101,7 +125,7 @@ impl Client {
                     if status.message() != text::NOT_SUPPORTED_FOR_LEARNER
                         || !self.has_several_endpoints()
                     {
-                        failure = status;
+                        (failure, is_refused) = (status, true);
                     }
                 }
             }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue, LOCATION};
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::Either;
-use hyper::body::Incoming;
 
 use super::console;
 use super::debug;
@@ -16,6 +15,7 @@ use etcd_base::types::BoxError;
 use etcd_http::json_api::JsonApi;
 use etcd_http::listener::Access;
 use etcd_http::listener::Bound;
+use etcd_http::listener::IncomingBody;
 use etcd_http::listener::profiles;
 use etcd_http::listener::scrape_metrics;
 use etcd_http::listener::{Audience, Opened, RouteTable, Serving, serve, serve_http};
@@ -117,7 +117,7 @@ pub fn serve_clients<M, G, F, B>(
     grpc: G,
 ) where
     M: ServedMember,
-    G: Fn(&Arc<RemoteEnd>, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+    G: Fn(&Arc<RemoteEnd>, Request<IncomingBody>) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = Response<B>> + Send + 'static,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
@@ -162,11 +162,11 @@ fn respond_to_any<M, G, F, B>(
     traffic: Traffic,
     remote: &Arc<RemoteEnd>,
     grpc: &G,
-    request: Request<Incoming>,
+    request: Request<IncomingBody>,
 ) -> impl Future<Output = Response<Either<Body, B>>> + Send + 'static + use<M, G, F, B>
 where
     M: ServedMember,
-    G: Fn(&Arc<RemoteEnd>, Request<Incoming>) -> F,
+    G: Fn(&Arc<RemoteEnd>, Request<IncomingBody>) -> F,
     F: Future<Output = Response<B>> + Send + 'static,
     B: Send + 'static,
 {
@@ -203,7 +203,7 @@ fn contains(text: &[u8], part: &[u8]) -> bool {
 async fn respond<M: ServedMember>(
     endpoints: &Endpoints<M>,
     remote: Arc<RemoteEnd>,
-    request: Request<Incoming>,
+    request: Request<IncomingBody>,
 ) -> HttpResponse {
     let path = request.uri().path();
     if let Some(clean) = clean_path(path) {
@@ -290,7 +290,7 @@ pub fn serve_metrics<M: ServedMember>(
     member: M,
 ) {
     tracing::info!(address = bound.local(), "serving metrics");
-    let response = move |_: &Arc<RemoteEnd>, request: Request<Incoming>| {
+    let response = move |_: &Arc<RemoteEnd>, request: Request<IncomingBody>| {
         let member = member.clone();
         async move { observe(&member, &request).await }
     };

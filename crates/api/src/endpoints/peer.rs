@@ -10,7 +10,6 @@ use futures_util::TryStreamExt;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
-use hyper::body::Incoming;
 use prost::Message;
 
 use super::client::version;
@@ -25,6 +24,7 @@ use etcd_base::types::{BoxError, LeaseId, MemberId};
 use etcd_core::machine::{APPLY_LEVEL, ApplyError};
 use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_http::listener::Bound;
+use etcd_http::listener::IncomingBody;
 use etcd_http::listener::{Audience, RemoteEnd, RouteTable, Serving, may_be_from_page, serve_http};
 use etcd_member::node::{
     APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, LIVE_LEASES_PATH, NodeError, PROOF_PATH,
@@ -129,7 +129,7 @@ pub fn serve_peers<M: ServedMember>(
     endpoints: Arc<PeerEndpoints<M>>,
 ) {
     tracing::info!(address = bound.local(), "serving peer traffic");
-    let response = move |remote: &Arc<RemoteEnd>, request: Request<Incoming>| {
+    let response = move |remote: &Arc<RemoteEnd>, request: Request<IncomingBody>| {
         let (endpoints, remote) = (endpoints.clone(), remote.clone());
         async move { route(&endpoints, &remote, request).await }
     };
@@ -138,7 +138,7 @@ pub fn serve_peers<M: ServedMember>(
 
 /// Serves other members while this one is being repaired, before its node has started: it only confirms its own requests.
 pub fn serve_proofs(bound: Bound, serving: &Serving, tls: Option<Arc<tls::Server>>) {
-    let response = |_: &Arc<RemoteEnd>, request: Request<Incoming>| {
+    let response = |_: &Arc<RemoteEnd>, request: Request<IncomingBody>| {
         std::future::ready(match request.uri().path() {
             PROOF_PATH => ProofKey::own().confirm(request.headers()),
             _ => error(

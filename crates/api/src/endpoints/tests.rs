@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, Version};
 use http_body_util::{BodyExt, Empty, Full};
-use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -28,6 +27,7 @@ use etcd_base::types::{BoxError, ClusterId, LeaseId, MemberId};
 use etcd_core::machine::ApplyError;
 use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_core::mvcc::KvHash;
+use etcd_http::listener::IncomingBody;
 use etcd_http::listener::*;
 use etcd_member::node::LeaseLeft;
 use etcd_member::node::NodeError;
@@ -230,7 +230,7 @@ fn endpoints(member: Fake) -> Arc<Endpoints<Fake>> {
 }
 
 /// Stands in for gRPC and echoes the request and its peer.
-async fn grpc(peer: Arc<RemoteEnd>, request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn grpc(peer: Arc<RemoteEnd>, request: Request<IncomingBody>) -> Response<Full<Bytes>> {
     let name = peer.common_name.as_deref().unwrap_or("-");
     Response::new(Full::from(format!("grpc {} {name}", request.uri().path())))
 }
@@ -541,7 +541,7 @@ async fn shutdown_finishes_requests_and_closes_those_that_do_not_end() {
     let begun = Arc::new(tokio::sync::Notify::new());
     let go_on = Arc::new(tokio::sync::Notify::new());
     let (begun_inside, go_on_inside) = (begun.clone(), go_on.clone());
-    let response = move |peer: &Arc<RemoteEnd>, request: Request<Incoming>| {
+    let response = move |peer: &Arc<RemoteEnd>, request: Request<IncomingBody>| {
         let (peer, begun, go_on) = (peer.clone(), begun_inside.clone(), go_on_inside.clone());
         async move {
             begun.notify_one();

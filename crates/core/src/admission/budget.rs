@@ -129,6 +129,23 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         )
     }
 
+    /// Sets the size of a share of [`Budget::register_events`].
+    pub fn resize_events(&mut self, id: ShareId, bytes: u64) {
+        if let Some(share) = self
+            .shares
+            .get_mut(&id)
+            .filter(|it| it.stage == Stage::Live)
+        {
+            share.bytes = bytes;
+        }
+    }
+
+    pub fn is_live(&self, id: ShareId) -> bool {
+        self.shares
+            .get(&id)
+            .is_some_and(|it| it.stage == Stage::Live)
+    }
+
     /// Sets the memory of all live events, each counted once. It takes what the overflow has left.
     pub fn set_live_bytes(&mut self, bytes: u64) {
         self.live_bytes = bytes;

@@ -24,6 +24,9 @@ use etcd_storage::store::StoreError;
 
 /// Size of records after which a step ends.
 const STEP_BYTES_MAX: usize = 1 << 20;
+/// While more streams may be behind, steps shrink in proportion, by at most this divisor: each stream holds a step or two.
+const FULL_STEP_STREAMS_MAX: usize = 32;
+const STEP_DIVISOR_MAX: usize = 64;
 /// Maximum number of watchers examined, and of events delivered, per step.
 const STEP_WATCHERS_MAX: usize = 4096;
 const STEP_EVENTS_MAX: usize = 64 * 1024;
@@ -44,6 +47,7 @@ pub struct HistoryRead {
     from: i64,
     /// The hub's revision. A view may be newer, but the hub receives those changes live.
     up_to: i64,
+    divisor: usize,
 }
 
 /// A [`HistoryRead`] that has run.
@@ -71,9 +75,13 @@ impl HistoryRead {
             to: self.from,
         };
         let mut bytes = 0;
-        let limits = view.limits();
+        let (limits, bytes_max) = (view.limits(), STEP_BYTES_MAX / self.divisor);
         for _ in 0..limits.catch_up_reads_max {
-            let read = match view.changes(&self.range.keys(), chunk.to, limits.catch_up_rows_max) {
+            let read = match view.changes(
+                &self.range.keys(),
+                chunk.to,
+                limits.catch_up_rows_max.div_ceil(self.divisor),
+            ) {
                 // Reported by the next step, after all earlier changes have been delivered.
                 Err(MvccError::Store(StoreError::DamagedRecord { .. })) if chunk.to > self.from => {
                     break;
@@ -86,15 +94,22 @@ impl HistoryRead {
             chunk.to = read.next;
             if chunk.to > self.up_to
                 || chunk.changes.len() >= limits.catch_up_changes_max
-                || bytes >= STEP_BYTES_MAX
+                || bytes >= bytes_max
             {
                 break;
             }
         }
-        let told = |change: &PastChange| change.row.revision.main <= self.up_to;
-        let count = chunk.changes.partition_point(told);
+        let mut bytes = 0;
+        let filling = chunk.changes.iter().find(|change| {
+            bytes += change.record.len();
+            bytes >= bytes_max
+        });
+        let last = filling.map_or(self.up_to, |it| it.row.revision.main.min(self.up_to));
+        let count = chunk
+            .changes
+            .partition_point(|it| it.row.revision.main <= last);
         chunk.changes.truncate(count);
-        chunk.to = chunk.to.min(self.up_to + 1);
+        chunk.to = chunk.to.min(last + 1);
         Ok(chunk)
     }
 }
@@ -127,6 +142,8 @@ impl Hub {
             range: self.watchers[leader as usize].range.clone(),
             from,
             up_to: self.revision,
+            divisor: (self.unsynced.min(self.streams.len()) / FULL_STEP_STREAMS_MAX)
+                .clamp(1, STEP_DIVISOR_MAX),
         })
     }
 

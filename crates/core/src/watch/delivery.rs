@@ -246,8 +246,8 @@ impl Delivery {
             return size_of::<Self>();
         };
         size_of::<Self>()
-            + size_of_val(events.parts.as_slice())
-            + size_of_val(events.shares.as_slice())
+            + events.parts.capacity() * size_of::<Part>()
+            + events.shares.capacity() * size_of::<u32>()
             + size_of_val(events.unread.as_slice())
     }
 

@@ -38,11 +38,11 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderName, Method, Request, StatusCode, Uri};
 use http_body::Frame;
 use http_body_util::{BodyExt, Either, Full, StreamBody};
-use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::listener::IncomingBody;
 use crate::listener::RemoteEnd;
 use call_limits::CallLimits;
 pub use calls::GrpcCall;
@@ -67,7 +67,10 @@ const BROWSER_ADVICE: &str = "If only a browser has this client certificate, add
 
 /// Serves requests below `/v3/`.
 pub type JsonApi = Box<
-    dyn Fn(Arc<RemoteEnd>, Request<Incoming>) -> Pin<Box<dyn Future<Output = HttpResponse> + Send>>
+    dyn Fn(
+            Arc<RemoteEnd>,
+            Request<IncomingBody>,
+        ) -> Pin<Box<dyn Future<Output = HttpResponse> + Send>>
         + Send
         + Sync,
 >;
@@ -115,7 +118,7 @@ impl Gateway {
     async fn respond(
         self: Arc<Self>,
         remote: Arc<RemoteEnd>,
-        mut request: Request<Incoming>,
+        mut request: Request<IncomingBody>,
     ) -> HttpResponse {
         let name = remote.common_name.clone();
         let name = name.filter(|name| !name.is_empty() && (self.certificates_name_users)());

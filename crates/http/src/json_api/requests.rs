@@ -14,11 +14,11 @@ use http::Version;
 use http_body::{Body, Frame};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::Incoming;
 use tonic::Status;
 
 use super::decode::decode;
 use crate::grpc::FRAME_HEAD_BYTES;
+use crate::listener::IncomingBody;
 use etcd_base::pb::schema::Message;
 
 /// The messages of a request body. Their text is kept until it is complete; everything between them and behind the last
@@ -188,7 +188,7 @@ where
 pub(super) type CheckedBody = UnsyncBoxBody<Bytes, Status>;
 
 /// hyper reports an HTTP/2 reset with NO_ERROR as the end of the body; only the missing END_STREAM shows the loss.
-pub(super) fn checked(mut body: Incoming, version: Version) -> CheckedBody {
+pub(super) fn checked(mut body: IncomingBody, version: Version) -> CheckedBody {
     let frames = stream::poll_fn(move |cx| {
         Poll::Ready(match ready!(Pin::new(&mut body).poll_frame(cx)) {
             None if version == Version::HTTP_2 && !body.is_end_stream() => Some(Err(cut_off())),
@@ -241,7 +241,7 @@ mod tests {
     async fn an_http2_request_that_is_reset_is_not_an_empty_request() {
         let (near, far) = tokio::io::duplex(1 << 16);
         let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
-        let handler = move |request: http::Request<Incoming>| {
+        let handler = move |request: http::Request<IncomingBody>| {
             sender.send(request).unwrap();
             std::future::pending::<http::Response<Full<Bytes>>>()
         };

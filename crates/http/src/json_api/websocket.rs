@@ -14,7 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
-use futures_util::{SinkExt, StreamExt};
+use futures_util::{FutureExt, SinkExt, StreamExt};
 use http::header::{
     CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
     SEC_WEBSOCKET_VERSION, UPGRADE,
@@ -22,7 +22,6 @@ use http::header::{
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use sha1::{Digest, Sha1};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -37,6 +36,7 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSoc
 use super::calls::{Call, Calls};
 use super::errors::{error_line, error_text, not_found};
 use super::headers;
+use crate::listener::IncomingBody;
 use crate::listener::{RemoteEnd, UpgradeHandler};
 use etcd_base::pb::schema;
 use etcd_platform::net::response::{Body, HttpResponse, error};
@@ -47,6 +47,8 @@ const VERSION: HeaderValue = HeaderValue::from_static("13");
 const ACCEPT_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Memory for received data that each connection keeps.
 const READ_BUFFER_BYTES: usize = 4 << 10;
+/// Messages are joined up to this size. The buffer never shrinks.
+const WRITE_BUFFER_BYTES: usize = 8 << 10;
 /// The library allocates the announced length of a frame at once, and a failed allocation ends the process.
 const RECEIVED_FRAME_BYTES_MAX: usize = 1 << 30;
 /// A longer response to a unary call is sent in fragments, as it is translated.
@@ -61,7 +63,7 @@ pub(super) fn upgrade(
     calls: &Arc<Calls>,
     method: Option<&'static schema::Method>,
     remote: &RemoteEnd,
-    request: &mut Request<Incoming>,
+    request: &mut Request<IncomingBody>,
 ) -> Option<HttpResponse> {
     let headers = request.headers();
     if !has_word(headers, CONNECTION, "upgrade") || !has_word(headers, UPGRADE, "websocket") {
@@ -157,6 +159,7 @@ where
 pub(super) fn configuration(message_bytes_max: usize) -> WebSocketConfig {
     WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
+        .write_buffer_size(WRITE_BUFFER_BYTES)
         .max_message_size(Some(message_bytes_max))
         .max_frame_size(Some(message_bytes_max.min(RECEIVED_FRAME_BYTES_MAX)))
 }
@@ -218,7 +221,16 @@ where
         }
     };
     let (mut text, mut kind) = (Vec::new(), Data::Text);
-    while let Some(piece) = responses.next().await {
+    loop {
+        // The messages that are ready leave in one write.
+        let next = match responses.next().now_or_never() {
+            Some(next) => next,
+            None => {
+                output.lock().await.flush().await?;
+                responses.next().await
+            }
+        };
+        let Some(piece) = next else { break };
         match piece {
             Ok(piece) => text.extend_from_slice(&piece),
             Err(status) if kind == Data::Continue => {
@@ -235,7 +247,11 @@ where
         }
         if responses.has_lines() {
             if text.pop_if(|last| *last == b'\n').is_some() {
-                send(output, fragment(std::mem::take(&mut text), kind, true)).await?;
+                output
+                    .lock()
+                    .await
+                    .feed(fragment(std::mem::take(&mut text), kind, true))
+                    .await?;
             }
         } else if kind == Data::Continue || text.len() > UNFRAGMENTED_BYTES_MAX {
             send(output, fragment(std::mem::take(&mut text), kind, false)).await?;

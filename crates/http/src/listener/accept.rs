@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::OptionFuture;
 use http::Request;
-use hyper::body::Incoming;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -22,6 +21,7 @@ use super::connection::{Http2Settings, RemoteEnd, run_http2};
 use super::eviction::Eviction;
 use super::http1::{Idle, run_http1};
 use super::relay::relay;
+use super::request_body::IncomingBody;
 use super::san::verify_client_address;
 use super::shutdown::Shutdown;
 use super::sniff::{Protocol, sniff};
@@ -198,7 +198,7 @@ pub fn serve<R, F>(
             };
             let pki_agent = serving.pki_agent.clone();
             let remote = RemoteEnd {
-                eviction: connection_limit.eviction.clone(),
+                eviction: connection_limit.eviction.of_connection(matches!(audience, Audience::Clients)),
                 ..RemoteEnd::of(&stream)
             };
             serving.shutdown.tasks.spawn(cancellable(async move {
@@ -208,7 +208,8 @@ pub fn serve<R, F>(
                     biased;
                     // Before the first request there is nothing to finish.
                     () = shutdown.stopping() => None,
-                    opened = open((stream, remote), silence_max, plain, tls.as_deref(), pki_agent.as_deref(), &rejections) => opened,
+                    // Boxed, so that the state of the handshake does not stay in the task.
+                    opened = Box::pin(open((stream, remote), silence_max, plain, tls.as_deref(), pki_agent.as_deref(), &rejections)) => opened,
                 };
                 let Some((opened, remote)) = opened else { return };
                 let revoked = match (&opened.io, &tls) {
@@ -233,7 +234,7 @@ pub fn serve_http<A, F>(
     tls: Option<Arc<tls::Server>>,
     response: A,
 ) where
-    A: Fn(&Arc<RemoteEnd>, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+    A: Fn(&Arc<RemoteEnd>, Request<IncomingBody>) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = HttpResponse> + Send + 'static,
 {
     let shutdown = serving.shutdown.clone();

@@ -1,7 +1,7 @@
 //! Runs HTTP/2 on an accepted connection.
 //!
-//! Input passes through `YieldingIo`, which reads in turns, and `AnyAuthority`; `Resets` watches the output. Each call runs in a task
-//! of its own. When the server stops or drains, the connection sends GOAWAY and finishes the calls that it has.
+//! Input passes through `YieldingIo`, which reads in turns, and `Sanitized`; `Resets` watches the output, and `Corked`
+//! joins it. Each call runs in a task of its own. When the server stops or drains, the connection sends GOAWAY and finishes the calls that it has.
 
 use std::future::poll_fn;
 use std::io;
@@ -15,18 +15,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::{Request, Response};
-use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use super::authority::AnyAuthority;
+use super::cork::Corked;
 use super::eviction::Eviction;
 use super::rejections::{Resets, log_http2_error, log_reset};
+use super::request_body::IncomingBody;
+use super::sanitize::Sanitized;
 use super::shutdown::Shutdown;
 use super::socket::writes_to;
+use super::unsent::{LimitedBody, is_watch};
 use etcd_accounting::{Connection, cancellable};
 use etcd_base::types::BoxError;
 use etcd_platform::net::http2::{Keepalive, KeepaliveIo};
@@ -185,15 +187,18 @@ pub async fn run_http2<S, H, F, B>(
     handler: H,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    H: Fn(Request<Incoming>) -> F + Send,
+    H: Fn(Request<IncomingBody>) -> F + Send,
     F: Future<Output = Response<B>> + Send + 'static,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
     let calls = Calls::default();
-    let service = service_fn(|request: Request<Incoming>| {
+    let service = service_fn(|request: Request<hyper::body::Incoming>| {
         #[cfg(feature = "failpoints")]
         etcd_base::failpoint::show_authority(request.uri());
         let is_within_limit = request.headers().keys_len() <= HEADER_NAMES_MAX;
+        remote.eviction.note_request();
+        let is_watch = is_watch(request.uri().path());
+        let (request, unread) = IncomingBody::of_http2(request);
         let (call, response) = (calls.clone(), is_within_limit.then(|| handler(request)));
         async move {
             let Some(response) = response else {
@@ -201,13 +206,17 @@ pub async fn run_http2<S, H, F, B>(
                 return Err(h2::Error::from(h2::Reason::PROTOCOL_ERROR));
             };
             let response = response.await;
+            if let Some(draining) = unread.drain() {
+                draining.await;
+            }
             call.end();
-            Ok(response)
+            Ok(response.map(|body| LimitedBody::new(body, is_watch)))
         }
     });
     let address = remote.address();
+    let (io, cork) = Corked::pair(io);
     let io = KeepaliveIo::new(io, settings.keepalive());
-    let io = AnyAuthority::new(YieldingIo { io, read_bytes: 0 });
+    let io = Sanitized::new(YieldingIo { io, read_bytes: 0 });
     let io = Resets::new(io, move |reason| log_reset(address, reason));
     let io = TokioIo::new(io);
     let executor = CallExecutor::new();
@@ -216,7 +225,7 @@ pub async fn run_http2<S, H, F, B>(
         .serve_connection(io, service);
     let mut connection = pin!(connection);
     let end = tokio::select! {
-        end = after_others(connection.as_mut(), &calls) => Some(end),
+        end = after_others(cork.flushing(connection.as_mut()), &calls) => Some(end),
         () = shutdown.stopping() => None,
         () = executor.evicted(&remote.eviction) => None,
     };
@@ -227,7 +236,7 @@ pub async fn run_http2<S, H, F, B>(
             // The last response may still be under way.
             executor.0.note_use();
             tokio::select! {
-                end = after_others(connection, &calls) => end,
+                end = after_others(cork.flushing(connection), &calls) => end,
                 () = executor.evicted(&remote.eviction) => Ok(()),
             }
         }
@@ -293,7 +302,7 @@ impl Calls {
 /// Many requests on a connection get their responses at once when a batch of writes is applied. The first response wakes the
 /// connection, and tokio would run it next: each response would leave in a separate write, which costs more than all other work
 /// on the request. A lone call has nothing to wait for, and the turn would wake another thread.
-async fn after_others<F: Future>(mut connection: Pin<&mut F>, calls: &Calls) -> F::Output {
+async fn after_others<F: Future + Unpin>(mut connection: F, calls: &Calls) -> F::Output {
     let mut waited = false;
     poll_fn(|context| {
         waited = !waited && calls.are_several();
@@ -303,7 +312,7 @@ async fn after_others<F: Future>(mut connection: Pin<&mut F>, calls: &Calls) -> 
             return Poll::Pending;
         }
         calls.had_response.store(false, Ordering::Relaxed);
-        connection.as_mut().poll(context)
+        connection.poll_unpin(context)
     })
     .await
 }
@@ -317,11 +326,12 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::listener::frames::{END_HEADERS, HEADERS, RST_STREAM as RESET, frame};
+    use crate::listener::frames::{
+        DATA, END_HEADERS, HEADERS, PREFACE, RST_STREAM as RESET, frame,
+    };
     use etcd_platform::metrics;
 
     // Frame types and flags, and HPACK-encoded request headers.
-    const DATA: u8 = 0;
     const SETTINGS: u8 = 4;
     const GO_AWAY: u8 = 7;
     const END_STREAM: u8 = 1;
@@ -350,7 +360,7 @@ mod tests {
         sent.extend(frame(HEADERS, END_HEADERS | END_STREAM, LAST, CALL));
         near.write_all(&sent).await.unwrap();
         tokio::spawn(async move {
-            let response = move |request: Request<Incoming>| async move {
+            let response = move |request: Request<IncomingBody>| async move {
                 if request.uri().path() != "/" {
                     std::future::pending::<()>().await;
                 }
@@ -392,7 +402,8 @@ mod tests {
     async fn a_call_with_too_many_header_names_is_reset() {
         let (near, far) = tokio::io::duplex(1 << 20);
         tokio::spawn(async move {
-            let response = |_: Request<Incoming>| async { Response::new(Empty::<Bytes>::new()) };
+            let response =
+                |_: Request<IncomingBody>| async { Response::new(Empty::<Bytes>::new()) };
             let (settings, shutdown) = (Http2Settings::default(), Shutdown::default());
             run_http2(far, &settings, &shutdown, &RemoteEnd::default(), response).await;
         });
@@ -495,7 +506,7 @@ mod tests {
         let running = Arc::new(());
         let held = running.clone();
         let server = tokio::spawn(async move {
-            let response = |_: Request<Incoming>| {
+            let response = |_: Request<IncomingBody>| {
                 let held = held.clone();
                 async move {
                     std::future::pending::<()>().await;
@@ -543,11 +554,77 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_empty_frame_in_every_call_does_not_close_the_connection() {
+        let calls = (0..1_000).map(|at| 2 * at + 1).flat_map(|stream| {
+            let open = frame(HEADERS, END_HEADERS, stream, CALL_THAT_IS_NOT_READ);
+            [
+                open,
+                frame(DATA, 0, stream, b""),
+                frame(DATA, 0, stream, b"x"),
+            ]
+        });
+        assert_eq!(call_behind(calls).await, Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_early_response_waits_for_the_end_of_its_request_or_a_pause() {
+        let (near, far) = tokio::io::duplex(1 << 20);
+        tokio::spawn(async move {
+            let response = |_| async { Response::new(Empty::<Bytes>::new()) };
+            let (settings, shutdown) = (Http2Settings::default(), Shutdown::default());
+            run_http2(far, &settings, &shutdown, &RemoteEnd::default(), response).await;
+        });
+        let (mut client, connection) = h2::client::handshake(near).await.unwrap();
+        tokio::spawn(connection);
+        for (is_complete, seconds) in [(true, 0), (false, 1)] {
+            let request = Request::post("http://h/").body(()).unwrap();
+            let (response, mut body) = client.send_request(request, false).unwrap();
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            let began = Instant::now();
+            body.send_data(vec![0; 3 << 20].into(), is_complete)
+                .expect("no reset");
+            assert!(response.await.unwrap().status().is_success());
+            assert_eq!(began.elapsed().as_secs(), seconds);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_that_is_not_read_buffers_little_and_resumes() {
+        let (mut near, far) = tokio::io::duplex(1024);
+        let produced = Arc::new(AtomicU64::new(0));
+        let counter = produced.clone();
+        tokio::spawn(async move {
+            let response = move |_| {
+                let counter = counter.clone();
+                let events = futures_util::stream::repeat_with(move || {
+                    counter.fetch_add(1000, Ordering::Relaxed);
+                    io::Result::Ok(http_body::Frame::data(Bytes::from_static(&[0; 1000])))
+                });
+                async { Response::new(http_body_util::StreamBody::new(events)) }
+            };
+            let (settings, shutdown) = (Http2Settings::default(), Shutdown::default());
+            run_http2(far, &settings, &shutdown, &RemoteEnd::default(), response).await;
+        });
+        let watch = frame(
+            HEADERS,
+            END_HEADERS | END_STREAM,
+            1,
+            b"\x83\x86\x04\x09/v3/watch\x01\x01h",
+        );
+        near.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, b""), &watch].concat())
+            .await
+            .unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(produced.load(Ordering::Relaxed) < 34_000, "{produced:?}");
+        near.read_exact(&mut vec![0; 65_000]).await.unwrap();
+    }
+
+    #[tokio::test]
     async fn a_connection_that_is_closed_for_its_frames_is_counted() {
         let before = metrics::global().connections_closed.get();
         let open = frame(HEADERS, END_HEADERS, 1, CALL_THAT_IS_NOT_READ);
         let empty = frame(DATA, 0, 1, b"");
-        let frames = std::iter::once(open).chain(std::iter::repeat_n(empty, 101));
+        let frames = std::iter::once(open).chain(std::iter::repeat_n(empty, 16 + 101));
         assert_eq!(
             call_behind(frames).await,
             Err("too_many_data_frames".to_owned())

@@ -1,7 +1,8 @@
-//! Idle connections give way when a listener has reached its limit.
+//! Idle connections give way when a listener has reached its limit. That of a client does so only until its first request: it
+//! could not connect again, and would lose its leases.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -11,7 +12,11 @@ const IDLE_MIN: Duration = Duration::from_secs(1);
 
 /// Shared by the listeners and connections of one limit.
 #[derive(Clone, Debug, Default)]
-pub struct Eviction(Arc<(Notify, AtomicUsize)>);
+pub struct Eviction {
+    shared: Arc<(Notify, AtomicUsize)>,
+    /// For a client's connection: whether it has had a request.
+    is_exempt: Option<Arc<AtomicBool>>,
+}
 
 /// A connection that waits for a slot. Requests count only while there is one.
 pub(super) struct Shortage(Eviction);
@@ -24,11 +29,30 @@ impl Drop for Shortage {
 
 impl Eviction {
     fn requests(&self) -> &Notify {
-        &self.0.0
+        &self.shared.0
     }
 
     fn waiting(&self) -> &AtomicUsize {
-        &self.0.1
+        &self.shared.1
+    }
+
+    pub(super) fn of_connection(&self, is_client: bool) -> Self {
+        Self {
+            shared: self.shared.clone(),
+            is_exempt: is_client.then(Arc::default),
+        }
+    }
+
+    pub(super) fn note_request(&self) {
+        self.is_exempt
+            .iter()
+            .for_each(|it| it.store(true, Ordering::Relaxed));
+    }
+
+    fn is_exempt(&self) -> bool {
+        self.is_exempt
+            .as_ref()
+            .is_some_and(|it| it.load(Ordering::Relaxed))
     }
 
     pub(super) fn shortage(&self) -> Shortage {
@@ -44,9 +68,14 @@ impl Eviction {
     /// Resolves when a connection that is idle from now on should close.
     pub(super) async fn requested(self) {
         tokio::time::sleep(IDLE_MIN).await;
-        self.requests().notified().await;
-        while self.waiting().load(Ordering::Relaxed) == 0 {
+        while !self.is_exempt() {
             self.requests().notified().await;
+            if self.is_exempt() {
+                self.request();
+            } else if self.waiting().load(Ordering::Relaxed) > 0 {
+                return;
+            }
         }
+        std::future::pending().await
     }
 }

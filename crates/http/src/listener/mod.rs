@@ -17,22 +17,25 @@
 
 mod accept;
 mod access;
-mod authority;
 mod bind;
 mod connection;
+mod cork;
 mod eviction;
 mod frames;
 mod http1;
 mod profile;
 mod rejections;
 mod relay;
+mod request_body;
 mod requests;
 mod route_table;
 mod san;
+mod sanitize;
 mod scrape;
 mod shutdown;
 mod sniff;
 mod socket;
+mod unsent;
 
 pub use accept::{Audience, ConnectionLimits, Opened, Serving, serve, serve_http};
 pub use access::{Access, CorsHeaders, may_be_from_page};
@@ -41,6 +44,7 @@ pub use connection::{Http2Settings, RemoteEnd, run_http2};
 pub use eviction::Eviction;
 pub use http1::{Idle, UpgradeHandler, run_http1};
 pub use profile::profiles;
+pub use request_body::IncomingBody;
 pub use requests::serve_requests;
 pub use route_table::RouteTable;
 pub use san::verify_client_address;

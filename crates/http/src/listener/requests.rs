@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response};
-use hyper::body::Incoming;
 
 use super::accept::{Audience, Opened, Serving, serve};
 use super::bind::Bound;
 use super::connection::{Http2Settings, RemoteEnd, run_http2};
 use super::http1::{Idle, run_http1};
+use super::request_body::IncomingBody;
 use etcd_base::types::BoxError;
 use etcd_platform::net::CoalescingWriter;
 use etcd_platform::tls;
@@ -22,7 +22,7 @@ pub fn serve_requests<A, F, B>(
     http2: Http2Settings,
     handler: A,
 ) where
-    A: Fn(&Arc<RemoteEnd>, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+    A: Fn(&Arc<RemoteEnd>, Request<IncomingBody>) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = Response<B>> + Send + 'static,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use crate::node::watch_queue::Queue;
-use etcd_accounting::Meter;
+use etcd_accounting::{FanOut, Meter};
 use etcd_base::footprint::Footprint;
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
 use etcd_core::watch::HistoryResult;
@@ -61,6 +61,7 @@ pub(crate) struct Inbox {
     limits: WatchLimits,
     /// The memory of the live deliveries of all streams.
     pub(crate) footprint: Footprint,
+    pub(crate) fan_out: Arc<FanOut>,
 }
 
 struct InboxState {
@@ -94,6 +95,7 @@ impl Inbox {
             state: Mutex::new(state),
             ready: Condvar::new(),
             footprint: Footprint::default(),
+            fan_out: Arc::default(),
             limits,
         }
     }

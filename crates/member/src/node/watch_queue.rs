@@ -1,8 +1,9 @@
 //! The deliveries that wait for one watch stream, and their share of the memory budget.
 //!
-//! A live delivery never waits for memory: its events exist once for all streams, and are sent in pieces. The budget retracts it if the
-//! stream stalls while all live events exceed their limit. A delivery from history needs its share first; otherwise it is rejected, and
-//! read again. Both kinds have the queue's limits to themselves, so that neither starves the other.
+//! A live delivery never waits for memory: it exists once for all streams that get the same, and a queue holds a pointer to it. A stream
+//! has one share for all of them, which the budget retracts if the stream stalls while all live events exceed their limit. A delivery
+//! from history needs a share first; otherwise it is rejected, and read again. Both kinds have the queue's limits to themselves, so
+//! that neither starves the other.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -15,7 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use etcd_accounting::{Meter, Reclaimer, Reservation};
 use etcd_base::footprint::{Footprint, FootprintPart};
-use etcd_core::watch::Delivery;
+use etcd_core::watch::{Delivery, Events};
 use etcd_platform::metrics;
 
 /// A stream's queue takes this many deliveries of any size, as etcd's does: a compaction ends a watcher whose events are not queued.
@@ -26,7 +27,13 @@ const BYTES_QUEUED_MAX: usize = 4 << 20;
 const UNREAD_MAX: usize = 1024;
 
 /// What a stream may buffer without the memory budget, so that one that keeps up takes no further lock.
-const BYTES_UNCOUNTED_MAX: usize = 64 << 10;
+const BYTES_UNCOUNTED_MAX: usize = 16 << 10;
+/// A stream's only delivery from history needs no share up to this size, so that thousands of streams do not queue for one.
+const HISTORY_UNCOUNTED_MAX: usize = 64 << 10;
+/// The memory of a share itself.
+const SHARE_BYTES: usize = 512;
+/// An idle stream keeps room for this many deliveries.
+const IDLE_CAPACITY_MAX: usize = 16;
 
 /// Deliveries waiting for one stream.
 pub(crate) struct Queue {
@@ -42,19 +49,27 @@ pub(crate) struct Queue {
 
 /// The result of [`Queue::take`].
 pub(crate) enum Taken {
-    /// Whether the hub is waiting for room.
-    Deliveries(bool),
+    Delivery(Delivery),
+    /// The hub is waiting for room, and there is some.
+    Drained,
     /// No more deliveries follow.
     End,
 }
 
-struct Queued {
+/// The result of queuing a delivery.
+pub(crate) enum Pushed {
+    Rejected,
+    /// The caller wakes the stream, at once with [`Queue::wake`], or in its turn with this waker. `None`: it needs no further turn.
+    Queued(Option<Waker>),
+}
+
+pub(crate) struct Queued {
     delivery: Delivery,
     /// 0 for the response to a request, which counts towards no limit.
     bytes: usize,
     is_history: bool,
     memory: Option<Reservation>,
-    own_bytes: Option<FootprintPart>,
+    _footprint: Option<FootprintPart>,
     completion: Option<Completion>,
 }
 
@@ -68,23 +83,56 @@ impl Queued {
             delivery,
             is_history,
             memory: None,
-            own_bytes: None,
+            _footprint: None,
             completion,
         }
+    }
+
+    pub(crate) fn live(
+        delivery: Delivery,
+        completion: Option<Completion>,
+        footprint: &Footprint,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            _footprint: Some(
+                footprint.count(size_of::<Self>() - size_of::<Delivery>() + delivery.own_bytes()),
+            ),
+            ..Self::new(delivery, completion, false)
+        })
+    }
+
+    /// Whether it can stand for another stream's delivery of the same revision.
+    pub(crate) fn is_same(&self, other: &Events, completion: Option<&Completion>) -> bool {
+        matches!(&self.delivery, Delivery::Events(own)
+            if Arc::ptr_eq(&own.fields, &other.fields) && own.parts == other.parts && own.shares == other.shares)
+            && self.completion.as_ref().map(Arc::as_ptr) == completion.map(Arc::as_ptr)
     }
 
     fn is_complete(&self) -> bool {
         self.completion.as_ref().is_none_or(|it| it.get().is_some())
     }
 
-    fn into_delivery(self) -> (Delivery, Option<(Reservation, Option<FootprintPart>)>) {
-        let mut delivery = self.delivery;
-        let fields = self.completion.as_deref().and_then(OnceLock::get);
+    fn into_delivery(self: Arc<Self>) -> (Delivery, Option<Reservation>) {
+        let fields = self.completion.as_deref().and_then(OnceLock::get).cloned();
+        let (mut delivery, memory) = match Arc::try_unwrap(self) {
+            Ok(last) => (last.delivery, last.memory),
+            Err(shared) => (shared.delivery.clone(), None),
+        };
         if let (Delivery::Events(events), Some(fields)) = (&mut delivery, fields) {
-            (events.fields, events.unread) = (fields.clone(), Vec::new());
+            (events.fields, events.unread) = (fields, Vec::new());
         }
-        (delivery, self.memory.map(|it| (it, self.own_bytes)))
+        (delivery, memory)
     }
+}
+
+/// A stream's share for its live deliveries.
+struct LiveShare {
+    reservation: Reservation,
+    bytes: usize,
+    /// Of the deliveries that were queued when it began. It is renewed after them, so it is no older than the oldest delivery.
+    deliveries_left: usize,
+    /// The queue's buffer and this share.
+    _footprint: FootprintPart,
 }
 
 /// The deliveries of one kind in a queue.
@@ -96,17 +144,20 @@ struct Backlog {
 
 #[derive(Default)]
 struct QueueState {
-    deliveries: VecDeque<Queued>,
+    deliveries: VecDeque<Arc<Queued>>,
     live: Backlog,
     history: Backlog,
-    /// Memory for the deliveries taken last, which are being sent.
-    taken_memory: Vec<(Reservation, Option<FootprintPart>)>,
+    live_share: Option<LiveShare>,
+    /// Memory for the delivery taken last, which is being sent.
+    taken_memory: Option<Reservation>,
     /// The size of a delivery from history that was rejected for lack of memory.
     needed_bytes: Option<usize>,
     /// The wait for that memory, and its result, for the next attempt.
     reserving: Option<BoxFuture<'static, Reservation>>,
     credit: Option<Reservation>,
     waker: Option<Waker>,
+    /// Whether a copy of the waker waits for its turn.
+    awaits_turn: bool,
     /// Whether the stream has sent all that it has taken, and waits for more.
     is_idle: bool,
     /// Whether deliveries were rejected or taken back, so that the hub is waiting for room.
@@ -131,31 +182,30 @@ impl Queue {
         }
     }
 
-    /// Moves deliveries to `taken`, which is empty, once there are any. They cannot be retracted then, so it gets few.
-    pub(crate) fn take(&self, taken: &mut VecDeque<Delivery>, cx: &mut Context<'_>) -> Poll<Taken> {
+    /// Takes the next delivery, which cannot be retracted then.
+    pub(crate) fn take(&self, cx: &mut Context<'_>) -> Poll<Taken> {
         let mut state = self.state.lock();
-        state.taken_memory.clear();
+        (state.taken_memory, state.awaits_turn) = (None, false);
         self.poll_memory(&mut state, cx);
-        let mut bytes = 0;
-        while let Some(first) = state.deliveries.front()
-            && first.is_complete()
-            && (taken.is_empty() || bytes + first.bytes <= BYTES_UNCOUNTED_MAX)
+        // Synced watchers may keep the queue from ever being empty.
+        let has_room = state.history.count == 0
+            && state.needed_bytes.is_none()
+            && state.reserving.is_none()
+            && !self.is_full(state.live, 0);
+        if has_room && std::mem::take(&mut state.rejected) {
+            return Poll::Ready(Taken::Drained);
+        }
+        state.is_idle = !state.deliveries.front().is_some_and(|it| it.is_complete());
+        if !state.is_idle
             && let Some(next) = state.deliveries.pop_front()
         {
-            bytes += next.bytes;
             state.subtract(&next);
+            self.update_share(&mut state);
             let (delivery, memory) = next.into_delivery();
-            state.taken_memory.extend(memory);
-            taken.push_back(delivery);
+            (state.taken_memory, state.waker) = (memory, None);
+            return Poll::Ready(Taken::Delivery(delivery));
         }
-        state.is_idle = taken.is_empty();
-        // Synced watchers may keep the queue from ever being empty.
-        let has_room =
-            state.history.count == 0 && state.needed_bytes.is_none() && state.reserving.is_none();
-        let is_drained = has_room && std::mem::take(&mut state.rejected);
-        if is_drained || !state.is_idle {
-            return Poll::Ready(Taken::Deliveries(is_drained));
-        }
+        state.deliveries.shrink_to(IDLE_CAPACITY_MAX);
         if state.closed {
             return Poll::Ready(Taken::End);
         }
@@ -164,6 +214,31 @@ impl Queue {
             none => *none = Some(cx.waker().clone()),
         }
         Poll::Pending
+    }
+
+    /// Keeps the live share within an eighth of the backlog, which takes the budget's lock only for few deliveries.
+    fn update_share(&self, state: &mut QueueState) {
+        let Backlog { count, bytes } = state.live;
+        let own_bytes = SHARE_BYTES + state.deliveries.capacity() * size_of::<Arc<Queued>>();
+        match &mut state.live_share {
+            share if bytes <= BYTES_UNCOUNTED_MAX => *share = None,
+            Some(share) if share.deliveries_left > 0 => {
+                if share.bytes.abs_diff(bytes) > BYTES_UNCOUNTED_MAX.max(bytes / 8) {
+                    share.reservation.resize_events(bytes);
+                    (share.bytes, share._footprint) = (bytes, self.footprint.count(own_bytes));
+                }
+            }
+            share => {
+                *share = Some(LiveShare {
+                    reservation: self
+                        .meter
+                        .register_events(bytes, &self.footprint, &self.retract),
+                    bytes,
+                    deliveries_left: count,
+                    _footprint: self.footprint.count(own_bytes),
+                })
+            }
+        }
     }
 
     /// Waits for the memory of rejected history, once the stream has sent the rest of it.
@@ -195,12 +270,14 @@ impl Queue {
         for queued in state.deliveries.split_off(awaited) {
             if queued.delivery.is_retractable() {
                 state.subtract(&queued);
-                all.push(queued.delivery);
+                all.push(queued.into_delivery().0);
             } else {
                 all.push(queued.delivery.clone());
                 state.deliveries.push_back(queued);
             }
         }
+        state.deliveries.shrink_to(IDLE_CAPACITY_MAX);
+        self.update_share(&mut state);
         state.rejected = true;
         wake(state);
         let events: usize = all.iter().map(Delivery::events).sum();
@@ -208,10 +285,15 @@ impl Queue {
         all
     }
 
-    /// Number of events in the queue.
-    pub(crate) fn events(&self) -> usize {
-        let state = self.state.lock();
-        state.deliveries.iter().map(|it| it.delivery.events()).sum()
+    /// The stream has ended. Its own task frees the deliveries, because writes would wait for the hub to do so.
+    pub(crate) fn abandon(&self) {
+        let closed = QueueState {
+            closed: true,
+            ..QueueState::default()
+        };
+        let state = std::mem::replace(&mut *self.state.lock(), closed);
+        let events: usize = state.deliveries.iter().map(|it| it.delivery.events()).sum();
+        metrics::global().pending_events.add(-(events as i64));
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -222,50 +304,55 @@ impl Queue {
         self.id.store(id, Ordering::Relaxed);
     }
 
-    /// Adds a delivery if there is room. With a `completion`, it and later ones wait for that, and then for [`Queue::wake`].
-    pub(crate) fn try_push(&self, delivery: Delivery, completion: Option<Completion>) -> bool {
-        let (mut queued, mut state) = (Queued::new(delivery, completion, false), self.state.lock());
-        if self.is_full(state.live, queued.bytes) {
+    /// Adds a delivery if there is room. If it has a completion, it and later ones wait for that, and then for [`Queue::wake`].
+    pub(crate) fn try_push(&self, queued: Arc<Queued>) -> Pushed {
+        let mut state = self.state.lock();
+        if state.closed || self.is_full(state.live, queued.bytes) {
             state.rejected = true;
-            return false;
-        }
-        if state.live.bytes + queued.bytes > BYTES_UNCOUNTED_MAX {
-            queued.memory = Some(self.meter.register_events(
-                queued.bytes,
-                &self.footprint,
-                &self.retract,
-            ));
-            queued.own_bytes = Some(self.footprint.count(queued.delivery.own_bytes()));
+            return Pushed::Rejected;
         }
         state.append(queued);
-        wake(state);
-        true
+        self.update_share(&mut state);
+        // A stream must not fall behind while it waits for its turn.
+        let Backlog { count, bytes } = state.live;
+        if self.is_full(
+            Backlog {
+                count: 2 * count,
+                bytes,
+            },
+            bytes,
+        ) {
+            wake(state);
+            return Pushed::Queued(None);
+        }
+        let awaits_turn = std::mem::replace(&mut state.awaits_turn, true);
+        Pushed::Queued(state.waker.as_ref().filter(|_| !awaits_turn).cloned())
     }
 
-    /// Like [`Self::try_push`], but also needs memory.
+    /// Like [`Self::try_push`], but also needs memory, and wakes the stream.
     pub(crate) fn try_push_history(
         &self,
         delivery: Delivery,
         completion: Option<Completion>,
     ) -> bool {
         let (mut queued, mut state) = (Queued::new(delivery, completion, true), self.state.lock());
-        let credit = state.credit.take();
-        let is_reading =
-            state.history.count > 0 && queued.completion.is_some() && state.unread() >= UNREAD_MAX;
-        if is_reading || self.is_full(state.history, queued.bytes) {
+        let (credit, has_history) = (state.credit.take(), state.history.count > 0);
+        let is_reading = has_history && queued.completion.is_some() && state.unread() >= UNREAD_MAX;
+        if state.closed || is_reading || self.is_full(state.history, queued.bytes) {
             state.rejected = true;
             return false;
         }
-        if state.history.bytes + queued.bytes > BYTES_UNCOUNTED_MAX {
-            queued.memory =
-                credit.or_else(|| self.meter.try_reserve_events(queued.bytes, &self.retract));
+        let is_large = queued.bytes > HISTORY_UNCOUNTED_MAX;
+        if is_large || has_history && state.history.bytes + queued.bytes > BYTES_UNCOUNTED_MAX {
+            let bytes = queued.bytes + SHARE_BYTES;
+            queued.memory = credit.or_else(|| self.meter.try_reserve_events(bytes, &self.retract));
             if queued.memory.is_none() {
-                (state.rejected, state.needed_bytes) = (true, Some(queued.bytes));
+                (state.rejected, state.needed_bytes) = (true, is_large.then_some(bytes));
                 wake(state);
                 return false;
             }
         }
-        state.append(queued);
+        state.append(Arc::new(queued));
         wake(state);
         true
     }
@@ -279,10 +366,10 @@ impl Queue {
     pub(crate) fn push(&self, delivery: Delivery) {
         let mut state = self.state.lock();
         state.release_if_ended(&delivery);
-        state.deliveries.push_back(Queued {
+        state.deliveries.push_back(Arc::new(Queued {
             bytes: 0,
             ..Queued::new(delivery, None, false)
-        });
+        }));
         wake(state);
     }
 
@@ -316,7 +403,7 @@ impl QueueState {
         }
     }
 
-    fn append(&mut self, queued: Queued) {
+    fn append(&mut self, queued: Arc<Queued>) {
         self.release_if_ended(&queued.delivery);
         let events = queued.delivery.events();
         metrics::global().pending_events.add(events as i64);
@@ -329,6 +416,13 @@ impl QueueState {
         let backlog = self.backlog(queued);
         backlog.count -= usize::from(queued.bytes > 0);
         backlog.bytes -= queued.bytes;
+        if let Some(share) = self
+            .live_share
+            .as_mut()
+            .filter(|_| !queued.is_history && queued.bytes > 0)
+        {
+            share.deliveries_left = share.deliveries_left.saturating_sub(1);
+        }
     }
 
     /// The number of previous pairs that the latest deliveries wait for.
@@ -360,13 +454,14 @@ mod tests {
             let stream = Queue::new(Meter::default(), 9, Footprint::default(), Arc::new(|| ()));
             for revision in [1, 2] {
                 let completion = Some(Completion::default());
-                assert!(stream.try_push(Delivery::Progress { revision }, completion));
+                stream.try_push(Queued::live(
+                    Delivery::Progress { revision },
+                    completion,
+                    &stream.footprint,
+                ));
             }
             if is_idle {
-                let taken = stream.take(
-                    &mut VecDeque::new(),
-                    &mut Context::from_waker(Waker::noop()),
-                );
+                let taken = stream.take(&mut Context::from_waker(Waker::noop()));
                 assert!(taken.is_pending());
             }
             assert_eq!(stream.take_back().len(), retracted);

@@ -1,6 +1,6 @@
 //! Watch streams, as services use them: they send requests to the hub, and receive deliveries from a bounded queue.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -17,10 +17,10 @@ pub struct Watches(pub(crate) Arc<Inbox>);
 
 impl Watches {
     pub fn open(&self, client: &Meter) -> WatchStream {
+        self.0.fan_out.attach_runtime();
         WatchStream {
             inbox: self.0.clone(),
             queue: self.0.open(client.clone()),
-            taken: VecDeque::new(),
             watchers: BTreeSet::new(),
         }
     }
@@ -30,8 +30,6 @@ impl Watches {
 pub struct WatchStream {
     inbox: Arc<Inbox>,
     queue: Arc<Queue>,
-    /// Deliveries taken from the queue but not yet returned.
-    taken: VecDeque<Delivery>,
     watchers: BTreeSet<i64>,
 }
 
@@ -58,15 +56,14 @@ impl WatchStream {
 
     /// The next delivery; `None` when the member stops.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Delivery>> {
-        while self.taken.is_empty() {
-            match ready!(self.queue.take(&mut self.taken, cx)) {
-                Taken::Deliveries(false) => {}
-                Taken::Deliveries(true) => self.inbox.request(&self.queue, Request::Drained),
+        let next = loop {
+            match ready!(self.queue.take(cx)) {
+                Taken::Delivery(next) => break Some(next),
+                Taken::Drained => self.inbox.request(&self.queue, Request::Drained),
                 Taken::End => return Poll::Ready(None),
             }
-        }
+        };
         failpoint::hit("beforeSendWatchResponse");
-        let next = self.taken.pop_front();
         let events = next.as_ref().map_or(0, Delivery::events);
         if events > 0 {
             metrics::global().pending_events.add(-(events as i64));
@@ -92,9 +89,6 @@ impl Drop for WatchStream {
     fn drop(&mut self) {
         self.queue.meter.add_watchers(-(self.watchers.len() as i64));
         self.inbox.request(&self.queue, Request::Close);
-        let taken = self.taken.iter().map(Delivery::events).sum::<usize>();
-        metrics::global()
-            .pending_events
-            .add(-((self.queue.events() + taken) as i64));
+        self.queue.abandon();
     }
 }

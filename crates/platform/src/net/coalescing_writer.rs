@@ -34,7 +34,8 @@ impl<S> CoalescingWriter<S> {
 }
 
 impl<S: AsyncWrite + Unpin> CoalescingWriter<S> {
-    fn poll_empty(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Flushes without waiting for other tasks.
+    pub fn poll_flush_now(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.written.is_empty() {
             match ready!(Pin::new(&mut self.io).poll_write(cx, &self.written))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -44,7 +45,7 @@ impl<S: AsyncWrite + Unpin> CoalescingWriter<S> {
         // An idle connection needs no buffer.
         self.written = BytesMut::new();
         self.has_waited = false;
-        Poll::Ready(Ok(()))
+        Pin::new(&mut self.io).poll_flush(cx)
     }
 }
 
@@ -75,11 +76,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<S> {
     ) -> Poll<io::Result<usize>> {
         let length = parts.iter().map(|part| part.len()).sum();
         if self.written.len() + length > BUFFERED_BYTES_MAX {
-            ready!(self.poll_empty(cx))?;
+            ready!(self.poll_flush_now(cx))?;
         }
         if length > BUFFERED_BYTES_MAX {
             return Pin::new(&mut self.io).poll_write_vectored(cx, parts);
         }
+        self.written.reserve(length);
         for part in parts {
             self.written.extend_from_slice(part);
         }
@@ -96,12 +98,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<S> {
             cx.waker().wake_by_ref();
             return Poll::Ready(Ok(()));
         }
-        ready!(self.poll_empty(cx))?;
-        Pin::new(&mut self.io).poll_flush(cx)
+        self.poll_flush_now(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_empty(cx))?;
+        ready!(self.poll_flush_now(cx))?;
         Pin::new(&mut self.io).poll_shutdown(cx)
     }
 }

@@ -33,7 +33,6 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Version};
 use http_body_util::Either;
-use hyper::body::Incoming;
 
 use super::abandoned::unless_abandoned;
 use super::endpoints::discover;
@@ -44,6 +43,7 @@ use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, Endpoint};
 use etcd_http::json_api::JsonApi;
 use etcd_http::json_api::{Backend, TRANSLATED, json_api};
+use etcd_http::listener::IncomingBody;
 use etcd_http::listener::{Access, ConnectionLimits, RemoteEnd, Serving, bind, serve_requests};
 use etcd_platform::logging::List;
 use etcd_platform::net::response::HttpResponse;
@@ -295,7 +295,7 @@ async fn serve(
         has_browser_certificate: Box::new(|_| false),
     }));
     let (access, json) = (Arc::new(listen.access), listen.serves_json.then_some(json));
-    let response = move |remote: &Arc<RemoteEnd>, request: Request<Incoming>| {
+    let response = move |remote: &Arc<RemoteEnd>, request: Request<IncomingBody>| {
         let content_type = request.headers().get(CONTENT_TYPE);
         let is_grpc = request.version() == Version::HTTP_2
             && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
@@ -327,7 +327,7 @@ async fn page(
     json: Option<Arc<JsonApi>>,
     pages: Arc<Pages>,
     remote: Arc<RemoteEnd>,
-    request: Request<Incoming>,
+    request: Request<IncomingBody>,
 ) -> HttpResponse {
     let cors = match access.check(&request, &remote) {
         Ok(cors) => cors,

@@ -17,7 +17,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::UPGRADE;
 use http::{Request, Response};
-use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -27,6 +26,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::connection::RemoteEnd;
 use super::rejections::log_http1_error;
+use super::request_body::IncomingBody;
 use super::shutdown::Shutdown;
 use etcd_base::types::BoxError;
 use head_timer::HeadTimer;
@@ -110,7 +110,7 @@ pub async fn run_http1<S, H, F, B>(
     handler: H,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    H: Fn(Request<Incoming>) -> F + Send,
+    H: Fn(Request<IncomingBody>) -> F + Send,
     F: Future<Output = Response<B>> + Send,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
@@ -118,14 +118,15 @@ pub async fn run_http1<S, H, F, B>(
     let upgrade_handler = UpgradeHandler::default();
     let ends_at_eof = AtomicBool::new(false);
     let is_call_pending = &AtomicBool::new(false);
-    let service = service_fn(|mut request: Request<Incoming>| {
+    let service = service_fn(|mut request: Request<hyper::body::Incoming>| {
+        remote.eviction.note_request();
         if request.headers().contains_key(UPGRADE) {
             request.extensions_mut().insert(upgrade_handler.clone());
         }
         ends_at_eof.store(is_cancelled_by_eof(request.uri().path()), Ordering::Relaxed);
         is_call_pending.store(request.uri().path().starts_with("/v3"), Ordering::Relaxed);
         let has_body = !http_body::Body::is_end_stream(request.body());
-        let response = handler(request);
+        let response = handler(request.map(IncomingBody::of_http1));
         async move {
             let response = response.await;
             let is_call = is_call_pending.swap(false, Ordering::Relaxed);

@@ -15,7 +15,7 @@ fn connect(idle: Idle) -> DuplexStream {
 
 fn connect_as(idle: Idle, remote: RemoteEnd) -> DuplexStream {
     let (near, far) = tokio::io::duplex(4096);
-    let echo = async |request: Request<Incoming>| {
+    let echo = async |request: Request<IncomingBody>| {
         if request.uri().path() == "/unread" {
             return Response::new(Full::from("rejected"));
         }
@@ -191,4 +191,22 @@ async fn only_the_connection_that_has_been_idle_longest_is_evicted() {
         );
     }
     assert_eq!(is_closed, [false, false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_is_evicted_only_before_its_first_request() {
+    let eviction = RemoteEnd::default().eviction;
+    let _shortage = eviction.shortage();
+    for (request, is_evicted) in [(GET, false), (b"GET", true)] {
+        let remote = RemoteEnd {
+            eviction: eviction.of_connection(true),
+            ..RemoteEnd::default()
+        };
+        let mut client = connect_as(Idle::StaysOpen, remote);
+        client.write_all(request).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        eviction.request();
+        let end = tokio::time::timeout(HEAD_TIMEOUT / 2, rest(&mut client)).await;
+        assert_eq!(end.is_ok(), is_evicted);
+    }
 }

@@ -1,20 +1,21 @@
 //! The stage of the watch hub. It receives changes from `apply` and requests from streams, and puts deliveries into
 //! the streams' queues. While the database is cold, it leaves its reads to the read pool.
 
+mod outboxes;
+
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-
+use self::outboxes::Outboxes;
 use crate::node::clock::Clock;
 use crate::node::reads::read_pool::ReadPool;
 use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use crate::node::watch_inbox::{Inbox, Input, Request};
-use crate::node::watch_queue::{Completion, Queue};
+use crate::node::watch_queue::Queue;
 use etcd_accounting::Meter;
 use etcd_core::mvcc::{MvccError, View};
-use etcd_core::watch::{Delivery, HistoryRead, Hub, Outbox, StreamId, UnreadPrevious, complete};
+use etcd_core::watch::{HistoryRead, Hub, StreamId, complete};
 use etcd_platform::metrics;
 
 /// Interval for measuring the lag of watchers.
@@ -40,69 +41,6 @@ pub(crate) struct WatchStage {
     history_reads: usize,
     waiting_reads: VecDeque<HistoryRead>,
     lag_measured: Instant,
-}
-
-#[derive(Default)]
-struct Outboxes {
-    /// The streams' queues by ID.
-    queues: Vec<Option<Arc<Queue>>>,
-    incomplete: Vec<Incomplete>,
-}
-
-/// Events that lack previous pairs, and the queues in which they wait.
-struct Incomplete {
-    fields: Arc<[Bytes]>,
-    unread: Vec<UnreadPrevious>,
-    completion: Completion,
-    queues: Vec<Arc<Queue>>,
-}
-
-type Push = fn(&Queue, Delivery, Option<Completion>) -> bool;
-
-impl Outboxes {
-    fn get(&self, id: StreamId) -> Option<&Arc<Queue>> {
-        self.queues.get(id.0 as usize)?.as_ref()
-    }
-
-    fn push(&mut self, id: StreamId, delivery: Delivery, push: Push) -> bool {
-        let Some(Some(queue)) = self.queues.get(id.0 as usize) else {
-            return true;
-        };
-        let events = match &delivery {
-            Delivery::Events(events) if !events.unread.is_empty() => events,
-            _ => return push(queue, delivery, None),
-        };
-        // The deliveries that share their fields are consecutive.
-        let known = (self.incomplete).pop_if(|it| Arc::ptr_eq(&it.fields, &events.fields));
-        let mut incomplete = known.unwrap_or_else(|| Incomplete {
-            fields: events.fields.clone(),
-            unread: events.unread.clone(),
-            completion: Completion::default(),
-            queues: Vec::new(),
-        });
-        let is_queued = push(queue, delivery, Some(incomplete.completion.clone()));
-        incomplete.queues.extend(is_queued.then(|| queue.clone()));
-        if !incomplete.queues.is_empty() {
-            self.incomplete.push(incomplete);
-        }
-        is_queued
-    }
-}
-
-impl Outbox for Outboxes {
-    fn try_send(&mut self, id: StreamId, delivery: Delivery) -> bool {
-        self.push(id, delivery, Queue::try_push)
-    }
-
-    fn try_send_history(&mut self, id: StreamId, delivery: Delivery) -> bool {
-        self.push(id, delivery, Queue::try_push_history)
-    }
-
-    fn send(&mut self, id: StreamId, responder: Delivery) {
-        if let Some(queue) = self.get(id) {
-            queue.push(responder);
-        }
-    }
 }
 
 impl PipelineStage for WatchStage {
@@ -140,6 +78,7 @@ impl PipelineStage for WatchStage {
                     return Ok(Next::Stopped);
                 }
             }
+            self.outboxes.wake(&self.inbox.fan_out);
             if self.hub.is_behind() && self.clock.now() >= turn_began + TURN {
                 turn_began = self.catch_up_turn(turn_began).map_err(failed)?;
             }
@@ -151,6 +90,7 @@ impl PipelineStage for WatchStage {
         if self.hub.is_behind() || !self.waiting_reads.is_empty() {
             self.catch_up_turn(turn_began).map_err(failed)?;
         }
+        self.outboxes.wake(&self.inbox.fan_out);
         self.complete_events();
         self.measure();
         self.inputs = inputs;
@@ -187,12 +127,12 @@ impl WatchStage {
         hub.count_in(inbox.footprint.clone());
         Self {
             hub,
+            outboxes: Outboxes::new(inbox.footprint.clone()),
             inbox,
             view: Box::new(view),
             read_pool,
             clock,
             inputs: Vec::new(),
-            outboxes: Outboxes::default(),
             history_reads: 0,
             waiting_reads: VecDeque::new(),
             lag_measured: Instant::now(),

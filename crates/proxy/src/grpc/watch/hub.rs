@@ -13,13 +13,14 @@ use http_body_util::StreamBody;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status};
 
 use super::super::encoded::{UNEXPECTED_STATUS, framed};
 use super::super::upstream::{Upstream, token};
 use super::sharing::Sharing;
+use etcd_accounting::FanOut;
 use etcd_base::pb::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use etcd_client::text;
 
@@ -29,9 +30,9 @@ const TICK: Duration = Duration::from_millis(50);
 /// Interval of [`Sharing::request_own_progress`].
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After this many attempts at all members, the cluster counts as having no leader. A member without one may be partitioned
+/// After attempts at all members for this long, the cluster counts as having no leader. A member without one may be partitioned
 /// from the others, and would stall every watcher, so it gets the stream only then, and only for a while.
-const LEADERLESS_ATTEMPTS: usize = 6;
+const LEADER_SEARCH: Duration = Duration::from_millis(250);
 const LEADERLESS_DURATION: Duration = Duration::from_secs(5);
 
 /// One for streams that continue without a leader, and one for those that end.
@@ -41,6 +42,7 @@ pub struct Hub {
     pub(super) sharing: Mutex<Sharing>,
     /// Notified of each new watcher.
     pub(super) is_needed: Notify,
+    pub(super) fan_out: Arc<FanOut>,
     is_disabled: AtomicBool,
     upstream: Arc<Upstream>,
     requires_leader: bool,
@@ -53,10 +55,12 @@ impl Hubs {
             let hub = Arc::new(Hub {
                 sharing: Mutex::new(Sharing::new(prefix_bytes, upstream.receive_bytes_max)),
                 is_needed: Notify::new(),
+                fan_out: Arc::default(),
                 is_disabled: AtomicBool::new(false),
                 upstream: upstream.clone(),
                 requires_leader,
             });
+            hub.fan_out.attach_runtime();
             tokio::spawn(hub.clone().run());
             hub
         }))
@@ -72,15 +76,15 @@ impl Hubs {
 
 impl Hub {
     async fn run(self: Arc<Self>) {
-        let mut leaderless = 0;
+        let (mut refused_at, mut is_leaderless) = (None, false);
         loop {
             while self.sharing.lock().is_idle() {
+                refused_at = None;
                 self.is_needed.notified().await;
             }
-            let ended = if leaderless < LEADERLESS_ATTEMPTS {
-                self.serve(&anonymous(true), || leaderless = 0).await
+            let ended = if !std::mem::take(&mut is_leaderless) {
+                self.serve(&anonymous(true), || refused_at = None).await
             } else {
-                leaderless = 0;
                 let served =
                     tokio::time::timeout(LEADERLESS_DURATION, self.serve(&anonymous(false), || ()))
                         .await;
@@ -90,10 +94,11 @@ impl Hub {
             let Err(status) = ended else { continue };
             match status.code() {
                 _ if status.message() == text::NO_LEADER => {
-                    leaderless += 1;
-                    if leaderless == LEADERLESS_ATTEMPTS && self.requires_leader {
-                        leaderless = 0;
-                        self.sharing.lock().end_all(&status);
+                    if refused_at.get_or_insert_with(Instant::now).elapsed() >= LEADER_SEARCH {
+                        (refused_at, is_leaderless) = (None, !self.requires_leader);
+                        if self.requires_leader {
+                            self.sharing.lock().end_all(&status);
+                        }
                     }
                 }
                 Code::Unavailable | Code::Internal | Code::Cancelled => {}

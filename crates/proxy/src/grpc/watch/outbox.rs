@@ -17,10 +17,12 @@ use etcd_base::pb::etcdserverpb::WatchResponse;
 pub(super) const WAITING_BYTES_MAX: usize = 8 << 20;
 /// Counted for each delivery in addition to its events.
 const DELIVERY_BYTES: usize = 256;
+/// A batch counts as at least this part of the limit, so that a stalled stream queues few of them.
+const BATCHES_MAX: usize = 1024;
 
 pub(super) enum Delivery {
     Events(Arc<Batch>, EventFilter),
-    Response(WatchResponse),
+    Response(Box<WatchResponse>),
     /// The client has read everything from before the pause of its watchers.
     Resume,
     End(Status),
@@ -69,7 +71,7 @@ impl Outbox {
             && self.last_batch.as_ptr() != Arc::as_ptr(batch)
         {
             self.last_batch = Arc::downgrade(batch);
-            bytes += batch.bytes;
+            bytes += batch.bytes.max(self.waiting_bytes_max / BATCHES_MAX);
         }
         self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
         // A stream that is dropped removes its watchers itself.

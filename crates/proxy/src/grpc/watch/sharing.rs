@@ -388,10 +388,12 @@ impl Sharing {
             // Only the member knows whether past events have been compacted.
             may_replay = watcher.filter.next >= first;
             stream.next_watch_id += i64::from(stream.next_watch_id == watch_id);
-            stream.outbox.send(Delivery::Response(WatchResponse {
-                watch_id,
-                ..response
-            }));
+            stream
+                .outbox
+                .send(Delivery::Response(Box::new(WatchResponse {
+                    watch_id,
+                    ..response
+                })));
         }
         self.attach_to_feed((stream_id, watch_id), may_replay);
         Ok(())
@@ -639,7 +641,7 @@ impl Sharing {
 
     fn respond(&mut self, stream: u64, response: WatchResponse) {
         if let Some(stream) = self.streams.get_mut(&stream) {
-            stream.outbox.send(Delivery::Response(response));
+            stream.outbox.send(Delivery::Response(response.into()));
         }
     }
 

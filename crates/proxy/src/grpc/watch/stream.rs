@@ -5,15 +5,17 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Wake, Waker, ready};
 
 use bytes::Bytes;
+use futures_util::task::AtomicWaker;
 use http_body::Body;
 use tonic::Status;
 
 use super::super::namespace::{HasKeys, Namespace};
 use super::hub::Hub;
 use super::outbox::{Delivery, Inbox, WAITING_BYTES_MAX, queue};
+use etcd_accounting::FanOut;
 use etcd_base::pb::etcdserverpb::WatchRequest;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_http::grpc::{MessageSource, Messages, Outgoing};
@@ -28,6 +30,16 @@ pub struct Watching<B> {
     /// Further requests wait for the response to a create request, which keeps their order.
     is_creating: bool,
     inbox: Inbox,
+    turn: Arc<Turn>,
+}
+
+/// Wakes the stream's task in its turn.
+struct Turn(AtomicWaker, Arc<FanOut>);
+
+impl Wake for Turn {
+    fn wake(self: Arc<Self>) {
+        self.1.wake_in_turn(self.0.take());
+    }
 }
 
 impl<B> Watching<B> {
@@ -35,6 +47,7 @@ impl<B> Watching<B> {
         let (outbox, inbox) = queue(WAITING_BYTES_MAX);
         let id = hub.sharing.lock().open(outbox);
         Self {
+            turn: Arc::new(Turn(AtomicWaker::new(), hub.fan_out.clone())),
             hub,
             id,
             namespace,
@@ -74,6 +87,8 @@ impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watching<B> {
         out: &mut Outgoing,
     ) -> Poll<Result<(), Status>> {
         let this = self.get_mut();
+        this.turn.0.register(cx.waker());
+        let in_turn = Waker::from(this.turn.clone());
         while !out.is_full() {
             while !this.requests_over && !this.is_creating {
                 match this.requests.poll_next::<WatchRequest>(cx) {
@@ -82,11 +97,16 @@ impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watching<B> {
                     Poll::Pending => break,
                 }
             }
-            match ready!(this.inbox.poll_next(cx)) {
+            let waker = if this.is_creating {
+                cx.waker()
+            } else {
+                &in_turn
+            };
+            match ready!(this.inbox.poll_next(&mut Context::from_waker(waker))) {
                 Some(Delivery::Events(batch, filter)) => batch.write(&filter, out),
                 Some(Delivery::Response(response)) => {
                     this.is_creating &= !response.created;
-                    out.message(&response);
+                    out.message(&*response);
                 }
                 Some(Delivery::Resume) => this.hub.sharing.lock().resume(this.id),
                 Some(Delivery::End(status)) => return Poll::Ready(Err(status)),

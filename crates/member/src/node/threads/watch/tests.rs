@@ -2,8 +2,10 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::task::{Context, Poll, Waker};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use rand::rngs::StdRng;
@@ -17,6 +19,7 @@ use etcd_base::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse,
 };
 use etcd_core::mvcc::Mvcc;
+use etcd_core::watch::Delivery;
 use etcd_storage::store::Values;
 
 const KEYS: usize = 20;
@@ -48,6 +51,16 @@ struct Client {
     /// The revisions of the events that it lacks, with the step of each.
     expected: VecDeque<(i64, usize)>,
     is_cancelled: bool,
+    woken: Arc<Woken>,
+}
+
+/// A stream is polled only while this is set, so a lost wake-up loses events.
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 struct World {
@@ -129,6 +142,7 @@ impl World {
             key,
             expected: VecDeque::new(),
             is_cancelled: false,
+            woken: Arc::new(Woken(true.into())),
         });
     }
 
@@ -185,13 +199,16 @@ impl World {
     fn read(&mut self, at: usize, count: usize) {
         for _ in 0..count {
             let client = &mut self.clients[at];
-            let Poll::Ready(delivery) = client
-                .stream
-                .poll_next(&mut Context::from_waker(Waker::noop()))
+            if !client.woken.0.swap(false, Ordering::Relaxed) {
+                return;
+            }
+            let waker = Waker::from(client.woken.clone());
+            let Poll::Ready(delivery) = client.stream.poll_next(&mut Context::from_waker(&waker))
             else {
                 return client.meter.await_member();
             };
             client.meter.await_client();
+            waker.wake();
             match delivery.unwrap() {
                 Delivery::Created { .. } => {}
                 Delivery::Compacted { .. } => {
@@ -234,6 +251,16 @@ impl World {
         if !is_overloaded || self.step.is_multiple_of(3) || self.random.random() {
             self.stage.step().unwrap();
         }
+        let woken = |world: &Self| {
+            world
+                .clients
+                .iter()
+                .filter(|it| it.woken.0.load(Ordering::Relaxed))
+                .count()
+        };
+        let at_once = woken(self);
+        tokio::time::sleep(STEP).await;
+        self.reach("waiting for a turn", woken(self) - at_once);
         for at in 0..self.clients.len() {
             let count = match self.clients[at].pace {
                 Pace::Slow if is_overloaded => self.random.random_range(0..3),
@@ -254,7 +281,6 @@ impl World {
             "overdraft",
             usize::from(overflow_bytes > BUDGET_BYTES * 3 / 2),
         );
-        tokio::time::sleep(STEP).await;
     }
 }
 
@@ -264,7 +290,8 @@ async fn a_reading_stream_gets_every_event_promptly_whatever_others_do() {
     for seed in 0..12 {
         let mut world = World::new(seed);
         let reclaims = tokio::spawn(world.budget.clone().run());
-        for pace in [Pace::Reading, Pace::Slow, Pace::Stalled].repeat(6) {
+        for pace in [Pace::Reading, Pace::Slow, Pace::Stalled].repeat(if seed < 2 { 30 } else { 6 })
+        {
             let key = world.random.random_range(0..2 * KEYS);
             world.connect(pace, (key < KEYS).then_some(key), 0);
         }
@@ -293,6 +320,7 @@ async fn a_reading_stream_gets_every_event_promptly_whatever_others_do() {
         "cancellation",
         "falling behind",
         "overdraft",
+        "waiting for a turn",
     ];
     assert_eq!(Vec::from_iter(paths.into_keys()), all);
 }
@@ -341,4 +369,54 @@ async fn events_count_once_however_many_streams_pause() {
     }
     assert!((200_000..450_000).contains(&world.budget.memory_usage().overflow_bytes));
     assert_eq!(world.stage.hub.counts().unsynced, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_streams_allocate_little_and_what_is_counted() {
+    const STREAMS: usize = 200;
+    // Streams share a delivery only if their watch IDs are equal.
+    for (has_own_id, bytes_per_stream_max) in [(false, 6_000), (true, 130_000)] {
+        let mut world = World::new(0);
+        for at in 0..STREAMS {
+            world.connect(Pace::Stalled, Some(1), 0);
+            let watch_id = if has_own_id { at as i64 + 1 } else { 1 };
+            world.clients[at].stream.create(WatchCreateRequest {
+                key: name(0),
+                watch_id,
+                ..Default::default()
+            });
+        }
+        world.stage.step().unwrap();
+        (0..300).for_each(|_| world.write(0..1, Some(100)));
+        let allocated =
+            allocation_counter::measure(|| _ = world.stage.step().unwrap()).bytes_current as u64;
+        let counted = world.watches.0.footprint.bytes();
+        assert!(
+            counted.abs_diff(allocated) < allocated / 5,
+            "{counted} of {allocated}"
+        );
+        assert!(
+            allocated < STREAMS as u64 * bytes_per_stream_max,
+            "{allocated}"
+        );
+        // Without a step of the hub.
+        world.clients.clear();
+        assert_eq!(world.watches.0.footprint.bytes(), 0);
+    }
+}
+
+#[test]
+fn many_streams_catch_up_in_small_steps() {
+    let mut world = World::new(0);
+    (0..100).for_each(|_| world.write(0..1, Some(5_000)));
+    (0..2048).for_each(|_| world.connect(Pace::Stalled, Some(0), 2));
+    while matches!(world.stage.step().unwrap(), Next::Now) {}
+    let mut next = || {
+        world.clients[2047]
+            .stream
+            .poll_next(&mut Context::from_waker(Waker::noop()))
+    };
+    assert!(
+        matches!([next(), next()], [_, Poll::Ready(Some(it))] if (1..=5).contains(&it.events()))
+    );
 }

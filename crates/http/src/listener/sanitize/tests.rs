@@ -115,7 +115,7 @@ async fn through(sent: Vec<u8>, piece_bytes: usize) -> Vec<u8> {
     let (mut near, far) = tokio::io::duplex(piece_bytes);
     tokio::spawn(async move { near.write_all(&sent).await });
     let mut read = Vec::new();
-    AnyAuthority::new(far).read_to_end(&mut read).await.unwrap();
+    Sanitized::new(far).read_to_end(&mut read).await.unwrap();
     read
 }
 

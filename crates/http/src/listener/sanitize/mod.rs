@@ -1,8 +1,11 @@
-//! Accepts any `:authority`, as grpc-go does.
+//! Accepts input that grpc-go accepts and `h2` does not: any `:authority`, and empty DATA frames.
 //!
 //! `h2` resets a stream whose `:authority` is not a URI authority, and has no option for that. etcd's Go client up to 3.5.0
 //! sends `#initially=[…]`, gRPC's C core a list of addresses or the path of a socket. Nothing in etcd reads the value, so it
 //! is replaced before `h2` reads it.
+//!
+//! `h2` closes a connection after 100 empty DATA frames in its whole life, and Bun sends one per call. They are dropped while they are
+//! in proportion to the other frames; a flood still reaches `h2`.
 //!
 //! Bytes are inspected in the reader's buffer. They are only copied if a header block arrives in pieces or has to change.
 //! After a framing error everything passes unchanged, and `h2` closes the connection.
@@ -20,17 +23,20 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::frames::{
-    CONTINUATION, END_HEADERS, FrameHeader, HEADERS, PADDED, PAYLOAD_BYTES_MAX, PREFACE, PRIORITY,
+    CONTINUATION, DATA, END_HEADERS, FrameHeader, HEADERS, PADDED, PAYLOAD_BYTES_MAX, PREFACE,
+    PRIORITY,
 };
 use super::socket::writes_to;
 use hpack::Authorities;
 
 /// Maximum number of frames of a header block. `h2` accepts 82, for 1 MiB of headers.
 const BLOCK_FRAMES_MAX: usize = 128;
+/// Empty DATA frames that are dropped for each header block or DATA frame with a payload.
+const EMPTY_FRAMES_PER_FRAME: u64 = 16;
 const PRIORITY_BYTES: usize = 5;
 
-/// The server's end of an HTTP/2 connection, on which every `:authority` is valid.
-pub(super) struct AnyAuthority<S> {
+/// The server's end of an HTTP/2 connection.
+pub(super) struct Sanitized<S> {
     io: S,
     scanner: Scanner,
     /// Inspected, and not read yet.
@@ -39,12 +45,13 @@ pub(super) struct AnyAuthority<S> {
     incomplete: Vec<u8>,
 }
 
-impl<S> AnyAuthority<S> {
+impl<S> Sanitized<S> {
     pub(super) fn new(io: S) -> Self {
         Self {
             io,
             scanner: Scanner {
                 opaque_bytes: PREFACE.len(),
+                empty_frames_left: 0,
                 authorities: Authorities::default(),
             },
             ready: Bytes::new(),
@@ -55,7 +62,7 @@ impl<S> AnyAuthority<S> {
     /// Inspects bytes that have arrived. Returns how many of the first can be read as they are; the others are kept.
     fn inspect(&mut self, arrived: &[u8]) -> usize {
         let mut kept = std::mem::take(&mut self.incomplete);
-        let is_in_place = kept.is_empty();
+        let mut is_in_place = kept.is_empty();
         if !is_in_place {
             kept.extend(arrived);
         }
@@ -63,9 +70,10 @@ impl<S> AnyAuthority<S> {
         let (mut in_place, mut ready) = (0, Vec::new());
         while let Some((consumed, replacement)) = self.scanner.next(rest) {
             let (original, behind) = rest.split_at(consumed);
+            is_in_place &= replacement.is_none();
             match replacement {
                 Some(frames) => ready.extend(frames),
-                None if is_in_place && ready.is_empty() => in_place += consumed,
+                None if is_in_place => in_place += consumed,
                 None => ready.extend(original),
             }
             rest = behind;
@@ -81,7 +89,7 @@ impl<S> AnyAuthority<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for Sanitized<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -111,14 +119,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Sanitized<S> {
     writes_to!(io);
 }
 
-/// Finds the header blocks in what a client sends.
+/// Finds the header blocks and the empty frames in what a client sends.
 struct Scanner {
     /// What remains of the preface, or of a frame of another type.
     opaque_bytes: usize,
+    empty_frames_left: u64,
     authorities: Authorities,
 }
 
@@ -128,11 +137,20 @@ impl Scanner {
     fn next(&mut self, bytes: &[u8]) -> Option<(usize, Option<Vec<u8>>)> {
         if self.opaque_bytes == 0 {
             let header = FrameHeader::parse(bytes)?;
+            match (header.kind, header.length, header.flags) {
+                (DATA, 0, 0) if header.stream != 0 && self.empty_frames_left > 0 => {
+                    self.empty_frames_left -= 1;
+                    return Some((FrameHeader::BYTES, Some(Vec::new())));
+                }
+                (DATA, 1.., _) => self.empty_frames_left += EMPTY_FRAMES_PER_FRAME,
+                _ => {}
+            }
             if header.kind != HEADERS {
                 self.opaque_bytes = FrameHeader::BYTES + header.length;
             } else {
                 match HeaderBlock::parse(bytes) {
                     Ok(block) => {
+                        self.empty_frames_left += EMPTY_FRAMES_PER_FRAME;
                         let sanitized = self.authorities.sanitize(&block.fields);
                         return Some((block.bytes, sanitized.map(|fields| block.frames(&fields))));
                     }

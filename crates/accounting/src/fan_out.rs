@@ -1,0 +1,101 @@
+//! Wakes the streams of a large fan-out in batches, so that other calls do not queue behind all of them (ADR 60).
+//!
+//! Between two batches the runtime polls its sockets and runs the tasks that are ready. A stream that waits for its turn collects
+//! further events, and sends them together.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
+use std::task::Waker;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+/// Streams woken at a time, per worker thread.
+const BATCH_STREAMS: usize = 16;
+
+#[derive(Default)]
+pub struct FanOut {
+    runtime: OnceLock<Handle>,
+    /// `Some` while a task wakes them.
+    waiting: Mutex<Option<VecDeque<Waker>>>,
+}
+
+impl FanOut {
+    /// Records the caller's runtime as that of the streams. Without one, they are woken at once.
+    pub fn attach_runtime(&self) {
+        if let Ok(runtime) = Handle::try_current() {
+            self.runtime.get_or_init(|| runtime);
+        }
+    }
+
+    /// Wakes these streams after those that already wait.
+    pub fn wake_in_turn(self: &Arc<Self>, wakers: impl IntoIterator<Item = Waker>) {
+        let Some(runtime) = self.runtime.get() else {
+            return wakers.into_iter().for_each(Waker::wake);
+        };
+        let mut waiting = self.waiting.lock();
+        let is_running = waiting.is_some();
+        waiting.get_or_insert_default().extend(wakers);
+        drop(waiting);
+        if !is_running {
+            runtime.spawn(self.clone().run());
+        }
+    }
+
+    async fn run(self: Arc<Self>) {
+        let (runtime, mut batch) = (Handle::current().metrics(), Vec::new());
+        loop {
+            // Grows with the other ready tasks, so that deliveries keep their share of a saturated runtime.
+            let count = BATCH_STREAMS * runtime.num_workers() + runtime.global_queue_depth() / 4;
+            match &mut *self.waiting.lock() {
+                Some(waiting) if !waiting.is_empty() => {
+                    batch.extend(waiting.drain(..count.min(waiting.len())))
+                }
+                done => return *done = None,
+            }
+            batch.drain(..).for_each(Waker::wake);
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+    use std::task::Poll;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_busy_task_and_a_fan_out_take_turns() {
+        const STREAMS: usize = 2000;
+        let (fan_out, served) = (Arc::new(FanOut::default()), Arc::new(AtomicUsize::new(0)));
+        fan_out.attach_runtime();
+        // The second round needs a new task.
+        for round in 1..=2 {
+            let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
+            for _ in 0..STREAMS {
+                let (mut sender, served) = (Some(sender.clone()), served.clone());
+                tokio::spawn(poll_fn(move |cx| match sender.take() {
+                    Some(sender) => {
+                        sender.send(cx.waker().clone()).unwrap();
+                        Poll::Pending
+                    }
+                    None => Poll::Ready(served.fetch_add(1, Relaxed)),
+                }));
+            }
+            let mut wakers = Vec::new();
+            while wakers.len() < STREAMS {
+                wakers.extend(receiver.recv().await);
+            }
+            fan_out.wake_in_turn(wakers);
+            for _ in 0..2 * STREAMS / BATCH_STREAMS {
+                let before = served.load(Relaxed);
+                tokio::spawn(tokio::task::yield_now()).await.unwrap();
+                assert!(served.load(Relaxed) - before <= 3 * BATCH_STREAMS);
+            }
+            assert_eq!(served.load(Relaxed), round * STREAMS);
+        }
+    }
+}

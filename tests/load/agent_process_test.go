@@ -1,0 +1,139 @@
+package load
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"log"
+	"net/http"
+	"os"
+	"strconv"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+)
+
+const agentPrefix = "/shared/"
+
+type agentOptions struct {
+	Kind, Directory string
+	Count           int
+	Endpoints       []string
+}
+
+func (o agentOptions) files() (certificate, key string) {
+	return o.Directory + "/agent.crt", o.Directory + "/agent.key"
+}
+
+func (o agentOptions) config(t *testing.T) clientv3.Config {
+	// The timeout also applies to the first keep-alive.
+	config := clientv3.Config{Endpoints: o.Endpoints, Logger: zap.NewNop(), DialTimeout: time.Minute}
+	switch o.Kind {
+	case "Passwords":
+		asRoot(&config)
+	case "TLS":
+		pair, err := tls.LoadX509KeyPair(o.files())
+		must(t, err)
+		config.TLS = &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{pair}}
+		config.TLS.RootCAs.AddCert(pair.Leaf)
+	}
+	return config
+}
+
+// Half of the clients of TestAgents. It reads revisions, and prints a line when all have one. A lost event or lease ends it.
+func TestAgentProcess(t *testing.T) {
+	var options agentOptions
+	if json.Unmarshal([]byte(os.Getenv("AGENT_OPTIONS")), &options) != nil {
+		t.Skip("TestAgents runs this")
+	}
+	agents, config := make([]agent, options.Count), options.config(t)
+	if err := parallel(len(agents), 25, func(i int) error {
+		if options.Kind == "JSON" {
+			return agents[i].startJSON(options.Endpoints[0])
+		}
+		return agents[i].start(t.Context(), config)
+	}); err != nil {
+		log.Fatal(err)
+	}
+	for revision := int64(0); ; fmt.Println("complete") {
+		_, err := fmt.Scan(&revision)
+		must(t, err)
+		for i := range agents {
+			for agents[i].revision.Load() < revision {
+				time.Sleep(10 * time.Millisecond)
+			}
+		}
+	}
+}
+
+type agent struct{ revision atomic.Int64 }
+
+// Every revision after the first is a put below the prefix.
+func (a *agent) receive(revision int64) {
+	if previous := max(1, a.revision.Swap(revision)); revision != previous+1 {
+		log.Fatalf("revision %d follows %d", revision, previous)
+	}
+}
+
+func (a *agent) start(ctx context.Context, config clientv3.Config) error {
+	client, err := clientv3.New(config)
+	if err != nil {
+		return err
+	}
+	lease, err := client.Grant(ctx, 60)
+	if err != nil {
+		return err
+	}
+	renewals, err := client.KeepAlive(ctx, lease.ID)
+	if err != nil {
+		return err
+	}
+	watch := client.Watch(ctx, agentPrefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+	<-watch
+	go func() {
+		for range renewals {
+		}
+		log.Fatal("a lease is lost")
+	}()
+	go func() {
+		for response := range watch {
+			for _, event := range response.Events {
+				a.receive(event.Kv.ModRevision)
+			}
+		}
+		log.Fatal("a watch has ended")
+	}()
+	return nil
+}
+
+// Without a lease, which would need a second connection.
+func (a *agent) startJSON(endpoint string) error {
+	request, _ := json.Marshal(map[string]map[string][]byte{
+		"create_request": {"key": []byte(agentPrefix), "range_end": []byte(clientv3.GetPrefixRangeEnd(agentPrefix))},
+	})
+	response, err := http.Post(endpoint+"/v3/watch", "application/json", bytes.NewReader(request))
+	if err != nil {
+		return err
+	}
+	go func() {
+		lines := bufio.NewScanner(response.Body)
+		lines.Buffer(nil, 16*mebibyte)
+		for lines.Scan() {
+			// Decoding the values would take more CPU than the server does.
+			for _, rest := range bytes.Split(lines.Bytes(), []byte(`"mod_revision":"`))[1:] {
+				digits, _, _ := bytes.Cut(rest, []byte(`"`))
+				revision, _ := strconv.ParseInt(string(digits), 10, 64)
+				a.receive(revision)
+			}
+		}
+		log.Fatal("a watch has ended: ", lines.Err())
+	}()
+	return nil
+}
