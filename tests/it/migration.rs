@@ -11,9 +11,13 @@ use etcd_harness::{
 use tempfile::TempDir;
 
 fn unpack(state: &str) -> TempDir {
+    unpack_file(&format!("etcd-{state}"))
+}
+
+fn unpack_file(name: &str) -> TempDir {
     let directory = tempfile::tempdir().expect("temporary directory");
     let packed = format!(
-        "{}/tests/upstream-data/etcd-{state}.tar.gz",
+        "{}/tests/upstream-data/{name}.tar.gz",
         env!("CARGO_MANIFEST_DIR")
     );
     let unpacked = Command::new("tar")
@@ -357,4 +361,58 @@ fn a_dry_run_names_members_that_only_the_database_lists() {
     );
     assert!(directory.path().join("m1/member/snap/db").exists());
     assert!(!directory.path().join("m1/member/state.redb").exists());
+}
+
+/// etcd 3.4.23 with `--enable-v2`, after one write through that API.
+#[test]
+fn v2_keys_beside_an_unused_database_need_consent() {
+    let (directory, own) = (
+        unpack_file("3.4/only-v2"),
+        Path::new(env!("CARGO_BIN_EXE_etcd")),
+    );
+    let output = migrate(directory.path(), &["--dry-run"]);
+    assert!(
+        !output.status.success() && text(&output).contains("/service"),
+        "{output:?}"
+    );
+    let mut server = Server::spawn(own, directory.path(), &[]);
+    until("the rejection", || server.log().contains("--drop-v2-keys"));
+    assert_eq!(server.child.0.wait().expect("wait").code(), Some(78));
+
+    let output = migrate(directory.path(), &["--dry-run", "--drop-v2-keys"]);
+    assert!(
+        output.status.success() && text(&output).contains("dropping"),
+        "{output:?}"
+    );
+    let server = Server::spawn(own, directory.path(), &["--drop-v2-keys"]);
+    until("the start", || {
+        server.log().contains("serving client traffic")
+    });
+    assert!(server.log().contains("dropping the keys"));
+}
+
+/// A snapshot of a single member named `before` in the format of 3.7, restored as `m1` by etcdctl 3.4.23.
+#[test]
+fn a_restore_by_etcd_3_4_has_the_members_of_the_new_cluster() {
+    let directory = unpack_file("3.4/restored");
+    for (state, expected) in [
+        ("same-id", &["voter unstarted"][..]),
+        ("other-id", &["voter unstarted"]),
+        ("three", &["voter unstarted"; 3]),
+        // etcd 3.4 has run on it, and added a learner.
+        ("changed", &["learner unstarted", "voter m1"]),
+    ] {
+        let directory = directory.path().join(state);
+        let said = text(&migrate(&directory, &["--dry-run"]));
+        let said = said.replace("(not started yet)", "unstarted");
+        let lines = said.lines().filter_map(|it| it.strip_prefix("  "));
+        let words = lines.map(|it| Vec::from_iter(it.split(' ')));
+        let mut members = Vec::from_iter(words.map(|it| format!("{} {}", it[0], it[2])));
+        members.sort();
+        assert_eq!(members, expected, "{state}: {said}");
+        if members.len() == 1 {
+            let server = Server::start(Path::new(env!("CARGO_BIN_EXE_etcd")), &directory);
+            assert!(server.ask("get k").contains("k\nv\n"));
+        }
+    }
 }

@@ -22,19 +22,24 @@ pub(super) fn report(invocation: &Invocation) -> Result<(), Failure> {
         ));
     }
     let found = migration::read(&RealDisk, &member_dir, &wal_dir).map_err(Failure::error)?;
+    let may_drop = invocation.flags.bool("drop-v2-keys");
+    found.check_v2_keys(may_drop).map_err(Failure::error)?;
     match found {
         Found::Nothing => {
             let reason = format!("no etcd data found in {}", data_dir.display());
             return Err(Failure::error(reason));
         }
-        Found::Unused => say(format!(
-            "The database in {} has no content yet: this server would start from the WAL alone.",
-            data_dir.display()
-        ))?,
+        Found::Unused(v2_keys) => {
+            say(format!(
+                "The database in {} has no content yet: this server would start from the WAL alone.",
+                data_dir.display()
+            ))?;
+            if let Some(note) = v2_keys.note() {
+                say(format!("note: {note}"))?;
+            }
+        }
         Found::Member(member) => {
-            let may_drop = invocation.flags.bool("drop-v2-keys");
             member.check_snapshot(false).map_err(Failure::error)?;
-            member.check_v2_keys(may_drop).map_err(Failure::error)?;
             member
                 .check_space(&RealDisk, &member_dir)
                 .map_err(Failure::error)?;

@@ -42,8 +42,19 @@ pub enum Found {
     /// No data of etcd.
     Nothing,
     /// A database without content. The state of the member follows from its log, if it has one.
-    Unused,
+    Unused(V2Keys),
     Member(Box<UpstreamMember>),
+}
+
+impl Found {
+    /// Rejects data with keys of the v2 API, unless they may be dropped.
+    pub fn check_v2_keys(&self, may_drop: bool) -> Result<(), Rejection> {
+        match self {
+            Self::Nothing => Ok(()),
+            Self::Unused(v2_keys) => v2_keys.check(may_drop),
+            Self::Member(member) => member.check_v2_keys(may_drop),
+        }
+    }
 }
 
 /// A member of upstream etcd.
@@ -66,8 +77,7 @@ pub struct UpstreamMember {
     /// The voters and learners with their names and addresses.
     pub members: Vec<Member>,
     removed: BTreeSet<u64>,
-    /// The first keys of the v2 API, if there are any.
-    v2_keys: Option<String>,
+    v2_keys: V2Keys,
     /// Why the database, if it is a snapshot file, may not be a state that the log has led to.
     doubt: Option<&'static str>,
     /// What the new data does not have, or has corrected, in sentences.
@@ -110,7 +120,7 @@ pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found,
     if !wal::exists(disk, wal_dir).map_err(|error| log_error(error, member_dir))? {
         // etcd creates the file before it knows whether it may join a cluster.
         return if database.is_unused()? {
-            Ok(Found::Unused)
+            Ok(Found::Unused(V2Keys::default()))
         } else {
             Err(Rejection::LogMissing {
                 database: database.path,
@@ -141,7 +151,10 @@ pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found,
         return if database.has_keys()? {
             Err(Rejection::IndexMissing(database.path))
         } else {
-            Ok(Found::Unused)
+            // Writes through the v2 API do not advance the index of etcd 3.4.
+            let mut v2_keys = V2Keys::default();
+            v2_keys.follow(&log.read(&WalSnapshot::default())?.entries);
+            Ok(Found::Unused(v2_keys))
         };
     }
     member(&log, database, is_placed, &snap_dir).map(|member| Found::Member(Box::new(member)))
@@ -231,15 +244,23 @@ fn member(
             .entries
             .partition_point(|entry| entry.index <= applied),
     );
+    // etcd 3.4 and its `snapshot restore` keep the configuration only in the `.snap` file. They do not update what later versions
+    // have recorded in the database, which then describes the cluster that the snapshot was taken from.
+    let marked = start.conf_state.clone().filter(|it| !it.voters.is_empty());
+    let is_marked_by_3_4 = start.index > 0 && marked.is_none();
+    let is_run_by_3_4 = is_marked_by_3_4 && database.is_cluster_older_than(5)?;
+    let marked = marked
+        .or_else(|| Some(snap_file::read(log.disk, snap_dir, start.index, start.term)?.conf_state));
     // Changes may be among the entries that the log has lost.
-    let marked = start.conf_state.as_ref().filter(|_| !is_log_behind);
+    let marked = marked.as_ref().filter(|_| !is_log_behind);
     let stored = database
         .conf_state
         .as_ref()
+        .filter(|_| !is_run_by_3_4 || marked.is_none())
         .map(|stored| members::configuration(stored, marked, done).clone());
     let tail = tail.to_vec();
 
-    let learners_max = match &database.conf_state {
+    let learners_max = match &stored {
         Some(_) => usize::MAX,
         None => LEARNERS_MAX,
     };
@@ -273,7 +294,8 @@ fn member(
     let lists = Lists {
         log: history.as_ref().map(|history| &history.membership),
         database: &listed.0,
-        is_log_right: !is_noted,
+        // The storage version survives a restore, whichever etcd runs afterwards.
+        is_log_right: !is_noted || is_marked_by_3_4 || database.is_cluster_older_than(6)?,
     };
     let members = lists
         .members(&conf_state)
@@ -300,12 +322,7 @@ fn member(
             "the log ends at entry {last_index}, behind the database: it continues after entry {applied}"
         ));
     }
-    let v2_keys = v2_keys.shown();
-    if let Some(keys) = &v2_keys {
-        notes.push(format!(
-            "dropping the keys of the v2 API, which is not supported ({keys})"
-        ));
-    }
+    notes.extend(v2_keys.note());
     Ok(UpstreamMember {
         metadata,
         version,
@@ -389,10 +406,7 @@ impl UpstreamMember {
 
     /// Rejects data with keys of the v2 API, unless they may be dropped.
     pub fn check_v2_keys(&self, may_drop: bool) -> Result<(), Rejection> {
-        match &self.v2_keys {
-            Some(keys) if !may_drop => Err(Rejection::V2Keys(keys.clone())),
-            _ => Ok(()),
-        }
+        self.v2_keys.check(may_drop)
     }
 
     /// Rejects a file system without space for the new database.
@@ -652,6 +666,16 @@ impl Database {
             Some(())
         })?;
         Ok((members, removed))
+    }
+
+    /// Whether the cluster version is below this minor version of 3.
+    fn is_cluster_older_than(&self, minor: u64) -> Result<bool, Rejection> {
+        let mut cluster = Membership::default();
+        self.visit(Bucket::Cluster, |key, value| {
+            cluster.restore(Bucket::Cluster, key, value)
+        })?;
+        let version = cluster.version().map(semver::Version::parse);
+        Ok(matches!(version, Some(Ok(it)) if (it.major, it.minor) < (3, minor)))
     }
 
     /// The minor version of the etcd that wrote it.

@@ -17,11 +17,14 @@ pub fn member_corrections(
     snapshot: &Snapshot,
 ) -> Result<Vec<BucketWrite>, BboltError> {
     let mut stored = Membership::default();
-    if let Some(bucket) = file.find_bucket(Bucket::Members.name())? {
+    for kind in [Bucket::Members, Bucket::MembersRemoved] {
+        let Some(bucket) = file.find_bucket(kind.name())? else {
+            continue;
+        };
         let mut rows = file.rows(&bucket);
         while let Some((key, value)) = rows.next()? {
             // Loading the state reports an invalid row.
-            stored.restore(Bucket::Members, key, value);
+            stored.restore(kind, key, value);
         }
     }
     Ok(corrections(&stored, snapshot))
@@ -31,13 +34,19 @@ fn corrections(stored: &Membership, snapshot: &Snapshot) -> Vec<BucketWrite> {
     let agrees =
         |it: &Membership| conf_state_eq(&it.conf_state(), snapshot.get_metadata().get_conf_state());
     let listed = Membership::from_iter(decode_tree(&snapshot.data).unwrap_or_default().members);
-    if agrees(stored) || !agrees(&listed) {
+    // A restore by etcd 3.4 keeps the removals of the previous cluster, whose IDs the new one may use again.
+    let returned: Vec<_> = (listed.members().map(|it| MemberId(it.id)))
+        .filter(|id| stored.is_removed(*id))
+        .map(|id| BucketWrite::delete(Bucket::MembersRemoved, id.to_string()))
+        .collect();
+    if agrees(stored) && returned.is_empty() || !agrees(&listed) {
         return Vec::new();
     }
     let ids = stored.members().map(|it| MemberId(it.id));
     ids.filter(|id| listed.member(*id).is_none())
         .map(|id| BucketWrite::delete(Bucket::Members, id.to_string()))
         .chain(listed.members().map(Member::row))
+        .chain(returned)
         .collect()
 }
 
@@ -70,5 +79,24 @@ mod tests {
         );
         assert_eq!(rows([1, 2], [1, 3]), []);
         assert_eq!(rows([1, 3], [1, 2]), []);
+    }
+
+    #[test]
+    fn a_removal_from_before_a_restore_is_forgotten() {
+        let mut stored = Membership::from_iter([Member {
+            id: 1,
+            ..Member::default()
+        }]);
+        let mut snapshot = Snapshot {
+            data: stored.to_tree(),
+            ..Snapshot::default()
+        };
+        snapshot.mut_metadata().set_conf_state(stored.conf_state());
+        for id in [b"1", b"2"] {
+            stored.restore(Bucket::MembersRemoved, id, b"removed");
+        }
+        let mut rows = corrections(&stored, &snapshot);
+        rows.retain(|row| row.bucket == Bucket::MembersRemoved);
+        assert_eq!(rows, [BucketWrite::delete(Bucket::MembersRemoved, "1")]);
     }
 }

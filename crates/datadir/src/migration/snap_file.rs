@@ -34,7 +34,7 @@ pub(super) struct SnapFile {
     pub(super) members: Vec<Member>,
     pub(super) removed: Vec<u64>,
     pub(super) v2_keys: V2Keys,
-    conf_state: ConfState,
+    pub(super) conf_state: ConfState,
 }
 
 /// Durably writes the file of a snapshot. `membership` is in the format of [`Membership::to_tree`].

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::Rejection;
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::V2Change;
 
@@ -36,6 +37,21 @@ impl V2Keys {
                 }
             }
         }
+    }
+
+    pub(super) fn check(&self, may_drop: bool) -> Result<(), Rejection> {
+        match self.shown() {
+            Some(keys) if !may_drop => Err(Rejection::V2Keys(keys)),
+            _ => Ok(()),
+        }
+    }
+
+    /// What a migration reports about them.
+    pub fn note(&self) -> Option<String> {
+        let keys = self.shown()?;
+        Some(format!(
+            "dropping the keys of the v2 API, which is not supported ({keys})"
+        ))
     }
 
     /// The first names, for messages; `None` if there are no keys.

@@ -68,10 +68,17 @@ pub(crate) fn migrate(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(), S
         return Ok(());
     }
     let lock = migration::lock(&**disk, member_dir, &settings.wal_dir)?;
-    match migration::read(&**disk, member_dir, &settings.wal_dir)? {
+    let found = migration::read(&**disk, member_dir, &settings.wal_dir)?;
+    found.check_v2_keys(settings.drops_v2_keys)?;
+    match found {
         Found::Nothing => Ok(()),
         // The log alone is enough, and opened as if there had never been a database.
-        Found::Unused => set_aside(&**disk, member_dir).map(drop),
+        Found::Unused(v2_keys) => {
+            if let Some(note) = v2_keys.note() {
+                tracing::warn!("{note}");
+            }
+            set_aside(&**disk, member_dir).map(drop)
+        }
         Found::Member(member) => {
             convert(disk, settings, &member, lock)?;
             for note in &member.notes {
@@ -118,7 +125,6 @@ fn convert(
     lock: Option<Box<dyn DiskFile>>,
 ) -> Result<(), StartError> {
     member.check_snapshot(settings.force_new_cluster)?;
-    member.check_v2_keys(settings.drops_v2_keys)?;
     let cache_bytes = settings.page_cache_bytes_max;
     // What an interrupted attempt has left would count as used space.
     Importer::replacing(disk.clone(), &settings.member_dir, cache_bytes).discard();
