@@ -15,7 +15,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Gid, Group, Uid, User, geteuid, getgrouplist, setgid, setgroups, setuid};
 
 use super::peer_check::{PeerCheck, peer_urls};
-use super::running_unit::RunningUnit;
+use super::running_unit::{RunningUnit, load_problem};
 use super::second_directory::SecondDirectory;
 use super::{Stop, bootstrap, listeners, memory, old_peers, port_check, settings};
 use etcd_api::rpc::TokenKind;
@@ -23,16 +23,19 @@ use etcd_base::disk::RealDisk;
 use etcd_config::diagnostics::contradictions::Expected;
 use etcd_config::diagnostics::{ProblemKind, pitfalls};
 use etcd_config::{self as config, Check, Config, Done, Problem, Unit};
-use etcd_datadir::migration::summarize;
+use etcd_datadir::migration::{may_have_keys, summarize};
+use etcd_member::node::has_begun;
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 
 /// Checks a configuration on this host and reports what it has found.
 pub(super) fn run(mut check: Check) -> Done {
-    let found = match check.config.take() {
-        Some(config) => find_problems(&check, config),
-        None => Vec::new(),
-    };
+    let mut found = Vec::from_iter(check.unit.as_ref().and_then(load_problem));
+    // The settings of a unit that does not load mean nothing.
+    let is_loadable = !found.iter().any(|it| it.is_error);
+    if let Some(config) = check.config.take().filter(|_| is_loadable) {
+        found.extend(find_problems(&check, config));
+    }
     check.done(found)
 }
 
@@ -59,9 +62,10 @@ fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
     let warnings = Warnings::collect();
     // Before the user changes: only root can see the descriptors of a sandboxed process.
     let running = check.unit.as_ref().map(RunningUnit::of).unwrap_or_default();
+    let abandoned = abandoned_data(check, &config, &running);
     if let Some(unit) = &check.unit {
         if let Err(problem) = become_user(unit) {
-            return vec![problem];
+            return abandoned.into_iter().chain([problem]).collect();
         }
         if let Some(directory) = &unit.working_directory {
             // Relative paths are rare, and the directory may not exist yet.
@@ -85,7 +89,7 @@ fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
     let found = found.into_iter().map(|stop| problem(stop.for_host(&host)));
     found
         .chain(warnings.map(Warnings::finish).unwrap_or_default())
-        .chain(abandoned_data(&host, &running))
+        .chain(abandoned)
         .chain(SecondDirectory::find(&host).map(|it| it.problem))
         .chain(after_start)
         .chain(of_peers)
@@ -134,7 +138,11 @@ fn problem(stop: Stop) -> Problem {
         Stop::Excluded(exclusion) => Problem::error(&exclusion.to_string(), None, ""),
         Stop::Removed(_) => {
             let text = "the member has been permanently removed from the cluster";
-            Problem::error(text, None, "move its data away and run etcdctl member add")
+            Problem::error(
+                text,
+                None,
+                "move its data away, run etcdctl member add, and use the settings that it prints",
+            )
         }
         Stop::Configuration(text) | Stop::Failure(text) | Stop::Ended(text) => {
             Problem::error(&text, None, "")
@@ -386,21 +394,56 @@ fn is_made_by_systemd(directory: &Path, unit: &Unit) -> bool {
     made.any(|made| fs::metadata(made).map_or(true, |found| found.uid() != geteuid().as_raw()))
 }
 
-/// Warns if a restart would leave the data of the running member behind, as after a typo.
-fn abandoned_data(config: &Config, running: &RunningUnit) -> Option<Problem> {
-    let (open, configured) = (running.member_dir.as_ref()?, config.member.member_dir());
-    let is_same = configured.canonicalize().is_ok_and(|it| it == *open);
-    // A dedicated WAL directory can have data although the data directory has none.
-    let is_empty = matches!(configured.try_exists(), Ok(false))
-        || matches!(settings::has_begun(config), Ok(false));
-    let text = format!(
-        "the running member has its data in {}, but the configured data directory {} has none",
-        open.parent()?.display(),
-        config.member.data_dir.display()
+/// Whether a restart would leave the data of the running member behind, as after a typo. It is an error if an empty store would
+/// replace its keys.
+fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Option<Problem> {
+    let (unit, open_wal) = (check.unit.as_ref()?, running.wal_dir.as_ref()?);
+    let base = match unit.working_directory.as_deref() {
+        // The user's home directory.
+        Some(directory) if directory.is_relative() => &running.working_directory,
+        directory => directory.unwrap_or(Path::new("/")),
+    };
+    let (member_dir, wal_dir) = (
+        base.join(config.member.member_dir()),
+        base.join(config.member.wal_dir()),
     );
-    (is_empty && !is_same).then(|| Problem {
-        fix: Some("correct data-dir, or move the data while the member is stopped".to_owned()),
-        ..Problem::warning(text)
+    let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
+    // The unit may have mounts of its own.
+    let locate = |path: &Path| {
+        Some(running.resolve(path))
+            .filter(|it| it.exists())
+            .unwrap_or(path.to_owned())
+    };
+    let is_open = wal_dir.canonicalize().as_ref().unwrap_or(&wal_dir) == open_wal;
+    let (next_member, next_wal) = (locate(&member_dir), locate(&wal_dir));
+    let is_empty = match has_begun(&RealDisk, &next_member, &next_wal).ok()? {
+        false => !config.cluster.join_existing,
+        // The database is rebuilt from the dedicated WAL or a peer, or the start fails.
+        true if is_missing(&next_member) => false,
+        true if is_open => return None,
+        // An earlier start may have founded an empty cluster there.
+        true => {
+            let stored = summarize(&RealDisk, &next_member, &next_wal, config.learners_max());
+            stored.ok()??.is_unused.then_some(true)?
+        }
+    };
+    let (open, kind, configured) = match running.member_dir.as_ref().filter(|it| **it != member_dir)
+    {
+        Some(open) => (open.parent()?, "data", &config.member.data_dir),
+        None => (open_wal.as_path(), "WAL", &wal_dir),
+    };
+    let text = format!(
+        "the running member has its data in {}, but the configured {kind} directory {} has none",
+        open.display(),
+        configured.display()
+    );
+    let fix = "correct data-dir and wal-dir, or stop the member and move its data there; to start empty, stop it first";
+    Some(Problem {
+        kind: ProblemKind::AbandonedData,
+        is_error: is_empty
+            && check.is_data_dir_known
+            && may_have_keys(&RealDisk, &running.resolve(open_wal)),
+        ..Problem::error(&text, None, fix)
     })
 }
 

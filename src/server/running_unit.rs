@@ -11,7 +11,7 @@ use std::process::Command;
 use procfs::process::{FDTarget, Process};
 
 use super::listeners::CLIENT_SOCKET_NAME;
-use etcd_config::Unit;
+use etcd_config::{Problem, Unit};
 
 /// Empty if the unit is stopped, or systemd does not run.
 #[derive(Default)]
@@ -22,6 +22,11 @@ pub(super) struct RunningUnit {
     pub(super) hidden_user: Option<u32>,
     /// The member directory in which the main process has files open.
     pub(super) member_dir: Option<PathBuf>,
+    /// The directory in which it has WAL files open.
+    pub(super) wal_dir: Option<PathBuf>,
+    pub(super) working_directory: PathBuf,
+    /// Its root directory, under which the unit's own mounts are visible.
+    root: PathBuf,
     /// The client sockets that systemd passes on. They stay open during a restart.
     pub(super) activated: Vec<SocketAddr>,
 }
@@ -44,6 +49,8 @@ impl RunningUnit {
         let Ok(Ok(process)) = show(&service, "MainPID").parse().map(Process::new) else {
             return running;
         };
+        running.root = format!("/proc/{}/root", process.pid).into();
+        running.working_directory = process.cwd().unwrap_or_default();
         let descriptors: Vec<_> = process.fd().into_iter().flatten().flatten().collect();
         if descriptors.is_empty() {
             running.hidden_user = process.status().ok().map(|status| status.euid);
@@ -51,6 +58,9 @@ impl RunningUnit {
         for descriptor in descriptors {
             match descriptor.target {
                 FDTarget::Socket(inode) => running.sockets.push(inode),
+                FDTarget::Path(path) if is_wal_file(&path) => {
+                    running.wal_dir = path.parent().map(Path::to_owned)
+                }
                 FDTarget::Path(path) if running.member_dir.is_none() => {
                     // As in `member/snap/db`.
                     let member_dir = path.ancestors().take(3).find(|it| it.ends_with("member"));
@@ -61,6 +71,50 @@ impl RunningUnit {
         }
         running
     }
+
+    /// What an absolute path means to the main process.
+    pub(super) fn resolve(&self, path: &Path) -> PathBuf {
+        self.root.join(path.strip_prefix("/").unwrap_or(path))
+    }
+}
+
+fn is_wal_file(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|it| it == "wal" || it == "wal (deleted)")
+}
+
+/// Whether systemd cannot load the unit, or has loaded other files than those that are checked.
+pub(super) fn load_problem(unit: &Unit) -> Option<Problem> {
+    let service = format!("{}.service", unit.stem);
+    let state = show(&service, "LoadState");
+    let error = |reason: &str, fix: &str| {
+        let text = format!("systemd cannot load {service}: {reason}");
+        Problem::error(
+            &text,
+            None,
+            &format!("{fix}, then run systemctl daemon-reload"),
+        )
+    };
+    if let Some((reason, fix)) = unit.load_error() {
+        return Some(Problem {
+            // No restart depends on a unit that systemd does not manage, as while an image is built.
+            is_error: !matches!(&*state, "" | "not-found"),
+            ..error(reason, fix)
+        });
+    }
+    // The state is that of the previous files, and a script may reload after the check.
+    if show(&service, "NeedDaemonReload") == "yes" {
+        return Some(Problem {
+            fix: Some("run systemctl daemon-reload, and check again".to_owned()),
+            ..Problem::warning(format!(
+                "the files of {service} have changed, but a restart would still use the previous ones"
+            ))
+        });
+    }
+    matches!(&*state, "bad-setting" | "error" | "masked").then(|| {
+        let fix = format!("correct what systemd-analyze verify {service} reports");
+        error(&format!("its state is {state}"), &fix)
+    })
 }
 
 fn client_sockets(unit: &str) -> Vec<SocketAddr> {

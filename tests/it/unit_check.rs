@@ -107,6 +107,68 @@ fn a_running_member_is_recognized_by_its_data_or_its_process() {
 }
 
 #[test]
+fn a_restart_must_not_replace_keys_with_an_empty_store() {
+    const EMPTY: &str = "would not have its keys";
+    let (member, mut other) = (Member::start(&[]), Member::start(&[]));
+    let run = |member: &Member, words: &[&str]| {
+        let output = member.etcdctl().args(words).output().expect("etcdctl");
+        assert!(output.status.success(), "{output:?}");
+    };
+    let main = format!("MainPID={}", member.pid());
+    let check =
+        |lines: &str, flags: &str, error| check_with(lines, &main, &member.endpoint, flags, error);
+    let [own, others] =
+        [&member, &other].map(|it| format!("--data-dir={}", it.data_dir().display()));
+    run(&member, &["lease", "grant", "60"]);
+    check("", "", "");
+    run(&member, &["put", "k", "v"]);
+    check("", "", EMPTY);
+    check("User=etcd-dynamic\nDynamicUser=yes", "", EMPTY);
+    check("", &own, "");
+    check("", &format!("{own} --wal-dir=typo"), EMPTY);
+    check(
+        &format!("WorkingDirectory={}", member.data_dir().display()),
+        "--data-dir=.",
+        "",
+    );
+    check("", "--data-dir=%m", "");
+    let rejoining = check("", "--initial-cluster-state=existing", "cannot fetch");
+    assert!(rejoining.contains("warning: the running"), "{rejoining}");
+
+    check("", &others, EMPTY);
+    run(&other, &["put", "k", "v"]);
+    other.terminate();
+    check("", &others, "");
+
+    let data = member.data_dir();
+    fs::rename(data.join("member"), data.join("moved")).expect("rename");
+    check("", &own, EMPTY);
+}
+
+#[test]
+fn a_unit_that_systemd_cannot_load_is_an_error() {
+    let client = format!("127.0.0.1:{}", free_port());
+    let edited = "LoadState=loaded NeedDaemonReload=yes";
+    let second = &format!(
+        "ExecStart=/usr/bin/etcd --listen-peer-urls=http://127.0.0.1:0 --listen-client-urls=http://{client} --advertise-client-urls=http://{client}"
+    );
+    for (lines, properties, error) in [
+        ("", "LoadState=bad-setting", "systemd cannot load"),
+        ("", "LoadState=error", "systemd cannot load"),
+        ("", "LoadState=masked", "systemd cannot load"),
+        ("", "LoadState=bad-setting NeedDaemonReload=yes", ""),
+        ("ExecStart=", edited, "no ExecStart="),
+        (second, edited, "more than one ExecStart="),
+        (&format!("ExecStart=\n{second}"), edited, ""),
+        (second, "LoadState=not-found", ""),
+        (second, "", ""),
+    ] {
+        let text = check_with(lines, properties, &client, "", error);
+        assert!(text.contains("daemon-reload"), "{text}");
+    }
+}
+
+#[test]
 fn a_directory_that_the_unit_deletes_is_an_error() {
     let client = format!("127.0.0.1:{}", free_port());
     let directory = tempfile::tempdir_in("/tmp").expect("directory");

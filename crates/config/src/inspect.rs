@@ -1,7 +1,7 @@
 //! `etcd config …`: checks and shows a configuration without starting a member. `etcd discovery …` reads one the same way.
 //!
-//! Exit status of `check`: 0 a member would start, 78 it would not, 2 invalid command line, 1 an input file cannot be
-//! read.
+//! Exit status of `check`: 0 a member would start, 78 it would not or would leave its keys behind, 2 invalid command line, 1 an
+//! input file cannot be read.
 
 use std::path::PathBuf;
 
@@ -105,6 +105,8 @@ pub struct Check {
     pub unit: Option<Unit>,
     /// Files with settings that the unit does not read.
     pub unread_files: Vec<PathBuf>,
+    /// False if a wrapper program, or a value that only systemd knows, may select another data directory.
+    pub is_data_dir_known: bool,
     report: Report,
     form: Form,
 }
@@ -113,7 +115,16 @@ impl Check {
     fn of(given: MemberSources<'_>, form: Form) -> Self {
         let (mut report, config) = examine(&given.sources);
         report.problems.splice(0..0, given.problem());
+        let variables = &given.sources.variables;
+        let is_explicit = config
+            .as_ref()
+            .is_some_and(|it| it.settings.is_explicit("data-dir"));
+        let is_data_dir_known = given.unit.as_ref().is_none_or(|unit| {
+            unit.unresolved(variables, |_| true).is_none()
+                && (is_explicit || unit.flags(variables).is_some())
+        });
         Self {
+            is_data_dir_known,
             config,
             unit: given.unit,
             unread_files: given.unread_files,

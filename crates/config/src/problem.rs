@@ -10,6 +10,8 @@ use etcd_platform::systemd::Urgency;
 pub enum ProblemKind {
     /// A setting is invalid, or has no effect.
     Setting,
+    /// A restart would leave the data of the running member behind.
+    AbandonedData,
     Pitfall(Pitfall),
     /// An option contradicts the member's data.
     Contradiction {
@@ -109,7 +111,7 @@ impl ProblemKind {
     /// The label of the problem in its metric.
     pub fn label(self) -> &'static str {
         match self {
-            Self::Setting => "",
+            Self::Setting | Self::AbandonedData => "",
             Self::Pitfall(pitfall) => pitfall.code(),
             Self::Contradiction { option, .. } => option,
         }

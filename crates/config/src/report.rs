@@ -63,13 +63,16 @@ impl Report {
             .filter(|problem| problem.is_error)
             .count();
         let warnings = self.problems.len() - errors;
+        let has_only = |kind| {
+            self.problems
+                .iter()
+                .all(|it| !it.is_error || it.kind == kind)
+        };
         let verdict = if errors == 0 {
             "a member would start with it"
-        } else if self
-            .problems
-            .iter()
-            .all(|it| !it.is_error || it.kind == ProblemKind::Pitfall(Pitfall::PeerRejected))
-        {
+        } else if has_only(ProblemKind::AbandonedData) {
+            "a member would not have its keys after a restart"
+        } else if has_only(ProblemKind::Pitfall(Pitfall::PeerRejected)) {
             "a member would not work with all of its peers"
         } else {
             "a member would not start with it"

@@ -58,6 +58,12 @@ pub struct Unit {
     files: Vec<(PathBuf, bool)>,
     /// The program and its arguments, with variables.
     command: Vec<String>,
+    /// Whether `ExecStart=` was set again without being cleared.
+    has_several_commands: bool,
+    /// `Type=oneshot`
+    is_oneshot: bool,
+    /// Whether the unit file is empty, or a link to `/dev/null`.
+    is_masked: bool,
     /// Whether `AmbientCapabilities=` has [`BIND_CAPABILITY`], if it is set.
     ambient_set_binds: Option<bool>,
     /// The same for `CapabilityBoundingSet=`.
@@ -147,6 +153,7 @@ impl Unit {
         };
         let mut unit = Self {
             stem: names.expand("%N"),
+            is_masked: main.is_empty(),
             ..Self::default()
         };
         unit.read(&String::from_utf8_lossy(&main), &names);
@@ -233,7 +240,11 @@ impl Unit {
                     };
                     self.files.push((names.expand(path).into(), is_optional));
                 }
-                "ExecStart" => self.command = words().collect(),
+                "ExecStart" => {
+                    self.has_several_commands = !value.is_empty() && !self.command.is_empty();
+                    self.command = words().collect();
+                }
+                "Type" => self.is_oneshot = value == "oneshot",
                 "User" => self.user = names.expand(value),
                 "Group" => self.group = names.expand(value),
                 "SupplementaryGroups" if value.is_empty() => self.supplementary_groups.clear(),
@@ -296,6 +307,22 @@ impl Unit {
                 }
                 _ => {}
             }
+        }
+    }
+
+    /// Why systemd would refuse these files, and what to do. Covers only the common mistakes.
+    pub fn load_error(&self) -> Option<(&'static str, &'static str)> {
+        if self.is_masked {
+            Some(("it is masked", "run systemctl unmask on it"))
+        } else if self.command.is_empty() {
+            Some(("it has no ExecStart=", "set one in the section [Service]"))
+        } else if self.has_several_commands && !self.is_oneshot {
+            Some((
+                "it has more than one ExecStart=",
+                "put an empty ExecStart= before the one in the drop-in",
+            ))
+        } else {
+            None
         }
     }
 

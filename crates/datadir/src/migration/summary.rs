@@ -9,10 +9,10 @@ use super::snap_file;
 use etcd_base::disk::Disk;
 use etcd_base::pb::raftpb::{Entry, EntryType};
 use etcd_base::types::{BoxError, MemberId, RestoreId};
-use etcd_core::machine::{Command, Request};
+use etcd_core::machine::{Command, Request, V2Change};
 use etcd_core::membership::Membership;
 use etcd_storage::store::{self, Rescue};
-use etcd_storage::wal::{self, WalError, WalSnapshot};
+use etcd_storage::wal::{self, Recovered, WalError, WalSnapshot};
 
 #[derive(Debug)]
 pub struct StoredMember {
@@ -98,11 +98,25 @@ pub fn summarize_database(
 
 /// Whether replaying the WAL on an empty database gives the member's state.
 pub fn has_every_entry(disk: &dyn Disk, wal_dir: &Path) -> Result<bool, WalError> {
-    let log = match wal::read(disk, wal_dir, &WalSnapshot::default()) {
-        Err(error @ WalError::Io { .. }) => return Err(error),
-        Err(_) => return Ok(false),
-        Ok(log) => log,
+    match wal::read(disk, wal_dir, &WalSnapshot::default()) {
+        Err(error @ WalError::Io { .. }) => Err(error),
+        read => Ok(read.is_ok_and(|log| is_whole_history(&log))),
+    }
+}
+
+/// False only if the WAL proves that no key was ever written. The database of a running member cannot be read.
+pub fn may_have_keys(disk: &dyn Disk, wal_dir: &Path) -> bool {
+    let may_put = |entry: &Entry| match Request::of_entry(entry) {
+        Some(request) => matches!(request.command, Command::Put(_) | Command::Txn(_)),
+        None => V2Change::of_entry(entry).is_some(),
     };
+    let log = wal::read(disk, wal_dir, &WalSnapshot::default());
+    log.map_or(true, |log| {
+        !is_whole_history(&log) || log.entries.iter().any(may_put)
+    })
+}
+
+fn is_whole_history(log: &Recovered) -> bool {
     // A restore begins its log with entries that do not lead to its data. That of etcd shows only by a snapshot record in term 1.
     let is_restored = log
         .metadata
@@ -113,7 +127,7 @@ pub fn has_every_entry(disk: &dyn Disk, wal_dir: &Path) -> Result<bool, WalError
         mark.term > 1 && entry.is_some_and(|entry| entry.term == mark.term)
     };
     let mut marks = log.snapshots.iter().filter(|mark| mark.index > 0);
-    Ok(!is_restored && marks.all(follows_from_entries))
+    !is_restored && marks.all(follows_from_entries)
 }
 
 fn is_housekeeping(entry: &Entry) -> bool {
