@@ -22,7 +22,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// What to do about a member without data that the cluster counts on.
 const REPLACE: &str = "this member belongs to a running cluster but has no data: mount its data directory, or \
                        replace it with etcdctl member replace NAME NAME --peer-urls=URL, and start it with the settings \
-                       that the command prints";
+                       that the command prints; if the members with data are too few for a quorum, run etcd cluster recover on \
+                       one of them (or start it once with --force-new-cluster), then add this one with etcdctl member add";
 
 /// Why a member cannot start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -582,6 +583,7 @@ pub(super) mod tests {
                 }
                 Err(rejection) => {
                     assert_eq!(rejection.text, "member 6 has already been bootstrapped");
+                    assert!(rejection.fix.contains("etcd cluster recover"));
                     assert_eq!((rejection.exit_code, is_rejected), (EXIT_FAILURE, true));
                 }
             }

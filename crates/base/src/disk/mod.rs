@@ -52,7 +52,8 @@ pub const PARTS_MAX: usize = 1024;
 /// Advice for a member whose files are corrupt or incomplete. A snapshot restored on one of several
 /// members would bootstrap a second cluster beside that of the others.
 pub const REBUILD: &str = "run etcd cluster repair on this host, replace this member with etcdctl member replace, or restore a \
-                           snapshot if it is the only member";
+                           snapshot if it is the only member; if the intact members are too few for a quorum, run etcd cluster \
+                           recover on one of them";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {

@@ -74,7 +74,7 @@ pub(crate) fn check(
         match rejection::judge(&opened.known_members.voter_ids(), &objectors.collect()) {
             Standing::Diverged => failed(format!("{cause}{rejoin_advice}")),
             _ => failed(format!(
-                "{cause}to restore the whole cluster, stop that member and restore the same snapshot there"
+                "{cause}to restore the whole cluster, stop that member and restore the same snapshot there, with the same program"
             )),
         },
     )

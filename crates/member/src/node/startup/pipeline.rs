@@ -258,7 +258,7 @@ pub(crate) fn rejoin_advice(settings: &Settings) -> String {
     format!(
         "to rejoin the cluster, move {} away, run etcdctl member replace {name} {name} --peer-urls={}, and start it with \
          the settings that the command prints; to restore the whole cluster instead, stop all members first, then \
-         restore the same snapshot on each",
+         restore the same snapshot on each, with the same program",
         settings.member_dir.display(),
         settings.peer_urls.join(","),
         name = settings.name

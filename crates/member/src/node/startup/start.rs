@@ -267,7 +267,8 @@ fn spawn(
             let _ = failures.send(match (cause, corruption) {
                 (Some(cause), _) => Failure::from(Exclusion::Diverged {
                     cause,
-                    remedy: "replace it with etcdctl member replace".to_owned(),
+                    remedy: "replace it with etcdctl member replace; if the others are too few for a quorum, run etcd cluster \
+                             recover on one of them".to_owned(),
                 }),
                 (_, Some(corruption)) => Failure::new(name, corruption),
                 _ => Failure::new(name, error),

@@ -30,7 +30,8 @@ pub(crate) async fn run(inbox: Arc<Inbox>, rejoin_advice: String) {
             }
             Standing::Disputed if warnings.allow((), Instant::now()).is_some() => tracing::warn!(
                 "remote-peer-ids" = members,
-                fix = "compare the members with etcdctl endpoint status, and replace the one that was restored alone or has lost its data",
+                fix = "compare the members with etcdctl endpoint status, and replace the one that was restored alone or has lost its data; \
+                       without a quorum, run etcd cluster recover on a member with the right data, or restore all with the same program",
                 "members that are no quorum reject the data of this member"
             ),
             Standing::Disputed => {}
