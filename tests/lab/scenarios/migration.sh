@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
 # Hosts with an etcd that no package has installed: docs/migration.md and docs/migration-tarball.md.
 
-# tarball_member NUMBER UNIT USER DIRECTORY: a member of three, with its settings in /etc/etcd.env.
+# tarball_member NUMBER UNIT USER DIRECTORY: a member of three, with the settings in /etc/etcd.env, which m1 gets as flags.
 tarball_member() {
     tar -C "$work/upstream-$release" -c etcd etcdctl | sh_in "m$1" "mkdir -p $4; tar -x -C $4; install -d -m 0700 -o $3 /var/lib/etcd"
     printf '%s\n' "ETCD_NAME=m$1" ETCD_DATA_DIR=/var/lib/etcd ETCD_{LISTEN,INITIAL_ADVERTISE}_PEER_URLS="http://$network.1$1:2380" \
@@ -9,7 +9,9 @@ tarball_member() {
         "ETCD_INITIAL_CLUSTER=m1=http://$network.11:2380,m2=http://$network.12:2380,m3=http://$network.13:2380" |
         sh_in "m$1" 'cat >/etc/etcd.env'
     printf '%s\n' '[Service]' Type=notify "User=$3" EnvironmentFile=/etc/etcd.env "ExecStart=$4/etcd" '[Install]' WantedBy=multi-user.target |
-        quietly "m$1" "cat >/etc/systemd/system/$2.service; systemctl enable --now --no-block $2"
+        sh_in "m$1" "cat >/etc/systemd/system/$2.service"
+    [[ $1 != 1 ]] || run m1 sed -i "/^Env/d; s|^Exec.*|& $(run m1 sed s/^ETCD_/--/ /etc/etcd.env | tr 'A-Z_\n' 'a-z- ')|" "/etc/systemd/system/$2.service"
+    quietly "m$1" "systemctl enable --now --no-block $2"
     guide "tarball variables" | sed "s|unit=.* data=|unit=$2 user=$3 bin=$4 data=|" | sh_in "m$1" 'cat >/tmp/variables'
 }
 
@@ -48,6 +50,8 @@ scenario_cluster_from_tarball() {
         follow_tarball $number "migration verify"
         assert_server $number "${bins[number]}/etcd" 1
     done
+    quietly m1 'printf "%s\n" [Unit] Requires=etcd.service [Service] "ExecStart=sleep 1d" >/etc/systemd/system/application.service
+        systemctl start application'
     for number in 1 2 3; do
         pid=$(run m$number pgrep -x etcd)
         quietly m$number "$dpkg_install"
@@ -66,6 +70,7 @@ scenario_cluster_from_tarball() {
         quietly m$number 'dpkg -P etcd-server etcd-client'
         assert_server $number "${bins[number]}/etcd" 0
     done
+    assert_eq "$(property ActiveState application)" active "a unit that requires etcd"
     stop_load
 }
 
@@ -95,13 +100,31 @@ scenario_unit_before_package() {
 scenario_data_of_root() {
     copy_upstream_files
     quietly m1 'systemd-run -u other -p Type=notify /tmp/upstream/etcd --data-dir /var/lib/etcd; /tmp/upstream/etcdctl put old 1
-        systemctl stop other; printf "[Unit]\nWants=etcd.service\n" >/etc/systemd/system/application.service'
+        systemctl stop other; printf "[Unit]\nWants=etcd.service\n" | install -D /dev/stdin /etc/systemd/system/application.service.d/a.conf'
     assert_refused 1 "$dpkg_install"
     quietly m1 "systemctl mask etcd; $dpkg_install; systemctl unmask etcd"
     assert_eq "$(property UnitFileState) $(run m1 stat -c %U /var/lib/etcd)" "disabled root" "the unit, and the owner of the data"
     quietly m1 'systemctl enable --now etcd'
     follow m1 "cluster init"
     assert_value old 1
+}
+
+# dpkg still counts /etc/default/etcd as the package's.
+scenario_tarball_after_debian() {
+    install_from_debian m1 etcd-server etcd-client
+    quietly m1 'cp /usr/bin/etcd{,ctl} /usr/local/bin/; systemctl disable etcd; dpkg -r etcd-server; echo ETCD_DATA_DIR=/srv/etcd >/etc/default/etcd
+        printf "%s\n" [Service] Type=notify EnvironmentFile=-/etc/default/etcd ExecStart=/usr/local/bin/etcd >/etc/systemd/system/store.service
+        systemctl start store; etcdctl put old 1'
+    quietly m1 "$dpkg_install; dpkg -P etcd-server; systemctl restart store"
+    assert_value old 1
+}
+
+scenario_reinstall_beside_second_unit() {
+    install_and_start
+    put a 1
+    upstream_unit --name=events | quietly m1 'cat >/etc/systemd/system/etcd-events.service; dpkg -r etcd-server'
+    install_and_start
+    assert_value a 1
 }
 
 scenario_move_data() {
@@ -111,6 +134,9 @@ scenario_move_data() {
     sh_in m1 'mkdir /data; mount -t tmpfs none /data; echo ETCD_DATA_DIR=/data/typo >>/etc/etcd/config/etcd.conf'
     ! run m1 etcd config check --unit >/dev/null || fail "the check accepts an empty data directory"
     run m1 sed -i /typo/d /etc/etcd/config/etcd.conf
+    drop_in invalid Type=oneshot
+    ! run m1 etcd config check --unit >/dev/null || fail "the check accepts a unit that systemd cannot load"
+    drop_in invalid
     follow m1 "move data"
     assert_prints m1 /data/etcd/member/snap/db ls -l "/proc/$(property MainPID)/fd"
     assert_value old 1

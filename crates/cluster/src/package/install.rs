@@ -264,11 +264,7 @@ async fn check_configuration(unit: &str) -> Outcome {
         .await?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        return Err(format!(
-            "etcd config check --unit={unit} fails:\n{}",
-            text.trim_end()
-        )
-        .into());
+        return Err(format!("the check of its new settings fails:\n{}", text.trim_end()).into());
     }
     Ok(())
 }
@@ -309,11 +305,13 @@ fn needs_migration(config: &Config) -> bool {
 async fn check_migration(config: &Config) -> Outcome {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     let dry_run = || -> Outcome {
-        if needs_migration(config)
-            && let Found::Member(member) = migration::read(&RealDisk, &member_dir, &wal_dir)?
-        {
+        if !needs_migration(config) {
+            return Ok(());
+        }
+        let found = migration::read(&RealDisk, &member_dir, &wal_dir)?;
+        found.check_v2_keys(config.storage.drops_v2_keys)?;
+        if let Found::Member(member) = found {
             member.check_snapshot(config.cluster.force_new)?;
-            member.check_v2_keys(config.storage.drops_v2_keys)?;
             member.check_space(&RealDisk, &member_dir)?;
         }
         Ok(())

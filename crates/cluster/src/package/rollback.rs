@@ -72,23 +72,19 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
 pub(super) async fn remove(host: &Host, is_rpm: bool) -> Outcome {
     let current = Installation::current(&host.root);
     let old = current.service(MEMBER);
-    let converted = old
-        .iter()
-        .map(|it| &it.config.member)
-        .find(|it| Store::exists(&RealDisk, &it.member_dir()));
-    let has_operators_unit =
-        former::has_own_unit(host) || former::is_kept(host, VENDOR_UNIT.trim_start_matches("/usr"));
-    let is_unused = old.as_ref().is_ok_and(|old| matches!(data::stored(&old.config), Ok(it) if it.as_ref().is_none_or(|it| it.is_unused)));
-    if let Some(member) = converted.filter(|_| !is_unused || has_operators_unit) {
+    let mut members = old.iter().map(|it| &it.config.member);
+    if let Some(member) = members.find(|it| Store::exists(&RealDisk, &it.member_dir())) {
         host.report.note(format!(
             "the data in {} is kept, but upstream etcd cannot read it. For a rollback, convert it with etcdutl migrate --to, from the package etcd-tools",
             member.data_dir.display()
         ));
     }
-    if former::is_unfinished(host)
-        || is_unused
-        || former::had_other_etcd(host) && (has_operators_unit || converted.is_none())
-    {
+    // The drop-in would also apply to the operator's own unit.
+    if former::is_unfinished(host) || former::had_other_etcd(host) {
+        return Ok(());
+    }
+    let old = old?;
+    if matches!(data::stored(&old.config), Ok(it) if it.as_ref().is_none_or(|it| it.is_unused)) {
         return Ok(());
     }
     let mut next = current
@@ -97,7 +93,7 @@ pub(super) async fn remove(host: &Host, is_rpm: bool) -> Outcome {
     if is_rpm && !host.path(FEDORA_SETTINGS).exists() {
         next = next.with(FEDORA_SETTINGS, "ETCD_DATA_DIR=/var/lib/etcd/default.etcd");
     }
-    let drop_in = carry_over(&old?, &[next, current])?;
+    let drop_in = carry_over(&old, &[next, current])?;
     if !drop_in.is_empty() {
         host.report.note(format!("{DROP_IN} overrides the settings of any later etcd.service: delete it before you set up another member"));
     }
