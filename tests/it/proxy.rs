@@ -15,6 +15,8 @@ use etcd_base::pb::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
 };
 use etcd_harness::{Member, free_port, wait_for};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use self::connection::Connection;
 use super::http::{exchange, get};
@@ -398,6 +400,41 @@ fn shared_watches_prefer_a_member_with_a_leader_but_need_none() {
         let mut lines = watch(&proxy.address, r#"{"key":"YQ==","start_revision":"2"}"#);
         assert!(lines.any(|line| line.contains("events")));
     }
+}
+
+#[test]
+fn a_watch_that_requires_a_leader_does_not_wait_for_a_frozen_member() {
+    let program = Path::new(env!("CARGO_BIN_EXE_etcd"));
+    let mut members = Member::start_cluster(
+        &[program; 2],
+        &["--heartbeat-interval=50", "--election-timeout=500"],
+    );
+    let endpoints = format!("{},{}", members[0].endpoint, members[1].endpoint);
+    // Without pings, nothing else ends the wait.
+    let proxy = start("grpc-proxy", &endpoints, &["--dial-keepalive-time=1h"]);
+    let mut responders = std::collections::BTreeSet::new();
+    wait_for("connections to both members", || {
+        let (_, status) = call(&proxy.address, "maintenance/status", "", "{}");
+        responders.extend(
+            status
+                .split(',')
+                .find(|it| it.contains("member_id"))
+                .map(str::to_owned),
+        );
+        (responders.len() == 2).then_some(())
+    });
+    kill(Pid::from_raw(members[1].pid() as i32), Signal::SIGSTOP).unwrap();
+    wait_for("loss of the leader", || {
+        (metric(&members[0].endpoint, "etcd_server_has_leader ") == "0").then_some(())
+    });
+    let (_, response) = call(
+        &proxy.address,
+        "watch",
+        "Grpc-Metadata-Hasleader: true\r\n",
+        r#"{"create_request":{"key":"YQ=="}}"#,
+    );
+    members[1].kill();
+    assert!(response.contains("no leader"), "{response}");
 }
 
 #[tokio::test]
