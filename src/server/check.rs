@@ -23,7 +23,7 @@ use etcd_base::disk::RealDisk;
 use etcd_config::diagnostics::contradictions::Expected;
 use etcd_config::diagnostics::{ProblemKind, pitfalls};
 use etcd_config::{self as config, Check, Config, Done, Problem, Unit};
-use etcd_datadir::migration::{may_have_keys, summarize};
+use etcd_datadir::migration::{has_every_entry, may_have_keys, summarize};
 use etcd_member::node::has_begun;
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
@@ -418,14 +418,20 @@ fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Opti
     let (next_member, next_wal) = (locate(&member_dir), locate(&wal_dir));
     let is_empty = match has_begun(&RealDisk, &next_member, &next_wal).ok()? {
         false => !config.cluster.join_existing,
-        // The database is rebuilt from the dedicated WAL or a peer, or the start fails.
-        true if is_missing(&next_member) => false,
+        // The database is rebuilt from the dedicated WAL or from a peer, if either can supply it.
+        true if is_missing(&next_member) => {
+            let stored = summarize(
+                &RealDisk,
+                running.member_dir.as_ref()?,
+                open_wal,
+                config.learners_max(),
+            );
+            matches!(stored, Ok(Some(it)) if it.membership.members().count() == 1)
+                && matches!(has_every_entry(&RealDisk, &next_wal), Ok(false))
+        }
         true if is_open => return None,
         // An earlier start may have founded an empty cluster there.
-        true => {
-            let stored = summarize(&RealDisk, &next_member, &next_wal, config.learners_max());
-            stored.ok()??.is_unused.then_some(true)?
-        }
+        true => (!may_have_keys(&RealDisk, &next_wal)).then_some(!config.cluster.join_existing)?,
     };
     let (open, kind, configured) = match running.member_dir.as_ref().filter(|it| **it != member_dir)
     {

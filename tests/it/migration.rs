@@ -416,3 +416,11 @@ fn a_restore_by_etcd_3_4_has_the_members_of_the_new_cluster() {
         }
     }
 }
+
+/// A member of two has run etcd 3.5 once, which has stored that configuration. Under 3.4 again, a third member has joined.
+#[test]
+fn a_configuration_from_an_aborted_upgrade_is_ignored() {
+    let directory = unpack_file("3.4/aborted-upgrade");
+    let said = text(&migrate(directory.path(), &["--dry-run"]));
+    assert_eq!(said.matches("\n  voter ").count(), 3, "{said}");
+}

@@ -135,6 +135,7 @@ fn a_restart_must_not_replace_keys_with_an_empty_store() {
     let rejoining = check("", "--initial-cluster-state=existing", "cannot fetch");
     assert!(rejoining.contains("warning: the running"), "{rejoining}");
 
+    run(&other, &["lease", "grant", "60"]);
     check("", &others, EMPTY);
     run(&other, &["put", "k", "v"]);
     other.terminate();

@@ -245,10 +245,10 @@ fn member(
             .partition_point(|entry| entry.index <= applied),
     );
     // etcd 3.4 and its `snapshot restore` keep the configuration only in the `.snap` file. They do not update what later versions
-    // have recorded in the database, which then describes the cluster that the snapshot was taken from.
+    // have recorded in the database, which then describes an earlier membership or another cluster.
     let marked = start.conf_state.clone().filter(|it| !it.voters.is_empty());
     let is_marked_by_3_4 = start.index > 0 && marked.is_none();
-    let is_run_by_3_4 = is_marked_by_3_4 && database.is_cluster_older_than(5)?;
+    let is_run_by_3_4 = !is_log_behind && database.is_cluster_older_than(5)?;
     let marked = marked
         .or_else(|| Some(snap_file::read(log.disk, snap_dir, start.index, start.term)?.conf_state));
     // Changes may be among the entries that the log has lost.
@@ -256,7 +256,7 @@ fn member(
     let stored = database
         .conf_state
         .as_ref()
-        .filter(|_| !is_run_by_3_4 || marked.is_none())
+        .filter(|_| !is_run_by_3_4 || start.index > 0 && marked.is_none())
         .map(|stored| members::configuration(stored, marked, done).clone());
     let tail = tail.to_vec();
 
