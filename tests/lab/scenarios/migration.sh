@@ -94,6 +94,8 @@ scenario_unit_before_package() {
     upstream_unit --name=own --data-dir=/var/lib/etcd/own | sh_in m1 'cat >/etc/systemd/system/etcd.service'
     install_and_start
     assert_eq "$(run m1 etcdctl member list | cut -d' ' -f3)" "own," "name of the member"
+    quietly m1 'dpkg -P etcd-server; systemctl disable etcd; rm -r /etc/systemd/system/etcd.service /var/lib/etcd'
+    install_and_start
 }
 
 # Data of root, as a container leaves it, is not converted until the operator starts the unit.
@@ -107,6 +109,8 @@ scenario_data_of_root() {
     quietly m1 'systemctl enable --now etcd'
     follow m1 "cluster init"
     assert_value old 1
+    quietly m1 'dpkg -r etcd-server'
+    run m1 test -s /etc/systemd/system/etcd.service.d/00-etcd-package.conf || fail "a later package would not find the data"
 }
 
 # dpkg still counts /etc/default/etcd as the package's.

@@ -80,7 +80,11 @@ pub(super) async fn remove(host: &Host, is_rpm: bool) -> Outcome {
         ));
     }
     // The drop-in would also apply to the operator's own unit.
-    if former::is_unfinished(host) || former::had_other_etcd(host) {
+    let is_operators = former::had_other_etcd(host)
+        && (former::has_own_unit(host)
+            || !has_systemd(host)
+            || !service::is_enabled(MEMBER).await?);
+    if former::is_unfinished(host) || is_operators {
         return Ok(());
     }
     let old = old?;
