@@ -124,7 +124,6 @@ func (l *agentLoad) run() {
 			time.Sleep(time.Until(began.Add(time.Duration(i) * pause)))
 			l.put(bytes)
 		}
-		l.await(steady)
 	}
 	// Shorter than the leases, and with more events than a queue holds.
 	l.phase("pause", func() { freeze(10*time.Second, 5*time.Millisecond, 100) })
@@ -132,7 +131,10 @@ func (l *agentLoad) run() {
 		must(l.t, frozen.Signal(syscall.SIGCONT))
 		burst(steady, frozen)
 	})
-	l.phase("freeze", func() { freeze(*freezeTime, 40*time.Millisecond, 1000) })
+	l.phase("freeze", func() {
+		freeze(*freezeTime, 100*time.Millisecond, 2500)
+		l.await(steady)
+	})
 	l.phase("kill", func() {
 		must(l.t, frozen.Kill())
 		burst(steady)

@@ -7,3 +7,4 @@
 pub mod grpc;
 pub mod json_api;
 pub mod listener;
+mod watch_buffers;

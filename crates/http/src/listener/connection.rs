@@ -28,7 +28,8 @@ use super::request_body::IncomingBody;
 use super::sanitize::Sanitized;
 use super::shutdown::Shutdown;
 use super::socket::writes_to;
-use super::unsent::{LimitedBody, is_watch};
+use super::unsent::LimitedBody;
+use crate::watch_buffers::OpenWatch;
 use etcd_accounting::{Connection, cancellable};
 use etcd_base::types::BoxError;
 use etcd_platform::net::http2::{Keepalive, KeepaliveIo};
@@ -197,7 +198,7 @@ pub async fn run_http2<S, H, F, B>(
         etcd_base::failpoint::show_authority(request.uri());
         let is_within_limit = request.headers().keys_len() <= HEADER_NAMES_MAX;
         remote.eviction.note_request();
-        let is_watch = is_watch(request.uri().path());
+        let watch = OpenWatch::of_path(request.uri().path());
         let (request, unread) = IncomingBody::of_http2(request);
         let (call, response) = (calls.clone(), is_within_limit.then(|| handler(request)));
         async move {
@@ -210,7 +211,7 @@ pub async fn run_http2<S, H, F, B>(
                 draining.await;
             }
             call.end();
-            Ok(response.map(|body| LimitedBody::new(body, is_watch)))
+            Ok(response.map(|body| LimitedBody::new(body, watch)))
         }
     });
     let address = remote.address();
@@ -591,6 +592,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_watch_that_is_not_read_buffers_little_and_resumes() {
         let (mut near, far) = tokio::io::duplex(1024);
+        let _others = Vec::from_iter((0..4096).map(|_| OpenWatch::of_path("/v3/watch")));
         let produced = Arc::new(AtomicU64::new(0));
         let counter = produced.clone();
         tokio::spawn(async move {

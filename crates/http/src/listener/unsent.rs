@@ -1,7 +1,4 @@
-//! Limits what HTTP/2 buffers for a watch stream whose client does not read (ADR 60).
-//!
-//! In the stream's queue an event is shared with all other streams; in the transport it is a copy. h2's own limit is the same for
-//! all streams, and is sized for bulk transfers.
+//! Limits what the transport buffers for a watch stream. hyper's own limits are the same for all streams, and sized for bulk transfers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,14 +9,10 @@ use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use http_body::{Body, Frame, SizeHint};
 
-/// The body is not polled while the transport holds this much of it.
-const UNSENT_BYTES_MAX: usize = 16 << 10;
+use crate::watch_buffers::{OpenWatch, bytes_per_stream};
+
 /// h2's memory for a queued frame.
 const FRAME_OVERHEAD_BYTES: usize = 320;
-
-pub(super) fn is_watch(path: &str) -> bool {
-    ["/etcdserverpb.Watch/Watch", "/v3/watch", "/v3beta/watch"].contains(&path)
-}
 
 pin_project_lite::pin_project! {
     pub(super) struct LimitedBody<B> {
@@ -29,8 +22,8 @@ pin_project_lite::pin_project! {
     }
 }
 
-#[derive(Default)]
 struct Unsent {
+    _open: OpenWatch,
     bytes: AtomicUsize,
     waker: AtomicWaker,
 }
@@ -55,23 +48,23 @@ impl AsRef<[u8]> for Piece {
 
 impl Drop for Piece {
     fn drop(&mut self) {
-        if self
-            .1
+        self.1
             .bytes
-            .fetch_sub(self.0.len() + FRAME_OVERHEAD_BYTES, Ordering::AcqRel)
-            >= UNSENT_BYTES_MAX
-        {
-            self.1.waker.wake();
-        }
+            .fetch_sub(self.0.len() + FRAME_OVERHEAD_BYTES, Ordering::AcqRel);
+        self.1.waker.wake();
     }
 }
 
 impl<B> LimitedBody<B> {
-    pub(super) fn new(body: B, is_limited: bool) -> Self {
-        Self {
-            body,
-            unsent: is_limited.then(Arc::default),
-        }
+    pub(super) fn new(body: B, watch: Option<OpenWatch>) -> Self {
+        let unsent = watch.map(|_open| {
+            Arc::new(Unsent {
+                _open,
+                bytes: AtomicUsize::new(0),
+                waker: AtomicWaker::new(),
+            })
+        });
+        Self { body, unsent }
     }
 }
 
@@ -87,9 +80,12 @@ impl<B: Body<Data = Bytes>> Body for LimitedBody<B> {
         let Some(unsent) = this.unsent else {
             return this.body.poll_frame(context);
         };
-        unsent.waker.register(context.waker());
-        if unsent.bytes.load(Ordering::Acquire) >= UNSENT_BYTES_MAX {
-            return Poll::Pending;
+        let is_full = || unsent.bytes.load(Ordering::Acquire) >= bytes_per_stream();
+        if is_full() {
+            unsent.waker.register(context.waker());
+            if is_full() {
+                return Poll::Pending;
+            }
         }
         this.body
             .poll_frame(context)

@@ -1,6 +1,8 @@
 //! Events of one response, encoded once for all watchers.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use std::collections::VecDeque;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int64};
 
@@ -14,8 +16,6 @@ const WATCH_ID: u32 = 2;
 const FRAGMENT: u32 = 7;
 const EVENTS: u32 = 11;
 
-/// Size of a `fragment` field that is set.
-const FRAGMENT_BYTES: usize = 2;
 /// Responses that are larger are split for watchers that support it, as by the server.
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
 
@@ -42,6 +42,40 @@ pub(super) struct EventFilter {
     pub(super) next: i64,
     pub(super) previous_pair: bool,
     pub(super) fragments: bool,
+}
+
+/// Responses that wait for room in a stream. A large one is written in pieces, so that a stalled stream holds no copy of it.
+#[derive(Default)]
+pub(super) struct Unwritten {
+    /// The fields of each.
+    responses: VecDeque<Vec<Bytes>>,
+    begun: VecDeque<Bytes>,
+}
+
+impl Unwritten {
+    /// Writes a response or a piece; false if there is none.
+    pub(super) fn write_some(&mut self, out: &mut Outgoing) -> bool {
+        if let Some(field) = self.begun.front_mut() {
+            field.advance(out.append(field));
+            if field.is_empty() {
+                self.begun.pop_front();
+            }
+            return true;
+        }
+        self.begun.shrink_to_fit();
+        let Some(fields) = self.responses.pop_front() else {
+            return false;
+        };
+        let length = fields.iter().map(Bytes::len).sum();
+        if out.begin(length) {
+            self.begun = fields.into();
+        } else {
+            out.encoded(length, |buffer| {
+                fields.iter().for_each(|it| buffer.put_slice(it))
+            });
+        }
+        true
+    }
 }
 
 impl Batch {
@@ -73,7 +107,7 @@ impl Batch {
     }
 
     /// Writes the response for a watcher, if it has events for it.
-    pub(super) fn write(&self, filter: &EventFilter, out: &mut Outgoing) {
+    pub(super) fn write(&self, filter: &EventFilter, out: &mut Unwritten) {
         let wanted = self
             .changes
             .iter()
@@ -101,30 +135,25 @@ impl Batch {
                 rest.len()
             };
             let (piece, more) = rest.split_at(count);
-            self.write_response(filter.watch_id, piece, !more.is_empty(), out);
+            out.responses
+                .push_back(self.response(filter.watch_id, piece, !more.is_empty()));
             rest = more;
         }
     }
 
-    fn write_response(&self, id: i64, events: &[&Bytes], has_more: bool, out: &mut Outgoing) {
-        let id_bytes = match id {
-            0 => 0,
-            id => int64::encoded_len(WATCH_ID, &id),
-        };
-        let flag_bytes = if has_more { FRAGMENT_BYTES } else { 0 };
-        let events_bytes: usize = events.iter().map(|event| event.len()).sum();
-        let length = self.header_field.len() + id_bytes + flag_bytes + events_bytes;
-        out.encoded(length, |buffer| {
-            buffer.put_slice(&self.header_field);
-            if id != 0 {
-                int64::encode(WATCH_ID, &id, buffer);
-            }
-            if has_more {
-                encode_key(FRAGMENT, WireType::Varint, buffer);
-                buffer.put_u8(1);
-            }
-            events.iter().for_each(|event| buffer.put_slice(event));
-        });
+    fn response(&self, id: i64, events: &[&Bytes], has_more: bool) -> Vec<Bytes> {
+        let mut own = BytesMut::new();
+        if id != 0 {
+            int64::encode(WATCH_ID, &id, &mut own);
+        }
+        if has_more {
+            encode_key(FRAGMENT, WireType::Varint, &mut own);
+            own.put_u8(1);
+        }
+        [self.header_field.clone(), own.freeze()]
+            .into_iter()
+            .chain(events.iter().copied().cloned())
+            .collect()
     }
 }
 
@@ -212,7 +241,9 @@ pub(super) mod tests {
     pub(in super::super) fn written(batch: &Batch, filter: EventFilter) -> Vec<WatchResponse> {
         let method = metrics::global().grpc.method("/etcdserverpb.Watch/Watch");
         let mut out = Outgoing::new(false, method.unwrap());
-        batch.write(&filter, &mut out);
+        let mut unwritten = Unwritten::default();
+        batch.write(&filter, &mut unwritten);
+        while unwritten.write_some(&mut out) {}
         let mut bytes = out.take().unwrap_or_default();
         let mut responses = Vec::new();
         while !bytes.is_empty() {

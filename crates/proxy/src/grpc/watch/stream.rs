@@ -13,6 +13,7 @@ use http_body::Body;
 use tonic::Status;
 
 use super::super::namespace::{HasKeys, Namespace};
+use super::batch::Unwritten;
 use super::hub::Hub;
 use super::outbox::{Delivery, Inbox, WAITING_BYTES_MAX, queue};
 use etcd_accounting::FanOut;
@@ -30,6 +31,7 @@ pub struct Watching<B> {
     /// Further requests wait for the response to a create request, which keeps their order.
     is_creating: bool,
     inbox: Inbox,
+    unwritten: Unwritten,
     turn: Arc<Turn>,
 }
 
@@ -55,6 +57,7 @@ impl<B> Watching<B> {
             requests_over: false,
             is_creating: false,
             inbox,
+            unwritten: Unwritten::default(),
         }
     }
 
@@ -90,6 +93,9 @@ impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watching<B> {
         this.turn.0.register(cx.waker());
         let in_turn = Waker::from(this.turn.clone());
         while !out.is_full() {
+            if this.unwritten.write_some(out) {
+                continue;
+            }
             while !this.requests_over && !this.is_creating {
                 match this.requests.poll_next::<WatchRequest>(cx) {
                     Poll::Ready(Some(request)) => this.request(request?),
@@ -103,7 +109,7 @@ impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watching<B> {
                 &in_turn
             };
             match ready!(this.inbox.poll_next(&mut Context::from_waker(waker))) {
-                Some(Delivery::Events(batch, filter)) => batch.write(&filter, out),
+                Some(Delivery::Events(batch, filter)) => batch.write(&filter, &mut this.unwritten),
                 Some(Delivery::Response(response)) => {
                     this.is_creating &= !response.created;
                     out.message(&*response);
