@@ -4,12 +4,15 @@
 //! further events, and sends them together.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};
-use std::task::Waker;
+use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
+/// A revision for up to this many streams wakes them at once, ahead of any larger fan-out.
+pub const IMMEDIATE_STREAMS_MAX: usize = 32;
 /// Streams woken at a time, per worker thread.
 const BATCH_STREAMS: usize = 16;
 
@@ -54,6 +57,9 @@ impl FanOut {
                 done => return *done = None,
             }
             batch.drain(..).for_each(Waker::wake);
+            // A task that wakes itself goes to the end of the run queue, behind this batch. `yield_now` only waits for the sockets.
+            poll_fn(|context| Poll::Ready(context.waker().wake_by_ref())).await;
+            futures_util::pending!();
             tokio::task::yield_now().await;
         }
     }
@@ -61,9 +67,7 @@ impl FanOut {
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-    use std::task::Poll;
 
     use super::*;
 

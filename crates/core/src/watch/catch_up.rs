@@ -24,7 +24,7 @@ use etcd_storage::store::StoreError;
 
 /// Size of records after which a step ends.
 const STEP_BYTES_MAX: usize = 1 << 20;
-/// While more streams may be behind, steps shrink in proportion, by at most this divisor: each stream holds a step or two.
+/// While more streams are catching up, steps shrink in proportion, by at most this divisor: each stream holds a step or two.
 const FULL_STEP_STREAMS_MAX: usize = 32;
 const STEP_DIVISOR_MAX: usize = 64;
 /// Maximum number of watchers examined, and of events delivered, per step.
@@ -80,7 +80,9 @@ impl HistoryRead {
             let read = match view.changes(
                 &self.range.keys(),
                 chunk.to,
-                limits.catch_up_rows_max.div_ceil(self.divisor),
+                limits
+                    .catch_up_rows_max
+                    .div_ceil(self.divisor.div_ceil(limits.catch_up_reads_max)),
             ) {
                 // Reported by the next step, after all earlier changes have been delivered.
                 Err(MvccError::Store(StoreError::DamagedRecord { .. })) if chunk.to > self.from => {
@@ -142,7 +144,7 @@ impl Hub {
             range: self.watchers[leader as usize].range.clone(),
             from,
             up_to: self.revision,
-            divisor: (self.unsynced.min(self.streams.len()) / FULL_STEP_STREAMS_MAX)
+            divisor: ((self.ready.len() + self.backlogged.len()) / FULL_STEP_STREAMS_MAX)
                 .clamp(1, STEP_DIVISOR_MAX),
         })
     }

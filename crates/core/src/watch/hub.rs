@@ -52,6 +52,8 @@ pub struct Hub {
     pub(super) streams: Slab<Stream>,
     /// Streams that have room and watchers that are behind, each listed once. The first one gets the next step.
     pub(super) ready: VecDeque<u32>,
+    /// Streams that have rejected history since they were drained.
+    pub(super) backlogged: BTreeSet<u32>,
     /// Watchers whose start revision is in the future, by that revision.
     future: BTreeSet<(i64, u32)>,
     pub(super) unsynced: usize,
@@ -199,6 +201,11 @@ impl Hub {
                 "stalled stream"
             );
         }
+        assert!(
+            self.backlogged
+                .iter()
+                .all(|id| self.streams[*id as usize].room != Room::Any)
+        );
         let sum =
             |of: fn(&Stream) -> usize| self.streams.iter().map(|one| of(one.1)).sum::<usize>();
         assert_eq!(sum(|stream| stream.watchers.len()), self.watchers.len());
@@ -222,6 +229,7 @@ impl Hub {
         for watcher in std::mem::take(&mut ended.watchers).into_values() {
             self.remove(watcher);
         }
+        self.backlogged.remove(&stream.0);
         self.streams.remove(stream.0 as usize);
     }
 
@@ -368,6 +376,7 @@ impl Hub {
             return;
         };
         stream.room = Room::Any;
+        self.backlogged.remove(&id.0);
         if std::mem::take(&mut stream.owes_interval) {
             self.progress_interval(id, outbox);
         }
@@ -593,6 +602,8 @@ impl Hub {
             };
             if !is_sent {
                 stream.room = room_left;
+                self.backlogged
+                    .extend((origin == Origin::History).then_some(id.0));
                 rejected.append(&mut stream.recipients);
             }
             stream.recipients.clear();

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 /// The response is sent anyway after this pause in the request, or this total time. A stream of requests may never end.
 const DRAIN_PAUSE_MAX: Duration = Duration::from_secs(1);
-const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
+pub(super) const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 
 pub struct IncomingBody {
     /// Taken when it is dropped.

@@ -11,13 +11,13 @@ use super::connection::{Http2Settings, RemoteEnd, run_http2};
 use super::http1::{Idle, run_http1};
 use super::request_body::IncomingBody;
 use etcd_base::types::BoxError;
-use etcd_platform::net::CoalescingWriter;
 use etcd_platform::tls;
 
 /// Serves HTTP/1 and HTTP/2 until shutdown: with TLS if it is configured, in plaintext otherwise.
 pub fn serve_requests<A, F, B>(
     bound: Bound,
     serving: &Serving,
+    audience: Audience,
     tls: Option<Arc<tls::Server>>,
     http2: Http2Settings,
     handler: A,
@@ -32,18 +32,11 @@ pub fn serve_requests<A, F, B>(
         async move {
             let handler = |request| handler(&remote, request);
             if is_http2 {
-                run_http2(
-                    CoalescingWriter::new(io),
-                    &http2,
-                    &shutdown,
-                    &remote,
-                    handler,
-                )
-                .await
+                run_http2(io, &http2, &shutdown, &remote, handler).await
             } else {
                 run_http1(io, Idle::StaysOpen, &shutdown, &remote, handler).await
             }
         }
     };
-    serve(bound, serving, Audience::Clients, plain, tls, run);
+    serve(bound, serving, audience, plain, tls, run);
 }

@@ -43,8 +43,9 @@ use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, Endpoint};
 use etcd_http::json_api::JsonApi;
 use etcd_http::json_api::{Backend, TRANSLATED, json_api};
-use etcd_http::listener::IncomingBody;
-use etcd_http::listener::{Access, ConnectionLimits, RemoteEnd, Serving, bind, serve_requests};
+use etcd_http::listener::{
+    Access, Audience, ConnectionLimits, IncomingBody, RemoteEnd, Serving, bind, serve_requests,
+};
 use etcd_platform::logging::List;
 use etcd_platform::net::response::HttpResponse;
 use etcd_platform::net::{Address, HttpClient, HttpOptions, Resolver};
@@ -244,7 +245,7 @@ async fn serve(
     let places = descriptors_max().div_ceil(UPSTREAM_SHARE) * (UPSTREAM_SHARE - 1);
     let serving = Serving::new(ConnectionLimits {
         clients: places,
-        metrics: places,
+        metrics: descriptors_max().div_ceil(2 * UPSTREAM_SHARE),
         peers: 0,
     });
     if let Some(tls) = &listen.tls {
@@ -261,6 +262,7 @@ async fn serve(
         serve_requests(
             bound,
             &serving,
+            Audience::Metrics,
             tls,
             listen.http2.clone(),
             move |_, request| {
@@ -317,7 +319,14 @@ async fn serve(
             }
         }
     };
-    serve_requests(bound, &serving, listen.tls, listen.http2, response);
+    serve_requests(
+        bound,
+        &serving,
+        Audience::Clients,
+        listen.tls,
+        listen.http2,
+        response,
+    );
     Ok(())
 }
 

@@ -210,3 +210,15 @@ async fn a_client_is_evicted_only_before_its_first_request() {
         assert_eq!(end.is_ok(), is_evicted);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_uploads_before_it_reads_gets_an_early_response() {
+    let mut client = connect(Idle::StaysOpen);
+    let head = b"POST /unread HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\n";
+    client.write_all(head).await.unwrap();
+    for _ in 0..9 {
+        sleep(LINGER / 2).await;
+        client.write_all(b"x").await.unwrap();
+    }
+    assert!(rest(&mut client).await.ends_with("rejected"));
+}

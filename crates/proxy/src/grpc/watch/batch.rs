@@ -1,8 +1,8 @@
 //! Events of one response, encoded once for all watchers.
 
-use std::collections::VecDeque;
+use std::sync::Arc;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int64};
 
@@ -44,40 +44,6 @@ pub(super) struct EventFilter {
     pub(super) fragments: bool,
 }
 
-/// Responses that wait for room in a stream. A large one is written in pieces, so that a stalled stream holds no copy of it.
-#[derive(Default)]
-pub(super) struct Unwritten {
-    /// The fields of each.
-    responses: VecDeque<Vec<Bytes>>,
-    begun: VecDeque<Bytes>,
-}
-
-impl Unwritten {
-    /// Writes a response or a piece; false if there is none.
-    pub(super) fn write_some(&mut self, out: &mut Outgoing) -> bool {
-        if let Some(field) = self.begun.front_mut() {
-            field.advance(out.append(field));
-            if field.is_empty() {
-                self.begun.pop_front();
-            }
-            return true;
-        }
-        self.begun.shrink_to_fit();
-        let Some(fields) = self.responses.pop_front() else {
-            return false;
-        };
-        let length = fields.iter().map(Bytes::len).sum();
-        if out.begin(length) {
-            self.begun = fields.into();
-        } else {
-            out.encoded(length, |buffer| {
-                fields.iter().for_each(|it| buffer.put_slice(it))
-            });
-        }
-        true
-    }
-}
-
 impl Batch {
     /// `None` if the response has no events. Keys lose the first `prefix_bytes`.
     pub(super) fn new(response: WatchResponse, prefix_bytes: usize) -> Option<Self> {
@@ -105,55 +71,79 @@ impl Batch {
     pub(super) fn events(&self) -> usize {
         self.changes.len()
     }
+}
 
-    /// Writes the response for a watcher, if it has events for it.
-    pub(super) fn write(&self, filter: &EventFilter, out: &mut Unwritten) {
-        let wanted = self
+/// A watcher's position in a batch. A large response is written in pieces, so that a stalled stream holds no copy of it.
+pub(super) struct Writing {
+    batch: Arc<Batch>,
+    filter: EventFilter,
+    /// The next change, how much of it is written, and the change after the current response.
+    change: usize,
+    offset: usize,
+    response_end: usize,
+}
+
+impl Writing {
+    pub(super) fn new(batch: Arc<Batch>, filter: EventFilter) -> Self {
+        let change = batch
             .changes
-            .iter()
-            .filter(|change| change.revision >= filter.next);
-        let wanted: Vec<&Bytes> = wanted
-            .map(|change| {
-                if filter.previous_pair {
-                    &change.whole
-                } else {
-                    &change.plain
-                }
-            })
-            .collect();
-        let mut rest = &wanted[..];
-        while !rest.is_empty() {
-            let mut bytes = self.header_field.len();
-            let fits = |event: &&&Bytes| {
-                let is_first = bytes == self.header_field.len();
-                bytes += event.len();
-                is_first || bytes < RESPONSE_BYTES_MAX
-            };
-            let count = if filter.fragments {
-                rest.iter().take_while(fits).count()
-            } else {
-                rest.len()
-            };
-            let (piece, more) = rest.split_at(count);
-            out.responses
-                .push_back(self.response(filter.watch_id, piece, !more.is_empty()));
-            rest = more;
+            .partition_point(|it| it.revision < filter.next);
+        Self {
+            batch,
+            filter,
+            change,
+            offset: 0,
+            response_end: change,
         }
     }
 
-    fn response(&self, id: i64, events: &[&Bytes], has_more: bool) -> Vec<Bytes> {
-        let mut own = BytesMut::new();
-        if id != 0 {
-            int64::encode(WATCH_ID, &id, &mut own);
+    fn event(&self, change: usize) -> &[u8] {
+        let change = &self.batch.changes[change];
+        if self.filter.previous_pair {
+            &change.whole
+        } else {
+            &change.plain
         }
-        if has_more {
-            encode_key(FRAGMENT, WireType::Varint, &mut own);
-            own.put_u8(1);
+    }
+
+    /// Writes a response or a piece of one; false if none is left.
+    pub(super) fn write_some(&mut self, out: &mut Outgoing) -> bool {
+        if self.change < self.response_end {
+            self.offset += out.append(&self.event(self.change)[self.offset..]);
+            if self.offset == self.event(self.change).len() {
+                (self.change, self.offset) = (self.change + 1, 0);
+            }
+        } else if self.change < self.batch.events() {
+            self.begin_response(out);
         }
-        [self.header_field.clone(), own.freeze()]
-            .into_iter()
-            .chain(events.iter().copied().cloned())
-            .collect()
+        self.change < self.batch.events()
+    }
+
+    fn begin_response(&mut self, out: &mut Outgoing) {
+        let (mut head, all) = (self.batch.header_field.to_vec(), self.batch.events());
+        let mut bytes = head.len();
+        let exceeds = |at: &usize| {
+            bytes += self.event(*at).len();
+            self.filter.fragments && *at > self.change && bytes >= RESPONSE_BYTES_MAX
+        };
+        self.response_end = (self.change..all).find(exceeds).unwrap_or(all);
+        if self.filter.watch_id != 0 {
+            int64::encode(WATCH_ID, &self.filter.watch_id, &mut head);
+        }
+        if self.response_end < all {
+            prost::encoding::bool::encode(FRAGMENT, &true, &mut head);
+        }
+        let events = || (self.change..self.response_end).map(|at| self.event(at));
+        let length = head.len() + events().map(<[u8]>::len).sum::<usize>();
+        if out.begin(length) {
+            out.append(&head);
+        } else {
+            out.encoded(length, |buffer| {
+                buffer.put_slice(&head);
+                events().for_each(|event| buffer.put_slice(event));
+            });
+            self.change = self.response_end;
+        }
     }
 }
 
@@ -238,12 +228,11 @@ pub(super) mod tests {
     }
 
     /// What a watcher receives.
-    pub(in super::super) fn written(batch: &Batch, filter: EventFilter) -> Vec<WatchResponse> {
+    pub(in super::super) fn written(batch: &Arc<Batch>, filter: EventFilter) -> Vec<WatchResponse> {
         let method = metrics::global().grpc.method("/etcdserverpb.Watch/Watch");
         let mut out = Outgoing::new(false, method.unwrap());
-        let mut unwritten = Unwritten::default();
-        batch.write(&filter, &mut unwritten);
-        while unwritten.write_some(&mut out) {}
+        let mut writing = Writing::new(batch.clone(), filter);
+        while writing.write_some(&mut out) {}
         let mut bytes = out.take().unwrap_or_default();
         let mut responses = Vec::new();
         while !bytes.is_empty() {
@@ -259,7 +248,7 @@ pub(super) mod tests {
     fn each_watcher_gets_what_it_asked_for() {
         let mut response = puts(&[5, 6], 1);
         response.events.push(event(7, "team/a", b"", true));
-        let batch = Batch::new(response, "team/".len()).unwrap();
+        let batch = Arc::new(Batch::new(response, "team/".len()).unwrap());
         assert_eq!(batch.last(), 7);
         let revisions = |filter| {
             let responses = written(&batch, filter);
@@ -290,7 +279,7 @@ pub(super) mod tests {
 
     #[test]
     fn large_responses_are_fragmented_on_request() {
-        let batch = Batch::new(puts(&[2, 3, 4], 900 << 10), 0).unwrap();
+        let batch = Arc::new(Batch::new(puts(&[2, 3, 4], 900 << 10), 0).unwrap());
         let parts = |fragments| {
             let filter = EventFilter {
                 fragments,

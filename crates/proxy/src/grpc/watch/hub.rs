@@ -20,7 +20,6 @@ use tonic::{Code, Status};
 use super::super::encoded::{UNEXPECTED_STATUS, framed};
 use super::super::upstream::{Upstream, token};
 use super::sharing::Sharing;
-use etcd_accounting::FanOut;
 use etcd_base::pb::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use etcd_client::text;
 
@@ -42,7 +41,6 @@ pub struct Hub {
     pub(super) sharing: Mutex<Sharing>,
     /// Notified of each new watcher.
     pub(super) is_needed: Notify,
-    pub(super) fan_out: Arc<FanOut>,
     is_disabled: AtomicBool,
     upstream: Arc<Upstream>,
     requires_leader: bool,
@@ -55,12 +53,11 @@ impl Hubs {
             let hub = Arc::new(Hub {
                 sharing: Mutex::new(Sharing::new(prefix_bytes, upstream.receive_bytes_max)),
                 is_needed: Notify::new(),
-                fan_out: Arc::default(),
                 is_disabled: AtomicBool::new(false),
                 upstream: upstream.clone(),
                 requires_leader,
             });
-            hub.fan_out.attach_runtime();
+            hub.sharing.lock().fan_out.attach_runtime();
             tokio::spawn(hub.clone().run());
             hub
         }))

@@ -29,6 +29,7 @@ use tonic::Status;
 use super::batch::{Batch, EventFilter};
 use super::feed::{Created, Feed, Topic, WatcherId};
 use super::outbox::{Delivery, Outbox};
+use etcd_accounting::FanOut;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -53,6 +54,7 @@ pub(super) struct Sharing {
     needs_fragments: bool,
     streams: HashMap<u64, ClientStream>,
     last_stream: u64,
+    pub(super) fan_out: Arc<FanOut>,
     topics: HashMap<Topic, TopicFeeds>,
     /// The feeds, by upstream watch ID.
     feeds: HashMap<i64, Feed>,
@@ -513,10 +515,12 @@ impl Sharing {
         let Source::Feed(feed) = watcher.source else {
             return;
         };
-        if !stream.outbox.is_full() {
-            return stream
-                .outbox
-                .send(Delivery::Events(batch.clone(), watcher.filter));
+        let watchers = self.feeds.get(&feed).map_or(1, |it| it.watchers.len());
+        if stream
+            .outbox
+            .try_send(batch, watcher.filter, watchers, &self.fan_out)
+        {
+            return;
         }
         watcher.filter.next = watcher.filter.next.max(batch.first());
         watcher.source = Source::Paused;

@@ -5,18 +5,16 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker, ready};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_util::task::AtomicWaker;
 use http_body::Body;
 use tonic::Status;
 
 use super::super::namespace::{HasKeys, Namespace};
-use super::batch::Unwritten;
+use super::batch::Writing;
 use super::hub::Hub;
 use super::outbox::{Delivery, Inbox, WAITING_BYTES_MAX, queue};
-use etcd_accounting::FanOut;
 use etcd_base::pb::etcdserverpb::WatchRequest;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_http::grpc::{MessageSource, Messages, Outgoing};
@@ -31,17 +29,7 @@ pub struct Watching<B> {
     /// Further requests wait for the response to a create request, which keeps their order.
     is_creating: bool,
     inbox: Inbox,
-    unwritten: Unwritten,
-    turn: Arc<Turn>,
-}
-
-/// Wakes the stream's task in its turn.
-struct Turn(AtomicWaker, Arc<FanOut>);
-
-impl Wake for Turn {
-    fn wake(self: Arc<Self>) {
-        self.1.wake_in_turn(self.0.take());
-    }
+    writing: Option<Writing>,
 }
 
 impl<B> Watching<B> {
@@ -49,7 +37,6 @@ impl<B> Watching<B> {
         let (outbox, inbox) = queue(WAITING_BYTES_MAX);
         let id = hub.sharing.lock().open(outbox);
         Self {
-            turn: Arc::new(Turn(AtomicWaker::new(), hub.fan_out.clone())),
             hub,
             id,
             namespace,
@@ -57,7 +44,7 @@ impl<B> Watching<B> {
             requests_over: false,
             is_creating: false,
             inbox,
-            unwritten: Unwritten::default(),
+            writing: None,
         }
     }
 
@@ -90,10 +77,9 @@ impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watching<B> {
         out: &mut Outgoing,
     ) -> Poll<Result<(), Status>> {
         let this = self.get_mut();
-        this.turn.0.register(cx.waker());
-        let in_turn = Waker::from(this.turn.clone());
         while !out.is_full() {
-            if this.unwritten.write_some(out) {
+            if this.writing.is_some() {
+                this.writing.take_if(|it| !it.write_some(out));
                 continue;
             }
             while !this.requests_over && !this.is_creating {
@@ -103,20 +89,14 @@ impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watching<B> {
                     Poll::Pending => break,
                 }
             }
-            let waker = if this.is_creating {
-                cx.waker()
-            } else {
-                &in_turn
-            };
-            match ready!(this.inbox.poll_next(&mut Context::from_waker(waker))) {
-                Some(Delivery::Events(batch, filter)) => batch.write(&filter, &mut this.unwritten),
-                Some(Delivery::Response(response)) => {
+            match ready!(this.inbox.poll_next(cx)) {
+                Delivery::Events(batch, filter) => this.writing = Some(Writing::new(batch, filter)),
+                Delivery::Response(response) => {
                     this.is_creating &= !response.created;
                     out.message(&*response);
                 }
-                Some(Delivery::Resume) => this.hub.sharing.lock().resume(this.id),
-                Some(Delivery::End(status)) => return Poll::Ready(Err(status)),
-                None => return Poll::Ready(Err(Status::unavailable("grpc-proxy: stopped"))),
+                Delivery::Resume => this.hub.sharing.lock().resume(this.id),
+                Delivery::End(status) => return Poll::Ready(Err(status)),
             }
         }
         Poll::Pending

@@ -7,12 +7,9 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 
 use crate::node::watch_queue::{Completion, Pushed, Queue, Queued};
-use etcd_accounting::FanOut;
+use etcd_accounting::{FanOut, IMMEDIATE_STREAMS_MAX};
 use etcd_base::footprint::Footprint;
 use etcd_core::watch::{Delivery, Outbox, StreamId, UnreadPrevious};
-
-/// A revision for up to this many streams wakes them at once, ahead of any larger fan-out.
-const IMMEDIATE_STREAMS_MAX: usize = 32;
 
 #[derive(Default)]
 pub(super) struct Outboxes {

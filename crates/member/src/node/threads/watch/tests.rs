@@ -409,10 +409,10 @@ async fn stalled_streams_allocate_little_and_what_is_counted() {
 fn many_streams_catch_up_in_small_steps() {
     let mut world = World::new(0);
     (0..100).for_each(|_| world.write(0..1, Some(5_000)));
-    (0..2048).for_each(|_| world.connect(Pace::Stalled, Some(0), 2));
+    (0..2100).for_each(|_| world.connect(Pace::Stalled, Some(0), 2));
     while matches!(world.stage.step().unwrap(), Next::Now) {}
     let mut next = || {
-        world.clients[2047]
+        world.clients[2099]
             .stream
             .poll_next(&mut Context::from_waker(Waker::noop()))
     };

@@ -175,7 +175,7 @@ impl World {
         let Some(delivery) = poll_fn(|cx| client.inbox.poll_next(cx)).now_or_never() else {
             return false;
         };
-        match delivery.unwrap() {
+        match delivery {
             Delivery::Events(batch, filter) => {
                 let next = client.watchers.get_mut(&filter.watch_id).unwrap();
                 for event in written(&batch, filter).into_iter().flat_map(|it| it.events) {
@@ -407,7 +407,7 @@ fn an_idle_cluster_reports_progress_after_an_ignored_request() {
     world.sharing.tick();
     world.exchange();
     let delivery = poll_fn(|cx| world.clients[0].inbox.poll_next(cx)).now_or_never();
-    assert!(matches!(delivery, Some(Some(Delivery::Response(it))) if it.watch_id == NO_WATCH_ID));
+    assert!(matches!(delivery, Some(Delivery::Response(it)) if it.watch_id == NO_WATCH_ID));
 }
 
 #[test]
@@ -426,7 +426,7 @@ fn a_client_that_asks_again_gets_past_the_response_to_an_earlier_request() {
     world.sharing.request_progress(world.clients[0].id);
     world.exchange();
     let delivery = poll_fn(|cx| world.clients[0].inbox.poll_next(cx)).now_or_never();
-    assert!(matches!(delivery, Some(Some(Delivery::Response(it))) if it.header == Some(header(2))));
+    assert!(matches!(delivery, Some(Delivery::Response(it)) if it.header == Some(header(2))));
 }
 
 /// Old releases of etcd respond to every progress request.
