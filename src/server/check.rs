@@ -27,6 +27,7 @@ use etcd_datadir::migration::{has_every_entry, may_have_keys, summarize};
 use etcd_member::node::has_begun;
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
+use etcd_storage::store;
 
 /// Checks a configuration on this host and reports what it has found.
 pub(super) fn run(mut check: Check) -> Done {
@@ -419,7 +420,9 @@ fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Opti
     let is_empty = match has_begun(&RealDisk, &next_member, &next_wal).ok()? {
         false => !config.cluster.join_existing,
         // The database is rebuilt from the dedicated WAL or from a peer, if either can supply it.
-        true if is_missing(&next_member) => {
+        true if is_missing(&store::locate(&RealDisk, &next_member))
+            && is_missing(&store::database_path(&next_member)) =>
+        {
             let stored = summarize(
                 &RealDisk,
                 running.member_dir.as_ref()?,
@@ -431,7 +434,7 @@ fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Opti
         }
         true if is_open => return None,
         // An earlier start may have founded an empty cluster there.
-        true => (!may_have_keys(&RealDisk, &next_wal)).then_some(!config.cluster.join_existing)?,
+        true => (!may_have_keys(&RealDisk, &next_wal)).then_some(true)?,
     };
     let (open, kind, configured) = match running.member_dir.as_ref().filter(|it| **it != member_dir)
     {

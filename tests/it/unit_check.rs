@@ -137,6 +137,11 @@ fn a_restart_must_not_replace_keys_with_an_empty_store() {
 
     run(&other, &["lease", "grant", "60"]);
     check("", &others, EMPTY);
+    check(
+        "",
+        &format!("{others} --initial-cluster-state=existing"),
+        EMPTY,
+    );
     run(&other, &["put", "k", "v"]);
     other.terminate();
     check("", &others, "");

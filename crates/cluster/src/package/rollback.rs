@@ -73,17 +73,16 @@ pub(super) async fn remove(host: &Host, is_rpm: bool) -> Outcome {
     let current = Installation::current(&host.root);
     let old = current.service(MEMBER);
     let mut members = old.iter().map(|it| &it.config.member);
-    if let Some(member) = members.find(|it| Store::exists(&RealDisk, &it.member_dir())) {
+    let converted = members.find(|it| Store::exists(&RealDisk, &it.member_dir()));
+    if let Some(member) = converted {
         host.report.note(format!(
             "the data in {} is kept, but upstream etcd cannot read it. For a rollback, convert it with etcdutl migrate --to, from the package etcd-tools",
             member.data_dir.display()
         ));
     }
     // The drop-in would also apply to the operator's own unit.
-    let is_operators = former::had_other_etcd(host)
-        && (former::has_own_unit(host)
-            || !has_systemd(host)
-            || !service::is_enabled(MEMBER).await?);
+    let is_used = converted.is_some() || has_systemd(host) && service::is_enabled(MEMBER).await?;
+    let is_operators = former::had_other_etcd(host) && (former::has_own_unit(host) || !is_used);
     if former::is_unfinished(host) || is_operators {
         return Ok(());
     }

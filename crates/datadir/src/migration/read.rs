@@ -248,7 +248,10 @@ fn member(
     // have recorded in the database, which then describes an earlier membership or another cluster.
     let marked = start.conf_state.clone().filter(|it| !it.voters.is_empty());
     let is_marked_by_3_4 = start.index > 0 && marked.is_none();
-    let is_run_by_3_4 = !is_log_behind && database.is_cluster_older_than(5)?;
+    // Any cluster has version 3.0 until all of its founders have started.
+    let is_run_by_3_4 = !is_log_behind
+        && database.is_cluster_older_than(5)?
+        && (is_marked_by_3_4 || !database.is_cluster_older_than(1)?);
     let marked = marked
         .or_else(|| Some(snap_file::read(log.disk, snap_dir, start.index, start.term)?.conf_state));
     // Changes may be among the entries that the log has lost.
