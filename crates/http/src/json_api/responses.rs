@@ -125,14 +125,14 @@ impl Responses {
                 continue;
             }
             if self.data.is_empty() {
-                if self.encoded.is_empty() {
-                    // An idle stream needs no buffer.
-                    self.encoded = BytesMut::new();
-                }
                 break;
             }
             let next = self.data.split_to(self.data.len().min(PIECE_BYTES));
             self.encoded.extend_from_slice(&next);
+        }
+        if self.encoded.is_empty() {
+            // An idle or stalled stream needs no buffer.
+            self.encoded = BytesMut::new();
         }
         Ok(())
     }

@@ -38,7 +38,6 @@ use super::errors::{error_line, error_text, not_found};
 use super::headers;
 use crate::listener::IncomingBody;
 use crate::listener::{RemoteEnd, UpgradeHandler};
-use crate::watch_buffers::OpenWatch;
 use etcd_base::pb::schema;
 use etcd_platform::net::response::{Body, HttpResponse, error};
 
@@ -129,9 +128,6 @@ pub(super) async fn run<S>(calls: &Calls, call: Option<Call>, mut io: S)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let _watch = call
-        .as_ref()
-        .and_then(|it| OpenWatch::of_path(it.method.path));
     let config = configuration(calls.text_bytes_max);
     let socket = WebSocketStream::from_raw_socket(&mut io, Role::Server, Some(config)).await;
     let (output, requests) = socket.split();

@@ -28,8 +28,7 @@ use super::request_body::IncomingBody;
 use super::sanitize::Sanitized;
 use super::shutdown::Shutdown;
 use super::socket::writes_to;
-use super::unsent::LimitedBody;
-use crate::watch_buffers::OpenWatch;
+use crate::watch_buffers::{LimitedBody, is_watch};
 use etcd_accounting::{Connection, cancellable};
 use etcd_base::types::BoxError;
 use etcd_platform::net::http2::{Keepalive, KeepaliveIo};
@@ -198,7 +197,7 @@ pub async fn run_http2<S, H, F, B>(
         etcd_base::failpoint::show_authority(request.uri());
         let is_within_limit = request.headers().keys_len() <= HEADER_NAMES_MAX;
         remote.eviction.note_request();
-        let watch = OpenWatch::of_path(request.uri().path());
+        let is_watch = is_watch(request.uri().path());
         let (request, unread) = IncomingBody::of_http2(request);
         let (call, response) = (calls.clone(), is_within_limit.then(|| handler(request)));
         async move {
@@ -211,7 +210,7 @@ pub async fn run_http2<S, H, F, B>(
                 draining.await;
             }
             call.end();
-            Ok(response.map(|body| LimitedBody::new(body, watch)))
+            Ok(response.map(|body| LimitedBody::new(body, is_watch)))
         }
     });
     let address = remote.address();
@@ -323,7 +322,7 @@ mod tests {
     use std::cell::Cell;
     use std::task::Waker;
 
-    use http_body_util::Empty;
+    use http_body_util::{BodyExt, Empty, Full};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
@@ -590,9 +589,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_watch_that_is_not_read_buffers_little_and_resumes() {
+    async fn a_stalled_watch_among_many_buffers_little_and_resumes() {
         let (mut near, far) = tokio::io::duplex(1024);
-        let _others = Vec::from_iter((0..4096).map(|_| OpenWatch::of_path("/v3/watch")));
+        let mut others = LimitedBody::new(Full::new(Bytes::from(vec![0; 65 << 20])), true);
+        let _unsent = others.frame().await;
         let produced = Arc::new(AtomicU64::new(0));
         let counter = produced.clone();
         tokio::spawn(async move {

@@ -35,7 +35,6 @@ mod scrape;
 mod shutdown;
 mod sniff;
 mod socket;
-mod unsent;
 
 pub use accept::{Audience, ConnectionLimits, Opened, Serving, serve, serve_http};
 pub use access::{Access, CorsHeaders, may_be_from_page};
