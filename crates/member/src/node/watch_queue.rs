@@ -187,6 +187,7 @@ impl Queue {
         let mut state = self.state.lock();
         (state.taken_memory, state.awaits_turn) = (None, false);
         self.poll_memory(&mut state, cx);
+        self.update_share(&mut state);
         // Synced watchers may keep the queue from ever being empty.
         let has_room = state.history.count == 0
             && state.needed_bytes.is_none()
@@ -200,7 +201,6 @@ impl Queue {
             && let Some(next) = state.deliveries.pop_front()
         {
             state.subtract(&next);
-            self.update_share(&mut state);
             let (delivery, memory) = next.into_delivery();
             (state.taken_memory, state.waker) = (memory, None);
             return Poll::Ready(Taken::Delivery(delivery));
@@ -277,7 +277,11 @@ impl Queue {
             }
         }
         state.deliveries.shrink_to(IDLE_CAPACITY_MAX);
-        self.update_share(&mut state);
+        // It stays until the stream reads again, because it shows how long the client has stalled.
+        if let Some(share) = &mut state.live_share {
+            share.reservation.resize_events(0);
+            (share.bytes, share._footprint) = (0, self.footprint.count(SHARE_BYTES));
+        }
         state.rejected = true;
         wake(state);
         let events: usize = all.iter().map(Delivery::events).sum();
