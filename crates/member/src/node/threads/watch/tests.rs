@@ -367,7 +367,8 @@ async fn events_count_once_however_many_streams_pause() {
     for _ in 0..30 {
         world.advance(true).await;
     }
-    assert!((200_000..450_000).contains(&world.budget.memory_usage().overflow_bytes));
+    // The events with and without previous pairs, and 55 kB for the shares of the streams.
+    assert!((255_000..505_000).contains(&world.budget.memory_usage().overflow_bytes));
     assert_eq!(world.stage.hub.counts().unsynced, 0);
 }
 
