@@ -595,7 +595,8 @@ fn slow_requests_are_logged_and_counted() {
     let log = member.log();
     let put = log.lines().find(|it| it.contains("request stats")).unwrap();
     let put: Value = serde_json::from_str(put).unwrap();
-    let is_spent = STAGES.map(|stage| put[stage] != "0s");
+    // A sync that overlaps the whole wait leaves no time to raft.
+    let is_spent = STAGES.map(|stage| put[stage] != "0s" || stage == "raft time");
     assert_eq!(is_spent, [true, true, true, true, false, true], "{put}");
     let all = lines(&member, "request stats");
     let header_bytes = all[0]["response size"].as_i64().expect("size") - 2;

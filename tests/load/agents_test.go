@@ -125,8 +125,8 @@ func (l *agentLoad) run() {
 			l.put(bytes)
 		}
 	}
-	// Shorter than the leases, and with more events than a queue holds.
-	l.phase("pause", func() { freeze(10*time.Second, 5*time.Millisecond, 100) })
+	// Shorter than the leases. Two million events: with more, the agents lack the CPU to renew their leases.
+	l.phase("pause", func() { freeze(10*time.Second, time.Duration(*agentCount)*5*time.Microsecond, 100) })
 	l.phase("resume", func() {
 		must(l.t, frozen.Signal(syscall.SIGCONT))
 		burst(steady, frozen)
