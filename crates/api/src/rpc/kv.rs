@@ -178,14 +178,14 @@ impl Server {
         }
         let state = || {
             let view = self.node.view();
-            (view.size_bytes, view.alarms.is_raised(AlarmType::Nospace))
+            let fits = self
+                .limits
+                .quota_bytes
+                .is_none_or(|quota| view.counted_bytes + cost_bytes < quota);
+            (fits, view.alarms.is_raised(AlarmType::Nospace))
         };
-        let (size_bytes, has_alarm) = state();
-        if self
-            .limits
-            .quota_bytes
-            .is_none_or(|quota| size_bytes + cost_bytes < quota)
-        {
+        let (fits, has_alarm) = state();
+        if fits {
             // Rejected entries would fill the log of a full disk. The alarm may just have been disarmed at another member.
             let is_rejected = has_alarm
                 && self.node.disk_space().is_full
@@ -197,8 +197,13 @@ impl Server {
                 Ok(())
             };
         }
-        // The request is rejected even if the alarm cannot be raised.
-        self.node.raise_no_space().await;
+        // A member that is behind may have yet to apply the compaction that makes room.
+        if Box::pin(self.node.read_index()).await.is_ok() {
+            if state().0 {
+                return Ok(());
+            }
+            self.node.raise_no_space().await;
+        }
         Err(status::no_space())
     }
 }

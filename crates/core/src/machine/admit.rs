@@ -58,7 +58,8 @@ impl Machine {
             self.check_rights(rules(&header), &header.into(), command)?;
         }
         let quota = self.config.quota_bytes.filter(|_| cost_bytes > 0);
-        Ok(quota.is_some_and(|quota| self.size_bytes + cost_bytes >= quota))
+        let exceeds = |bytes| quota.is_some_and(|quota| bytes + cost_bytes >= quota);
+        Ok(exceeds(self.size_bytes) && exceeds(self.counted_bytes()))
     }
 }
 

@@ -120,7 +120,10 @@ impl Machine {
                 format!("the request was applied, but its response is not available: {error}");
             applied.result = Err(ApplyError::Damaged(text));
         }
+        self.has_exceeded_quota &=
+            !matches!(applied.effect, Some(Effect::CompactionScheduled { .. }));
         if over_quota {
+            self.has_exceeded_quota = true;
             applied.result = Err(ApplyError::NoSpace);
             applied.effect = applied.effect.or(Some(Effect::QuotaExceeded));
         }

@@ -272,6 +272,7 @@ pub struct Machine {
     /// Derived from the roles.
     quotas: Arc<[Quota]>,
     size_bytes: i64,
+    has_exceeded_quota: bool,
     /// When the last request was proposed.
     time_milliseconds: u64,
     pending: Checkpoint,
@@ -293,6 +294,10 @@ pub struct Published {
     pub quotas: Option<Quotas>,
     /// Size of the data at the last refresh, history that is not compacted yet included.
     pub size_bytes: i64,
+    /// What counts against the quota: the same, or only the live data while compacted history is being pruned.
+    pub counted_bytes: i64,
+    /// Whether a write has exceeded this member's quota since the last compaction.
+    pub has_exceeded_quota: bool,
     /// See [`Mvcc::tombstone_bytes`].
     pub tombstone_bytes: u64,
     /// When the last applied request was proposed, since 1970; 0 if an upstream member proposed it,
@@ -337,6 +342,7 @@ impl Machine {
             auth: Arc::new(auth),
             quotas: Arc::default(),
             size_bytes: 0,
+            has_exceeded_quota: false,
             time_milliseconds: 0,
             pending,
         };
@@ -370,6 +376,8 @@ impl Machine {
                 .tallies()
                 .map(|tallies| Quotas::new(self.quotas.clone(), tallies)),
             size_bytes: self.size_bytes,
+            counted_bytes: self.counted_bytes(),
+            has_exceeded_quota: self.has_exceeded_quota,
             tombstone_bytes: self.mvcc.tombstone_bytes(),
             time_milliseconds: self.time_milliseconds,
         }
@@ -462,6 +470,15 @@ impl Machine {
         let stored = self.mvcc.stored_bytes() as i64;
         let pages = stored * 100 / PAGE_FILL_PERCENT / PAGE_BYTES;
         self.size_bytes = (EMPTY_PAGES + pages) * PAGE_BYTES;
+    }
+
+    fn counted_bytes(&self) -> i64 {
+        if self.mvcc.is_pruning() {
+            self.size_bytes
+                .min(self.mvcc.view().everything().total().live_bytes as i64)
+        } else {
+            self.size_bytes
+        }
     }
 
     fn refresh_quotas(&mut self) {

@@ -188,6 +188,11 @@ impl Mvcc {
         Ok(())
     }
 
+    /// Whether [`Mvcc::stored_bytes`] still includes compacted history.
+    pub fn is_pruning(&self) -> bool {
+        !self.pruning.is_empty()
+    }
+
     /// Skips the unfinished compactions before the latest, which removes all that they would.
     pub fn merge_compactions(&mut self) {
         self.pruning.drain(..self.pruning.len().saturating_sub(1));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 
 use crate::node::error::NodeError;
 use crate::node::messages::RaftInput;
@@ -106,6 +107,15 @@ pub(crate) async fn fast_forward_first_election(shared: Arc<Shared>) {
     }
 }
 
+/// A member that is behind may have yet to apply the compaction that makes room.
+async fn raise_if_still_full(proposals: Proposals) {
+    let shared = &proposals.shared;
+    let is_due = || shared.view().has_exceeded_quota && !shared.has_raised_no_space();
+    if is_due() && proposals.read_index().await.is_ok() && is_due() {
+        proposals.raise_no_space().await;
+    }
+}
+
 /// Handles effects that require a proposal by this member.
 pub(crate) async fn follow_effects(
     proposals: Proposals,
@@ -113,9 +123,15 @@ pub(crate) async fn follow_effects(
     mut effects: mpsc::UnboundedReceiver<Effect>,
     removed: watch::Sender<bool>,
 ) {
+    let mut raising = JoinSet::new();
     while let Some(effect) = effects.recv().await {
         match effect {
-            Effect::QuotaExceeded => proposals.raise_no_space().await,
+            Effect::QuotaExceeded => {
+                // Every entry above the quota has this effect.
+                if raising.try_join_next().is_some() || raising.is_empty() {
+                    raising.spawn(raise_if_still_full(proposals.clone()));
+                }
+            }
             Effect::LeaseRevoked(lease) => proposals.shared.clients.lease_revoked(lease),
             Effect::ConfigurationDecided(change) => {
                 lines::configuration(&proposals.shared.identity, &change);

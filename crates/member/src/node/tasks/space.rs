@@ -39,8 +39,13 @@ pub(crate) async fn run(proposals: Proposals) {
             history_bytes: view.mvcc.everything().total().history_bytes as i64,
             has_alarm: alarms(shared).any(|(_, source)| source != AlarmSource::Operator),
         };
+        // Neither pending entries of an earlier leader nor pruning may be about to make room.
+        let is_settled =
+            view.counted_bytes == view.size_bytes && view.applied_term == shared.status().led_term;
         drop(view);
-        if let EarlyCompaction::Compact { revision_max } = early_compaction::judge(fill) {
+        if is_settled
+            && let EarlyCompaction::Compact { revision_max } = early_compaction::judge(fill)
+        {
             compact_early(&proposals, fill, revision_max).await;
         }
         end_alarms(&proposals, quota_bytes, &mut commits).await;
@@ -108,6 +113,10 @@ async fn end_alarms(proposals: &Proposals, quota_bytes: i64, commits: &mut Commi
     let shared = &proposals.shared;
     if alarms(shared).next().is_none() {
         *commits = CommitHistory::default();
+        return;
+    }
+    // A member that is behind sees past alarms and sizes.
+    if shared.status().leader == 0 || proposals.read_index().await.is_err() {
         return;
     }
     let stalled = commits.stalled_members(&proposals.replication().await.unwrap_or_default());
