@@ -22,7 +22,7 @@ pub trait Receiver: Send + Sync + 'static {
     fn removed(&self);
     /// A member that has a leader rejects the data of this one, or no longer does. May be called repeatedly.
     fn objection(&self, member: MemberId, is_standing: bool);
-    /// Whether this member follows or is a leader.
+    /// Whether this member is a voter, and follows or is a leader. A learner never notices the loss of one.
     fn has_leader(&self) -> bool;
     /// Whether a member has run in this member's cluster and published itself.
     fn is_published(&self, member: MemberId) -> bool;

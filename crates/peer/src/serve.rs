@@ -115,6 +115,7 @@ impl Peers {
         let own = HandshakeFacts {
             restore_id: settings.restore_id,
             is_new: receiver.is_new(),
+            has_leader: receiver.has_leader(),
             is_sender_of_cluster: text(headers, &CLUSTER_ID) == settings.cluster_id.to_string(),
             is_sender_removed: self.is_removed(from),
             is_sender_published: receiver.is_published(from),

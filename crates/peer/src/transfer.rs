@@ -50,6 +50,10 @@ impl Transfer {
         })
     }
 
+    pub fn expected_bytes(&self) -> Option<u64> {
+        self.expected_bytes
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }

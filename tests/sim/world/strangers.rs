@@ -172,6 +172,7 @@ impl World {
         let facts = HandshakeFacts {
             restore_id: restore_id(server, own),
             is_new: inbox.is_new(),
+            has_leader: inbox.has_leader(),
             is_sender_of_cluster: cluster_id(own) == cluster_id(other),
             is_sender_removed: view.membership.is_removed(sender),
             is_sender_published: inbox.is_published(sender),

@@ -30,6 +30,8 @@ pub struct SenderFacts {
 pub struct HandshakeFacts {
     pub restore_id: Option<RestoreId>,
     pub is_new: bool,
+    /// It is a voter, and follows or is a leader.
+    pub has_leader: bool,
     /// It has the same cluster ID.
     pub is_sender_of_cluster: bool,
     pub is_sender_removed: bool,
@@ -64,15 +66,19 @@ pub fn compare(own: Option<RestoreId>, sender: SenderFacts, is_published: bool) 
 }
 
 pub fn judge(own: HandshakeFacts, sender: SenderFacts) -> Handshake {
+    let mut history = compare(own.restore_id, sender, own.is_sender_published);
     match own.has_sender_participated {
         _ if !own.is_sender_of_cluster => return Handshake::OtherCluster,
-        // Before the history, because the members that `etcd cluster recover` has removed also have another history.
-        _ if own.is_sender_removed => return Handshake::Removed,
+        // The members that `etcd cluster recover` has removed have another history. So has a restored one that reuses a removed
+        // ID, and only a quorum may stop that.
+        _ if own.is_sender_removed && (history == History::Same || own.has_leader) => {
+            return Handshake::Removed;
+        }
+        _ if own.is_sender_removed => return Handshake::Defer,
         Some(true) if sender.is_new => return Handshake::LostData,
         None if sender.is_new => return Handshake::Defer,
         _ => {}
     }
-    let mut history = compare(own.restore_id, sender, own.is_sender_published);
     // If this member has lost its data, a sender that has taken part may know. One without a restore ID waits for
     // this member's verdict, and passes only if this member is joining.
     let may_know = own.is_new && !sender.is_new && sender.restore_id.is_some();
@@ -133,6 +139,7 @@ mod tests {
         let own = HandshakeFacts {
             restore_id: Some(RestoreId(0)),
             is_new: false,
+            has_leader: true,
             is_sender_of_cluster: true,
             is_sender_removed: false,
             is_sender_published: true,
@@ -153,6 +160,8 @@ mod tests {
             (restored, SENDER, Handshake::Diverged),
             (restored, upstream, Handshake::Accept),
             (HandshakeFacts { is_sender_removed: true, ..restored }, SENDER, Handshake::Removed),
+            (HandshakeFacts { is_sender_removed: true, has_leader: false, ..restored }, SENDER, Handshake::Defer),
+            (HandshakeFacts { is_sender_removed: true, has_leader: false, ..own }, SENDER, Handshake::Removed),
             (new(Some(History::Unknown)), SENDER, Handshake::Defer),
             (new(Some(History::Unknown)), upstream, Handshake::Accept),
             (new(Some(History::Unknown)), migrated, Handshake::Accept),

@@ -1,6 +1,6 @@
 //! Decides whether the leader of a pair can count on its follower, or needs the witness (ADR 46).
 //!
-//! Every engagement costs the second copy, so a follower that responds and makes progress is waited for, however slow it is. No
+//! Every engagement costs the second copy, so a follower that responds and makes progress is waited for while clients can. No
 //! safety property depends on these decisions.
 
 use etcd_witness::is_witness;
@@ -21,7 +21,7 @@ const STALL_BYTES: u64 = 256 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 struct PartnerFacts {
     is_silent: bool,
-    /// It reports a problem of its own, such as a slow disk, so a large append gets no more time.
+    /// It reports a problem of its own, such as a slow disk, so it gets less time.
     is_unfit: bool,
     /// See [`Pace::stalled_ticks`] and [`Pace::awaited_bytes`].
     stalled_ticks: usize,
@@ -49,13 +49,13 @@ fn judge_partner(facts: PartnerFacts, config: &Config) -> Partner {
     let election_ticks = config.election_ticks;
     // Small writes must not time out meanwhile.
     let spare_ticks = (config.request_ticks as usize).saturating_sub(2 * election_ticks);
-    let periods = if facts.is_unfit {
-        1
+    let period = spare_ticks.clamp(election_ticks, STALL_ELECTIONS * election_ticks);
+    let stall_ticks_max = if facts.is_unfit {
+        // A write waits for the sync in progress, and then for its own.
+        election_ticks.max(period / 2)
     } else {
-        facts.awaited_bytes.div_ceil(STALL_BYTES).max(1) as usize
+        period * facts.awaited_bytes.div_ceil(STALL_BYTES).max(1) as usize
     };
-    let stall_ticks_max =
-        spare_ticks.clamp(election_ticks, STALL_ELECTIONS * election_ticks) * periods;
     let is_behind = if facts.was_alone {
         !facts.is_caught_up
     } else {
@@ -202,7 +202,7 @@ mod tests {
                 Partner::Behind,
             ),
             (
-                |it| (it.stalled_ticks, it.awaited_bytes, it.is_unfit) = (51, 300_000, true),
+                |it| (it.stalled_ticks, it.awaited_bytes, it.is_unfit) = (26, 300_000, true),
                 Partner::Away,
             ),
             (|it| it.was_alone = true, Partner::Behind),

@@ -387,7 +387,7 @@ fn the_leader_of_a_pair_waits_for_a_slow_disk_but_not_for_a_hung_one() {
     exchange(&mut core, message(MsgTimeoutNow, 1));
     exchange(&mut core, message(MsgRequestVoteResponse, 2));
     // The first write is this term's first entry.
-    for (index, sync_ticks, is_alone) in [(1, 22, false), (2, 45, false), (3, 55, true)] {
+    for (index, sync_ticks, is_alone) in [(1, 22, false), (2, 24, false), (3, 28, true)] {
         for _ in 0..sync_ticks {
             core.tick();
             let unfit = Message {

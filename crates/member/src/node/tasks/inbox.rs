@@ -13,7 +13,7 @@ use crate::node::queue::{SendError, Sender};
 use crate::node::tasks::forwarded::Diversion;
 use crate::node::tasks::snapshot_receiver::Incoming;
 use crate::node::threads::apply::status::ApplyStatus;
-use crate::node::threads::raft::status::RaftStatus;
+use crate::node::threads::raft::status::{RaftStatus, Role};
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership};
 use etcd_core::raft::eraftpb::Message;
@@ -111,7 +111,7 @@ impl Receiver for Inbox {
     }
 
     fn has_leader(&self) -> bool {
-        self.raft_status.leader() != 0
+        self.raft_status.leader() != 0 && self.raft_status.role() != Role::Learner
     }
 
     fn is_published(&self, member: MemberId) -> bool {
@@ -133,7 +133,7 @@ impl Receiver for Inbox {
 
     fn is_new(&self) -> bool {
         // A member that was alone had a leader without receiving a message.
-        if self.has_leader() {
+        if self.raft_status.leader() != 0 {
             self.is_new.store(false, Ordering::Relaxed);
         }
         self.is_new.load(Ordering::Relaxed)

@@ -13,12 +13,13 @@ use futures_util::{Stream, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
 
-use crate::node::shared::Status;
+use crate::node::shared::{Shared, Status};
 use crate::node::storage::Storage;
-use etcd_base::disk::{Access, Disk, RealDisk, open_file};
+use etcd_base::disk::{Access, Disk, RealDisk, capacity, open_file, parent_of};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::BoxError;
 use etcd_peer::{SnapshotBody, SnapshotRejected};
+use etcd_platform::logging::{HumanBytes, message_id};
 use etcd_platform::metrics;
 use etcd_storage::bbolt;
 use etcd_storage::store::{STREAM_MAGIC, StreamReader};
@@ -67,6 +68,7 @@ pub(crate) async fn receive(
         let began = Instant::now();
         let mut magic = [0; STREAM_MAGIC.len()];
         input.read_exact(&mut magic)?;
+        warn_of_space(&storage.shared, parent_of(&path), magic == STREAM_MAGIC);
         let input = Read::chain(io::Cursor::new(magic), input);
         if magic == STREAM_MAGIC {
             storage.take_snapshot(message, StreamReader::open(input)?)?
@@ -79,6 +81,29 @@ pub(crate) async fn receive(
     });
     let taken = taken.await.unwrap_or_else(|error| Err(error.into()));
     taken.map_err(|error| SnapshotRejected::NotSaved(error.to_string()))
+}
+
+/// The transfer continues: the size is an estimate, and the file system may compress.
+fn warn_of_space(shared: &Shared, directory: &Path, is_native: bool) {
+    let announced = shared
+        .peers
+        .incoming_snapshot()
+        .and_then(|it| it.expected_bytes());
+    let bytes = announced.unwrap_or(shared.view().size_bytes.unsigned_abs());
+    // A bbolt file is saved before it is imported.
+    let needed = bytes.saturating_mul(if is_native { 1 } else { 2 });
+    if let Ok(disk) = capacity(directory)
+        && disk.total_bytes > 0
+        && disk.free_bytes < needed
+    {
+        tracing::error!(
+            message_id = message_id::DISK_FULL,
+            needed = %HumanBytes(needed),
+            free = %HumanBytes(disk.free_bytes),
+            fix = "free space or enlarge the file system",
+            "the disk has no room for the leader's snapshot"
+        );
+    }
 }
 
 /// Writes a bbolt file and opens it. Its name is removed at once, so that its space is freed when it is closed.

@@ -134,7 +134,15 @@ impl Claim {
 
     async fn read(&self) -> Result<Option<(String, ObjectVersion)>, String> {
         let found = self.location.get_beside(&self.name, &self.record).await?;
-        Ok(found.map(|(token, version)| (String::from_utf8_lossy(&token).into_owned(), version)))
+        match found.map(|(token, version)| (String::from_utf8_lossy(&token).into_owned(), version))
+        {
+            // A proxy's maintenance page is no evidence of another copy.
+            Some((text, _)) if !is_token(&text) => Err(format!(
+                "{}: the response for {} is no claim: check the store and its proxies, or {REPLACE}",
+                self.location.url, self.name
+            )),
+            found => Ok(found),
+        }
     }
 
     /// The stored token; empty: there is none.
@@ -168,9 +176,33 @@ impl Claim {
     }
 }
 
+fn is_token(text: &str) -> bool {
+    text == REVOKED_TOKEN
+        || text.len() >= 32 && text.chars().all(|it| it.is_ascii_hexdigit() || it == '-')
+}
+
 fn serial_of(token: &str) -> u64 {
     token
         .split_once('-')
         .and_then(|(it, _)| it.parse().ok())
         .unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_web_page_is_no_token() {
+        let token = format!("7-{:032x}", 9);
+        let texts = [
+            &token,
+            &token[2..],
+            REVOKED_TOKEN,
+            "",
+            "503",
+            "<html><body>We will be back soon</body></html>",
+        ];
+        assert_eq!(texts.map(is_token), [true, true, true, false, false, false]);
+    }
 }
