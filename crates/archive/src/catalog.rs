@@ -64,6 +64,7 @@ impl Catalog {
                 _ => None,
             };
             let timeline = catalog.timeline_mut(name.timeline());
+            timeline.bytes = timeline.bytes.saturating_add(bytes);
             match (name, corruption) {
                 (Name::Link(link), _) => timeline.links.push(link),
                 (Name::Snapshot(snapshot), None) => timeline.snapshots.push(snapshot),

@@ -22,6 +22,7 @@ mod compression;
 mod coverage;
 mod encryption;
 mod fork;
+mod headroom;
 mod key_id;
 mod local_file;
 mod log_file;
@@ -52,6 +53,7 @@ pub use coverage::Coverage;
 pub use encryption::{
     DecryptionError, Encryption, IdentityFile, Keyring, PrivateKey, PublicKey, is_encrypted,
 };
+pub use headroom::{headroom_bytes, require_headroom};
 pub use key_id::{KeyId, KeySet};
 pub use log_file::ArchivedEntry;
 #[cfg(any(test, feature = "test-support"))]

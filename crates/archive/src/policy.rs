@@ -44,7 +44,7 @@ impl RetentionSettings {
 
     /// Whether the archiver has no state directory, like one that is run by hand.
     pub(super) fn is_stateless(&self) -> bool {
-        self.owner.ends_with(&format!(".{}", short_hash(b"")))
+        is_stateless(&self.owner)
     }
 
     /// What it asks for, given its `earlier` record: only a setting shortens that, never a default.
@@ -59,6 +59,27 @@ impl RetentionSettings {
             },
         }
     }
+}
+
+fn is_stateless(owner: &str) -> bool {
+    owner.ends_with(&format!(".{}", short_hash(b"")))
+}
+
+/// The records of `known` that are gone without a successor. Archivers and operators only replace records, so a lifecycle rule has
+/// expired these.
+pub(super) fn expired(known: &[RetentionRecord], catalog: &Catalog) -> Vec<RetentionRecord> {
+    let is_new_location = catalog.timelines.iter().all(|it| it.snapshots.is_empty());
+    let has_successor = |old: &RetentionRecord| {
+        catalog.retention.iter().any(|it| {
+            it.owner == old.owner
+                || is_stateless(&it.owner) && it.is_of_host_of(&old.owner) && !known.contains(it)
+        })
+    };
+    known
+        .iter()
+        .filter(|it| !is_new_location && !has_successor(it))
+        .cloned()
+        .collect()
 }
 
 /// The policy that results from records; `None`: there are none.

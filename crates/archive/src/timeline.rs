@@ -25,6 +25,8 @@ pub(super) fn is_from_future(snapshot: &SnapshotName, now: Timestamp) -> bool {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Timeline {
     pub id: TimelineId,
+    /// The size of its files.
+    pub bytes: u64,
     /// The snapshots, sorted by index.
     pub snapshots: Vec<SnapshotName>,
     /// The log files, sorted by first index. Those of several archivers may overlap.

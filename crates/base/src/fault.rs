@@ -89,6 +89,10 @@ pub enum Fault {
     RetainAcrossTimelines,
     /// An archiver prunes by its own retention instead of the archive's.
     PruneByOwnSettings,
+    /// An archiver takes a retention record that has expired for a shorter retention.
+    ForgetExpiredRecords,
+    /// Backups take the last free space of a member.
+    FillMembersDisk,
     /// An archiver starts a timeline although another one is about to catch up with its member's log.
     ForkGrowingTimeline,
     /// A restore takes a log file that cannot be fetched for the end of the log.

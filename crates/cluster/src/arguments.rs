@@ -310,7 +310,7 @@ pub(super) struct Restore {
     #[arg(long, conflicts_with = "initial_cluster")]
     pub(super) alone: bool,
     /// Only check that this host can read the source, then stop its member: for all hosts but the one that restores first
-    #[arg(long, conflicts_with_all = ["alone", "again", "initial_cluster", "target", "timeline", "bump_revision"])]
+    #[arg(long, conflicts_with_all = ["alone", "again", "initial_cluster", "bump_revision"])]
     pub(super) prepare: bool,
     /// Restore although the same recovery target has been restored here before
     #[arg(long)]

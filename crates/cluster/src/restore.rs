@@ -246,6 +246,9 @@ async fn plan_new(
     };
     own_member(config, &progress)?;
     data::check_movable(config)?;
+    if matches!(data::stored(config), Ok(Some(stored)) if stored.membership.witness().is_some()) {
+        host.report.note("a restore drops the witness: once both members run, add it again with etcd cluster witness add, unless ETCD_WITNESS does");
+    }
     // Raft's safety depends on a member never forgetting its votes and entries.
     if Some(id_of(&progress)?) == own_id || journal::tokens(host)?.contains(&progress.token) {
         return Err("this member has already taken part in that restore, and cannot go back to its start: replace it with etcd \

@@ -11,13 +11,16 @@ use sha2::{Digest, Sha256};
 use super::arguments::Restore;
 use super::backup::ARCHIVER;
 use super::host::{Host, Outcome};
+use super::peers::PeerPorts;
 use super::restore_journal::{Point, Progress, RestoredState};
-use super::service;
+use super::status::gather;
+use super::{data, service};
 use etcd_archive::storage::ScratchDirectory;
 use etcd_archive::{
     Archive, Catalog, Coverage, RecoveryError, RecoveryOptions, SnapshotName, Target, Timeline,
-    is_compressed, parse_time,
+    TimelineId, is_compressed, parse_time,
 };
+use etcd_base::secrets::without_secrets;
 use etcd_base::types::ClusterId;
 use etcd_cli::exit::Failure;
 use etcd_config::Config;
@@ -133,7 +136,7 @@ impl RestoreSource {
         self.sha256 == earlier.sha256 && (self.sha256.is_some() || self.arguments == earlier.source)
     }
 
-    /// For `--prepare`, which has no recovery target. Returns the space for the smallest snapshot, if it is known.
+    /// For `--prepare`. Returns the least space that a restore needs, if it is known.
     pub(super) async fn check_readable(
         &self,
         host: &Host,
@@ -143,8 +146,21 @@ impl RestoreSource {
             RestorePoint::File(path) => {
                 return self.find_file(host, config, path).map(|found| found.bytes);
             }
+            RestorePoint::Archive { wanted, .. } if wanted.selector.is_some() => {
+                return Ok(self.find(host, config, None, &[]).await?.bytes);
+            }
             RestorePoint::Archive { location, .. } => (location, self.open(host, location).await?),
         };
+        Box::pin(require_all_timelines(
+            host,
+            config,
+            location,
+            &archive.catalog,
+        ))
+        .await?;
+        if self.target() != Some(Target::Latest) {
+            return Ok(self.find(host, config, None, &[]).await?.bytes);
+        }
         // The recovery target may need only an earlier key.
         let snapshots = archive
             .catalog
@@ -246,6 +262,36 @@ impl RestoreSource {
             compared_cluster: None,
         })
     }
+}
+
+/// Each host may have a directory of its own at that path, and the printed command names the first host's timeline.
+async fn require_all_timelines(
+    host: &Host,
+    config: &Config,
+    location: &str,
+    catalog: &Catalog,
+) -> Outcome {
+    // Without a working member, there is no vote to give up.
+    let (Ok(Some(stored)), Ok(peers)) = (data::stored(config), PeerPorts::new(host, config)) else {
+        return Ok(());
+    };
+    let facts = gather(
+        &peers,
+        &Vec::from_iter(stored.membership.members().cloned()),
+    )
+    .await;
+    let backups = facts.endpoints.iter().flat_map(|it| &it.backups);
+    for backup in backups.filter(|it| it.is_running() && it.may_be_at(location)) {
+        let id = backup
+            .details
+            .as_ref()
+            .and_then(|it| TimelineId::parse(&it.timeline));
+        if let Some(id) = id.filter(|id| catalog.timeline(*id).is_none()) {
+            return Err(format!("the archiver on {} writes timeline {id}, which this host's {} lacks. Copy the archive of the host that restores first to this \
+                 one, and pass its --timeline to both commands; or stop the other members, and restore there with --alone", backup.archiver, without_secrets(location)).into());
+        }
+    }
+    Ok(())
 }
 
 /// The time that `--at` named for an earlier restore.

@@ -99,6 +99,7 @@ impl BackupTable {
             truncate(&mut backup.error);
             if let Some(details) = &mut backup.details {
                 truncate(&mut details.location);
+                truncate(&mut details.timeline);
                 truncate(&mut details.verification_error);
                 if details.keys.len() > KEYS_BYTES_MAX {
                     details.keys.clear();
@@ -207,6 +208,7 @@ impl BackupTable {
                 location: without_secrets(&details.location).into_owned(),
                 verification_error: without_secrets(&details.verification_error).into_owned(),
                 keys: keys(details),
+                timeline: details.timeline.clone(),
                 ..*details
             }),
             ..Backup::default()

@@ -43,19 +43,16 @@ pub(super) async fn download(
     }
     let client = Client::connect(config).await;
     let client = client.map_err(|error| error.to_string())?;
-    receive(&client, deadline, path.as_ref()).await
+    download_with(&client, deadline, path.as_ref(), |_| Ok(())).await
 }
 
-/// Saves a snapshot through a client that has one endpoint.
+/// Saves a snapshot through a client that has one endpoint. `admit` gets its size before anything is written.
 pub(super) async fn download_with(
     client: &Client,
     deadline: Deadline,
-    path: &str,
+    path: &Path,
+    admit: impl FnOnce(u64) -> Result<(), String>,
 ) -> Result<Saved, String> {
-    receive(client, deadline, Path::new(path)).await
-}
-
-async fn receive(client: &Client, deadline: Deadline, path: &Path) -> Result<Saved, String> {
     let endpoint = client.endpoints().join(" ");
     let (destination, file) = Destination::open(path)?;
     let log = Logger::plain();
@@ -78,6 +75,11 @@ async fn receive(client: &Client, deadline: Deadline, path: &Path) -> Result<Sav
     let start = Instant::now();
     let (mut stream, first) = open(client, deadline).await?;
     let began = tokio::time::Instant::now();
+    admit(
+        first
+            .remaining_bytes
+            .saturating_add(first.blob.len() as u64),
+    )?;
     destination.begin(&file)?;
     log.log(Line::info("fetching snapshot").with("endpoint", endpoint.as_str()));
     let version = first.version.clone();

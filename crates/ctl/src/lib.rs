@@ -38,6 +38,7 @@ pub mod man;
 mod member;
 mod member_address;
 mod member_change;
+pub mod member_disk;
 mod member_name;
 mod member_replace;
 mod member_stop;

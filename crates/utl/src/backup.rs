@@ -4,6 +4,8 @@ use serde_json::json;
 
 use super::backup_location::{BackupLocation, FROM};
 use etcd_archive::{Catalog, KeyId, KeyPeriod, RecoveryWindow, Timeline, local};
+use etcd_base::go::HumanBytes;
+use etcd_base::secrets::without_secrets;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
 use etcd_ctl::GlobalFlags;
@@ -54,7 +56,29 @@ async fn list(invocation: Invocation) -> Result<(), Failure> {
             "no archive at this location: specify the directory that contains the timelines",
         ));
     }
-    display.show(&CatalogListing(&catalog))
+    display.show(&CatalogListing(&catalog))?;
+    let newest = catalog.timelines.last().map(|it| it.id.cluster_id);
+    for timeline in catalog
+        .timelines
+        .iter()
+        .filter(|it| Some(it.id.cluster_id) != newest)
+    {
+        let directory = format!(
+            "{}/{}/",
+            without_secrets(&from.location).trim_end_matches('/'),
+            timeline.id
+        );
+        log(Line::info(
+            "the current cluster's retention does not apply to this timeline of an earlier cluster",
+        )
+        .display("size", HumanBytes(timeline.bytes))
+        .display("last-written", local(timeline.ends().unwrap_or_default()))
+        .with(
+            "fix",
+            format!("once you no longer need it, delete {directory}"),
+        ));
+    }
+    Ok(())
 }
 
 /// What a restore accepts.
@@ -104,6 +128,7 @@ impl Printable for CatalogListing<'_> {
                 "id": timeline.id.to_string(),
                 "stretches": offered(timeline).iter().map(window).collect::<Vec<_>>(),
                 "parent": parent,
+                "bytes": timeline.bytes,
                 "highestRevision": timeline.highest_revision(),
             });
             let keys: Vec<_> = timeline

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use tokio::time::Instant;
 
 use crate::name::SnapshotName;
+use etcd_base::disk::DiskCapacity;
 use etcd_base::pb::archivepb::{BarrierResponse, FollowResponse, KnownHash, ReportRequest};
 
 /// The machine that an archiver runs on.
@@ -17,6 +18,8 @@ pub trait Environment {
     /// The number of members that can be asked.
     fn endpoints(&self) -> usize;
     async fn connect(&self, endpoint: usize) -> Result<Rc<dyn Source>, String>;
+    /// The file system of the archive, if a member may be using it too.
+    async fn shared_disk(&self) -> Option<DiskCapacity>;
     fn now(&self) -> Timestamp;
     fn random(&self) -> u64;
     fn notify(&self, event: ArchiverEvent<'_>);
@@ -28,7 +31,8 @@ pub trait Source {
     async fn barrier(&self) -> Result<BarrierResponse, String>;
     /// Streams committed entries from an index on. The first response has none.
     async fn follow(&self, first_index: u64) -> Result<Entries, FollowError>;
-    async fn snapshot(&self, to: &Path) -> Result<Downloaded, String>;
+    /// Fails before the transfer unless the disk has room for so many copies.
+    async fn snapshot(&self, to: &Path, copies: u64) -> Result<Downloaded, String>;
     async fn hash(&self) -> Result<KnownHash, String>;
     /// The hosts whose archivers report the same location as those of an earlier release do.
     async fn earlier_neighbours(&self) -> Result<Vec<String>, String>;

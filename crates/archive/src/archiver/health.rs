@@ -20,6 +20,7 @@ pub(super) enum Activity {
     Auditing,
     Snapshot,
     Clocks,
+    Pruning,
 }
 
 /// A time in the past whose age does not depend on later jumps of the clock.

@@ -17,6 +17,7 @@ use super::environment::ArchiverEvent;
 use super::health::{Activity, PastInstant};
 use super::pruning::Pruner;
 use crate::encryption::Encryption;
+use crate::headroom::require_headroom;
 use crate::name::{LogName, Name, SnapshotName, TimelineId};
 use crate::policy::RetentionSettings;
 use crate::storage::StorageError;
@@ -310,7 +311,7 @@ impl<'a> Maintenance<'a> {
     /// Returns whether an audit is due at once.
     async fn save(&mut self, tended: &mut TimelineState) -> bool {
         let context = self.context;
-        match self.take_snapshot(tended.id).await {
+        match self.take_snapshot(tended.id, tended.base).await {
             Ok(None) => false,
             Ok(Some(name)) => {
                 (self.keeps_next, tended.needs_snapshot) = (false, false);
@@ -339,7 +340,11 @@ impl<'a> Maintenance<'a> {
     }
 
     /// `None`: the tailer has moved to another member or timeline.
-    async fn take_snapshot(&self, id: TimelineId) -> Result<Option<SnapshotName>, String> {
+    async fn take_snapshot(
+        &self,
+        id: TimelineId,
+        base: Option<SnapshotName>,
+    ) -> Result<Option<SnapshotName>, String> {
         let context = self.context;
         let (order, fetched) = oneshot::channel();
         let fetching = async {
@@ -353,6 +358,12 @@ impl<'a> Maintenance<'a> {
             _ = timeline.changed() => None,
             fetched = fetching => fetched,
         };
+        // The local copy may lack room because the archive is on the same disk.
+        if matches!(fetched, Some(Err(_))) {
+            let bytes = base.and_then(|it| Name::Snapshot(it).bytes()).unwrap_or(0);
+            self.has_upload_failed
+                .set(require_headroom(context.environment.shared_disk().await, 2 * bytes).is_err());
+        }
         let Some(local) = fetched.transpose()?.filter(|it| it.name.timeline == id) else {
             return Ok(None);
         };
@@ -368,12 +379,20 @@ impl<'a> Maintenance<'a> {
                     .to_owned(),
             );
         }
-        let uploaded = context
-            .store
-            .upload(&name.to_string(), &local.path, &context.stop)
-            .await;
+        let uploaded = async {
+            require_headroom(
+                context.environment.shared_disk().await,
+                Name::Snapshot(name).bytes().unwrap_or(0),
+            )?;
+            let uploaded = context
+                .store
+                .upload(&name.to_string(), &local.path, &context.stop)
+                .await;
+            uploaded.map_err(|error| error.to_string())
+        }
+        .await;
         self.has_upload_failed.set(uploaded.is_err());
-        uploaded.map_err(|error| error.to_string())?;
+        uploaded?;
         Ok(Some(name))
     }
 }

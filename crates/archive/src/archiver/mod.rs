@@ -109,17 +109,19 @@ impl Archiver {
             () = Box::pin(archiving) => {}
             () = context.outbox.keep_sending() => {}
             () = retrying => {}
-            () = keep_reporting(&context.health, &context.connected) => {}
+            () = keep_reporting(&context) => {}
         }
         Ok(context.outbox.close().await)
     }
 }
 
-async fn keep_reporting(health: &Health, connected: &RefCell<Option<Rc<dyn Source>>>) {
+async fn keep_reporting(context: &ArchiverContext) {
     loop {
         sleep(REPORT_INTERVAL).await;
-        let source = connected.borrow().clone();
-        if let Some((source, report)) = source.zip(health.report()) {
+        let source = context.connected.borrow().clone();
+        if let Some((source, mut report)) = source.zip(context.health.report()) {
+            let timeline = context.outbox.last_sent().map(|it| it.timeline.to_string());
+            report.details.get_or_insert_default().timeline = timeline.unwrap_or_default();
             source.report(report).await;
         }
     }

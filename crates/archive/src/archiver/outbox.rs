@@ -22,9 +22,11 @@ use super::environment::{ArchiverEvent, Environment};
 use super::health::{Activity, Health, PastInstant};
 use crate::catalog::Catalog;
 use crate::encryption::Encryption;
+use crate::headroom::require_headroom;
 use crate::log_file::{DecodedLog, FileError};
 use crate::name::{LogName, Name, TimelineId};
 use crate::position::DigestKey;
+use crate::retention_record::RetentionRecord;
 use crate::storage::{Storage, StorageError};
 use etcd_base::go::HumanBytes;
 
@@ -32,6 +34,8 @@ use etcd_base::go::HumanBytes;
 const QUEUED_BYTES_MAX: u64 = 8 << 30;
 /// The file that records the name of the last uploaded log file.
 const LAST_SENT: &str = "last-sent";
+/// The file with the names of the retention records that were last seen.
+const RETENTION: &str = "retention";
 /// The encrypted file with the ID and the digest key of the timeline being written.
 const DIGEST_KEY: &str = "digest-key.age";
 /// Time after which a request that is still under way is reported.
@@ -161,6 +165,24 @@ impl Outbox {
         {
             let _ = self.spool.storage.put(DIGEST_KEY, content.into()).await;
         }
+    }
+
+    /// Lets the next archiver notice a record that has expired. If this fails, the other archivers still do.
+    pub(super) async fn save_retention(&self, records: &[RetentionRecord]) {
+        let names = Vec::from_iter(records.iter().map(ToString::to_string));
+        let _ = self
+            .spool
+            .storage
+            .put(RETENTION, names.join("\n").into())
+            .await;
+    }
+
+    pub(super) async fn saved_retention(&self) -> Vec<RetentionRecord> {
+        let names = self.spool.storage.get(RETENTION).await.unwrap_or_default();
+        String::from_utf8_lossy(&names)
+            .lines()
+            .filter_map(RetentionRecord::parse)
+            .collect()
     }
 
     /// The digest key of a file that an earlier archiver has written here.
@@ -342,6 +364,7 @@ impl Outbox {
         };
         match content {
             Ok(content) => {
+                require_headroom(self.environment.shared_disk().await, file.bytes)?;
                 let sent = self.store.put(&name, content).await;
                 sent.map_err(|error| error.to_string())?;
                 self.note_sent(&file.name, file.current_at).await;

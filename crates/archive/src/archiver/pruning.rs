@@ -1,12 +1,16 @@
 //! Records an archiver's retention in the archive, and deletes what no record keeps.
 
 use super::context::ArchiverContext;
+use super::health::Activity;
 use crate::catalog::Catalog;
-use crate::name::{SnapshotName, TimelineId};
-use crate::policy::{INHERITED, RetentionSettings, describe, inherited, loss, policy_of};
+use crate::name::{Name, SnapshotName, TimelineId};
+use crate::policy::{INHERITED, RetentionSettings, describe, expired, inherited, loss, policy_of};
 use crate::retention::Retention;
 use crate::retention_record::RetentionRecord;
 use etcd_base::fault::{Fault, is_planted};
+
+/// Failed attempts to delete the same file, one per snapshot, after which the archiver reports an error.
+const REFUSALS_MAX: u32 = 3;
 
 pub(super) struct Pruner<'a> {
     context: &'a ArchiverContext,
@@ -19,6 +23,10 @@ pub(super) struct Pruner<'a> {
     policy: Option<Retention>,
     /// The errors of the last attempts to record and to delete, each of which is logged once.
     errors: [Option<String>; 2],
+    /// The records after the last audit, and the latest snapshot then.
+    known: Option<(Vec<RetentionRecord>, Option<SnapshotName>)>,
+    /// The oldest expired file, and how often its deletion has failed.
+    refusals: Option<(String, u32)>,
 }
 
 impl<'a> Pruner<'a> {
@@ -30,6 +38,8 @@ impl<'a> Pruner<'a> {
             announced_at: None,
             policy: None,
             errors: [None, None],
+            known: None,
+            refusals: None,
         }
     }
 
@@ -49,7 +59,7 @@ impl<'a> Pruner<'a> {
         )
     }
 
-    /// Brings this archiver's record up to date. Returns whether the policy has changed. `may_be_full`: writes fail, so no next
+    /// Brings this archiver's record up to date. Returns whether pruning is due. `may_be_full`: writes fail, so no next
     /// snapshot may come before something is deleted.
     pub(super) async fn update(
         &mut self,
@@ -57,7 +67,17 @@ impl<'a> Pruner<'a> {
         id: TimelineId,
         may_be_full: bool,
     ) -> bool {
-        let records = catalog.retention.iter().cloned();
+        let (known, latest_then) = match self.known.clone() {
+            Some(known) => known,
+            None => (self.context.outbox.saved_retention().await, None),
+        };
+        let mut missing = expired(&known, catalog);
+        let refreshes = !is_planted(Fault::ForgetExpiredRecords);
+        missing.retain(|_| refreshes);
+        for record in missing.iter().filter(|_| self.errors[0].is_none()) {
+            self.context.notice(&format!("restoring the missing {record}; to shorten the retention, see etcdutl backup retention"));
+        }
+        let records = catalog.retention.iter().chain(&missing).cloned();
         // To free a full store, an operator may run the host's archiver by hand.
         let takes_over = may_be_full
             && self.settings.is_stateless()
@@ -68,11 +88,11 @@ impl<'a> Pruner<'a> {
         let (own, mut others): (Vec<_>, Vec<_>) = records.partition(is_own);
         let recorded = policy_of(&own);
         let mut wanted = self.settings.record(recorded);
-        let (mut missing, mut outdated) = (Vec::new(), Vec::new());
+        let mut outdated = Vec::new();
         let has_earlier_neighbour = self.has_earlier_neighbour(catalog).await;
         self.is_suspended = has_earlier_neighbour != Some(false);
-        if catalog.retention.is_empty() || has_earlier_neighbour == Some(true) {
-            let least = policy_of(&catalog.retention)
+        if own.is_empty() && others.is_empty() || has_earlier_neighbour == Some(true) {
+            let least = policy_of(own.iter().chain(&others))
                 .map_or(wanted.retention, |it| it.longest(wanted.retention));
             if let Some(record) = inherited(catalog, id, least) {
                 outdated.extend(others.extract_if(.., |it| it.owner == INHERITED));
@@ -114,7 +134,15 @@ impl<'a> Pruner<'a> {
                 owners.join(", ")
             ));
         }
-        missing.extend((!own.contains(&wanted)).then(|| wanted.clone()));
+        // Written again with each snapshot, so that it is never old enough for a lifecycle rule.
+        missing.extend(
+            (!own.contains(&wanted) || refreshes && latest != latest_then).then(|| wanted.clone()),
+        );
+        others.push(wanted.clone());
+        if others != known {
+            self.context.outbox.save_retention(&others).await;
+        }
+        self.known = Some((others, latest));
         outdated.extend(own.into_iter().filter(|it| *it != wanted));
         let error = self
             .replace(outdated.iter().map(ToString::to_string).collect(), &missing)
@@ -124,7 +152,8 @@ impl<'a> Pruner<'a> {
         if is_planted(Fault::PruneByOwnSettings) {
             self.policy = Some(wanted.retention);
         }
-        has_changed
+        // Another archiver may take all snapshots from now on.
+        has_changed || self.refusals.is_some() && latest != latest_then
     }
 
     async fn replace(
@@ -148,13 +177,18 @@ impl<'a> Pruner<'a> {
             .map_err(|error| error.to_string())
     }
 
-    /// Follows [`Self::update`] with the same catalog. Returns whether it has deleted files. Nothing is lost if it fails, and
-    /// credentials need not have the right to delete.
+    /// Follows [`Self::update`] with the same catalog. Returns whether it has deleted files. Nothing is lost if it fails.
     pub(super) async fn prune(&mut self, catalog: &Catalog, id: TimelineId) -> bool {
         let Some(policy) = self.policy.filter(|_| !self.is_suspended) else {
             return false;
         };
-        let obsolete = policy.obsolete(catalog, id);
+        let mut obsolete = policy.obsolete(catalog, id);
+        // Retention locks end in this order, and a store that keeps refusing is not asked for all.
+        obsolete.sort_by_cached_key(|path| match Name::parse(path) {
+            Some(Name::Snapshot(it)) => Some(it.time),
+            Some(Name::Log(it)) => Some(it.time),
+            _ => None,
+        });
         // First, because a failure or a stop may come after some are gone. A store that keeps refusing would fill the journal.
         let has_failed = self.errors[1].is_some();
         let log = || {
@@ -177,7 +211,23 @@ impl<'a> Pruner<'a> {
             "cannot delete expired files from the archive",
             error.map(|it| it.to_string()),
         );
+        self.count_refusal(&obsolete);
         has_deleted
+    }
+
+    fn count_refusal(&mut self, obsolete: &[String]) {
+        let (before, health) = (self.refusals.take(), &self.context.health);
+        if let (Some(oldest), Some(error)) = (obsolete.first(), &self.errors[1]) {
+            let count = before.filter(|it| it.0 == *oldest).map_or(1, |it| it.1 + 1);
+            self.refusals = Some((oldest.clone(), count));
+            if count >= REFUSALS_MAX {
+                let cause = format!(
+                    "the archive keeps growing: allow deletions, or raise ETCD_BACKUP_KEEP_HOURLY to the time for which the store protects files ({error})"
+                );
+                return health.fails(Activity::Pruning, &cause);
+            }
+        }
+        health.works(Activity::Pruning, "expired files are deleted again");
     }
 
     fn report(&mut self, attempt: usize, what: &str, error: Option<String>) {

@@ -273,7 +273,8 @@ impl<'a> LogSession<'a> {
                 path_error("create a directory for the snapshot in", &scratch, &error)
             })?;
             let path = directory.path().join("snapshot.db");
-            let (downloaded, hash) = (source.snapshot(&path).await?, source.hash().await);
+            let copies = 1 + u64::from(compresses || encryption.is_some());
+            let (downloaded, hash) = (source.snapshot(&path, copies).await?, source.hash().await);
             if compresses {
                 compress(path.clone()).await?;
             }

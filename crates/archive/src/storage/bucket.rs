@@ -574,7 +574,9 @@ impl Requests {
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), StorageError> {
-        let mut first = Ok(());
+        /// Requests that may fail in a row. Snapshots wait meanwhile.
+        const REFUSALS_MAX: usize = 100;
+        let (mut first, mut refusals) = (Ok(()), 0);
         for batch in names.chunks(self.delete_batch_max) {
             let action = match batch {
                 [name] => format!("delete {name}"),
@@ -591,10 +593,13 @@ impl Requests {
             };
             if let Err(error) = self.retried(&action, request).await {
                 first = first.and(Err(self.explainer.failed(&action, &error)));
+                refusals += 1;
                 // Every further batch would wait as long for the store.
-                if failure::is_transient(&error) {
+                if failure::is_transient(&error) || refusals == REFUSALS_MAX {
                     break;
                 }
+            } else {
+                refusals = 0;
             }
         }
         first

@@ -14,6 +14,8 @@ use tempfile::{Builder, TempDir};
 use tokio_util::sync::CancellationToken;
 
 use super::interface::{Storage, StorageError, escaped};
+use super::root_squash::AsOwner;
+use crate::local_file;
 use crate::name::is_timeline;
 use etcd_base::disk::sync_parent;
 
@@ -45,6 +47,19 @@ impl Directory {
         }
     }
 
+    /// Runs file operations on the archive.
+    async fn access<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let archive = self.path.clone();
+        on_a_thread(move || {
+            let _owner = AsOwner::of(&archive);
+            work()
+        })
+        .await
+    }
+
     async fn write(
         &self,
         name: &str,
@@ -52,7 +67,7 @@ impl Directory {
         fill: impl FnOnce(&mut File) -> io::Result<()> + Send + 'static,
     ) -> Result<(), StorageError> {
         let path = self.path.join(name);
-        let written = on_a_thread(move || {
+        let written = self.access(move || {
             let parent = path.parent().unwrap_or(&path);
             create_dir(parent)?;
             let written = || {
@@ -86,7 +101,7 @@ impl Directory {
 impl Storage for Directory {
     async fn prepare(&self) -> io::Result<()> {
         let path = self.path.clone();
-        on_a_thread(move || match path.metadata() {
+        self.access(move || match path.metadata() {
             Ok(found) if found.is_dir() => Ok(()),
             Ok(_) => Err(named(&path, &io::ErrorKind::NotADirectory.into())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => create_dir(&path),
@@ -97,12 +112,13 @@ impl Storage for Directory {
 
     async fn list(&self) -> Result<Vec<(String, u64)>, StorageError> {
         let path = self.path.clone();
-        on_a_thread(move || files(&path)).await.map_err(unreadable)
+        self.access(move || files(&path)).await.map_err(unreadable)
     }
 
     async fn size(&self, name: &str) -> Result<u64, StorageError> {
         let path = self.path.join(name);
-        let found = tokio::fs::metadata(&path).await;
+        let file = path.clone();
+        let found = self.access(move || file.metadata()).await;
         let size = found.and_then(|found| {
             if found.is_dir() {
                 Err(io::ErrorKind::IsADirectory.into())
@@ -115,7 +131,8 @@ impl Storage for Directory {
 
     async fn get(&self, name: &str) -> Result<Bytes, StorageError> {
         let path = self.path.join(name);
-        let read = tokio::fs::read(&path).await.map(Bytes::from);
+        let file = path.clone();
+        let read = self.access(move || fs::read(file)).await.map(Bytes::from);
         read.map_err(|error| unreadable(named(&path, &error)))
     }
 
@@ -132,9 +149,9 @@ impl Storage for Directory {
     ) -> Result<(), StorageError> {
         let stop = stop.child_token();
         let _stop_on_drop = stop.clone().drop_guard();
-        let (from, stop_copying) = (from.to_owned(), stop.clone());
+        let source = File::open(from).map_err(|error| unavailable(named(from, &error)))?;
+        let stop_copying = stop.clone();
         let fill = move |file: &mut File| {
-            let source = File::open(&from).map_err(|error| named(&from, &error))?;
             while !stop_copying.is_cancelled() {
                 if io::copy(&mut (&source).take(COPY_BYTES), file)? == 0 {
                     return Ok(());
@@ -152,18 +169,27 @@ impl Storage for Directory {
         }
     }
 
-    async fn download(&self, name: &str, _: &Path) -> Result<PathBuf, StorageError> {
-        // Otherwise the caller would take a file that it may not read for a corrupt one.
-        let path = self.path.join(name);
-        let opened = tokio::fs::File::open(&path).await;
-        opened.map_err(|error| unreadable(named(&path, &error)))?;
-        Ok(path)
+    async fn download(&self, name: &str, copy: &Path) -> Result<PathBuf, StorageError> {
+        let (archive, path, copy) = (self.path.clone(), self.path.join(name), copy.to_owned());
+        let readable = on_a_thread(move || {
+            let owner = AsOwner::of(&archive);
+            // Otherwise the caller would take a file that it may not read for a corrupt one.
+            let mut file = File::open(&path).map_err(|error| named(&path, &error))?;
+            if owner.is_none() {
+                return Ok(path);
+            }
+            drop(owner);
+            let copied = local_file::create(&copy).and_then(|mut to| io::copy(&mut file, &mut to));
+            copied.map_err(|error| io::Error::other(named(&copy, &error)))?;
+            Ok(copy)
+        });
+        readable.await.map_err(unreadable)
     }
 
     /// Also removes the leftovers of killed archivers.
     async fn delete(&self, names: &[String]) -> Result<(), StorageError> {
         let (this, names) = (self.clone(), names.to_vec());
-        let deleted = on_a_thread(move || {
+        let deleted = self.access(move || {
             this.remove_abandoned();
             let mut first = Ok(());
             for path in names.iter().map(|name| this.path.join(name)) {

@@ -15,6 +15,7 @@ mod http;
 mod interface;
 mod provider;
 mod retry;
+mod root_squash;
 #[cfg(test)]
 mod tests;
 mod variables;

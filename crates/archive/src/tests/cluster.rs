@@ -332,7 +332,7 @@ impl Source for ModelSource {
         Ok(stream::iter([Ok(first)]).chain(rest).boxed_local())
     }
 
-    async fn snapshot(&self, to: &Path) -> Result<Downloaded, String> {
+    async fn snapshot(&self, to: &Path, _: u64) -> Result<Downloaded, String> {
         sleep(self.latency).await;
         let ((_, state), began) = (self.view()?, Instant::now());
         sleep(50 * self.latency).await;

@@ -10,9 +10,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::storage::{Storage, StorageError};
+use etcd_base::disk::DiskCapacity;
 
 pub(super) type Files = BTreeMap<String, Bytes>;
 
@@ -37,8 +39,26 @@ pub(super) struct Shared {
     pub(super) unreadable: Option<String>,
     /// Who deleted what, and what was there before.
     pub(super) deletions: Vec<(usize, Vec<String>, Files)>,
+    /// When each file was last written.
+    pub(super) written: BTreeMap<String, Instant>,
+    /// The size of a disk that the store shares with a member.
+    pub(super) disk_bytes: Option<u64>,
     /// `None`: requests take no time.
     random: Option<StdRng>,
+}
+
+impl Shared {
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.files.values().map(|it| it.len() as u64).sum()
+    }
+
+    pub(super) fn disk(&self) -> Option<DiskCapacity> {
+        self.disk_bytes.map(|total_bytes| DiskCapacity {
+            total_bytes,
+            free_bytes: total_bytes.saturating_sub(self.used_bytes()),
+            free_inodes: None,
+        })
+    }
 }
 
 /// One client's view of a store.
@@ -126,6 +146,7 @@ impl Storage for Memory {
     async fn put(&self, name: &str, content: Bytes) -> Result<(), StorageError> {
         let put = |shared: &mut Shared| {
             shared.files.insert(name.to_owned(), content);
+            shared.written.insert(name.to_owned(), Instant::now());
             Some(())
         };
         self.request(Some(StoreFault::Full), put).await

@@ -51,7 +51,7 @@ fn the_life_cycle_of_a_year_keeps_the_retention_and_one_timeline() {
     }
     println!("{reached:?}");
     assert!(failed.is_empty(), "replay with ARCHIVE_SEED: {failed:?}");
-    assert!(reached.len() == 7 || is_traced, "{reached:?}");
+    assert!(reached.len() == 10 || is_traced, "{reached:?}");
 }
 
 #[test]
@@ -59,6 +59,8 @@ fn a_year_catches_a_host_that_acts_as_if_it_owned_the_archive() {
     for (fault, invariant) in [
         (Fault::PruneByOwnSettings, "deleted"),
         (Fault::ForkGrowingTimeline, "one history has"),
+        (Fault::ForgetExpiredRecords, "deleted"),
+        (Fault::FillMembersDisk, "member's space"),
     ] {
         plant(Some(fault));
         let panic = catch_unwind(|| world::year::run(1, false)).expect_err(invariant);

@@ -58,6 +58,7 @@ struct Host {
     clock_offset: Cell<i64>,
     random: RefCell<StdRng>,
     report: Rc<RefCell<Option<(ReportRequest, i64)>>>,
+    store: Memory,
     spool: Memory,
     keep: Notify,
     is_ready: Cell<bool>,
@@ -84,6 +85,10 @@ impl Environment for Host {
             latency,
             report: self.report.clone(),
         }))
+    }
+
+    async fn shared_disk(&self) -> Option<etcd_base::disk::DiskCapacity> {
+        self.store.shared.lock().disk()
     }
 
     fn now(&self) -> Timestamp {
@@ -389,6 +394,7 @@ impl World {
             clock_offset: Cell::new(0),
             random: RefCell::new(StdRng::seed_from_u64(self.random.random())),
             report: Rc::default(),
+            store: self.store.clone(),
             spool: Memory::default(),
             keep: Notify::new(),
             is_ready: Cell::new(false),

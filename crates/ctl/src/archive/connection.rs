@@ -11,9 +11,13 @@ use tonic::{Code, Status};
 use crate::backup_details::ArchiveDescription;
 use crate::download::download_with;
 use crate::global::Spec;
-use etcd_archive::{Downloaded, Entries, FollowError, Source, index_and_revision};
+use crate::member_disk::shared_disk;
+use etcd_archive::{
+    Downloaded, Entries, FollowError, Source, index_and_revision, require_headroom,
+};
+use etcd_base::disk::parent_of;
 use etcd_base::pb::archivepb::{
-    BarrierRequest, BarrierResponse, FollowRequest, KnownHash, ReportRequest,
+    BackupDetails, BarrierRequest, BarrierResponse, FollowRequest, KnownHash, ReportRequest,
 };
 use etcd_base::pb::etcdserverpb::{HashKvRequest, RangeRequest, StatusRequest};
 use etcd_base::pb::inspectpb::BackupsRequest;
@@ -127,8 +131,10 @@ impl Source for MemberConnection {
             .boxed_local())
     }
 
-    async fn snapshot(&self, to: &Path) -> Result<Downloaded, String> {
-        let saved = download_with(&self.client, None, &to.to_string_lossy()).await;
+    async fn snapshot(&self, to: &Path, copies: u64) -> Result<Downloaded, String> {
+        let admit =
+            |bytes: u64| require_headroom(shared_disk(parent_of(to)), bytes.saturating_mul(copies));
+        let saved = download_with(&self.client, None, to, admit).await;
         let began = saved.map_err(|error| self.failed(error))?.began;
         let (index, revision) = index_and_revision(to).map_err(|error| self.failed(error))?;
         Ok(Downloaded {
@@ -171,7 +177,10 @@ impl Source for MemberConnection {
         if let Some(archiver) = self.archiver.clone() {
             let report = ReportRequest {
                 archiver,
-                details: Some(self.archive.details()),
+                details: Some(BackupDetails {
+                    timeline: report.details.unwrap_or_default().timeline,
+                    ..self.archive.details()
+                }),
                 ..report
             };
             let _ = self.client.report_backup(report, soon()).await;

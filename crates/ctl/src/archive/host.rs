@@ -10,8 +10,10 @@ use tokio_util::sync::CancellationToken;
 use super::connection::MemberConnection;
 use crate::backup_details::ArchiveDescription;
 use crate::global::Spec;
+use crate::member_disk::shared_disk;
 use crate::print::eprint;
 use etcd_archive::{ArchiverEvent, Environment, Source, local};
+use etcd_base::disk::DiskCapacity;
 use etcd_base::go::escape_controls;
 use etcd_platform::systemd::Notifier;
 
@@ -72,6 +74,17 @@ impl Environment for ArchiverHost {
         Ok(Rc::new(
             MemberConnection::open(&self.spec, endpoint, name, self.archive.clone()).await?,
         ))
+    }
+
+    async fn shared_disk(&self) -> Option<DiskCapacity> {
+        let location = self.archive.location.trim();
+        let path = location
+            .strip_prefix("file://")
+            .unwrap_or(location)
+            .to_owned();
+        tokio::task::spawn_blocking(move || shared_disk(path.as_ref()))
+            .await
+            .ok()?
     }
 
     fn now(&self) -> Timestamp {

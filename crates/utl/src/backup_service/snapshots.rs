@@ -8,7 +8,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, IsTerminal, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -17,11 +17,13 @@ use jiff::{Timestamp, Zoned};
 use super::settings::BackupSettings;
 use crate::prune::prune;
 use crate::status::verified_status;
-use etcd_archive::{Encryption, IdentityFile, KeySet, Keyring};
+use etcd_archive::{Encryption, IdentityFile, KeySet, Keyring, require_headroom};
+use etcd_base::disk::parent_of;
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
 use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption, keys_in_name};
+use etcd_ctl::member_disk::shared_disk;
 use etcd_ctl::print::{eprint, say};
 use etcd_ctl::scratch::{private_scratch, remove_on_signal};
 use etcd_platform::systemd::Notifier;
@@ -32,6 +34,7 @@ const REVISION_DECREASED: u8 = 3;
 const TIMER_STAMP: &str = "/var/lib/systemd/timers/stamp-etcd-backup.timer";
 /// Without a quorum, `etcdctl role list` waits for ever.
 const ROLE_LIST_MAX: Duration = Duration::from_secs(10);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const PLAIN: &str = ".db";
 const ENCRYPTED: &str = ".db.age";
 
@@ -181,6 +184,8 @@ fn save(
     let revision = status?.revision;
     let (finished, ending) = match &encryption {
         Some(encryption) => {
+            require_headroom(shared_disk(directory), plain.metadata()?.len())
+                .map_err(Failure::error)?;
             encryption
                 .encrypt_file(plain, encrypted)
                 .map_err(Failure::error)?;
@@ -354,20 +359,34 @@ fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
         None => vec![None],
     };
     for endpoint in endpoints {
-        let status = etcdctl(settings, ["snapshot", "save"])
+        let child = etcdctl(settings, ["snapshot", "save"])
             .arg(to)
             .envs(endpoint.map(|it| (ENDPOINTS, it)))
-            .status();
-        if status
-            .map_err(|error| settings.cannot_run_etcdctl(&error))?
-            .success()
-        {
+            .spawn();
+        let child = child.map_err(|error| settings.cannot_run_etcdctl(&error))?;
+        if wait_with_headroom(child, parent_of(to))?.success() {
             return Ok(());
         }
     }
     Err(Failure::error(
         "etcdctl snapshot save failed (see its message above; endpoints and certificates are set in /etc/etcd/backup.conf)",
     ))
+}
+
+/// Kills a download that takes the member's last free space.
+fn wait_with_headroom(mut child: Child, directory: &Path) -> Result<ExitStatus, Failure> {
+    loop {
+        let status = child.try_wait()?;
+        if let Err(error) = require_headroom(shared_disk(directory), 0) {
+            child.kill()?;
+            child.wait()?;
+            return Err(Failure::error(error));
+        }
+        match status {
+            Some(status) => return Ok(status),
+            None => std::thread::sleep(SPACE_CHECK_INTERVAL),
+        }
+    }
 }
 
 /// The configured keys or, unless the cluster is known to allow plaintext, the cluster's. Members cannot tell this service from

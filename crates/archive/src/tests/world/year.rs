@@ -181,7 +181,7 @@ impl Year {
     async fn step(&mut self) {
         let running = self.running();
         let at = *running.choose(&mut self.world.random).unwrap();
-        match self.world.random.random_range(0..12) {
+        match self.world.random.random_range(0..15) {
             0 if running.len() < HOSTS_MAX => {
                 self.reach("join");
                 self.world.happen(Event::Write).await;
@@ -202,11 +202,71 @@ impl Year {
                 sleep(Duration::from_secs(20)).await;
             }
             4 | 5 if self.world.keys.is_encrypted() => self.check_keys().await,
+            6 => self.expire_records().await,
+            7 if self.world.random.random_bool(0.3) => self.fill_disk().await,
+            8 if self.world.random.random_bool(0.3) => self.refuse_deletions().await,
             _ => self.pass_days().await,
         }
         self.check_deletions();
         let timelines = self.catalog().timelines.len();
         assert!(timelines == 1, "one history has {timelines} timelines");
+    }
+
+    /// A lifecycle rule. Those of hosts that have left are the oldest.
+    async fn expire_records(&mut self) {
+        for record in self.catalog().retention.iter().map(ToString::to_string) {
+            if self.world.store.shared.lock().written[&record]
+                .elapsed()
+                .as_secs()
+                > 30 * DAY
+            {
+                self.world.store.shared.lock().files.remove(&record);
+                self.reach("expired record");
+            }
+        }
+        self.pass_days().await;
+    }
+
+    fn reports_error(&self, text: &str) -> bool {
+        self.running().iter().any(|at| {
+            let report = self.world.processes[*at].host.report.borrow();
+            report.as_ref().is_some_and(|it| it.0.error.contains(text))
+        })
+    }
+
+    /// The member's data grows until the archive has three quarters of the disk. Later the operator enlarges it.
+    async fn fill_disk(&mut self) {
+        self.reach("full disk");
+        let shared = self.world.store.shared.clone();
+        let used = shared.lock().used_bytes();
+        shared.lock().disk_bytes = Some(used * 4 / 3);
+        // Uploads that have passed their check.
+        sleep(Duration::from_secs(1)).await;
+        let used = used.max(shared.lock().used_bytes());
+        self.world.happen(Event::Write).await;
+        sleep(Duration::from_secs(30)).await;
+        assert!(
+            shared.lock().used_bytes() <= used,
+            "backups took the member's space above {used}"
+        );
+        assert!(self.reports_error("to the member") || shared.lock().used_bytes() < used);
+        shared.lock().disk_bytes = None;
+        sleep(Duration::from_secs(30)).await;
+    }
+
+    async fn refuse_deletions(&mut self) {
+        self.world.store.shared.lock().fault = StoreFault::NoDeletes;
+        for _ in 0..5 {
+            self.pass_days().await;
+        }
+        if self.reports_error("keeps growing") {
+            self.reach("refused deletions");
+        }
+        self.world.store.shared.lock().fault = StoreFault::None;
+        for _ in 0..2 {
+            self.pass_days().await;
+        }
+        assert!(!self.reports_error("keeps growing"));
     }
 
     /// Once the archivers have audited the archive, each key that a listing calls current restores the latest state alone.

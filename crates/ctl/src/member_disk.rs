@@ -1,0 +1,38 @@
+//! Whether backups in a directory take space from this host's member.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use etcd_base::disk::{DiskCapacity, capacity};
+use etcd_config::{ServiceConfig, host_root};
+
+/// Subvolumes and datasets of one pool are different devices with about the same free space.
+const SAME_POOL_BYTES_MAX: u64 = 16 << 20;
+
+/// The directories of the data and the WAL, or the closest that this user can see. `None`: they are unknown.
+static DIRECTORIES: LazyLock<Option<[PathBuf; 2]>> = LazyLock::new(|| {
+    let member = ServiceConfig::read(&host_root(), None).ok()?.config.member;
+    let visible = |path: PathBuf| {
+        let is_missing = matches!(path.try_exists(), Ok(false));
+        path.ancestors()
+            .find(|it| !is_missing && it.exists())
+            .map(Path::to_owned)
+    };
+    Some([visible(member.member_dir())?, visible(member.wal_dir())?])
+});
+
+/// The file system of a directory, unless the member is known to use others. Blocks.
+pub fn shared_disk(directory: &Path) -> Option<DiskCapacity> {
+    let disk = capacity(directory).ok().filter(|it| it.total_bytes > 0)?;
+    let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
+    let is_apart = |other: &PathBuf| {
+        device(other) != device(directory)
+            && capacity(other)
+                .is_ok_and(|it| it.free_bytes.abs_diff(disk.free_bytes) > SAME_POOL_BYTES_MAX)
+    };
+    DIRECTORIES
+        .as_ref()
+        .is_none_or(|it| !it.iter().all(is_apart))
+        .then_some(disk)
+}
