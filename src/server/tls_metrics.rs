@@ -60,13 +60,24 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
                 .application_certificate_expiry
                 .remove(&[&kind, &name]);
         }
+        let presented = |serial: &str| listeners.iter().find_map(|it| it.presentation(serial));
+        let mut superseded = Vec::new();
         for issued in registry.newest_certificates() {
+            let mut not_after = issued.not_after;
+            for (serial, older) in registry.superseded_in_use(issued, presented) {
+                not_after = not_after.min(older.not_after);
+                superseded.push(vec![older.name.clone(), serial.clone()]);
+            }
             let series = metrics
                 .application_certificate_expiry
                 .with(&[&issued.kind, &issued.name]);
-            series.set(issued.not_after);
+            series.set(not_after);
             exported.push([issued.name.clone(), issued.kind.clone()]);
         }
+        metrics
+            .superseded_certificates
+            .retain(|it| superseded.iter().any(|labels| labels == it));
+        metrics.superseded_certificates.set_ones(superseded);
     });
 }
 

@@ -365,7 +365,7 @@ pub(super) struct Issue {
     /// Directory for the credentials [default: /etc/etcd/clients/NAME]
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) out: Option<PathBuf>,
-    /// Validity of the certificate [default: 365d]
+    /// Validity of the certificate [default: that of the previous one, or 365d]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(super) valid_for: Option<Duration>,
     /// Issue a new certificate although the current one is not due; that one stays valid

@@ -31,7 +31,7 @@ const PASSWORD: &str = "password";
 const ENVIRONMENT: &str = "etcd.env";
 /// A new certificate and its key, until they are in the registry. A repeated command continues with them.
 const PENDING: &str = "pending.pem";
-const VALIDITY_SECONDS: u64 = 365 * 86_400;
+const VALIDITY_SECONDS: i64 = 365 * 86_400;
 
 /// The directory with an application's credentials. Its owner owns the files.
 struct CredentialDirectory(PathBuf);
@@ -356,6 +356,33 @@ Err("the user was created for certificates only, and cannot have a password: cho
     }
 }
 
+/// That of the certificate in the directory, or else of the application's last one.
+fn earlier_validity(
+    state: &PkiState,
+    output: &CredentialDirectory,
+    options: &Issue,
+) -> Option<i64> {
+    let registry = &state.registry;
+    let leaf = output
+        .pair()
+        .ok()
+        .flatten()
+        .and_then(|it| Leaf::of(&it.chain).ok());
+    let own = registry
+        .certificates
+        .values()
+        .filter(|it| it.name == options.name && it.kind == kind_name(options.kind));
+    let (created, not_after) = leaf
+        .map(|it| (it.created(), it.not_after))
+        .or(own.filter_map(|it| Some((it.created?, it.not_after))).max())?;
+    // The end of its CA was not the operator's choice.
+    let was_cut_short = registry
+        .generations
+        .values()
+        .any(|it| Leaf::of(&it.client).is_ok_and(|it| it.not_after == not_after));
+    Some(not_after - created).filter(|it| !was_cut_short || *it > VALIDITY_SECONDS)
+}
+
 /// Registers a new certificate, and only then delivers it. `None` in a dry run.
 async fn issue(
     host: &Host,
@@ -386,11 +413,10 @@ async fn issue(
             );
             known.is_none_or(|it| !it.revoked).then_some(pair)
         });
-        let validity = i64::try_from(
-            options
-                .valid_for
-                .map_or(VALIDITY_SECONDS, |it| it.as_secs()),
-        )?;
+        let validity = match options.valid_for {
+            Some(chosen) => i64::try_from(chosen.as_secs())?,
+            None => earlier_validity(state, output, options).unwrap_or(VALIDITY_SECONDS),
+        };
         let pair = pending.map_or_else(|| authority.issue(role, now(), validity), Ok)?;
         let leaf = authority
             .recognize(&pair)
@@ -400,6 +426,7 @@ async fn issue(
             name: name.clone(),
             kind: kind_name(options.kind),
             generation: state.registry.active()?.0.clone(),
+            created: Some(leaf.created()),
             not_after: leaf.not_after,
             revoked: false,
         };

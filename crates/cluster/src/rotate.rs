@@ -1,8 +1,11 @@
 //! `etcd cert rotate-ca`. The stages are those of `etcd_pki`'s rotation.
 
 use super::arguments::Rotate;
+use super::data;
 use super::enrollment::{are_active, generate_authorities};
 use super::host::{Host, Outcome};
+use super::peers::PeerPorts;
+use super::status::gather;
 use etcd_pki::{Authority, ClusterMember, PkiState, Registry, Stage, now, time_text};
 
 /// A rotation within this time of the last one is taken for a repetition of that command.
@@ -44,6 +47,9 @@ pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
             host.store.state()?.registry
         };
         let step = next_step(&registry, &options)?;
+        if options.finish && !options.force && matches!(step, Some((_, Stage::Retired))) {
+            Box::pin(require_deployed(host, &registry)).await?;
+        }
         if step.is_some() {
             require_valid(&registry, &clocks)?;
         }
@@ -137,6 +143,36 @@ fn next_step(registry: &Registry, options: &Rotate) -> Outcome<Option<(String, S
         .iter()
         .any(|id| *id != active);
     Ok((options.finish || !is_in_use).then(|| (active.clone(), Stage::Retired)))
+}
+
+/// Fails if the clients of a member still present a certificate of an old CA.
+async fn require_deployed(host: &Host, registry: &Registry) -> Outcome {
+    let config = host.service_config()?.config;
+    let stored = data::stored(&config)?.ok_or("this host's member has no data")?;
+    let members = Vec::from_iter(stored.membership.members().cloned());
+    let facts = gather(&PeerPorts::new(host, &config)?, &members).await;
+    let (active, mut found) = (registry.active()?.0, Vec::new());
+    for member in &members {
+        let serials = facts
+            .metrics_of(member.id)
+            .map(|it| it.active_labels("etcd_tls_superseded_certificate_in_use", "serial"));
+        for serial in serials.into_iter().flatten() {
+            let issued = registry
+                .certificates
+                .get(&serial)
+                .filter(|it| it.generation != *active);
+            found.extend(issued.map(|it| {
+                format!(
+                    "\n    {} at member {}, serial number {serial}",
+                    it.name, member.name
+                )
+            }));
+        }
+    }
+    if found.is_empty() {
+        return Ok(());
+    }
+    Err(format!("applications still present certificates of the old CA. Restart them with their new credentials; if you have, pass --force:{}", found.concat()).into())
 }
 
 /// The commands that reissue the certificates of old CAs.

@@ -1,4 +1,4 @@
-//! The rules about backups. A cluster that has never had a backup report gets no finding.
+//! The rules about the backups that have reported.
 
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut table = BackupTable::default();
     table.merge(facts.endpoints.iter().flat_map(|it| it.backups.clone()));
     let mut findings: Vec<_> = table.active().filter_map(|it| judge(it, &table)).collect();
+    findings.extend(table.active().filter_map(|it| lost(it, facts)));
     findings.extend(table.active().filter_map(unverified));
     findings.extend(table.active().filter_map(|it| unencrypted(it, &table)));
     findings.extend(table.active().filter_map(verification));
@@ -34,6 +35,16 @@ pub(super) fn subject(backup: &Backup) -> String {
         "continuous"
     };
     format!("{kind} backup on {}", escaped(&backup.archiver))
+}
+
+fn lost(backup: &Backup, facts: &Facts) -> Option<Finding> {
+    let is_removed =
+        !facts.members.is_empty() && facts.members.iter().all(|it| it.id != backup.member_id);
+    (backup.member_id != 0 && is_removed && !backup.is_running()).then(|| Finding {
+severity: Severity::Notice, code: "archiver-lost", subject: subject(backup),
+problem: "it last reported to a member that has since been removed or replaced".to_owned(),
+fix: "a new host does not inherit backups: run `etcd cluster init --backup-to LOCATION` there, or enable etcd-backup.timer".to_owned(),
+})
 }
 
 fn unencrypted(backup: &Backup, table: &BackupTable) -> Option<Finding> {

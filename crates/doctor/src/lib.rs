@@ -19,6 +19,7 @@ mod reported;
 mod rules;
 mod setup;
 mod tenants;
+mod upkeep;
 mod witness;
 
 pub use certificate::Certificate;

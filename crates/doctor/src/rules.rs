@@ -83,6 +83,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     collector.findings.extend(super::disks::diagnose(facts));
     collector.findings.extend(super::tenants::diagnose(facts));
     collector.findings.extend(super::witness::diagnose(facts));
+    collector.findings.extend(super::upkeep::diagnose(facts));
     // Lost quorum is the outage itself; the other critical findings are its details.
     let rank = |finding: &Finding| (finding.severity, finding.code != "quorum-lost");
     collector.findings.sort_by_key(rank);

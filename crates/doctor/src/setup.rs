@@ -22,9 +22,14 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
             findings.extend(second_directory(endpoint, metrics));
         }
     }
-    // All members have the same registry.
-    let mut pages = facts.endpoints.iter().filter_map(|it| it.metrics.as_ref());
-    findings.extend(pages.next().into_iter().flat_map(application_certificates));
+    // Each member knows only the certificates that its own clients present.
+    for (_, metrics) in facts.member_metrics() {
+        for finding in application_certificates(metrics).chain(superseded_certificates(metrics)) {
+            if !findings.contains(&finding) {
+                findings.push(finding);
+            }
+        }
+    }
     findings
 }
 
@@ -118,6 +123,18 @@ fn second_directory(endpoint: &EndpointFacts, metrics: &Metrics) -> Option<Findi
         problem,
         kind.advice(),
     ))
+}
+
+fn superseded_certificates(metrics: &Metrics) -> impl Iterator<Item = Finding> {
+    let names = metrics.active_labels("etcd_tls_superseded_certificate_in_use", "name");
+    names.into_iter().map(|subject| Finding {
+        severity: Severity::Notice,
+        code: "certificate-not-deployed",
+        subject,
+        problem: "a client still presents a certificate that has been issued again".to_owned(),
+        fix: "deploy the new credentials to all instances of the application, and restart them"
+            .to_owned(),
+    })
 }
 
 fn application_certificates(metrics: &Metrics) -> impl Iterator<Item = Finding> {

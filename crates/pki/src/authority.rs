@@ -355,6 +355,10 @@ impl Leaf {
         })
     }
 
+    pub fn created(&self) -> i64 {
+        self.not_before + BACKDATING
+    }
+
     /// Whether half of its validity has passed, or the clock was ahead when it was issued.
     pub fn is_due(&self, now: i64) -> bool {
         now < self.not_before || now > (self.not_before + BACKDATING).midpoint(self.not_after)

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 use crate::authority::{Leaf, is_generated};
+use etcd_platform::tls::Presentation;
 
 /// The version of the file and of the messages that carry it.
 const FORMAT: u32 = 1;
@@ -113,6 +114,9 @@ pub struct Issued {
     /// The kind of client, as given to `etcd cert issue --for`.
     pub kind: String,
     pub generation: String,
+    /// Absent if the record has passed through 0.4.0 or an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created: Option<i64>,
     pub not_after: i64,
     pub revoked: bool,
 }
@@ -257,6 +261,27 @@ impl Registry {
             }
         }
         newest.into_values()
+    }
+
+    /// The older certificates of an application that are connected, or were presented after its newest was issued and last used.
+    pub fn superseded_in_use(
+        &self,
+        newest: &Issued,
+        presented: impl Fn(&str) -> Option<Presentation>,
+    ) -> Vec<(&String, &Issued)> {
+        let own = self.certificates.iter().filter(|(_, it)| {
+            (&it.name, &it.kind) == (&newest.name, &newest.kind) && self.accepts(it)
+        });
+        let (current, mut older): (Vec<_>, Vec<_>) = own.partition(|(_, it)| *it == newest);
+        let since = current
+            .iter()
+            .filter_map(|(serial, _)| Some(presented(serial)?.time))
+            .max()
+            .max(newest.created);
+        older.retain(|(serial, _)| {
+            presented(serial).is_some_and(|it| it.is_connected || Some(it.time) > since)
+        });
+        older
     }
 
     /// The CA certificates with which clients verify members, in PEM.

@@ -23,7 +23,7 @@ pub const BACKUPS_REPORT_URI: &str = "/members/report?backups";
 /// The quota reported if there is none.
 const NO_QUOTA: i64 = -1;
 /// The metrics in a report.
-const METRICS: [&str; 25] = [
+const METRICS: [&str; 26] = [
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_damaged_files",
     "etcd_disk_damaged_values",
@@ -45,6 +45,7 @@ const METRICS: [&str; 25] = [
     "etcd_tls_certificate_expiry_timestamp_seconds",
     "etcd_tls_registry_version",
     "etcd_tls_client_cas",
+    "etcd_tls_superseded_certificate_in_use",
     "etcd_tls_cluster_crl_ignored",
     "etcd_backup_key_replaced",
     "etcd_witness_state",

@@ -246,6 +246,7 @@ impl World {
             )
             .unwrap();
             let issued = Issued {
+                created: None,
                 name: name.clone(),
                 kind: "pem".to_owned(),
                 generation: generation.clone(),

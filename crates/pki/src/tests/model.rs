@@ -119,6 +119,7 @@ impl World {
             fs::write(&ca, state.registry.server_trust()).unwrap();
             let leaf = Leaf::of(&pair.chain).unwrap();
             let issued = Issued {
+                created: None,
                 name,
                 kind: "pem".to_owned(),
                 generation: state.registry.active().unwrap().0.clone(),

@@ -213,7 +213,8 @@ families! {
     client_authorities: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_client_cas", "Number of client CAs that this host's PKI registry trusts; more than 1 until a rotation is finished.";
     cluster_crl_ignored: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_cluster_crl_ignored", "1 if the member trusts the cluster's client CA, but does not read its CRL.";
     replaced_archive_keys: Labelled<Gauge> = Labelled::new(&["key"], Gauge::new), "etcd_backup_key_replaced", "1 for each archive key of the PKI registry that a rotation has replaced.";
-    application_certificate_expiry: Labelled<Gauge> = Labelled::new(&["kind", "name"], Gauge::new), "etcd_tls_application_certificate_expiry_timestamp_seconds", "Unix time at which the newest certificate of an application expires.";
+    application_certificate_expiry: Labelled<Gauge> = Labelled::new(&["kind", "name"], Gauge::new), "etcd_tls_application_certificate_expiry_timestamp_seconds", "Unix time at which the newest certificate of an application expires, or an older one that is in use.";
+    superseded_certificates: Labelled<Gauge> = Labelled::new(&["name", "serial"], Gauge::new), "etcd_tls_superseded_certificate_in_use", "1 for each certificate that clients of this member still present, although it has been issued again.";
     configuration_problems: Labelled<Gauge> = Labelled::new(&["code"], Gauge::new), "etcd_server_configuration_problems", "1 for each kind of problem that etcd config check would report.";
     second_data_directory: Labelled<Gauge> = Labelled::new(&["contents", "path"], Gauge::new), "etcd_server_second_data_directory", "1 if the host has another member directory, which may hold the real data.";
     watcher_lag: Gauge = Gauge::new(), "etcd_watch_lag_revisions", "Lag of the slowest watcher in revisions.";

@@ -33,6 +33,7 @@ mod name_syntax;
 mod names;
 mod pem;
 mod policy;
+mod presented;
 mod rehearsal;
 mod reload;
 mod rsa;
@@ -57,6 +58,7 @@ pub use files::read_pair;
 #[cfg(feature = "fuzz")]
 pub use fuzz::verify_chain;
 pub use pem::{certificate, private_key, public_key};
+pub use presented::Presentation;
 pub use rehearsal::{Party, handshake, is_issued_by, is_signed_by, verify_without_backtracking};
 pub use rustls::pki_types::CertificateDer;
 pub use self_signed::self_signed;

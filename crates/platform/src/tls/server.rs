@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use super::certificate::{Certificate, Purpose};
 use super::files::Watched;
+use super::presented::{Presentation, Presented};
 use super::reload::{TlsParts, TlsSources};
 use super::verify::{Allowed, ClientVerifier};
 use super::{Protocol, TlsError, handshake_error_text};
@@ -74,6 +75,7 @@ pub struct Server {
     needs_retry: AtomicBool,
     /// The serial numbers of the CRL in use, for open connections.
     revoked: watch::Sender<HashSet<Vec<u8>>>,
+    presented: Presented,
 }
 
 struct Loaded {
@@ -112,6 +114,7 @@ impl Server {
             files,
             revoked: watch::Sender::new(loaded.revoked.clone()),
             current: ArcSwap::from_pointee(loaded),
+            presented: Presented::default(),
             rejected: Mutex::default(),
             needs_retry: AtomicBool::default(),
         };
@@ -177,6 +180,7 @@ impl Server {
     }
 
     /// Resolves when a new CRL lists one of a client's certificates. `None`: there is no CRL, or no certificate.
+    /// The certificate counts as [connected](Self::presentation) while the future exists.
     pub fn revocation(
         &self,
         chain: Option<&[CertificateDer<'_>]>,
@@ -185,7 +189,11 @@ impl Server {
         let chain = chain?.iter().flat_map(|der| Certificate::parse(der));
         let serials: Vec<_> = chain.map(|it| it.serial.to_vec()).collect();
         let (mut revoked, usage) = (self.revoked.subscribe(), self.options.usage);
+        let connection = self
+            .presented
+            .record(serials.first()?, jiff::Timestamp::now().as_second());
         Some(async move {
+            let _connection = connection;
             let is_listed = |revoked: &HashSet<_>| serials.iter().any(|it| revoked.contains(it));
             if revoked.wait_for(is_listed).await.is_ok() {
                 tracing::warn!(
@@ -194,6 +202,12 @@ impl Server {
                 );
             }
         })
+    }
+
+    /// The recent use of a client certificate. Only a listener with a CRL records it.
+    pub fn presentation(&self, serial: &str) -> Option<Presentation> {
+        self.presented
+            .get(serial, jiff::Timestamp::now().as_second())
     }
 
     /// Verifies a client's chain, leaf first, as a handshake would. `None`: clients are not asked for one.
