@@ -16,8 +16,12 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 const agentPrefix = "/shared/"
@@ -25,6 +29,7 @@ const agentPrefix = "/shared/"
 type agentOptions struct {
 	Kind, Directory string
 	Count           int
+	TTL             int64
 	Endpoints       []string
 }
 
@@ -58,7 +63,7 @@ func TestAgentProcess(t *testing.T) {
 		if options.Kind == "JSON" {
 			return agents[i].startJSON(options.Endpoints[0])
 		}
-		return agents[i].start(t.Context(), config)
+		return agents[i].start(t.Context(), config, options.TTL)
 	}); err != nil {
 		log.Fatal(err)
 	}
@@ -82,12 +87,12 @@ func (a *agent) receive(revision int64) {
 	}
 }
 
-func (a *agent) start(ctx context.Context, config clientv3.Config) error {
+func (a *agent) start(ctx context.Context, config clientv3.Config, ttl int64) error {
 	client, err := clientv3.New(config)
 	if err != nil {
 		return err
 	}
-	lease, err := client.Grant(ctx, 60)
+	lease, err := client.Grant(ctx, ttl)
 	if err != nil {
 		return err
 	}
@@ -95,22 +100,48 @@ func (a *agent) start(ctx context.Context, config clientv3.Config) error {
 	if err != nil {
 		return err
 	}
-	watch := client.Watch(ctx, agentPrefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
-	<-watch
+	watch, err := a.watch(ctx, client)
+	if err != nil {
+		return err
+	}
 	go func() {
 		for range renewals {
 		}
-		log.Fatal("a lease is lost")
+		log.Fatalf("a lease of %d s is lost", ttl)
 	}()
 	go func() {
-		for response := range watch {
-			for _, event := range response.Events {
+		for {
+			response, err := watch.Recv()
+			if status.Code(err) == codes.Unavailable && len(config.Endpoints) > 1 {
+				for ; err != nil; time.Sleep(100 * time.Millisecond) {
+					watch, err = a.watch(ctx, client)
+				}
+			}
+			if err != nil || response.GetCanceled() {
+				log.Fatal("a watch has ended: ", err, response)
+			}
+			for _, event := range response.GetEvents() {
 				a.receive(event.Kv.ModRevision)
 			}
 		}
-		log.Fatal("a watch has ended")
 	}()
 	return nil
+}
+
+// A plain stream: thousands of the library's watchers in one process starve their own keep-alives.
+func (a *agent) watch(ctx context.Context, client *clientv3.Client) (pb.Watch_WatchClient, error) {
+	create := &pb.WatchCreateRequest{Key: []byte(agentPrefix), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(agentPrefix))}
+	if revision := a.revision.Load(); revision > 0 {
+		create.StartRevision = revision + 1
+	}
+	stream, err := pb.NewWatchClient(client.ActiveConnection()).Watch(ctx, grpc.MaxCallRecvMsgSize(16*mebibyte))
+	if err == nil {
+		err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
+	}
+	if err == nil {
+		_, err = stream.Recv()
+	}
+	return stream, err
 }
 
 // Without a lease, which would need a second connection.

@@ -51,7 +51,7 @@ type agentLoad struct {
 }
 
 func startAgentLoad(t *testing.T, kind, program string) *agentLoad {
-	l := &agentLoad{t: t, ctx: within(t, 20*time.Minute), options: agentOptions{Kind: kind, Count: *agentCount / 2, Directory: t.TempDir()}}
+	l := &agentLoad{t: t, ctx: within(t, 20*time.Minute), options: agentOptions{Kind: kind, Directory: t.TempDir()}}
 	for len(l.servers) == 0 || kind == "Cluster" && len(l.servers) < 3 {
 		var launcher []string
 		if *freezeTime > 0 {
@@ -92,9 +92,14 @@ func startAgentLoad(t *testing.T, kind, program string) *agentLoad {
 }
 
 func (l *agentLoad) run() {
-	var steady, frozen *agentProcess
+	var steady, frozen, probe *agentProcess
 	l.phase("connect", func() {
-		steady, frozen = l.startProcess(), l.startProcess()
+		if *freezeTime > 0 {
+			// It has the CPU for a short lease, which shows that the server renews promptly.
+			probe = l.startProcess(1, 10)
+			l.await(probe)
+		}
+		steady, frozen = l.startProcess(*agentCount/2, 60), l.startProcess(*agentCount/2, 60)
 		l.await(steady, frozen)
 	})
 	burst := func(processes ...*agentProcess) {
@@ -137,7 +142,7 @@ func (l *agentLoad) run() {
 	})
 	l.phase("kill", func() {
 		must(l.t, frozen.Kill())
-		burst(steady)
+		burst(steady, probe)
 	})
 }
 
@@ -176,7 +181,8 @@ type agentProcess struct {
 	output *bufio.Scanner
 }
 
-func (l *agentLoad) startProcess() *agentProcess {
+func (l *agentLoad) startProcess(count int, ttl int64) *agentProcess {
+	l.options.Count, l.options.TTL = count, ttl
 	options, err := json.Marshal(l.options)
 	must(l.t, err)
 	process := exec.CommandContext(l.ctx, os.Args[0], "-test.run=^TestAgentProcess$")
