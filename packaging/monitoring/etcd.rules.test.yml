@@ -225,3 +225,19 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{job="never"}', value: 1}
+
+  - name: learners
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_learner_connected{job="healthy", instance="n1", member="b"}', values: '1x10'}
+      - {series: 'etcd_server_learner_lag_seconds{job="healthy", instance="n1", member="b"}', values: '1x10'}
+      - {series: 'etcd_server_learner_connected{job="cut", instance="n1", member="b"}', values: '0x10'}
+      - {series: 'etcd_server_learner_lag_seconds{job="slow", instance="n1", member="b"}', values: '0+20x10'}
+      - {series: 'etcd_server_learner_hash_mismatch{job="corrupt", instance="n1", member="b"}', values: '1x10'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="EtcdLearnerBehind", job="cut"}', value: 1}
+          - {labels: '{alertname="EtcdLearnerBehind", job="slow"}', value: 1}
+          - {labels: '{alertname="EtcdLearnerCorrupt", job="corrupt"}', value: 1}

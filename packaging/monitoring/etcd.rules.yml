@@ -130,6 +130,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use its new certificates and is still using the old ones"
           action: "journalctl -u etcd shows the file and the cause"
+      - alert: EtcdLearnerBehind
+        expr: >
+          max by (job, member) (etcd_server_learner_lag_seconds) > 30
+          or max by (job, member) (etcd_server_learner_connected) == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Learner {{ $labels.member }} of {{ $labels.job }} is disconnected, or more than 30 seconds behind"
+          action: "etcd cluster status shows what a failover would lose; check the link and the learner's disk"
+      - alert: EtcdLearnerCorrupt
+        expr: max by (job, member) (etcd_server_learner_hash_mismatch) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The data of learner {{ $labels.member }} of {{ $labels.job }} differs from the leader's"
+          action: "on its host, run: etcd cluster repair --replace"
       # A partitioned member receives no backup reports, so these rules use the minimum across the cluster.
       - alert: EtcdBackupStale
         expr: min by (job) (etcd_backup_recovery_point_age_seconds{kind="continuous"}) > 120

@@ -130,6 +130,10 @@ impl Overview {
             .filter_map(|(_, report)| report.as_ref().ok());
         let statuses = statuses.filter_map(|report| report.status.as_ref());
         let committed = statuses.map(|status| status.raft_index).max();
+        let facts = doctor::Facts {
+            endpoints: reports.iter().map(doctor::endpoint_facts).collect(),
+            ..doctor::Facts::default()
+        };
         let state = |(member, report): &(Member, Result<MemberReport, ConnectError>)| {
             let id = member.id;
             let mut state = MemberState {
@@ -142,6 +146,7 @@ impl Overview {
                 alarm: alarm_of(alarms, id).to_owned(),
                 ..MemberState::default()
             };
+            (state.lag_revisions, state.lag_seconds) = facts.learner_lag(id).unzip();
             let Ok(report) = report else {
                 state.role = "down".to_owned();
                 state.down_since = unix_milliseconds(self.last_seen.get(&id).copied(), time);

@@ -74,6 +74,7 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
         scrub_interval: Some(config.storage.scrub_interval).filter(|it| !it.is_zero()),
         auto_compaction,
         compacts_early: config.storage.compacts_early,
+        is_read_replica: config.cluster.is_read_replica,
         drops_v2_keys: config.storage.drops_v2_keys,
         compaction_pause: config.storage.compaction_pause,
         compaction_batch_revisions: config.storage.compaction_batch_revisions,

@@ -64,9 +64,14 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
         let mut superseded = Vec::new();
         for issued in registry.newest_certificates() {
             let mut not_after = issued.not_after;
-            for (serial, older) in registry.superseded_in_use(issued, presented) {
+            for (serial, older, is_recent) in registry.superseded_in_use(issued, presented) {
                 not_after = not_after.min(older.not_after);
-                superseded.push(vec![older.name.clone(), serial.clone()]);
+                let evidence = if is_recent { "handshake" } else { "connection" };
+                superseded.push(vec![
+                    evidence.to_owned(),
+                    older.name.clone(),
+                    serial.clone(),
+                ]);
             }
             let series = metrics
                 .application_certificate_expiry

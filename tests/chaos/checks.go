@@ -35,6 +35,7 @@ const (
 	availability           = "availability"
 	availabilityAfterEvent = "availability after the event"
 	noOperator             = "no operator"
+	belowQuota             = "writes below the quota"
 	renewedLease           = "renewed lease"
 )
 

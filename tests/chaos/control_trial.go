@@ -39,6 +39,9 @@ func runTrial(ctx context.Context) error {
 		defer t.cleanup.run()
 		t.createHosts()
 		t.play()
+		if t.seed%quotaSeeds == 0 {
+			t.catchUpNearQuota()
+		}
 	})
 	if err != nil && !errors.Is(err, errRecorded) {
 		t.violate(harness, nil, "%v", err)

@@ -109,6 +109,11 @@ var faults = slices.Concat([]fault{
 			s.leave(s.spare)
 		})
 	}},
+	{"read-replica", 3, func(s *step) {
+		if s.isSkipped = isUpstream(*server); !s.isSkipped {
+			s.readReplica()
+		}
+	}},
 	{"freeze-disk", 1, func(s *step) { s.freezeDisk(s.victim()) }},
 	{"fill-disk", 1, func(s *step) { s.fillDisk(s.victim()) }},
 	{"fill-all-disks", 1, (*step).fillAllDisks},

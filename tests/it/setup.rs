@@ -6,6 +6,7 @@ mod host;
 mod keys;
 mod operator;
 mod restores;
+mod sites;
 mod witness;
 
 use std::fs;

@@ -7,6 +7,7 @@ pub(crate) fn faults() -> impl Iterator<Item = Fault> {
         .into_iter()
         .chain(Fault::OF_PIPELINE)
         .chain(Fault::OF_RETRIES)
+        .chain(Fault::OF_REPLICAS)
         .chain(Fault::OF_REACTIONS)
         .chain(Fault::OF_WITNESS)
 }
@@ -27,6 +28,7 @@ pub(crate) fn expectation(fault: Fault) -> (&'static str, u64) {
         Fault::ShortLeaseExtension => ("leases:", 55),
         Fault::KeepLeaseCheckpoint => ("leases:", 113),
         Fault::ReadTooEarly => ("linearizable:", 1),
+        Fault::StaleReplicaRead => ("linearizable:", 1),
         Fault::ApplyTwice => ("invariant violated: entry", 1),
         Fault::KeepConflicts => ("committed:", 4),
         Fault::StaleCheckpoint => ("linearizable:", 3),

@@ -69,6 +69,7 @@ export const logout = async () => { token = null; };
 /** → { clusterId: hexadecimal, as etcdctl prints it, time,
  *      leader: name or null, noLeaderSince, revision, mayFail: how many more members may fail without an outage,
  *      members: [{ name, url, role: leader | follower | learner | down, downSince, version, behind: entries,
+ *          lag: { revisions, seconds } of a learner or null,
  *          caughtUpIn: seconds, null if it falls behind further, size, quota, fsync: ms that 99 % stay below,
  *          alarm: nospace | corrupt | null }],
  *      findings: [{ severity: critical | warning | notice, code, subject, problem, fix, prefix }] }
@@ -84,6 +85,7 @@ export async function overview() {
         members: (now.members || []).map(({ name, url = '', role, version, alarm, ...member }) => ({
             name, url, role, version, alarm: alarm || null, downSince: time(member.down_since), behind: number(member.behind),
             caughtUpIn: number(member.caught_up_in) || null, size: number(member.size), quota: number(member.quota),
+            lag: member.lag_revisions ? { revisions: number(member.lag_revisions), seconds: number(member.lag_seconds) } : null,
             fsync: number(member.fsync_microseconds) / 1000 })),
         findings: (now.findings || []).map(finding => ({ ...finding, prefix: bytes(finding.prefix) })),
         backups: (now.backups || []).map(backup => ({

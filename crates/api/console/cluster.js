@@ -94,17 +94,18 @@ const Finding = ({ findings, members, findings: [{ severity, fix, prefix }] }) =
     ${prefix && html`<p>The largest share is under <a class="name" href=${toSpace(prefix)}>${shown(prefix)}</a></p>`}
     <p class="sentence fix"><${Fix} text=${fix} /></p></div><span class="word">${severity}</span></li>`;
 
-function Member({ name, url, role, downSince, version, behind, caughtUpIn, size, quota, fsync, alarm }) {
+function Member({ name, url, role, downSince, version, behind, caughtUpIn, size, quota, fsync, alarm, lag }) {
+    const lagging = lag && html`<small>lag: ${count(lag.revisions)} revisions, ${count(lag.seconds)} s</small>`;
     const head = html`<th scope="row">${name}<small>${url.replace(/^.*:\/\//, '')}</small></th>`, share = quota ? size / quota : 0;
     if (role === 'down') {
         const seen = downSince ? html`last seen <${Ago} time=${downSince} />` : 'not seen since the member serving this page started';
-        return html`<tr>${head}<td colspan="5"><${Icon} of="critical" />unreachable, ${seen}</td></tr>`;
+        return html`<tr>${head}<td colspan="5"><${Icon} of="critical" />unreachable, ${seen}${lagging}</td></tr>`;
     }
     if (!version) return html`<tr>${head}<td data-label="Role">${role}</td><td colspan="4" class="quiet">details are not available from this member’s etcd version</td></tr>`;
     return html`<tr>${head}
         <td data-label="Role">${role}</td>
         <td data-label="Replication">${behind <= LATE ? 'up to date' : html`<${Icon} of="warning" />${count(behind)} entries behind
-            <small>${caughtUpIn ? `catches up in about ${span(caughtUpIn)}` : 'and falling further behind'}</small>`}</td>
+            <small>${caughtUpIn ? `catches up in about ${span(caughtUpIn)}` : 'and falling further behind'}</small>`}${lagging}</td>
         <td data-label="Database"><${Bar} parts=${[[alarm ? 'critical' : 'live', share]]} label="Quota usage" /> ${bytes(size)}${quota > 0 && `, ${Math.round(share * 100)} %`}
             ${alarm && html` <${Icon} of="critical" />${alarm === 'corrupt' ? 'corrupt' : 'full'}`}</td>
         <td data-label="p99 fsync">${fsync > 10 && html`<${Icon} of="warning" />`}${fsync.toFixed(fsync < 10 ? 1 : 0)} ms</td>

@@ -29,6 +29,8 @@ pub enum Fault {
     KeepLeaseCheckpoint,
     /// A read is served before its index is applied.
     ReadTooEarly,
+    /// A read replica serves linearizable reads without a ReadIndex round.
+    StaleReplicaRead,
     /// After a restart the last applied entry is applied again.
     ApplyTwice,
     /// Conflicting entries in the log are not replaced.
@@ -152,6 +154,9 @@ impl Fault {
 
     /// Those of members that cannot know whether their callers still wait.
     pub const OF_RETRIES: [Self; 1] = [Self::RepeatOutOfContact];
+
+    /// Those of read replicas.
+    pub const OF_REPLICAS: [Self; 1] = [Self::StaleReplicaRead];
 
     /// Those that keep a healthy quorum from serving.
     pub const OF_REACTIONS: [Self; 2] = [Self::StopOnOneObjection, Self::SilenceMeansFull];

@@ -123,11 +123,7 @@ pub(super) enum ClusterCommand {
     /// Wait until the cluster can spare this member, taking turns with other hosts; clusters that can spare none never wait
     OkToStop,
     /// After the permanent loss of quorum, continue with this member alone, and print a join token
-    Recover {
-        /// Delete keys whose values are corrupt on disk, and list them
-        #[arg(long)]
-        omit_damaged: bool,
-    },
+    Recover(Recover),
     /// Repair this host's settings, certificates, address or corrupt data, from its data and the other members
     Repair(Repair),
     /// Replace this member's data with a recovery point of an archive, or with a snapshot
@@ -240,12 +236,28 @@ pub(super) struct Join {
     pub(super) token: TokenSource,
     #[command(flatten)]
     pub(super) identity: Identity,
+    /// Stay a learner: a standby for another site
+    #[arg(long)]
+    pub(super) learner: bool,
     /// Remove this dead member first
     #[arg(long, value_name = "NAME")]
     pub(super) replace: Option<String>,
     /// Also run an archiver on this host; see etcd cluster init
     #[arg(long, value_name = "LOCATION")]
     pub(super) backup_to: Option<String>,
+}
+
+#[derive(Args)]
+pub(super) struct Recover {
+    /// Delete keys whose values are corrupt on disk, and list them
+    #[arg(long)]
+    pub(super) omit_damaged: bool,
+    /// On a learner: practise a failover under a new cluster ID, which leaves the voters and their archive alone
+    #[arg(long, conflicts_with = "remove_voters")]
+    pub(super) drill: bool,
+    /// On a learner: fail over. Name every voter; they exit on contact
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub(super) remove_voters: Option<Vec<String>>,
 }
 
 #[derive(Args)]

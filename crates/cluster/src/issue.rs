@@ -110,6 +110,7 @@ pub(super) async fn run(host: &Host, options: Issue) -> Outcome {
     let is_member = |address: &str| {
         members
             .iter()
+            .filter(|it| !it.is_learner)
             .flat_map(|it| &it.peer_urls)
             .any(|url| authority_of(url) == address)
     };

@@ -9,14 +9,18 @@ use super::data;
 use super::enrollment::{Enrollment, Inviter, contact, judge};
 use super::host::{Host, Outcome};
 use super::network::{authority_of, listen, reach, source_address};
+use super::peers::PeerPorts;
 use super::plan::{Plan, Steps};
 use super::service::{self, AGENT, MEMBER};
 use super::settings::{
     Changes, INHERITED, METRICS, address_settings, initial_cluster, membership_settings, peer_url,
 };
+use super::standby::{self, STANDBY};
+use super::status::gather;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::Client;
 use etcd_config::{Config, ServiceConfig};
+use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::{ClusterMember, Error, HostDetails, HostKey, Token};
 
@@ -31,6 +35,7 @@ pub(super) struct JoinPlan {
     names: Vec<String>,
     inherited: Vec<(String, String)>,
     members: Vec<ClusterMember>,
+    is_standby: bool,
     role: Role,
     archiving: Option<Archiving>,
 }
@@ -139,6 +144,39 @@ pub(super) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
             has_unused_data,
         }
     };
+    match &role {
+        Role::Voter if options.learner => {
+            return Err(
+                "this member is a voter: run etcd cluster leave, then join with --learner".into(),
+            );
+        }
+        Role::Outsider { replaced, .. } if options.learner => {
+            let limit = |settings: &[(String, String)]| {
+                settings
+                    .iter()
+                    .find(|it| it.0 == "ETCD_MAX_LEARNERS")
+                    .and_then(|it| it.1.parse().ok())
+            };
+            let own_limit = limit(&inherited).unwrap_or(service.config.learners_max());
+            let limit = enrollment.as_ref().map_or(own_limit, |it| {
+                own_limit.min(limit(&it.inviter.settings).unwrap_or(1))
+            });
+            standby::require_place(
+                limit,
+                members
+                    .iter()
+                    .filter(|it| Some(*it) != replaced.as_ref() && Some(*it) != own),
+            )?;
+        }
+        _ => {}
+    }
+    // The leader promotes a learner, or does not, according to the request that has added it.
+    let is_added = matches!(role, Role::Learner)
+        || own.is_some_and(|it| it.is_learner && it.name.is_empty()) && enrollment.is_none();
+    if is_added && options.learner != host.read_journal::<()>(STANDBY)?.is_some() {
+        let how = if options.learner { "without" } else { "with" };
+        return Err(format!("this host has joined {how} --learner: repeat that command, or run etcd cluster leave first. etcdctl member promote makes a standby a voter").into());
+    }
     let mut archiving = None;
     if let Some(location) = options.backup_to {
         let writer = match role {
@@ -158,6 +196,7 @@ pub(super) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
         names: options.identity.san,
         inherited,
         members,
+        is_standby: options.learner,
         role,
         archiving,
     })
@@ -184,6 +223,13 @@ impl Plan for JoinPlan {
             if let Some(archiving) = &self.archiving {
                 steps.then(archiving.check_enrolled(host));
             }
+            steps.then(async {
+                if !self.is_standby {
+                    return host.clear_journal(STANDBY);
+                }
+                require_no_witness(host, config, &self.members).await?;
+                host.write_journal(STANDBY, &())
+            });
             if let Some(dead) = replaced {
                 self.remove(dead, steps);
             }
@@ -196,10 +242,12 @@ impl Plan for JoinPlan {
             steps.configure(settings(host, config, details, &self.members, &[])?, true)?;
         }
         steps.start_member();
-        if !matches!(self.role, Role::Voter) {
+        if self.is_standby {
+            steps.then(catch_up(host, config, details, true));
+        } else if !matches!(self.role, Role::Voter) {
             steps.change(
                 "catch up and become a voting member",
-                catch_up(host, config, details),
+                catch_up(host, config, details, false),
             );
         }
         steps.wait_for(MEMBER);
@@ -207,6 +255,12 @@ impl Plan for JoinPlan {
         steps.then(async { host.clear_journal(JOURNAL) });
         if let Some(archiving) = &self.archiving {
             archiving.list(host, steps)?;
+        }
+        if self.is_standby {
+            return Ok(steps.confirm(format!(
+                "Member {} is a standby. etcd cluster status shows its lag.",
+                details.name
+            )));
         }
         steps.conclude(async { Ok(host.describe_member(details)) });
         steps.then(warn_of_two_voters(host, config));
@@ -240,7 +294,8 @@ impl JoinPlan {
         let is_added = |member: &ClusterMember| member.peer_urls == urls && member.name.is_empty();
         if !self.members.iter().any(is_added) {
             steps.change(format!("add {} as a learner", urls[0]), async move {
-                let add = async |client: &Client| add_learner(client, &urls).await;
+                let add =
+                    async |client: &Client| add_learner(client, &urls, !self.is_standby).await;
                 others(host)?
                     .call("for the cluster to accept a learner", add)
                     .await
@@ -268,6 +323,23 @@ async fn warn_of_two_voters(host: &Host, config: &Config) -> Outcome {
     let has_witness = data::stored(config)?.is_some_and(|it| it.membership.witness().is_some());
     if members.iter().filter(|it| !it.is_learner).count() == 2 && !has_witness {
         host.report.note("two members tolerate no failure: if either is down, so is the cluster. Add a third, or a witness");
+    }
+    Ok(())
+}
+
+/// Only an enrolled host can ask.
+async fn require_no_witness(host: &Host, config: &Config, members: &[ClusterMember]) -> Outcome {
+    let voters = members.iter().filter(|it| !it.is_learner);
+    let voters = Vec::from_iter(voters.map(|it| Member {
+        id: it.id,
+        peer_urls: it.peer_urls.clone(),
+        ..Member::default()
+    }));
+    if gather(&PeerPorts::new(host, config)?, &voters)
+        .await
+        .has_witness()
+    {
+        return Err("a cluster with a witness can have no standby: remove the witness and repeat this command, or run etcd cluster leave here".into());
     }
     Ok(())
 }
@@ -479,7 +551,11 @@ pub(super) fn settings(
     Ok(changes)
 }
 
-async fn add_learner(client: &Client, urls: &[String]) -> Result<(), etcd_client::Error> {
+async fn add_learner(
+    client: &Client,
+    urls: &[String],
+    promote: bool,
+) -> Result<(), etcd_client::Error> {
     let members = client
         .member_list(pb::MemberListRequest { linearizable: true }, deadline())
         .await?
@@ -498,13 +574,13 @@ async fn add_learner(client: &Client, urls: &[String]) -> Result<(), etcd_client
     let request = pb::MemberAddRequest {
         peer_ur_ls: urls.to_vec(),
         is_learner: true,
-        promote: true,
+        promote,
     };
     client.member_add(request, deadline()).await.map(drop)
 }
 
-/// Waits until the leader has promoted the learner.
-async fn catch_up(host: &Host, config: &Config, own: &HostDetails) -> Outcome {
+/// Waits until the leader has promoted the learner, or a standby is ready.
+async fn catch_up(host: &Host, config: &Config, own: &HostDetails, is_standby: bool) -> Outcome {
     let (api, url) = (Api::of_others(host, &host.store.state()?), peer_url(own));
     let mut wait = service::StartWait::begin();
     loop {
@@ -513,6 +589,9 @@ async fn catch_up(host: &Host, config: &Config, own: &HostDetails) -> Outcome {
         let member = member.ok_or(
             "the learner has been removed: run etcd cluster leave --force, then join again",
         )?;
+        if is_standby && service::is_ready(MEMBER).await? {
+            return Ok(());
+        }
         // Its own view lags behind the leader's, and a learner rejects most requests.
         let serves =
             async || api::members(&api::connect(&host.store, &own.client_url).await?).await;

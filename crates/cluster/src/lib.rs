@@ -46,6 +46,7 @@ mod secure;
 mod service;
 mod settings;
 mod staging;
+mod standby;
 mod status;
 mod stop_check;
 mod witness;
@@ -95,6 +96,7 @@ pub fn main() -> ExitCode {
     } = *common;
     let host = Host::new(report::Report::new(write_out, dry_run), timeout);
     let outcome = runtime.block_on(async {
+        standby::check_drill(&host, &command)?;
         if command.acts_as_member() {
             Box::pin(host.reject_clone()).await?;
         }
@@ -114,9 +116,7 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
             ClusterCommand::Leave { force } => execute(host, leave::plan(host, force)),
             ClusterCommand::Status => Box::pin(status::run(host)),
             ClusterCommand::OkToStop => Box::pin(stop_check::run(host)),
-            ClusterCommand::Recover { omit_damaged } => {
-                execute(host, recover::plan(host, omit_damaged))
-            }
+            ClusterCommand::Recover(options) => execute(host, recover::plan(host, options)),
             ClusterCommand::Repair(options) => execute(host, repair::plan(host, options)),
             ClusterCommand::Restore(options) => execute(host, restore::plan(host, options)),
             ClusterCommand::RotateBackupKey { backup_recipient } => {

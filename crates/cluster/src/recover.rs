@@ -6,20 +6,22 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::api::{self, label};
+use super::arguments::Recover;
+use super::backup::{ARCHIVER, TIMER};
 use super::fence::{Fence, plan_fence};
 use super::host::{Host, Outcome};
 use super::network::reach;
 use super::peers::PeerPorts;
 use super::plan::{Plan, Steps};
-use super::service::{self, MEMBER};
+use super::service::{self, AGENT, MEMBER};
 use super::settings::initial_cluster;
 use super::staging::{clear, discard, is_staged, staging};
-use super::{data, restore_journal, revisions};
-use etcd_base::types::MemberId;
+use super::{data, restore_journal, revisions, standby};
+use etcd_base::types::{ClusterId, MemberId};
 use etcd_config::Config;
 use etcd_core::membership::{Member, Votes};
 use etcd_datadir::migration::StoredMember;
-use etcd_pki::ClusterMember;
+use etcd_pki::{ClusterMember, random_hex};
 use etcd_utl::Recovery;
 
 pub(super) const JOURNAL: &str = "recover";
@@ -48,11 +50,13 @@ struct Progress {
     last_entry: (u64, u64),
     /// What an abandoned restore has stopped.
     units: Vec<String>,
+    is_drill: bool,
 }
 
 pub(super) struct RecoverPlan {
     config: Config,
     is_managed: bool,
+    is_drill: bool,
     /// `None`: there is nothing to recover from.
     progress: Option<Progress>,
     /// `None`: an interrupted run has created the new data.
@@ -69,7 +73,7 @@ struct DataCopy {
     was_started: bool,
 }
 
-pub(super) async fn plan(host: &Host, omit_damaged: bool) -> Outcome<RecoverPlan> {
+pub(super) async fn plan(host: &Host, options: Recover) -> Outcome<RecoverPlan> {
     host.begin()?;
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
@@ -91,17 +95,24 @@ pub(super) async fn plan(host: &Host, omit_damaged: bool) -> Outcome<RecoverPlan
         earlier => {
             let stored = stored?.ok_or("this host's member has no data: recover on another one, or run etcd cluster restore")?;
             if has_others {
-                let (progress, copy) =
-                    plan_copy(host, &config, &stored, earlier, omit_damaged).await?;
+                let (progress, copy) = plan_copy(host, &config, &stored, earlier, &options).await?;
                 (Some(progress), copy)
             } else {
                 (None, None)
             }
         }
     };
+    // Only resumed and completed recoveries can differ.
+    let is_drill = progress
+        .as_ref()
+        .map_or(standby::is_in_drill(host)?, |it| it.is_drill);
+    if is_drill != options.drill {
+        return Err("this member is no learner any more, so it cannot begin a drill: repeat the command that has recovered it".into());
+    }
     Ok(RecoverPlan {
         config,
         is_managed,
+        is_drill,
         progress,
         copy,
     })
@@ -119,7 +130,9 @@ impl Plan for RecoverPlan {
                     .report
                     .line("This is the only member, so it needs no other for a quorum."))
             });
-            return if self.is_managed {
+            return if self.is_drill {
+                Ok(steps.conclude(async { Ok(standby::conclude_drill(host)) }))
+            } else if self.is_managed {
                 steps.offer_token("join", 0)
             } else {
                 Ok(())
@@ -150,6 +163,15 @@ impl Plan for RecoverPlan {
         } else if is_staged(config) {
             steps.stop_member();
         }
+        if self.is_drill {
+            steps.then(async { host.write_journal(standby::DRILL, &()) });
+            for unit in [TIMER, AGENT] {
+                steps.set_enabled(unit, false);
+            }
+            for unit in [TIMER, ARCHIVER, AGENT] {
+                steps.stop(unit);
+            }
+        }
         let cluster = initial_cluster([(&*config.member.name, &progress.peer_urls[..])]);
         steps.record_membership(&progress.peer_urls, &cluster);
         if progress.phase != Phase::Vacated {
@@ -162,11 +184,16 @@ impl Plan for RecoverPlan {
         }
         steps.then(async { restore_journal::forget_command(host) });
         steps.install(config, self.copy.is_some());
-        if self.is_managed {
+        if self.is_managed && !self.is_drill {
             steps.continue_alone();
         }
         steps.start_member();
         steps.wait_for(MEMBER);
+        if self.is_drill {
+            steps.conclude(async { Ok(standby::conclude_drill(host)) });
+            return Ok(steps.then(async { host.clear_journal(JOURNAL) }));
+        }
+        steps.then(async { host.clear_journal(standby::STANDBY) });
         steps.resume(&progress.units);
         steps.note(
             "writes that had not reached this member are lost, so the revision is raised and watchers reload. The old members must never \
@@ -256,19 +283,21 @@ async fn plan_copy(
     config: &Config,
     stored: &StoredMember,
     earlier: Option<Progress>,
-    omit_damaged: bool,
+    options: &Recover,
 ) -> Outcome<(Progress, Option<DataCopy>)> {
     let own = stored.membership.member(stored.member_id);
     let own = own
         .ok_or("this member has been removed, or never finished joining: recover on another one")?;
     data::check_inner_mounts(config)?;
     let others = others(stored);
+    standby::check_recovery(host, config, stored, &others, options)?;
     let mut units = restore_journal::stopped_units(host)?;
     units.extend(earlier.iter().flat_map(|earlier| earlier.units.clone()));
     // The checks of an abandoned recovery only hold while the member has not run since.
     let is_down = service::is_down(MEMBER).await?;
     let earlier = earlier.filter(|it| {
         is_down
+            && it.is_drill == options.drill
             && it.last_entry == stored.last_entry
             && others.iter().all(|other| it.lost.contains(&other.id))
     });
@@ -281,13 +310,16 @@ async fn plan_copy(
     // Even a single member needs its witness.
     let is_alone_with_witness = has_witness && others.iter().all(|it| it.is_learner);
     let is_counted = !own.is_learner && !is_alone_with_witness;
-    if let Err(error) = prove_loss(host, &others, is_counted, observation).await {
+    // A drill harms no member that runs.
+    if !options.drill
+        && let Err(error) = prove_loss(host, &others, is_counted, observation).await
+    {
         // The member that runs may be the one that has recovered.
         Box::pin(PeerPorts::new(host, config)?.require_membership(stored)).await?;
         return Err(error);
     }
     let mut fence = None;
-    if has_witness && earlier.is_none() {
+    if has_witness && earlier.is_none() && !options.drill {
         fence = Some(Box::pin(plan_fence(host, PeerPorts::new(host, config)?, stored, own)).await?);
         // The other member may have returned during the wait.
         prove_loss(host, &others, is_counted, Duration::ZERO).await?;
@@ -297,6 +329,7 @@ async fn plan_copy(
         peer_urls: own.peer_urls.clone(),
         phase: Phase::Begun,
         units,
+        is_drill: options.drill,
         last_entry: stored.last_entry,
     };
     if earlier.is_some_and(|it| it.phase == Phase::Staged) && is_staged(config) {
@@ -308,7 +341,7 @@ async fn plan_copy(
         fence,
         without: others.iter().map(label).chain(witness).collect(),
         seen: revisions::of_history(host, config).await?,
-        omit_damaged,
+        omit_damaged: options.omit_damaged,
         was_started: service::is_started(MEMBER).await?,
     };
     Ok((progress, Some(copy)))
@@ -338,7 +371,14 @@ impl DataCopy {
             target: (&member_dir, &wal_dir),
             omit_damaged: self.omit_damaged,
         };
-        let revision = recovery.run_above(self.seen)?;
+        let revision = if progress.is_drill {
+            recovery.run_as(
+                ClusterId(u64::from_str_radix(&random_hex()[..16], 16)?),
+                self.seen,
+            )?
+        } else {
+            recovery.run_above(self.seen)?
+        };
         revisions::record(host, revision)?;
         host.report.field("revision", revision);
         let staged = Progress {

@@ -20,7 +20,7 @@ use super::restore_staging::{Staging, check_space};
 use super::service::{self, MEMBER};
 use super::settings::initial_cluster;
 use super::staging::{discard, is_staged};
-use super::{data, revisions};
+use super::{data, revisions, standby};
 use etcd_archive::{Target, local};
 use etcd_base::types::ClusterId;
 use etcd_config::Config;
@@ -201,6 +201,13 @@ async fn plan_new(
         .as_ref()
         .filter(|_| !has_data)
         .map(|earlier| &earlier.cluster);
+    if !options.alone
+        && options.initial_cluster.is_none()
+        && vacated.is_none()
+        && standby::is_standby(host, config, data::stored(config).ok().flatten().as_ref())?
+    {
+        return Err("this host is a standby, and would become a further voter: restore on a voter, or pass --alone or --initial-cluster".into());
+    }
     let mut members = match options.initial_cluster.as_ref().or(vacated) {
         Some(cluster) => members_of(cluster)?,
         None => current_members(host, config).await?,

@@ -153,20 +153,29 @@ async fn require_deployed(host: &Host, registry: &Registry) -> Outcome {
     let facts = gather(&PeerPorts::new(host, &config)?, &members).await;
     let (active, mut found) = (registry.active()?.0, Vec::new());
     for member in &members {
-        let serials = facts
-            .metrics_of(member.id)
-            .map(|it| it.active_labels("etcd_tls_superseded_certificate_in_use", "serial"));
-        for serial in serials.into_iter().flatten() {
-            let issued = registry
+        let labels = |name| {
+            facts.metrics_of(member.id).into_iter().flat_map(move |it| {
+                it.active_labels("etcd_tls_superseded_certificate_in_use", name)
+            })
+        };
+        for (serial, evidence) in labels("serial").zip(labels("evidence")) {
+            let Some(issued) = registry
                 .certificates
                 .get(&serial)
-                .filter(|it| it.generation != *active);
-            found.extend(issued.map(|it| {
-                format!(
-                    "\n    {} at member {}, serial number {serial}",
-                    it.name, member.name
-                )
-            }));
+                .filter(|it| it.generation != *active)
+            else {
+                continue;
+            };
+            let which = format!(
+                "{} at member {}, serial number {serial}",
+                issued.name, member.name
+            );
+            // kube-apiserver and Patroni read their files for each connection, and need no restart.
+            if evidence == "connection" && ["kubernetes", "json"].contains(&&*issued.kind) {
+                host.report.warn(format!("{which}, is still connected: it can only reconnect if its new credentials are deployed"));
+            } else {
+                found.push(format!("\n    {which}"));
+            }
         }
     }
     if found.is_empty() {
@@ -204,7 +213,7 @@ fn conclude(host: &Host, state: &PkiState, members: &[ClusterMember]) -> Outcome
             .for_each(|command| report.line(format_args!("    {command}")));
         report.line("    etcd cert rotate-ca --finish");
         report.note(if state.serves_old_trust_after_finish(now())? {
-            "before --finish, restart the applications that read their own certificate only once, such as those with grpcio or jetcd"
+            "before --finish, restart the applications with their new credentials, except kube-apiserver and Patroni"
         } else {
             "before --finish, restart all applications with their new credentials: after it, not every TLS library can verify the \
              members with the old ca.crt"

@@ -73,6 +73,20 @@ pub(super) async fn run(host: &Host) -> Outcome {
         Some(0) => "\nThe cluster tolerates no failure.".to_owned(),
         Some(count) => format!("\nThe cluster tolerates {}.", counted(count, "failure")),
     });
+    for learner in facts
+        .members
+        .iter()
+        .filter(|it| it.is_learner && !it.awaits_promotion)
+    {
+        let name = member_label(learner);
+        host.report.line(match facts.learner_lag(learner.id) {
+            Some((revisions, seconds)) => format!(
+                "Learner {name} is {} and {seconds} s behind.",
+                counted(revisions, "revision")
+            ),
+            None => format!("No reachable voter knows the lag of learner {name}."),
+        });
+    }
     if let Some(witness) = stored.membership.witness() {
         let location = witness.peer_urls.join(",");
         host.report
@@ -251,6 +265,8 @@ fn numbers(facts: &Facts, id: u64) -> Value {
         "clock_ahead_seconds": endpoint.and_then(|it| it.clock_ahead_seconds),
         "certificate_seconds_left": certificate.map(|it| it.seconds_left),
         "registry_lag": facts.registry_lag(id),
+        "lag_revisions": facts.learner_lag(id).map(|it| it.0),
+        "lag_seconds": facts.learner_lag(id).map(|it| it.1),
         "disk_free_bytes": free.map(|it| it as u64),
         "recovery_point_age_seconds": age.map(seconds),
     })

@@ -201,6 +201,8 @@ pub struct Cluster {
     /// Distinguishes clusters that have the same URLs.
     pub token: String,
     pub learners_max: i64,
+    /// Whether this member serves reads and watches while it is a learner.
+    pub is_read_replica: bool,
     /// The version that this member reports: the lowest one of all members is the cluster's.
     pub reported_version: &'static str,
     /// Reject membership changes that could lose quorum.

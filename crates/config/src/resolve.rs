@@ -325,6 +325,7 @@ fn cluster(s: &Settings) -> Cluster {
         join_existing: s.text("initial-cluster-state") == "existing",
         token: s.text("initial-cluster-token").to_owned(),
         learners_max: s.int("max-learners"),
+        is_read_replica: s.bool("read-replica"),
         reported_version: reported_version(s.text("cluster-version-max")),
         strict_reconfiguration: s.bool("strict-reconfig-check"),
         force_new: s.bool("force-new-cluster"),

@@ -142,6 +142,8 @@ pub const OPTIONS: &[Opt] = &[
     opt("pre-vote", Bool, "true", Clustering, "Run a pre-vote round before an election, so that a member that rejoins after a network partition does not disrupt the cluster."),
     opt("leader-priority", Int64, "0", Clustering, "Leadership moves to the healthy voter with the highest priority. May be negative.")
         .beyond(),
+    opt("read-replica", Bool, "false", Clustering, "While this member is a learner, also serve linearizable reads, watches and logins.")
+        .beyond(),
     opt("witness", Text, "", Clustering, "s3://, gs:// or az:// URL at which a cluster of two members creates its witness, with which either continues alone.")
         .beyond(),
     opt("witness-credentials-file", Text, "", Clustering, "File with the AWS_*, GOOGLE_* or AZURE_* variables for the witness's bucket (empty: the one that etcd cluster witness add distributes).")

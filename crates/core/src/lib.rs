@@ -9,6 +9,7 @@ pub mod admission;
 pub mod alarm;
 pub mod auth;
 pub mod backups;
+pub mod learner_lag;
 pub mod lease;
 pub mod machine;
 pub mod membership;

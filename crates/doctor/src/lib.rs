@@ -12,6 +12,7 @@ mod facts;
 mod finding;
 mod hosts;
 mod keys;
+mod learners;
 mod peers;
 pub mod prometheus;
 mod quorum;

@@ -80,6 +80,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     collector.findings.extend(backups::diagnose(facts));
     collector.findings.extend(super::hosts::diagnose(facts));
     collector.findings.extend(super::keys::diagnose(facts));
+    collector.findings.extend(super::learners::diagnose(facts));
     collector.findings.extend(super::disks::diagnose(facts));
     collector.findings.extend(super::tenants::diagnose(facts));
     collector.findings.extend(super::witness::diagnose(facts));
@@ -666,7 +667,7 @@ fn members(facts: &Facts, collector: &mut FindingCollector) {
             collector.notice(
                 "learner",
                 "it is a learner and does not vote",
-                format!("run `etcdctl member promote {id:x}` once it has caught up"),
+                format!("run `etcdctl member promote {id:x}` once it has caught up, unless it is a standby or a read replica"),
             );
         }
         if let Some(url) = member.client_ur_ls.iter().find(is_loopback)

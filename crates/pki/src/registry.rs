@@ -263,25 +263,30 @@ impl Registry {
         newest.into_values()
     }
 
-    /// The older certificates of an application that are connected, or were presented after its newest was issued and last used.
+    /// The older certificates of an application that are in use. True: it was presented after the newest was issued and last used;
+    /// false: only an earlier connection is still open.
     pub fn superseded_in_use(
         &self,
         newest: &Issued,
         presented: impl Fn(&str) -> Option<Presentation>,
-    ) -> Vec<(&String, &Issued)> {
+    ) -> Vec<(&String, &Issued, bool)> {
         let own = self.certificates.iter().filter(|(_, it)| {
             (&it.name, &it.kind) == (&newest.name, &newest.kind) && self.accepts(it)
         });
-        let (current, mut older): (Vec<_>, Vec<_>) = own.partition(|(_, it)| *it == newest);
+        let (current, older): (Vec<_>, Vec<_>) = own.partition(|(_, it)| *it == newest);
         let since = current
             .iter()
             .filter_map(|(serial, _)| Some(presented(serial)?.time))
             .max()
             .max(newest.created);
-        older.retain(|(serial, _)| {
-            presented(serial).is_some_and(|it| it.is_connected || Some(it.time) > since)
-        });
         older
+            .into_iter()
+            .filter_map(|(serial, issued)| {
+                let presentation = presented(serial)?;
+                let is_recent = since.is_some_and(|since| presentation.time > since);
+                (is_recent || presentation.is_connected).then_some((serial, issued, is_recent))
+            })
+            .collect()
     }
 
     /// The CA certificates with which clients verify members, in PEM.

@@ -11,7 +11,7 @@ use super::bump::{Bump, KnownRevisions};
 use super::restore::{NewMember, as_snapshot};
 use super::stopped_member::Files;
 use etcd_base::disk::{Disk, RealDisk, create_dir_all};
-use etcd_base::types::{BoxError, MemberId};
+use etcd_base::types::{BoxError, ClusterId, MemberId};
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_storage::store::{self, Unfinished};
@@ -36,9 +36,24 @@ impl Recovery<'_> {
 
     /// Also exceeds a revision that the member's data may not show.
     pub fn run_above(&self, seen: i64) -> Result<i64, BoxError> {
+        self.write(&self.new_cluster()?, seen)
+    }
+
+    /// Like [`Self::run_above`], but under another cluster ID, so that the former members take no notice.
+    pub fn run_as(&self, cluster_id: ClusterId, seen: i64) -> Result<i64, BoxError> {
+        self.write(
+            &NewCluster {
+                cluster_id,
+                ..self.new_cluster()?
+            },
+            seen,
+        )
+    }
+
+    fn write(&self, new_cluster: &NewCluster, seen: i64) -> Result<i64, BoxError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let ((old_dir, old_wal_dir), (member_dir, wal_dir)) = (self.source, self.target);
-        let new_cluster = self.new_cluster()?;
+
         let _mark = Unfinished::mark(disk.clone(), member_dir)?;
         let scratch = member_dir.join("recovered");
         create_dir_all(&*disk, &scratch)?;
@@ -56,7 +71,7 @@ impl Recovery<'_> {
         disk.remove_dir_all(&scratch)?;
         let bumped = Bump::Above(seen).raise(revision, KnownRevisions::up_to(revision))?;
         let member = NewMember {
-            new_cluster: &new_cluster,
+            new_cluster,
             bumped: &bumped,
             origin: None,
             member_dir,

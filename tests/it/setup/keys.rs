@@ -126,3 +126,31 @@ fn a_rotation_names_an_archiver_that_keeps_the_old_key() {
     host.systemctl("start --no-block etcd-backup.service");
     etcd_harness::until("the new key in a report", || !is_outdated());
 }
+
+#[test]
+fn a_rotation_is_not_finished_while_a_reissued_certificate_is_not_deployed() {
+    let host = Host::new("a");
+    host.etcd(INIT);
+    let first = host.etcd("cert issue web --prefix /web/ --valid-for 100d");
+    let mut watch = host.as_application("web", "watch /web/k --rev 1");
+    let watch = etcd_harness::Process::spawn(&mut watch);
+    host.etcdctl("put /web/k 1");
+    etcd_harness::until("the watch runs", || watch.stdout().contains("PUT"));
+    host.etcd("cert rotate-ca");
+    let second = host.etcd("cert issue web");
+    let end = |it: &serde_json::Value| {
+        it["expires"]
+            .as_str()
+            .unwrap()
+            .parse::<jiff::Timestamp>()
+            .unwrap()
+            .as_second()
+    };
+    assert!((0..600).contains(&(end(&second) - end(&first))), "{second}");
+    host.rejects("cert rotate-ca --finish", first["serial"].as_str().unwrap());
+    assert!(host.etcdctl("doctor").contains("certificate-not-deployed"));
+    drop(watch);
+    etcd_harness::until("it finishes", || {
+        host.run("cert rotate-ca --finish").status.success()
+    });
+}

@@ -138,7 +138,11 @@ pub(super) async fn checks<B>(
     let checks = checks_of(group)?;
     let wanted: Vec<Check> = match single {
         Some(single) => vec![*checks.iter().find(|check| check.name() == single)?],
-        None => checks.to_vec(),
+        None => checks
+            .iter()
+            .copied()
+            .filter(|it| *it != Check::NonLearner || !member.is_read_replica())
+            .collect(),
     };
     if request.method() != Method::GET {
         tracing::warn!(path, "status-code" = 405, "Health request error");

@@ -20,6 +20,9 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     /// Whether there is a leader.
     fn has_leader(&self) -> bool;
     fn is_learner(&self) -> bool;
+    fn is_read_replica(&self) -> bool {
+        false
+    }
     /// Waits until a linearizable read is possible. Errors have the text that clients see.
     fn linearizable_read(&self) -> impl Future<Output = Result<(), String>> + Send;
     /// `None` until it is decided.
@@ -51,7 +54,7 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     fn is_downgrading(&self) -> bool;
     /// This member's status report for cluster diagnostics.
     fn report(&self) -> MemberReport;
-    /// The same with nothing but the backups.
+    /// The same with no metrics.
     fn backups_report(&self) -> MemberReport {
         MemberReport {
             backups: self.report().backups,
@@ -109,6 +112,10 @@ impl ServedMember for NodeHandle {
 
     fn is_learner(&self) -> bool {
         self.status().role == Role::Learner
+    }
+
+    fn is_read_replica(&self) -> bool {
+        NodeHandle::is_read_replica(self)
     }
 
     async fn linearizable_read(&self) -> Result<(), String> {
@@ -177,6 +184,7 @@ impl ServedMember for NodeHandle {
 
     fn backups_report(&self) -> MemberReport {
         MemberReport {
+            status: Some(self.status_response()),
             backups: self.backups().all().to_vec(),
             ..MemberReport::default()
         }

@@ -27,8 +27,8 @@ use etcd_http::listener::Bound;
 use etcd_http::listener::IncomingBody;
 use etcd_http::listener::{Audience, RemoteEnd, RouteTable, Serving, may_be_from_page, serve_http};
 use etcd_member::node::{
-    APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, LIVE_LEASES_PATH, NodeError, PROOF_PATH,
-    ProofKey, REPORT_PATH, WITNESS_PATH, has_proof,
+    APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, LEARNER_HASH_QUERY, LIVE_LEASES_PATH,
+    NodeError, PROOF_PATH, ProofKey, REPORT_PATH, WITNESS_PATH, has_proof,
 };
 use etcd_peer::{Peers, RESTORE_ID, SnapshotBody};
 use etcd_platform::logging::RateLimit;
@@ -358,6 +358,13 @@ async fn hash_kv(
 ) -> Result<HttpResponse, HttpResponse> {
     check_method(&request, "GET")?;
     check_cluster(member, &request)?;
+    // Upstream etcd and 0.4.0 would stop all writes for a mismatch.
+    if member.is_read_replica() && request.uri().query() != Some(LEARNER_HASH_QUERY) {
+        return Err(error(
+            StatusCode::BAD_REQUEST,
+            "a read replica takes no part in corruption checks",
+        ));
+    }
     let body = read(request).await?;
     let asked: HashRequest = serde_json::from_slice(&body).map_err(malformed)?;
     let hash = member.hash_kv(asked.revision).await.map_err(|reason| {

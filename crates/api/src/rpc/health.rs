@@ -48,7 +48,7 @@ impl Server {
         request: HealthCheckRequest,
     ) -> Result<impl Stream<Item = Result<HealthCheckResponse, Status>> + Send + use<>, Status>
     {
-        self.check_stream(context, false)?;
+        self.check_stream(context, self.node.is_read_replica())?;
         let states = if request.service.is_empty() {
             WatchStream::new(self.serving.changes()).left_stream()
         } else {

@@ -19,7 +19,8 @@ use etcd_base::pb::etcdserverpb::{
 use etcd_base::pb::text::Redacted;
 use etcd_core::machine::{Command, Response, cost_bytes};
 use etcd_core::mvcc::{
-    Operations, check_delete, check_put, check_range, check_txn, is_read_only, is_serializable,
+    MvccError, Operations, check_delete, check_put, check_range, check_txn, is_read_only,
+    is_serializable, only_reads,
 };
 use etcd_http::grpc::Context;
 use etcd_platform::metrics::{self, Request};
@@ -33,7 +34,7 @@ impl Server {
         if request.serializable {
             self.admit_learner(context)?
         } else {
-            self.check_call(context)?
+            self.admit_replica(context)?
         }
         check_range(&request).map_err(status::of)?;
         let began = Instant::now();
@@ -116,6 +117,12 @@ impl Server {
         context: &Context,
         request: TxnRequest,
     ) -> Result<TxnResponsePieces, Status> {
+        let is_replica_read = self.node.is_read_replica() && only_reads(&request);
+        if is_replica_read {
+            self.admit_replica(context)?
+        } else {
+            self.check_call(context)?
+        }
         let checked = check_txn(&request, self.limits.txn_ops_max);
         if is_read_only(&request) {
             context.meter.leave_order();
@@ -123,12 +130,50 @@ impl Server {
             let result = self.read_only_txn(context, &request).await;
             return result.map(TxnResponsePieces::Read);
         }
+        if is_replica_read {
+            context.meter.leave_order();
+            checked.map_err(status::of)?;
+            return Box::pin(self.nested_read(context, request)).await;
+        }
         let command = Command::Txn(request);
         self.check_quota(&command).await?;
         checked.map_err(status::of)?;
         let caller = self.caller(context).await?;
         let response = self.propose_as(&context.meter, caller, command).await?;
         self.respond_to_write(context, response).await
+    }
+
+    /// A voter proposes a nested transaction, as etcd does, even if it only reads.
+    async fn nested_read(
+        self: &Arc<Self>,
+        context: &Context,
+        request: TxnRequest,
+    ) -> Result<TxnResponsePieces, Status> {
+        self.linearize(context, false).await?;
+        let caller = self.caller(context).await?;
+        loop {
+            let view = self.node.view();
+            if view.alarms.is_raised(AlarmType::Corrupt) {
+                return Err(status::of(etcd_core::machine::ApplyError::Corrupt));
+            }
+            if view.auth.is_enabled() {
+                view.auth
+                    .check_txn(&caller, &request, &|_| Ok(()))
+                    .map_err(status::of)?;
+            }
+            match self
+                .node
+                .read_nested(&context.meter, view, request.clone())
+                .await?
+            {
+                Err(MvccError::Stale) => {}
+                response => {
+                    return self
+                        .respond_to_write(context, response.map_err(status::of)?)
+                        .await;
+                }
+            }
+        }
     }
 
     /// Completes a response that may have ranges that are read afterwards.

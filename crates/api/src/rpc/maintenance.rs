@@ -31,6 +31,17 @@ impl Server {
         request: AlarmRequest,
     ) -> Result<AlarmResponse, Status> {
         let action = AlarmAction::try_from(request.action);
+        // `etcdctl endpoint health` lists the alarms.
+        if action == Ok(AlarmAction::Get) && self.node.is_read_replica() {
+            self.admit_replica(context)?;
+            self.caller(context).await?;
+            self.node.read_index().await?;
+            return Ok(AlarmResponse {
+                header: self.header(),
+                alarms: self.node.view().alarms.list(request.alarm),
+            });
+        }
+        self.check_call(context)?;
         if action != Ok(AlarmAction::Get) {
             let caller = self.caller(context).await?;
             self.check_right(&caller, Right::Root)?;

@@ -31,7 +31,7 @@ impl Server {
         request: RangeRequest,
     ) -> Result<impl Stream<Item = Result<RangeStreamResponse, Status>> + Send + use<>, Status>
     {
-        self.check_stream(context, false)?;
+        self.check_stream(context, self.node.is_read_replica())?;
         check_range_stream(&request).map_err(status::of)?;
         if !request.serializable {
             self.node.read_index().await?;

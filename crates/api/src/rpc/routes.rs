@@ -163,7 +163,7 @@ rpcs! {
         RangeStream Named server_stream(range_stream, leader_guard);
         Put Named unary(put, slow::put);
         DeleteRange Named unary(delete_range, slow::delete_range);
-        Txn Named unary(txn, slow::txn);
+        Txn Named admitting(txn, slow::txn);
         Compact Root unary(compact);
     }
     "etcdserverpb.Watch" {
@@ -177,24 +177,24 @@ rpcs! {
         LeaseLeases User unary(lease_leases);
     }
     "etcdserverpb.Cluster" {
-        MemberList User unary(member_list);
+        MemberList User admitting(member_list, slow::other, admit_replica);
         MemberAdd Root unary(member_add);
         MemberRemove Root unary(member_remove);
         MemberUpdate Root unary(member_update);
         MemberPromote Root unary(member_promote);
     }
     "etcdserverpb.Maintenance" {
-        Alarm User unary(alarm);
+        Alarm User admitting(alarm, slow::other);
         Status User admitting(status, slow::other);
         Defragment Root unary(defragment);
         Hash Root unary(hash);
-        HashKv "HashKV" Root unary(hash_kv);
+        HashKv "HashKV" Root admitting(hash_kv, slow::other, admit_replica);
         Snapshot Root server_stream(snapshot, leader_guard);
         MoveLeader Root unary(move_leader);
         Downgrade Root unary(downgrade);
     }
     "etcdserverpb.Auth" {
-        Authenticate Nothing unary(authenticate);
+        Authenticate Nothing admitting(authenticate, slow::other, admit_replica);
         AuthStatus Named unary(auth_status);
         UserGet Named unary(user_get);
         RoleGet Named unary(role_get);
@@ -246,8 +246,8 @@ rpcs! {
         Report Root periodic(report_backup);
     }
     "grpc.health.v1.Health" {
-        HealthCheck "Check" Nothing unary(health_check);
-        HealthList "List" Nothing unary(health_list);
+        HealthCheck "Check" Nothing admitting(health_check, slow::other, admit_replica);
+        HealthList "List" Nothing admitting(health_list, slow::other, admit_replica);
         HealthWatch "Watch" Nothing server_stream(health_watch, endless_guard);
     }
 }

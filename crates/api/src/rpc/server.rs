@@ -143,6 +143,11 @@ impl Server {
         self.admit_if(context, "unary", true)
     }
 
+    /// [`Server::check_call`] for calls that read replicas also support.
+    pub(super) fn admit_replica(&self, context: &Context) -> Result<(), Status> {
+        self.admit_if(context, "unary", self.node.is_read_replica())
+    }
+
     /// Checks whether a stream is admitted, before anything else.
     pub(super) fn check_stream(&self, context: &Context, learner: bool) -> Result<(), Status> {
         self.admit_if(context, "stream", learner)

@@ -97,7 +97,7 @@ impl Server {
         context: &Context,
         requests: Messages<B>,
     ) -> Result<Watch<B>, Status> {
-        self.check_stream(context, false)?;
+        self.check_stream(context, self.node.is_read_replica())?;
         Ok(Watch {
             server: self.clone(),
             requests,

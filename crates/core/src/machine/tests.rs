@@ -149,6 +149,30 @@ fn the_write_that_exceeds_the_quota_is_applied_but_fails_and_is_reported() {
 }
 
 #[test]
+fn history_that_is_being_pruned_does_not_count_against_the_quota() {
+    let mut fixture = Fixture::new(Some(100_000));
+    for _ in 0..12 {
+        fixture.put("a", &[0; 10_000], 0);
+        fixture.machine.refresh_size();
+    }
+    assert!(fixture.machine.publish().has_exceeded_quota);
+    let revision = fixture.machine.revision();
+    fixture.apply(Command::Compaction(
+        etcd_base::pb::etcdserverpb::CompactionRequest {
+            revision,
+            physical: false,
+        },
+    ));
+    assert!(fixture.put("b", b"1", 0).result.is_ok());
+    let view = fixture.machine.publish();
+    assert!(!view.has_exceeded_quota && view.size_bytes > 100_000);
+    assert_eq!(
+        fixture.put("c", &[0; 95_000], 0).result,
+        Err(ApplyError::NoSpace)
+    );
+}
+
+#[test]
 fn the_quota_counts_puts_at_any_depth_of_a_transaction() {
     let mut fixture = Fixture::new(Some(100_000));
     let op = |request| RequestOp {

@@ -79,7 +79,7 @@ pub use range::{KeyRange, RangeEnd};
 pub use response::{PlannedResponse, ResponseSummary};
 pub use stream::RangeStream;
 pub use tally::Tallies;
-pub use txn::{is_read_only, is_serializable, nested_outcomes};
+pub use txn::{is_read_only, is_serializable, nested_outcomes, only_reads};
 pub use view::View;
 pub use work::EAGER_WORK_MAX;
 

@@ -16,6 +16,19 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     all_ranges(request, |_| true)
 }
 
+/// Like [`is_read_only`], but also looks into nested transactions.
+pub fn only_reads(request: &TxnRequest) -> bool {
+    request
+        .success
+        .iter()
+        .chain(&request.failure)
+        .all(|op| match &op.request {
+            Some(Request::RequestRange(_)) => true,
+            Some(Request::RequestTxn(nested)) => only_reads(nested),
+            _ => false,
+        })
+}
+
 /// Whether it is read-only and all its ranges may be served from local state.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     all_ranges(request, |range| range.serializable)

@@ -88,6 +88,30 @@ impl Mvcc {
     }
 }
 
+impl super::view::View {
+    /// Runs a transaction that [only reads](super::txn::only_reads) as [`Mvcc::txn`] would, and defers its ranges.
+    pub fn read_nested(
+        &self,
+        request: &TxnRequest,
+    ) -> Result<(TxnResponse, Vec<DeferredRead>), MvccError> {
+        if !super::txn::only_reads(request) {
+            return Err(MvccError::NotReadOnly);
+        }
+        let mut copy = Mvcc {
+            tree: self.tree.clone(),
+            revision: self.revision,
+            compact_revision: self.compact_revision,
+            eager_work_max: 0,
+            ..Mvcc::new(self.values.clone())
+        };
+        let (outline, _) = copy.txn(request, &|_| false)?;
+        match copy.take_response_error() {
+            Some(error) => Err(error.into()),
+            None => Ok((outline, copy.take_deferred())),
+        }
+    }
+}
+
 /// A write. All its changes share a main revision and become visible together with [`finish`](Self::finish).
 ///
 /// Every write must be finished. Puts have preconditions (their lease exists, and so does a key whose value or lease is

@@ -25,6 +25,20 @@ pub struct StoredMember {
     pub is_unused: bool,
     /// Index and term of the last entry in the WAL.
     pub last_entry: (u64, u64),
+    /// When the last request in the WAL was proposed, since 1970. Upstream etcd does not record that.
+    pub last_request_milliseconds: Option<u64>,
+}
+
+fn last_request_milliseconds(entries: &[Entry]) -> Option<u64> {
+    Some(
+        entries
+            .iter()
+            .rev()
+            .find_map(Request::of_entry)?
+            .header
+            .time_milliseconds,
+    )
+    .filter(|it| *it > 0)
 }
 
 /// `None`: there is no WAL. `learners_max` is the member's setting: the log also has the additions that it made fail.
@@ -59,6 +73,7 @@ pub fn summarize(
         member_id,
         membership,
         committed,
+        last_request_milliseconds: last_request_milliseconds(&log.entries),
         last_entry: log
             .entries
             .last()
@@ -92,6 +107,7 @@ pub fn summarize_database(
         membership: history.membership,
         committed,
         is_unused: false,
+        last_request_milliseconds: last_request_milliseconds(&entries),
         last_entry: entries.last().map_or(applied, |it| (it.index, it.term)),
     })
 }

@@ -46,8 +46,9 @@ impl NodeHandle {
         };
         let asking = self.shared.ask(member, &request);
         match timeout(DRAIN_TIMEOUT, asking).await {
-            // Upstream etcd does not support this request.
-            Ok(Ok(responder)) if responder.status() == StatusCode::NOT_FOUND => {}
+            // Upstream etcd does not support this request. Its learners have no writes to finish.
+            Ok(Ok(responder))
+                if responder.status() == StatusCode::NOT_FOUND && !member.is_learner => {}
             _ => return,
         }
         if self.status().role == Role::Leader {

@@ -15,13 +15,16 @@ use crate::node::reads::read_pool::{LongRead, ReadKind};
 use crate::node::settings::Identity;
 use crate::node::shared::{Shared, Status};
 use crate::node::storage::Storage;
+use crate::node::threads::raft::status::Role;
 use crate::node::watches::Watches;
 use etcd_accounting::{Clients, Meter};
 use etcd_base::disk::RealDisk;
+use etcd_base::pb::etcdserverpb::TxnRequest;
 use etcd_base::pb::inspectpb::{UsageEntry, UsageRequest, UsageResponse};
 use etcd_base::types::MemberId;
 use etcd_core::auth::{Caller, Tokens};
 use etcd_core::machine::{Command, Published, Response};
+use etcd_core::mvcc::{Deferred, MvccError, Outline};
 use etcd_core::reaction::disk_space::SpaceState;
 use etcd_peer::Peers;
 use etcd_platform::systemd::Progress;
@@ -80,6 +83,10 @@ impl NodeHandle {
     /// Records and history, for watchers that catch up.
     pub fn values(&self) -> &Arc<Values> {
         &self.shared.values
+    }
+
+    pub fn is_read_replica(&self) -> bool {
+        self.shared.settings.is_read_replica && self.shared.raft_status.role() == Role::Learner
     }
 
     pub fn has_auto_compaction(&self) -> bool {
@@ -268,6 +275,29 @@ impl NodeHandle {
                 ControlFlow::Break(response) => return Ok(response),
             };
         }
+    }
+
+    /// Evaluates a transaction that [only reads](etcd_core::mvcc::only_reads), without the log.
+    pub async fn read_nested(
+        &self,
+        client: &Meter,
+        view: Arc<Published>,
+        request: TxnRequest,
+    ) -> Result<Result<Response, MvccError>, NodeError> {
+        let (read, pool) = (
+            self.begin_read(client).await?,
+            self.shared.read_pool.clone(),
+        );
+        read.step_of(view.mvcc.write_txn_work(&request), move |_| {
+            let (outline, reads) = view.mvcc.read_nested(&request)?;
+            if reads.is_empty() {
+                return Ok(Response::Txn(outline));
+            }
+            let deferred = Arc::new(Deferred::new(Outline::Txn(outline), reads));
+            pool.needs.add_deferred(&deferred);
+            Ok(Response::Deferred(deferred))
+        })
+        .await
     }
 
     /// The deepest prefix that has a large share of the database.

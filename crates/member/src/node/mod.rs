@@ -86,6 +86,7 @@ pub use startup::open::{has_begun, open};
 pub use startup::start::{Running, start};
 pub use startup::state::Received;
 pub use storage::Storage;
+pub use tasks::corruption::LEARNER_HASH_QUERY;
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) use tasks::forwarded::{diversion, run as propose_diverted};
 pub use tasks::renewals::LIVE_LEASES_PATH;

@@ -135,8 +135,11 @@ impl Proposals {
         response.await.unwrap_or(Err(NodeError::Stopped))
     }
 
-    /// Raises a NOSPACE alarm for this member.
+    /// Raises a NOSPACE alarm for this member. A learner keeps applying instead: it must not stop the voters.
     pub(crate) async fn raise_no_space(&self) {
+        if !self.shared.is_voter() {
+            return;
+        }
         // Log and raise it only for the first rejected call.
         if !self.shared.view().alarms.is_raised(AlarmType::Nospace) {
             tracing::warn!(

@@ -18,12 +18,12 @@ use etcd_platform::net::ConnectError;
 
 /// Where other members ask for it.
 pub const REPORT_PATH: &str = "/members/report";
-/// Asks only for the backups: the metrics would be most of an idle cluster's traffic. Earlier releases ignore the query.
+/// Omits the metrics, which would be most of an idle cluster's traffic. Earlier releases ignore the query.
 pub const BACKUPS_REPORT_URI: &str = "/members/report?backups";
 /// The quota reported if there is none.
 const NO_QUOTA: i64 = -1;
 /// The metrics in a report.
-const METRICS: [&str; 26] = [
+const METRICS: [&str; 29] = [
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_damaged_files",
     "etcd_disk_damaged_values",
@@ -42,6 +42,9 @@ const METRICS: [&str; 26] = [
     "etcd_server_audit_records_dropped_total",
     "etcd_server_build_info",
     "etcd_server_contradicted_settings",
+    "etcd_server_learner_hash_mismatch",
+    "etcd_server_learner_lag_revisions",
+    "etcd_server_learner_lag_seconds",
     "etcd_tls_certificate_expiry_timestamp_seconds",
     "etcd_tls_registry_version",
     "etcd_tls_client_cas",

@@ -68,6 +68,8 @@ pub struct Settings {
     pub auto_compaction: Option<AutoCompaction>,
     /// Whether automatic compaction may remove history early to avert the NOSPACE alarm.
     pub compacts_early: bool,
+    /// Whether this member serves reads and watches while it is a learner.
+    pub is_read_replica: bool,
     /// Pause between the batches of a compaction.
     pub compaction_pause: Duration,
     /// Revisions removed between two such pauses.

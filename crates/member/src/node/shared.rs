@@ -124,6 +124,13 @@ impl Shared {
         self.raft_status.role() == Role::Leader
     }
 
+    pub(crate) fn is_voter(&self) -> bool {
+        self.view()
+            .membership
+            .voters()
+            .any(|it| it.id == self.identity.member_id.0)
+    }
+
     pub(crate) fn is_connected(&self, id: MemberId) -> bool {
         self.peers.connected_since(id).is_some()
     }

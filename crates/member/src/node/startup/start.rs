@@ -23,9 +23,9 @@ use crate::node::shared::Shared;
 use crate::node::startup::pipeline::{Stages, Surroundings, assemble, rejoin_advice};
 use crate::node::startup::{first_run, open};
 use crate::node::tasks::{
-    background, backup_reports, compaction, corruption, forwarded, full_disk, lease_clock,
-    objections, promotion, renewals, snapshot_receiver, snapshot_sender, space, versions,
-    witness_setting,
+    background, backup_reports, compaction, corruption, forwarded, full_disk, learners,
+    lease_clock, objections, promotion, renewals, snapshot_receiver, snapshot_sender, space,
+    versions, witness_setting,
 };
 use crate::node::threads::stage::run;
 use crate::node::{apply_level, witness};
@@ -110,6 +110,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         )),
         Box::pin(backup_reports::run(shared.clone())),
         Box::pin(space::run(proposals())),
+        Box::pin(learners::run(shared.clone())),
         Box::pin(full_disk::run(
             storage(),
             proposals(),

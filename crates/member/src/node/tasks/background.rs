@@ -110,7 +110,8 @@ pub(crate) async fn fast_forward_first_election(shared: Arc<Shared>) {
 /// A member that is behind may have yet to apply the compaction that makes room.
 async fn raise_if_still_full(proposals: Proposals) {
     let shared = &proposals.shared;
-    let is_due = || shared.view().has_exceeded_quota && !shared.has_raised_no_space();
+    let is_due =
+        || shared.is_voter() && shared.view().has_exceeded_quota && !shared.has_raised_no_space();
     if is_due() && proposals.read_index().await.is_ok() && is_due() {
         proposals.raise_no_space().await;
     }
@@ -126,11 +127,9 @@ pub(crate) async fn follow_effects(
     let mut raising = JoinSet::new();
     while let Some(effect) = effects.recv().await {
         match effect {
-            Effect::QuotaExceeded => {
-                // Every entry above the quota has this effect.
-                if raising.try_join_next().is_some() || raising.is_empty() {
-                    raising.spawn(raise_if_still_full(proposals.clone()));
-                }
+            // Every entry above the quota has this effect.
+            Effect::QuotaExceeded if raising.try_join_next().is_some() || raising.is_empty() => {
+                raising.spawn(raise_if_still_full(proposals.clone()));
             }
             Effect::LeaseRevoked(lease) => proposals.shared.clients.lease_revoked(lease),
             Effect::ConfigurationDecided(change) => {

@@ -1,7 +1,7 @@
 //! Corruption checks: compares the members' data before a member serves, periodically, and after compactions. A
 //! difference raises the alarm CORRUPT, which blocks all writes until an operator has cleared it.
 //!
-//! Members that are unreachable or lag behind are skipped.
+//! Members that are unreachable or lag behind are skipped. Only voters count: a learner's mismatch is logged and exported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +24,10 @@ use etcd_core::membership::Member;
 use etcd_core::mvcc::KvHash;
 use etcd_core::reaction::rejection::{self, Standing};
 use etcd_platform::logging::GoDuration;
+use etcd_platform::metrics;
+
+/// Marks a request for a hash whose mismatch raises no alarm. A read replica responds to no other.
+pub const LEARNER_HASH_QUERY: &str = "learner";
 
 /// A hash shows no progress, so another member gets this many times as long as this one took, besides the request timeout.
 const HASH_TIME_FACTOR: u32 = 4;
@@ -61,7 +65,7 @@ pub(crate) async fn check_before_serving(storage: &Storage) -> Result<(), Failur
             log(&reason);
             Failure::new("start", reason)
         })?;
-    let responses = ask_all(shared, &ours, began.elapsed().min(INITIAL_HASH_TIME_MAX)).await;
+    let responses = ask_voters(shared, &ours, began.elapsed().min(INITIAL_HASH_TIME_MAX)).await;
     let (others, compared) = (responses.len(), comparable(&ours, &responses).count());
     let differs = |response: &PeerHash| {
         response.hash.compact_revision == ours.compact_revision && response.hash.hash != ours.hash
@@ -135,7 +139,8 @@ async fn check_all_data(storage: &Storage, proposals: &Proposals) -> Result<(), 
     let shared = &storage.shared;
     let began = Instant::now();
     let before = storage.hash_kv(&Meter::default(), 0).await?;
-    let responses = ask_all(shared, &before, began.elapsed()).await;
+    let took = began.elapsed();
+    let responses = ask_voters(shared, &before, took).await;
     proposals.read_index().await?;
     let revision = shared.view().mvcc.revision();
     let after = storage.hash_kv(&Meter::default(), 0).await?;
@@ -154,6 +159,7 @@ async fn check_all_data(storage: &Storage, proposals: &Proposals) -> Result<(), 
         "number-of-peers-checked" = checked,
         "finished peer corruption check"
     );
+    check_learners(shared, &after, took).await;
     Ok(())
 }
 
@@ -207,14 +213,14 @@ pub(crate) async fn check_compactions(
             .iter()
             .collect::<Vec<_>>();
         hashes.retain(|hash| hash.revision > checked);
-        if hashes.is_empty() {
+        let Some(latest) = hashes.last().copied() else {
             continue;
-        }
+        };
         let mut count = 0;
         // The latest one that all members know is sufficient.
         for hash in hashes.into_iter().rev() {
             count += 1;
-            let responses = ask_all(shared, &hash, Duration::ZERO).await;
+            let responses = ask_voters(shared, &hash, Duration::ZERO).await;
             if responses.is_empty() {
                 break;
             }
@@ -250,6 +256,7 @@ pub(crate) async fn check_compactions(
             "number-of-hashes-checked" = count,
             "finished compaction hash check"
         );
+        check_learners(shared, &latest, Duration::ZERO).await;
     }
 }
 
@@ -296,12 +303,42 @@ fn judge(own: MemberId, ours: &KvHash, responses: &PeerHashes) -> Verdict {
     })
 }
 
-async fn ask_all(shared: &Shared, ours: &KvHash, took: Duration) -> PeerHashes {
+async fn check_learners(shared: &Shared, ours: &KvHash, took: Duration) {
+    let responses = ask_members(shared, ours, took, |it| it.is_learner).await;
+    for (learner, hash) in comparable(ours, &responses) {
+        let differs = hash != ours.hash;
+        metrics::global()
+            .learner_hash_mismatch
+            .with(&[&learner.to_string()])
+            .set(differs.into());
+        if differs {
+            tracing::error!(
+                "member-id" = %learner,
+                revision = ours.revision,
+                fix = "unless the voters differ too, run etcd cluster repair --replace on the learner",
+                "the data of a learner differs from the leader's"
+            );
+        }
+    }
+}
+
+async fn ask_voters(shared: &Shared, ours: &KvHash, took: Duration) -> PeerHashes {
+    ask_members(shared, ours, took, |it| !it.is_learner).await
+}
+
+async fn ask_members(
+    shared: &Shared,
+    ours: &KvHash,
+    took: Duration,
+    is_asked: fn(&Member) -> bool,
+) -> PeerHashes {
     let limit = shared.settings.request_timeout() + HASH_TIME_FACTOR * took;
     let revision = ours.revision;
     let membership = shared.view().membership.clone();
     let own = shared.identity.member_id.0;
-    let others = membership.members().filter(|member| member.id != own);
+    let others = membership
+        .members()
+        .filter(|member| member.id != own && is_asked(member));
     join_all(others.map(async |member| {
         let response = ask(shared, member, revision, limit).await;
         let response = response.inspect_err(|error| {
@@ -342,7 +379,8 @@ async fn ask(
     limit: Duration,
 ) -> Result<PeerHash, String> {
     let question = serde_json::json!({ "revision": revision }).to_string();
-    let request = Request::get("/members/hashkv")
+    let query = member.is_learner.then(|| format!("?{LEARNER_HASH_QUERY}"));
+    let request = Request::get(format!("/members/hashkv{}", query.unwrap_or_default()))
         .header("content-type", "application/json")
         .header("x-etcd-cluster-id", shared.identity.cluster_id.to_string())
         .body(Bytes::from(question))

@@ -302,10 +302,7 @@ async fn decide(shared: &Shared, growth: Growth) -> FullDiskAction {
 
 async fn raise_alarm(proposals: &Proposals) {
     let shared = &proposals.shared;
-    let (own, view) = (shared.identity.member_id, shared.view());
-    let is_voter = view.membership.voters().any(|voter| voter.id == own.0);
-    drop(view);
-    if is_voter && !shared.has_raised_no_space() && shared.status().leader != 0 {
+    if shared.is_voter() && !shared.has_raised_no_space() && shared.status().leader != 0 {
         tracing::warn!(
             message_id = message_id::DISK_FULL,
             "no quorum of members has free disk space; raising alarm"

@@ -7,6 +7,7 @@ pub(crate) mod corruption;
 pub(crate) mod forwarded;
 pub(crate) mod full_disk;
 pub(crate) mod inbox;
+pub(crate) mod learners;
 pub(crate) mod lease_clock;
 pub(crate) mod member_requests;
 pub(crate) mod objections;

@@ -125,7 +125,9 @@ async fn end_alarms(proposals: &Proposals, quota_bytes: i64, commits: &mut Commi
             source = AlarmSource::AbsentMember;
         }
         let size_bytes = shared.view().size_bytes;
-        let has_space = has_room(size_bytes, quota_bytes) && !shared.disk_space.blocks_writes();
+        // A learner may have raised its alarm with an earlier release.
+        let has_space = !shared.is_voter()
+            || has_room(size_bytes, quota_bytes) && !shared.disk_space.blocks_writes();
         if space_alarm::judge(source, has_space, shared.is_leader()) == AlarmVerdict::Disarm {
             tracing::info!(
                 "member-id" = %member,

@@ -60,6 +60,8 @@ pub(crate) struct RaftStage {
     slow_reads: SlowReads,
     /// Writes that are paused while a member is drained.
     held_writes: Option<HeldWrites>,
+    /// Ticks since the last append or heartbeat of the leader.
+    silent_ticks: usize,
     /// As last published.
     witness: Option<WitnessStatus>,
 }
@@ -135,6 +137,7 @@ impl RaftStage {
             heartbeats: Heartbeats::default(),
             slow_reads: SlowReads::default(),
             held_writes: None,
+            silent_ticks: 0,
             witness: None,
         };
         this.publish_leadership(this.driver.core.soft_state());
@@ -165,6 +168,7 @@ impl RaftStage {
                 .core
                 .report_connectivity(self.shared.host.connectivity());
             self.driver.tick();
+            self.set_silent_ticks(self.silent_ticks.saturating_add(1));
             self.next_tick += tick;
         }
     }
@@ -194,6 +198,11 @@ impl RaftStage {
                 RaftInput::ReleaseWrites => self.release_writes()?,
                 RaftInput::Propose(proposal) => self.driver.propose(proposal),
                 RaftInput::ChangeMembers(change) => self.driver.propose_conf_change(change),
+                RaftInput::Read(responder)
+                    if is_planted(Fault::StaleReplicaRead) && self.driver.core.is_learner() =>
+                {
+                    drop(responder.send(Ok(())))
+                }
                 RaftInput::Read(responder) => self.driver.read(responder),
                 RaftInput::ConfirmLeader(responder) => self.driver.confirm_leader(responder),
                 RaftInput::Status(responder) => {
@@ -300,7 +309,15 @@ impl RaftStage {
                 .leader_commit_index
                 .store(message.commit, Ordering::Relaxed);
         }
+        let is_leading = [
+            MessageType::MsgAppend as i32,
+            MessageType::MsgHeartbeat as i32,
+        ]
+        .contains(&message.msg_type);
         let stepped = self.driver.step(message);
+        if is_leading && from.0 == self.driver.core.soft_state().leader {
+            self.set_silent_ticks(0);
+        }
         match stepped.inspect_err(|error| self.shared.host.rejected(error)) {
             Ok(()) => Ok(()),
             Err(error @ (Rejected::LostData { .. } | Rejected::Diverged { .. })) => Err(error),
@@ -446,7 +463,26 @@ impl RaftStage {
         }
     }
 
-    fn publish_leadership(&mut self, state: SoftState) {
+    /// A learner never campaigns, so raft keeps its leader for ever. The clients of a read replica must learn of a partition.
+    fn is_cut_off(&self) -> bool {
+        let settings = &self.shared.settings;
+        settings.is_read_replica
+            && self.silent_ticks > settings.election_ticks()
+            && self.driver.core.is_learner()
+    }
+
+    fn set_silent_ticks(&mut self, ticks: usize) {
+        let was_cut_off = self.is_cut_off();
+        self.silent_ticks = ticks;
+        if was_cut_off != self.is_cut_off() {
+            self.publish_leadership(self.driver.core.soft_state());
+        }
+    }
+
+    fn publish_leadership(&mut self, mut state: SoftState) {
+        if self.is_cut_off() {
+            state.leader = 0;
+        }
         let status = &self.shared.raft_status;
         let role = match state.role {
             etcd_core::raft::Role::Leader => Role::Leader,

@@ -1,0 +1,140 @@
+//! The rules for a standby, a learner that stays one, and for drills on it (ADR 61).
+
+use std::collections::BTreeSet;
+
+use super::api::label;
+use super::arguments::{CertCommand, ClusterCommand, Command, Recover};
+use super::host::{Host, Outcome};
+use super::revisions;
+use etcd_archive::{at_millisecond, local};
+use etcd_config::Config;
+use etcd_datadir::migration::StoredMember;
+use etcd_pki::ClusterMember;
+
+/// The journal entries of a host that has joined with `--learner`, and of one whose data is that of a drill.
+pub(super) const STANDBY: &str = "standby";
+pub(super) const DRILL: &str = "drill";
+const END_DRILL: &str =
+    "run etcd cluster leave --force, then etcd cluster join TOKEN --learner --replace NAME";
+
+/// Also true of a read replica. Without data, a promotion is unknown.
+pub(super) fn is_standby(
+    host: &Host,
+    config: &Config,
+    stored: Option<&StoredMember>,
+) -> Outcome<bool> {
+    let own = stored.and_then(|it| it.membership.member(it.member_id));
+    Ok(own.is_none_or(|it| it.is_learner)
+        && (config.cluster.is_read_replica || host.read_journal::<()>(STANDBY)?.is_some()))
+}
+
+pub(super) fn is_in_drill(host: &Host) -> Outcome<bool> {
+    Ok(host.read_journal::<()>(DRILL)?.is_some())
+}
+
+/// A host in a drill has production's CA keys and archive, so it must not use them.
+pub(super) fn check_drill(host: &Host, command: &Command) -> Outcome {
+    let is_harmless = match command {
+        Command::Cluster { command, .. } => matches!(
+            command,
+            ClusterCommand::Leave { force: true }
+                | ClusterCommand::Status
+                | ClusterCommand::OkToStop
+                | ClusterCommand::Recover(Recover { drill: true, .. })
+        ),
+        Command::Cert { command, .. } => matches!(command, CertCommand::List),
+        Command::Package { .. } => true,
+    };
+    // Each command explains missing privileges itself.
+    if is_harmless || !is_in_drill(host).unwrap_or(false) {
+        return Ok(());
+    }
+    Err(format!("this host is in a drill. To end it, {END_DRILL}. If production has been lost meanwhile, see /usr/share/doc/etcd-server/sites.md").into())
+}
+
+pub(super) fn conclude_drill(host: &Host) {
+    host.report.line(format_args!(
+        "This is a drill, and production has no standby now. To end it, {END_DRILL}."
+    ));
+}
+
+/// `limit`: the lowest `ETCD_MAX_LEARNERS` that is known. `others`: the members that stay.
+pub(super) fn require_place<'a>(
+    limit: usize,
+    others: impl Iterator<Item = &'a ClusterMember>,
+) -> Outcome {
+    let needed = others.filter(|it| it.is_learner).count() + 2;
+    if limit >= needed {
+        return Ok(());
+    }
+    Err(format!("a standby must leave a learner's place for replacements: set ETCD_MAX_LEARNERS={needed} or more on all members, and restart them one at a time").into())
+}
+
+/// An isolated learner cannot tell a dead site from a broken link, so the operator says which recovery is meant.
+pub(super) fn check_recovery(
+    host: &Host,
+    config: &Config,
+    stored: &StoredMember,
+    others: &[ClusterMember],
+    options: &Recover,
+) -> Outcome {
+    let voters = BTreeSet::from_iter(others.iter().filter(|it| !it.is_learner).map(label));
+    let list = Vec::from_iter(voters.iter().cloned()).join(",");
+    if let Some(names) = &options.remove_voters {
+        let names = BTreeSet::from_iter(names.iter().map(|it| it.trim().to_owned()));
+        let unknown = names
+            .difference(&voters)
+            .map(|it| format!("{it:?} is not another voter"));
+        let problems = Vec::from_iter(
+            unknown.chain(
+                voters
+                    .difference(&names)
+                    .map(|it| format!("{it} is missing")),
+            ),
+        );
+        if !problems.is_empty() {
+            return Err(format!(
+                "--remove-voters must name every voter ({list}), but {}. Nothing was changed",
+                problems.join(", and ")
+            )
+            .into());
+        }
+    }
+    if stored
+        .membership
+        .member(stored.member_id)
+        .is_some_and(|it| !it.is_learner)
+    {
+        return if options.drill {
+            Err("this member is a voter: --drill is for a learner".into())
+        } else {
+            Ok(())
+        };
+    }
+    if let Some(data) = revisions::of_data(config) {
+        let time = stored
+            .last_request_milliseconds
+            .map_or("unknown".to_owned(), |it| {
+                local(at_millisecond(it.cast_signed()))
+            });
+        host.report.line(format_args!(
+            "This learner has revision {} or later. Time of its last entry: {time}.",
+            data.revision
+        ));
+        host.report.field("last_revision", data.revision);
+    }
+    let drill =
+        "it gets a new cluster ID, its backups are disabled, and the voters are not affected"
+            .to_owned();
+    let failover = format!("later writes are lost, and {list} exit when they reach this member");
+    if options.drill || options.remove_voters.is_some() {
+        return Ok(host
+            .report
+            .note(if options.drill { drill } else { failover }));
+    }
+    let choice = format!("\n  --drill: {drill}\n  --remove-voters {list}: {failover}");
+    if is_standby(host, config, Some(stored))? {
+        return Err(format!("a standby cannot tell a lost site from a broken link, so nothing was changed. Pass one of:{choice}").into());
+    }
+    Ok(host.report.warn(format!("this member is a learner: {failover}, even if they are healthy. To practise a failover, use --drill")))
+}

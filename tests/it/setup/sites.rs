@@ -1,0 +1,214 @@
+//! Standbys and read replicas on simulated hosts.
+
+use std::fs;
+
+use etcd_harness::until;
+use etcd_platform::net::{HttpClient, HttpOptions, Url};
+use etcd_platform::tls::{Client, ClientOptions};
+use serde_json::{Value, json};
+
+use super::host::{Host, text};
+use super::{INIT, token, voters};
+
+fn restart(host: &Host) {
+    host.systemctl("stop etcd.service");
+    host.systemctl("start --no-block etcd.service");
+    host.wait_ready();
+}
+
+/// A voter, a learner with these settings, and the command with which it has joined.
+fn sites(settings: &str) -> (Host, Host, String) {
+    let (a, b) = (Host::new("a"), Host::new("b"));
+    a.set("ETCD_MAX_LEARNERS=2");
+    b.set(settings);
+    let join = format!("cluster join {} --learner", token(&a.etcd(INIT)));
+    b.converges(&join);
+    (a, b, join)
+}
+
+fn put(at: &Host, value: &str, learner: &Host) {
+    assert_eq!(at.etcdctl(&format!("put /k {value}")), "OK\n");
+    until("the learner has it", || {
+        learner
+            .etcdctl("get /k --consistency=s --print-value-only")
+            .trim()
+            == value
+    });
+}
+
+#[test]
+fn a_standby_leaves_a_place_for_replacements() {
+    let (a, b) = (Host::new("a"), Host::new("b"));
+    b.rejects(
+        &format!("cluster join {} --learner", token(&a.etcd(INIT))),
+        "ETCD_MAX_LEARNERS=2",
+    );
+}
+
+#[test]
+fn an_interrupted_drill_leaves_production_alone_and_a_mistaken_failover_can_be_undone() {
+    let (a, b, join) = sites("");
+    put(&a, "production", &b);
+    assert!(b.etcdctl("get /k").contains("not supported for learner"));
+    assert_eq!(
+        a.etcd("cert issue web --prefix /")["endpoints"]
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
+    b.rejects("cluster recover", "--remove-voters a");
+    b.rejects("cluster recover --remove-voters x", "a is missing");
+    b.rejects("cluster recover --remove-voters a", "quorum is not lost");
+    b.rejects(&join.replace("--learner", ""), "has joined with --learner");
+    a.rejects("cluster recover --drill", "is a voter");
+    let snapshot = a.path("snapshot.db").display().to_string();
+    a.etcdctl(&format!("snapshot save {snapshot}"));
+    b.rejects(&format!("cluster restore {snapshot}"), "is a standby");
+
+    let lag = |name: &str| a.etcd("cluster status")["hosts"][1][name].as_u64();
+    until("no lag", || lag("lag_revisions") == Some(0));
+    let production = || {
+        (
+            a.etcdctl("member list"),
+            fs::read(a.path("etc/etcd/pki/cluster/registry.json")).unwrap(),
+        )
+    };
+    let before = production();
+    b.converges("cluster recover --drill");
+    assert_eq!(b.etcdctl("get /k --print-value-only"), "production\n");
+    put(&b, "drill", &b);
+    b.rejects("cert issue other --admin", "in a drill");
+    b.rejects("cluster recover --remove-voters a", "in a drill");
+    put(&a, "later", &a);
+    until("the lag grows", || {
+        lag("lag_revisions") > Some(0) && lag("lag_seconds") >= Some(2)
+    });
+    assert_eq!(production(), before);
+
+    b.etcd("cluster leave --force");
+    b.etcd(&format!("{join} --replace b"));
+    put(&a, "last", &b);
+    a.power_off();
+    b.converges("cluster recover --remove-voters a");
+    assert_eq!(voters(&b), "b");
+    assert_eq!(b.etcdctl("get /k --print-value-only"), "last\n");
+    b.power_off();
+    restart(&a);
+    put(&a, "undone", &a);
+}
+
+/// Through the JSON API, as the application `web`.
+fn post(issuer: &Host, at: &Host, path: &str, body: &Value, token: &str) -> Value {
+    let file = |name| issuer.path("etc/etcd/clients/web").join(name);
+    let tls = Client::load(ClientOptions {
+        trusted_ca_file: Some(file("ca.crt")),
+        certificate: Some((file("client.crt"), file("client.key"))),
+        ..ClientOptions::default()
+    });
+    let url = Url::parse(&format!("https://127.0.0.1:{}", at.client_port)).unwrap();
+    let request = http::Request::post(format!("/v3/{path}"))
+        .header("authorization", token)
+        .body(body.to_string().into());
+    let response = tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = HttpClient::new(HttpOptions {
+            tls: Some(tls.unwrap().into()),
+            ..HttpOptions::default()
+        });
+        client.ask(&url, request.unwrap(), 1 << 20).await.unwrap()
+    });
+    let mut response: Value = serde_json::from_slice(response.body()).unwrap();
+    response["header"]["member_id"].take();
+    response
+}
+
+#[test]
+fn a_read_replica_reads_like_a_voter_and_raises_no_alarm() {
+    let (a, b, _) = sites("ETCD_READ_REPLICA=true\nETCD_QUOTA_BACKEND_BYTES=1");
+    put(&a, "1", &b);
+    a.etcd("cert issue web --prefix / --for json");
+    let password = fs::read_to_string(a.path("etc/etcd/clients/web/password")).unwrap();
+    let login = post(
+        &a,
+        &b,
+        "auth/authenticate",
+        &json!({"name": "web", "password": password.trim()}),
+        "",
+    );
+    let txn = |at, body: &Value| post(&a, at, "kv/txn", body, login["token"].as_str().unwrap());
+    let of = |kind: &str, request: &Value| json!({"success": [{kind: request}]});
+    // The keys "/k" and "k".
+    for (key, expected) in [("L2s=", "MQ=="), ("aw==", "permission denied")] {
+        let read = of("request_range", &json!({"key": key}));
+        for body in [of("request_txn", &read), read] {
+            assert_eq!(txn(&b, &body), txn(&a, &body));
+            assert!(txn(&b, &body).to_string().contains(expected));
+        }
+    }
+    let write = of("request_txn", &of("request_put", &json!({"key": "L2s="})));
+    for output in [
+        txn(&b, &write).to_string(),
+        b.etcdctl("put /k 2"),
+        b.etcdctl("lease grant 5"),
+        b.etcdctl("compaction 1"),
+    ] {
+        assert!(output.contains("not supported for learner"), "{output}");
+    }
+    assert!(b.etcdctl("endpoint health").contains("is healthy"));
+    let hash = |host: &Host| {
+        host.etcdctl("endpoint hashkv")
+            .split_once(", ")
+            .unwrap()
+            .1
+            .to_owned()
+    };
+    assert_eq!(hash(&a), hash(&b));
+    assert_eq!(a.etcdctl("alarm list"), "");
+
+    let seen = b.path("seen");
+    let mut watch = b.command(
+        "timeout",
+        concat!("60 ", env!("CARGO_BIN_EXE_etcdctl"), " watch /k --rev 1"),
+    );
+    let watch = watch
+        .stdout(fs::File::create(&seen).unwrap())
+        .stderr(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
+    until("an event", || {
+        fs::read_to_string(&seen).unwrap().contains("PUT")
+    });
+    a.power_off();
+    assert!(text(&watch.wait_with_output().unwrap()).contains("no leader"));
+    assert!(b.etcdctl("get /k --command-timeout=1s").contains("Error"));
+    restart(&a);
+    put(&a, "2", &b);
+    assert_eq!(b.etcdctl("get /k --print-value-only"), "2\n");
+}
+
+#[test]
+fn a_learner_with_other_data_is_reported_and_stops_nothing() {
+    let (a, b, _) = sites("ETCD_READ_REPLICA=true");
+    // Two histories with the same indexes and terms: the voter is rolled back, and repeats its steps with another value.
+    let (data, copy) = (a.path("var/lib/etcd/member"), a.path("copy"));
+    a.power_off();
+    crate::restore::run(
+        "cp",
+        &["-a", data.to_str().unwrap(), copy.to_str().unwrap()],
+    );
+    restart(&a);
+    put(&a, "one", &b);
+    b.systemctl("stop etcd.service");
+    a.power_off();
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(copy, data).unwrap();
+    a.set("ETCD_CORRUPT_CHECK_TIME=300ms\nETCD_FEATURE_GATES=InitialCorruptCheck=true");
+    restart(&a);
+    put(&a, "two", &a);
+    restart(&b);
+    until("the finding", || {
+        text(&a.run("cluster status")).contains("differs from the leader's")
+    });
+    restart(&a);
+    put(&a, "three", &b);
+}
