@@ -62,6 +62,9 @@ type load struct {
 	watches  []*watch
 	// The etcd lease for new Events.
 	lease, leaseUses int64
+	// With -watch-cache: the revision that gets wait for, and when progress was last requested.
+	cacheRevision int64
+	refreshed     time.Duration
 
 	unfilled  []*request
 	schedules []*schedule
@@ -160,6 +163,7 @@ func (l *load) tick() {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
 	l.expire(now)
+	l.refreshCaches(now)
 	for len(l.unfilled) > 0 && l.inFlight < fillInFlight && l.findRoom() {
 		l.send(l.unfilled[0], now)
 		l.unfilled = l.unfilled[1:]
@@ -222,6 +226,9 @@ func (l *load) send(r *request, due time.Duration) {
 	var buffer [keyBytes]byte
 	key, method, value := r.resource.appendKey(buffer[:0], r.before.id), methodTxn, []byte(nil)
 	if r.isGet {
+		if *usesCache {
+			key, r.before.revision = []byte(r.resource.prefix), l.revision
+		}
 		l.scratch, method = l.scratch[:0].withBytes(rangeKey, key), methodRange
 	} else {
 		size := r.resource.predict(r.before, r.isDelete).Bytes

@@ -30,6 +30,7 @@ var (
 	churn           = flag.Float64("churn", 0, "pod writes per second, and as many Events (default nodes/50)")
 	gets            = flag.Float64("gets", 0, "linearizable gets of pods per second (default nodes/20)")
 	apiServers      = flag.Int("apiservers", 1, "the number of watches on each of pods, Lease objects and Events")
+	usesCache       = flag.Bool("watch-cache", false, "as Kubernetes 1.38: watch without prev_kv, and serve gets from the watch cache, which only asks for the revision")
 	joinDirectory   = flag.String("join-dir", "", "where the learner of the phase join has its data, so that it does not share the members' disk (default -dir)")
 	inFlightMax     = flag.Int("in-flight", 10_000, "the most requests in flight")
 	compactInterval = flag.Duration("compact", 5*time.Minute, "the interval of compactions, and the age of what they remove; 0 for none")
@@ -156,7 +157,15 @@ func executeAll(ctx context.Context, runs []*run) (err error) {
 	}
 	fmt.Printf("%d nodes, %d pods, %.0f writes/s, %.0f gets/s, members: %d, API servers: %d\n",
 		*nodes, *podCount, float64(*nodes)/10+2**churn, *gets, *memberCount, *apiServers)
+	disk, err := findDevice(*baseDirectory)
+	if err != nil {
+		return err
+	}
+	fmt.Println(disk)
 	for _, r := range runs {
+		// Dirty pages of earlier work would count for this server.
+		syscall.Sync()
+		r.device = disk
 		name := fmt.Sprintf("fleet-%s-%d", r.name, *memberCount)
 		if *keepsData {
 			r.directory = filepath.Join(*baseDirectory, name)

@@ -29,7 +29,10 @@ type request struct {
 
 // predict returns the change that a put or delete of an object makes, without its revision.
 func (r *resource) predict(before object, isDelete bool) change {
-	c := change{ID: before.id, IsDelete: isDelete, PrevKVRevision: before.revision, PrevBytes: r.valueBytes(before.id, before.version)}
+	c := change{ID: before.id, IsDelete: isDelete}
+	if !*usesCache {
+		c.PrevKVRevision, c.PrevBytes = before.revision, r.valueBytes(before.id, before.version)
+	}
 	if !isDelete {
 		c.Bytes = r.valueBytes(before.id, before.version+1)
 	}
@@ -62,6 +65,13 @@ func (r *request) receive(response message) {
 }
 
 func (r *request) checkGet(response message) {
+	if *usesCache {
+		if response.revision() < r.before.revision {
+			r.load.problems.add("a get returned revision %d, after %d was acknowledged", response.revision(), r.before.revision)
+		}
+		r.load.cacheRevision = max(r.load.cacheRevision, response.revision())
+		return
+	}
 	found, size := pods.parse(response.bytes(rangeKVs))
 	if found.revision == 0 {
 		mayBeDeleted := r.slot.isBusy || r.slot.id != r.before.id || r.slot.revision == 0 || r.load.doubts[pods.predict(r.slot.object, true)]

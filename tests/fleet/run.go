@@ -15,6 +15,7 @@ type run struct {
 	members                  []*member
 	load                     *load
 	probe                    *probe
+	device                   device
 	problems                 problems
 	abort                    context.CancelCauseFunc
 	rows                     chan *row
@@ -187,6 +188,12 @@ func (r *run) usage() (total usage) {
 	for _, m := range r.members {
 		used, _ := m.sample()
 		total = total.plus(used)
+	}
+	if r.device.directory != "" {
+		var err error
+		if total.writtenBytes, err = r.device.writtenBytes(); err != nil {
+			r.problems.add("cannot count the bytes written: %v", err)
+		}
 	}
 	return total
 }

@@ -27,7 +27,10 @@ func (l *load) newWatch(r *resource, apiServer int) *watch {
 
 func (w *watch) resume(m *member, c *connection) {
 	create := message{}.withBytes(createKey, []byte(w.resource.prefix)).withBytes(createEnd, w.resource.end()).
-		withInteger(createRevision, w.revision+1).withInteger(createPrevKV, 1)
+		withInteger(createRevision, w.revision+1)
+	if !*usesCache {
+		create = create.withInteger(createPrevKV, 1)
+	}
 	w.stream = &stream{receiver: w}
 	if !c.open(w.stream, methodWatch, false, message{}.withBytes(watchCreate, create), nil) {
 		go c.close()
@@ -41,6 +44,19 @@ func (w *watch) requestProgress() {
 	if w.connection != nil {
 		w.connection.send(w.stream, message{}.withBytes(watchProgress, nil))
 		w.connection.flush()
+	}
+}
+
+// refreshCaches requests progress for the watches behind the revision of a get, as often as an API server does.
+func (l *load) refreshCaches(now time.Duration) {
+	if now-l.refreshed < 100*time.Millisecond {
+		return
+	}
+	l.refreshed = now
+	for _, w := range l.watches {
+		if w.resource == pods && w.revision < l.cacheRevision {
+			w.requestProgress()
+		}
 	}
 }
 
