@@ -612,6 +612,17 @@ pub(super) fn read_header(file: &dyn DiskFile) -> io::Result<[u8; HEAD_CONTENT_B
     Ok(Head::decode(&block)?.content)
 }
 
+/// Reads data blocks from number `first` on, without their checksums. Returns whether the file has all of them.
+pub(super) fn read_raw(file: &dyn DiskFile, first: u64, out: &mut [u8]) -> io::Result<bool> {
+    for run in runs((1 + first) * BLOCK_BYTES as u64, out.len())? {
+        let part = &mut out[run.buffer_offset..run.buffer_offset + run.blocks * BLOCK_BYTES];
+        if file.read_at(part, run.file_offset)? < part.len() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Reads data blocks from number `first` on, with zeros for unreadable ones. Returns the first corruption. `is_used`: a block that
 /// was never written is corrupt too, since zeros in place of both a block and its checksum look like that.
 pub(super) fn read_unverified(

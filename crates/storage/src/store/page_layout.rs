@@ -24,6 +24,20 @@ pub(super) fn extents(
     })
 }
 
+/// The part of a leaf that its checksum covers. `None` for other pages.
+pub(super) fn leaf_content(
+    page: &[u8],
+    (key_width, value_width): (Option<usize>, Option<usize>),
+) -> Option<&[u8]> {
+    let (_, count) = page_header(page).filter(|(kind, _)| *kind == LEAF)?;
+    let last = count.checked_sub(1)?;
+    let ends_bytes = |width: Option<usize>| if width.is_none() { 4 * count } else { 0 };
+    let value_ends_at = 4 + ends_bytes(key_width);
+    let key = extents(page, key_width, 4, value_ends_at + ends_bytes(value_width)).nth(last)?;
+    let value = extents(page, value_width, value_ends_at, key.end).nth(last)?;
+    page.get(..value.end)
+}
+
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<usize> {
     Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize)
 }
