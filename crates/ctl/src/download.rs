@@ -4,17 +4,18 @@
 //! timeout; the transfer has none, but must make progress.
 
 use super::destination::Destination;
+use super::download_writer::{DownloadWriter, QUEUED_CHUNKS};
 use super::progress;
+use bytes::Bytes;
 use etcd_base::go::{GoDuration, HumanBytes, os_error_text};
 use etcd_base::pb::etcdserverpb::SnapshotResponse;
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Deadline, Error, within};
 use etcd_platform::logging::Line;
-use etcd_storage::bbolt::{SHA256_BYTES, has_sha256};
-use sha2::{Digest, Sha256};
+use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use tokio::io::AsyncWriteExt;
+use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
 /// Longest time without a message from the server, which may first have to write a checkpoint of gigabytes.
@@ -83,17 +84,10 @@ pub(super) async fn download_with(
     destination.begin(&file)?;
     log.log(Line::info("fetching snapshot").with("endpoint", endpoint.as_str()));
     let version = first.version.clone();
-    let mut writer = DownloadWriter {
-        file: tokio::fs::File::from_std(file),
-        digest: Sha256::new(),
-        tail: Vec::new(),
-        size: 0,
-    };
-    let copied = copy(client, &mut stream, first, &mut writer, deadline).await;
-    copied.map_err(|why| format!("could not write snapshot: {why}"))?;
-    writer.check()?;
-    let size = writer.size;
-    destination.finish(&writer.file.into_std().await)?;
+    let copied = copy(client, &mut stream, first, file, deadline).await;
+    let writer = copied.map_err(|why| format!("could not write snapshot: {why}"))?;
+    let (file, size) = writer.verified()?;
+    destination.finish(&file)?;
     let line = Line::info("fetched snapshot")
         .with("endpoint", endpoint)
         .display("size", HumanBytes(size))
@@ -142,27 +136,33 @@ async fn copy(
     client: &Client,
     stream: &mut Streaming<SnapshotResponse>,
     first: SnapshotResponse,
-    writer: &mut DownloadWriter,
+    file: File,
     deadline: Deadline,
-) -> Result<(), String> {
+) -> Result<DownloadWriter, String> {
     // `remaining_bytes` does not include the chunk it comes with.
     let bar = progress::bytes(first.remaining_bytes + first.blob.len() as u64);
+    let (chunks, queue) = mpsc::channel::<Bytes>(QUEUED_CHUNKS);
+    // A slow reader of a pipe must not keep this thread from responding to the server's pings.
+    let writer = tokio::task::spawn_blocking(|| DownloadWriter::drain(queue, file));
     let mut next = Some(first);
     while let Some(chunk) = next {
         bar.add(chunk.blob.len() as u64);
-        let written = writer.write(&chunk.blob).await;
-        written.map_err(|error| os_error_text(&error))?;
+        if chunks.send(chunk.blob).await.is_err() {
+            // The writer has failed, and reports why.
+            break;
+        }
         next = step(deadline, stream.message()).await?.map_err(|status| {
             log_broken(client, &status);
             Error::from_status(&status, false).to_string()
         })?;
     }
-    let written = writer.file.flush().await;
-    written.map_err(|error| os_error_text(&error))?;
+    drop(chunks);
+    let writer = writer.await.map_err(|error| error.to_string())?;
+    let writer = writer.map_err(|error| os_error_text(&error))?;
     drop(bar);
     let line = Line::info("completed snapshot read; closing");
     client.logger().log(line);
-    Ok(())
+    Ok(writer)
 }
 
 /// Waits for the server's next step. However long the whole snapshot takes, each step must come at some point.
@@ -181,43 +181,6 @@ fn log_broken(client: &Client, status: &Status) {
     client
         .logger()
         .log(line.display("error", Error::rpc(status)));
-}
-
-/// Writes the snapshot and computes the digest of everything except its last bytes, which are the digest sent by the
-/// server.
-struct DownloadWriter {
-    /// Written to by another thread: a slow reader of a pipe must not keep this one from responding to the server's
-    /// pings.
-    file: tokio::fs::File,
-    digest: Sha256,
-    tail: Vec<u8>,
-    size: u64,
-}
-
-impl DownloadWriter {
-    async fn write(&mut self, chunk: &[u8]) -> std::io::Result<()> {
-        self.file.write_all(chunk).await?;
-        self.size += chunk.len() as u64;
-        self.tail.extend_from_slice(chunk);
-        let hashed = self.tail.len().saturating_sub(SHA256_BYTES);
-        self.digest.update(&self.tail[..hashed]);
-        self.tail.drain(..hashed);
-        Ok(())
-    }
-
-    fn check(&mut self) -> Result<(), String> {
-        if !has_sha256(self.size) {
-            return Err(format!("sha256 checksum not found [bytes: {}]", self.size));
-        }
-        let received = self.digest.finalize_reset();
-        if received[..] != self.tail[..] {
-            let (expected, received) = (hex::encode(&self.tail), hex::encode(received));
-            return Err(format!(
-                "expected sha256 {expected}, got {received}: save it again"
-            ));
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ mod destination;
 mod doctor;
 mod downgrade;
 mod download;
+mod download_writer;
 mod elect;
 mod endpoint;
 mod get;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use aws_lc_rs::digest;
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
-use sha2::{Digest, Sha256};
 use tonic::Status;
 
 use super::server::Server;
@@ -39,7 +39,7 @@ impl Server {
             rest: BytesMut::new(),
             total_bytes: None,
             remaining_bytes: 0,
-            digest: Sha256::new(),
+            digest: digest::Context::new(&digest::SHA256),
             began: Instant::now(),
             over: false,
             _open: GaugeGuard::begin(&metrics::global().open_read_transactions),
@@ -63,7 +63,7 @@ struct Sending {
     total_bytes: Option<u64>,
     /// Size of the data not yet part of a message.
     remaining_bytes: u64,
-    digest: Sha256,
+    digest: digest::Context,
     began: Instant,
     over: bool,
     _open: GaugeGuard<&'static Gauge>,
@@ -106,11 +106,16 @@ impl Sending {
             self.finish(&mut responses);
             return Ok(responses);
         }
-        self.rest.extend_from_slice(&written);
-        while self.rest.len() >= PIECE_BYTES {
-            let piece = self.rest.split_to(PIECE_BYTES).freeze();
+        let mut written = Bytes::from(written);
+        while self.rest.len() + written.len() >= PIECE_BYTES {
+            let mut piece = written.split_to(PIECE_BYTES - self.rest.len());
+            if !self.rest.is_empty() {
+                self.rest.extend_from_slice(&piece);
+                piece = self.rest.split().freeze();
+            }
             responses.push(Ok(self.response(piece)));
         }
+        self.rest.extend_from_slice(&written);
         Ok(responses)
     }
 
@@ -136,7 +141,7 @@ impl Sending {
             responses.push(Ok(self.response(rest)));
         }
         let total_bytes = self.total_bytes.unwrap_or(0);
-        let checksum = Bytes::copy_from_slice(&self.digest.clone().finalize());
+        let checksum = Bytes::copy_from_slice(self.digest.clone().finish().as_ref());
         tracing::info!(
             "total-bytes" = total_bytes,
             "checksum-size" = checksum.len(),
