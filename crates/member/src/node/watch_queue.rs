@@ -201,6 +201,7 @@ impl Queue {
             && let Some(next) = state.deliveries.pop_front()
         {
             state.subtract(&next);
+            self.update_share(&mut state);
             let (delivery, memory) = next.into_delivery();
             (state.taken_memory, state.waker) = (memory, None);
             return Poll::Ready(Taken::Delivery(delivery));

@@ -18,8 +18,8 @@ use etcd_base::pb::etcdserverpb::WatchResponse;
 pub(super) const WAITING_BYTES_MAX: usize = 8 << 20;
 /// Counted for each delivery in addition to its events.
 const DELIVERY_BYTES: usize = 256;
-/// A queue has an entry for each batch, so the watchers of a feed divide this many, down to a minimum for each.
-const FEED_BATCHES_MAX: usize = 4_000_000;
+/// A queue has an entry for each batch, so the streams divide this many, down to a minimum for each.
+const ALL_BATCHES_MAX: usize = 4_000_000;
 const BATCHES_MIN: usize = 1024;
 
 pub(super) enum Delivery {
@@ -79,12 +79,12 @@ impl Outbox {
         queue.waker.take().into_iter().for_each(Waker::wake);
     }
 
-    /// Adds a batch of a feed with this many watchers; false if the queue is full.
+    /// Adds a batch of a feed with this many watchers, in a proxy with this many streams; false if the queue is full.
     pub(super) fn try_send(
         &mut self,
         batch: &Arc<Batch>,
         filter: EventFilter,
-        watchers: usize,
+        (watchers, streams): (usize, usize),
         fan_out: &Arc<FanOut>,
     ) -> bool {
         let (mut queue, mut bytes) = (self.queue.lock(), DELIVERY_BYTES);
@@ -93,7 +93,7 @@ impl Outbox {
         }
         if self.last_batch.as_ptr() != Arc::as_ptr(batch) {
             self.last_batch = Arc::downgrade(batch);
-            let batches_max = (FEED_BATCHES_MAX / watchers.max(1)).max(BATCHES_MIN);
+            let batches_max = (ALL_BATCHES_MAX / streams.max(1)).max(BATCHES_MIN);
             bytes = (bytes + batch.bytes).max(self.waiting_bytes_max.div_ceil(batches_max - 1));
         }
         queue.push(Delivery::Events(batch.clone(), filter), bytes);
@@ -138,7 +138,12 @@ mod tests {
             );
             let mut send = || {
                 let batch = Arc::new(Batch::new(puts(&[2], 10), 0).unwrap());
-                outbox.try_send(&batch, EventFilter::default(), watchers, &fan_out)
+                outbox.try_send(
+                    &batch,
+                    EventFilter::default(),
+                    (watchers, watchers),
+                    &fan_out,
+                )
             };
             assert!(send() && inbox.0.lock().waker.is_some());
             while send() {}

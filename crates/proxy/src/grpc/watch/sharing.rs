@@ -505,6 +505,7 @@ impl Sharing {
 
     /// Queues a batch for a watcher, or pauses it.
     fn deliver(&mut self, id: WatcherId, batch: &Arc<Batch>) {
+        let streams = self.streams.len();
         let Some(stream) = self.streams.get_mut(&id.0) else {
             return;
         };
@@ -518,7 +519,7 @@ impl Sharing {
         let watchers = self.feeds.get(&feed).map_or(1, |it| it.watchers.len());
         if stream
             .outbox
-            .try_send(batch, watcher.filter, watchers, &self.fan_out)
+            .try_send(batch, watcher.filter, (watchers, streams), &self.fan_out)
         {
             return;
         }
