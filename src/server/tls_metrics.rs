@@ -64,14 +64,20 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
         let mut superseded = Vec::new();
         for issued in registry.newest_certificates() {
             let mut not_after = issued.not_after;
-            for (serial, older, is_recent) in registry.superseded_in_use(issued, presented) {
-                not_after = not_after.min(older.not_after);
-                let evidence = if is_recent { "handshake" } else { "connection" };
-                superseded.push(vec![
-                    evidence.to_owned(),
-                    older.name.clone(),
-                    serial.clone(),
-                ]);
+            for (serial, other, is_in_use) in registry.presented_beside(issued, presented) {
+                // A renewal may have a shorter validity.
+                let is_superseded =
+                    (&other.generation, other.created) <= (&issued.generation, issued.created);
+                if is_in_use && (is_superseded || other.not_after > etcd_pki::now()) {
+                    not_after = not_after.min(other.not_after);
+                }
+                if is_superseded {
+                    superseded.push(vec![
+                        is_in_use.to_string(),
+                        other.name.clone(),
+                        serial.clone(),
+                    ]);
+                }
             }
             let series = metrics
                 .application_certificate_expiry

@@ -357,7 +357,7 @@ Err("the user was created for certificates only, and cannot have a password: cho
     }
 }
 
-/// That of the certificate in the directory, or else of the application's last one.
+/// That of the certificate in the directory, or else of the application's that expires last.
 fn earlier_validity(
     state: &PkiState,
     output: &CredentialDirectory,
@@ -370,12 +370,11 @@ fn earlier_validity(
         .flatten()
         .and_then(|it| Leaf::of(&it.chain).ok());
     let own = registry
-        .certificates
-        .values()
-        .filter(|it| it.name == options.name && it.kind == kind_name(options.kind));
+        .newest_certificates()
+        .find(|it| it.name == options.name && it.kind == kind_name(options.kind));
     let (created, not_after) = leaf
         .map(|it| (it.created(), it.not_after))
-        .or(own.filter_map(|it| Some((it.created?, it.not_after))).max())?;
+        .or(own.and_then(|it| Some((it.created?, it.not_after))))?;
     // The end of its CA was not the operator's choice.
     let was_cut_short = registry
         .generations

@@ -153,12 +153,18 @@ async fn require_deployed(host: &Host, registry: &Registry) -> Outcome {
     let facts = gather(&PeerPorts::new(host, &config)?, &members).await;
     let (active, mut found) = (registry.active()?.0, Vec::new());
     for member in &members {
+        if facts.metrics_of(member.id).is_none() {
+            host.report.warn(format!(
+                "member {} does not report which certificates its clients present",
+                member.name
+            ));
+        }
         let labels = |name| {
             facts.metrics_of(member.id).into_iter().flat_map(move |it| {
                 it.active_labels("etcd_tls_superseded_certificate_in_use", name)
             })
         };
-        for (serial, evidence) in labels("serial").zip(labels("evidence")) {
+        for (serial, certain) in labels("serial").zip(labels("certain")) {
             let Some(issued) = registry
                 .certificates
                 .get(&serial)
@@ -170,9 +176,8 @@ async fn require_deployed(host: &Host, registry: &Registry) -> Outcome {
                 "{} at member {}, serial number {serial}",
                 issued.name, member.name
             );
-            // kube-apiserver and Patroni read their files for each connection, and need no restart.
-            if evidence == "connection" && ["kubernetes", "json"].contains(&&*issued.kind) {
-                host.report.warn(format!("{which}, is still connected: it can only reconnect if its new credentials are deployed"));
+            if certain == "false" {
+                host.report.warn(format!("{which}, was in use recently: it can only reconnect if its new credentials are deployed"));
             } else {
                 found.push(format!("\n    {which}"));
             }

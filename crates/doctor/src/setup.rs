@@ -125,9 +125,14 @@ fn second_directory(endpoint: &EndpointFacts, metrics: &Metrics) -> Option<Findi
     ))
 }
 
+fn not_deployed(metrics: &Metrics) -> impl Iterator<Item = String> {
+    let labels = |name| metrics.active_labels("etcd_tls_superseded_certificate_in_use", name);
+    let names = labels("name").into_iter().zip(labels("certain"));
+    names.filter_map(|(name, certain)| (certain == "true").then_some(name))
+}
+
 fn superseded_certificates(metrics: &Metrics) -> impl Iterator<Item = Finding> {
-    let names = metrics.active_labels("etcd_tls_superseded_certificate_in_use", "name");
-    names.into_iter().map(|subject| Finding {
+    not_deployed(metrics).map(|subject| Finding {
         severity: Severity::Notice,
         code: "certificate-not-deployed",
         subject,
@@ -147,7 +152,11 @@ fn application_certificates(metrics: &Metrics) -> impl Iterator<Item = Finding> 
             0.. => format!("the application's certificate expires in {days} days"),
             _ => "the application's certificate has expired".to_owned(),
         };
-        let fix = format!("on a member: etcd cert issue {name} --for {kind} --renew, or etcd cert revoke {name} if it is unused");
+        let fix = if not_deployed(metrics).any(|it| it == *name) {
+            "deploy its new credentials, and restart it".to_owned()
+        } else {
+            format!("on a member: etcd cert issue {name} --for {kind} --renew, or etcd cert revoke {name} if it is unused")
+        };
         Some(warning("application-certificate", &name, problem, &fix))
     })
 }

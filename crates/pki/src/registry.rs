@@ -263,9 +263,8 @@ impl Registry {
         newest.into_values()
     }
 
-    /// The older certificates of an application that are in use. True: it was presented after the newest was issued and last used;
-    /// false: only an earlier connection is still open.
-    pub fn superseded_in_use(
+    /// The other certificates of an application that its clients have presented, and whether each is certainly still in use.
+    pub fn presented_beside(
         &self,
         newest: &Issued,
         presented: impl Fn(&str) -> Option<Presentation>,
@@ -273,18 +272,24 @@ impl Registry {
         let own = self.certificates.iter().filter(|(_, it)| {
             (&it.name, &it.kind) == (&newest.name, &newest.kind) && self.accepts(it)
         });
-        let (current, older): (Vec<_>, Vec<_>) = own.partition(|(_, it)| *it == newest);
+        let (current, others): (Vec<_>, Vec<_>) = own.partition(|(_, it)| *it == newest);
         let since = current
             .iter()
             .filter_map(|(serial, _)| Some(presented(serial)?.time))
             .max()
             .max(newest.created);
-        older
+        // kube-apiserver and Patroni read their files for each connection, so an open one proves nothing.
+        let needs_restart = !["kubernetes", "json"].contains(&&*newest.kind);
+        others
             .into_iter()
             .filter_map(|(serial, issued)| {
                 let presentation = presented(serial)?;
                 let is_recent = since.is_some_and(|since| presentation.time > since);
-                (is_recent || presentation.is_connected).then_some((serial, issued, is_recent))
+                Some((
+                    serial,
+                    issued,
+                    is_recent || presentation.is_connected && needs_restart,
+                ))
             })
             .collect()
     }
