@@ -94,3 +94,20 @@ fn a_snapshot_is_saved_beside_an_unwritable_part_in_a_write_only_directory() {
         [ "$(echo *)" = 'db db.part' ]"#;
     with_save(&Member::start(&[]), script);
 }
+
+#[test]
+fn root_uses_an_archive_without_privileges_on_its_files() {
+    if !nix::unistd::geteuid().is_root() {
+        return crate::skip::skip("an archive as with root_squash", "run as root");
+    }
+    let script = r#"dropped=-dac_override,-dac_read_search,-chown,-fowner
+        squashed="setpriv --inh-caps=$dropped --bounding-set=$dropped"
+        chmod 755 .
+        install -d -o 2379 -g 2379 -m 700 export
+        $squashed ls export && exit 1
+        $squashed "$0" --dial-timeout=60s snapshot archive --once "$PWD/export"
+        [ -z "$(find export ! -uid 2379)" ]
+        $squashed "${0%ctl}utl" snapshot restore --from="$PWD/export" --data-dir=restored
+        [ "$(stat -c %u restored/member)" = 0 ]"#;
+    with_save(&Member::start(&[]), script);
+}

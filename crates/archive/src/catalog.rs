@@ -98,6 +98,21 @@ impl Catalog {
         self.timelines.iter().find(|timeline| timeline.id == id)
     }
 
+    /// The timelines of clusters that had stopped writing before the latest one began.
+    pub fn leftovers(&self) -> impl Iterator<Item = &Timeline> {
+        let cluster = |of: &Timeline| {
+            let id = of.id.cluster_id;
+            self.timelines
+                .iter()
+                .filter(move |it| it.id.cluster_id == id)
+        };
+        let latest = self.timelines.last();
+        let began = latest.and_then(|it| cluster(it).filter_map(Timeline::begins).min());
+        self.timelines
+            .iter()
+            .filter(move |it| cluster(it).all(|it| it.ends() < began))
+    }
+
     /// That of any timeline, even one without files.
     pub(super) fn highest_generation(&self) -> u32 {
         let ids = self
@@ -397,5 +412,13 @@ pub(super) mod tests {
         ]);
         let family = |at: usize| catalog.family(catalog.timelines[at].id).len();
         assert_eq!([0, 1, 2, 3].map(family), [3, 3, 3, 1]);
+    }
+
+    #[test]
+    fn a_cluster_that_wrote_after_another_began_has_left_nothing_over() {
+        let leftovers = |files| catalog(files).leftovers().count();
+        assert_eq!(leftovers(&["a-0 00 s5", "a-0 01 6-7", "b-1 02 s5"]), 1);
+        assert_eq!(leftovers(&["a-0 00 s5", "a-0 03 6-7", "b-1 02 s5"]), 0);
+        assert_eq!(leftovers(&["a-0 00 s5", "a-0 01 6-7", "a-1 02 s9"]), 0);
     }
 }

@@ -33,6 +33,8 @@ use etcd_utl::restore::{RestorePoint, snapshot_revision};
 
 /// Interval between listings while an archiver may still be sending the target.
 const LISTING_INTERVAL: Duration = Duration::from_secs(1);
+/// Archivers are often stopped before a restore. The timeline of an older report may have expired.
+const REPORT_AGE_MILLISECONDS_MAX: u64 = 24 * 3_600_000;
 /// Ends the token of a restore that must lose no member's writes. Unlike a flag, members of earlier releases accept it.
 const LATEST_SUFFIX: &str = "-latest";
 /// Likewise, followed by the revision up to which the operator has accepted their loss on the first member, with a flag or by
@@ -147,6 +149,9 @@ impl RestoreSource {
                 return self.find_file(host, config, path).map(|found| found.bytes);
             }
             RestorePoint::Archive { wanted, .. } if wanted.selector.is_some() => {
+                if wanted.target == Target::Latest {
+                    return Err("--prepare --timeline needs --at, --revision or --index, because the timeline may grow until the first host restores it".into());
+                }
                 return Ok(self.find(host, config, None, &[]).await?.bytes);
             }
             RestorePoint::Archive { location, .. } => (location, self.open(host, location).await?),
@@ -182,10 +187,10 @@ impl RestoreSource {
                 "this host can only read a part of the archive: {missing}"
             ));
         }
+        // An earlier target needs less, and can be passed to this command too.
         Ok(snapshots
-            .map(|name| needed_bytes(location, name))
-            .min()
-            .flatten())
+            .max_by_key(|name| name.time)
+            .and_then(|name| needed_bytes(location, name)))
     }
 
     /// Fails unless the source has the state. `member`: this host's, whose writes the latest state must include.
@@ -281,14 +286,18 @@ async fn require_all_timelines(
     )
     .await;
     let backups = facts.endpoints.iter().flat_map(|it| &it.backups);
-    for backup in backups.filter(|it| it.is_running() && it.may_be_at(location)) {
+    for backup in backups.filter(|it| {
+        !it.is_forgotten
+            && it.report_age_milliseconds < REPORT_AGE_MILLISECONDS_MAX
+            && it.may_be_at(location)
+    }) {
         let id = backup
             .details
             .as_ref()
             .and_then(|it| TimelineId::parse(&it.timeline));
         if let Some(id) = id.filter(|id| catalog.timeline(*id).is_none()) {
-            return Err(format!("the archiver on {} writes timeline {id}, which this host's {} lacks. Copy the archive of the host that restores first to this \
-                 one, and pass its --timeline to both commands; or stop the other members, and restore there with --alone", backup.archiver, without_secrets(location)).into());
+            return Err(format!("this host's {1} lacks timeline {id} of the archiver on {0}. Stop the other members, and restore on one host with --alone; \
+                 or copy that host's archive here, and pass the same --timeline and --revision to both commands", backup.archiver, without_secrets(location)).into());
         }
     }
     Ok(())

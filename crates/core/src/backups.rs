@@ -99,7 +99,9 @@ impl BackupTable {
             truncate(&mut backup.error);
             if let Some(details) = &mut backup.details {
                 truncate(&mut details.location);
-                truncate(&mut details.timeline);
+                if details.timeline.len() > NAME_BYTES_MAX {
+                    details.timeline.clear();
+                }
                 truncate(&mut details.verification_error);
                 if details.keys.len() > KEYS_BYTES_MAX {
                     details.keys.clear();

@@ -57,12 +57,7 @@ async fn list(invocation: Invocation) -> Result<(), Failure> {
         ));
     }
     display.show(&CatalogListing(&catalog))?;
-    let newest = catalog.timelines.last().map(|it| it.id.cluster_id);
-    for timeline in catalog
-        .timelines
-        .iter()
-        .filter(|it| Some(it.id.cluster_id) != newest)
-    {
+    for timeline in catalog.leftovers() {
         let directory = format!(
             "{}/{}/",
             without_secrets(&from.location).trim_end_matches('/'),
@@ -75,7 +70,9 @@ async fn list(invocation: Invocation) -> Result<(), Failure> {
         .display("last-written", local(timeline.ends().unwrap_or_default()))
         .with(
             "fix",
-            format!("once you no longer need it, delete {directory}"),
+            format!(
+                "once that cluster is gone and you no longer need its backups, delete {directory}"
+            ),
         ));
     }
     Ok(())

@@ -91,7 +91,10 @@ impl<'a> Pruner<'a> {
         let mut outdated = Vec::new();
         let has_earlier_neighbour = self.has_earlier_neighbour(catalog).await;
         self.is_suspended = has_earlier_neighbour != Some(false);
-        if own.is_empty() && others.is_empty() || has_earlier_neighbour == Some(true) {
+        // A new archiver cannot tell whether a record has expired.
+        if own.is_empty() && (others.is_empty() || known.is_empty() && refreshes)
+            || has_earlier_neighbour == Some(true)
+        {
             let least = policy_of(own.iter().chain(&others))
                 .map_or(wanted.retention, |it| it.longest(wanted.retention));
             if let Some(record) = inherited(catalog, id, least) {

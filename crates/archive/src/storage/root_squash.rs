@@ -5,12 +5,12 @@ use std::marker::PhantomData;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use nix::unistd::{Uid, geteuid, setfsuid};
+use nix::unistd::{Gid, Uid, User, geteuid, setfsgid, setfsuid};
 
 use crate::name::is_timeline;
 
 /// While it exists, this thread accesses files as another user.
-pub(super) struct AsOwner(Uid, PhantomData<*const ()>);
+pub(super) struct AsOwner(Uid, Gid, PhantomData<*const ()>);
 
 impl AsOwner {
     /// `None` unless this process is root, and may not read the archive.
@@ -29,13 +29,22 @@ impl AsOwner {
                 it.read_dir()
                     .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
             })?;
-        let owner = denied.ancestors().find_map(|it| it.metadata().ok())?.uid();
-        Some(Self(setfsuid(owner.into()), PhantomData))
+        let owner = denied.ancestors().find_map(|it| it.metadata().ok())?;
+        let as_user = |uid, gid| Self(setfsuid(uid), setfsgid(gid), PhantomData);
+        // The archiver may have its access through the directory's group.
+        let archiver = User::from_name("etcd-backup")
+            .ok()
+            .flatten()
+            .map(|it| as_user(it.uid, it.gid));
+        archiver
+            .filter(|_| denied.read_dir().is_ok())
+            .or_else(|| Some(as_user(owner.uid().into(), owner.gid().into())))
     }
 }
 
 impl Drop for AsOwner {
     fn drop(&mut self) {
         setfsuid(self.0);
+        setfsgid(self.1);
     }
 }

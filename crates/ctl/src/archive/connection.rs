@@ -132,8 +132,13 @@ impl Source for MemberConnection {
     }
 
     async fn snapshot(&self, to: &Path, copies: u64) -> Result<Downloaded, String> {
-        let admit =
-            |bytes: u64| require_headroom(shared_disk(parent_of(to)), bytes.saturating_mul(copies));
+        let admit = |bytes: u64| {
+            let (directory, bytes) = (parent_of(to), bytes.saturating_mul(copies));
+            // The file is temporary. The archive and the upload queue check their own space.
+            let disk = shared_disk(directory).filter(|it| bytes > it.free_bytes / 2);
+            require_headroom(disk, bytes)
+                .map_err(|error| format!("{}: {error}", directory.display()))
+        };
         let saved = download_with(&self.client, None, to, admit).await;
         let began = saved.map_err(|error| self.failed(error))?.began;
         let (index, revision) = index_and_revision(to).map_err(|error| self.failed(error))?;

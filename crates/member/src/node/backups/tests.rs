@@ -203,6 +203,7 @@ fn reports_are_limited_and_a_full_table_fits_into_the_file() {
                 verification_error: "e".repeat(5_000),
                 follows_retention: true,
                 keys: "k".repeat(80),
+                timeline: "t".repeat(255),
             }),
             ..report(&format!("{number:0255}"), Some(u64::MAX))
         };
