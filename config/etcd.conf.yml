@@ -195,6 +195,9 @@
 # Leadership moves to the healthy voter with the highest priority. May be negative.
 #leader-priority: 0
 
+# While this member is a learner, also serve linearizable reads, watches and logins.
+#read-replica: false
+
 # s3://, gs:// or az:// URL at which a cluster of two members creates its witness, with which either continues alone.
 #witness: ""
 

@@ -419,7 +419,11 @@ fn load_tls(
     let (cert_file, key_file) = match (&options.cert_file, &options.key_file) {
         (Some(cert), Some(key)) => (cert.clone(), key.clone()),
         _ if options.auto_tls => {
-            let hosts: Vec<String> = urls.iter().map(|url| url.host().to_owned()).collect();
+            let hosts: Vec<String> = urls
+                .iter()
+                .map(|url| url.host().to_owned())
+                .filter(|host| !host.is_empty())
+                .collect();
             let directory = config.member.data_dir.join("fixtures").join(usage);
             let years = u32::try_from(options.self_signed_years).unwrap_or(u32::MAX);
             let made = tls::self_signed(&directory, &hosts, years, usage == "client")

@@ -290,7 +290,7 @@ async fn plan_copy(
         .ok_or("this member has been removed, or never finished joining: recover on another one")?;
     data::check_inner_mounts(config)?;
     let others = others(stored);
-    standby::check_recovery(host, config, stored, &others, options)?;
+    standby::check_recovery(host, config, stored, &others, options).await?;
     let mut units = restore_journal::stopped_units(host)?;
     units.extend(earlier.iter().flat_map(|earlier| earlier.units.clone()));
     // The checks of an abandoned recovery only hold while the member has not run since.
@@ -426,9 +426,10 @@ async fn prove_loss(
             .join(", ");
         if Votes::new(votes(&running), voters).have_quorum() {
             return Err(format!(
-                "quorum is not lost: {} of {voters} voting members are available, counting this one. Replace a dead member with etcd \
+                "quorum is not lost: {} of {voters} voting members are available{}. Replace a dead member with etcd \
                  cluster join TOKEN --replace NAME; for other problems, see etcdctl doctor",
-                votes(&running)
+                votes(&running),
+                if is_voter { ", counting this one" } else { "" }
             )
             .into());
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::api::label;
 use super::arguments::{CertCommand, ClusterCommand, Command, Recover};
 use super::host::{Host, Outcome};
+use super::peers::PeerPorts;
 use super::revisions;
 use etcd_archive::{at_millisecond, local};
 use etcd_config::Config;
@@ -70,8 +71,18 @@ pub(super) fn require_place<'a>(
     Err(format!("a standby must leave a learner's place for replacements: set ETCD_MAX_LEARNERS={needed} or more on all members, and restart them one at a time").into())
 }
 
+/// The database of a running member is locked.
+async fn last_revision(host: &Host, config: &Config, stored: &StoredMember) -> Option<i64> {
+    if let Some(data) = revisions::of_data(config) {
+        return Some(data.revision);
+    }
+    let own = stored.membership.member(stored.member_id)?;
+    let (report, _) = PeerPorts::new(host, config).ok()?.report(own).await.ok()?;
+    Some(report.status?.header?.revision)
+}
+
 /// An isolated learner cannot tell a dead site from a broken link, so the operator says which recovery is meant.
-pub(super) fn check_recovery(
+pub(super) async fn check_recovery(
     host: &Host,
     config: &Config,
     stored: &StoredMember,
@@ -111,17 +122,19 @@ pub(super) fn check_recovery(
             Ok(())
         };
     }
-    if let Some(data) = revisions::of_data(config) {
-        let time = stored
-            .last_request_milliseconds
-            .map_or("unknown".to_owned(), |it| {
-                local(at_millisecond(it.cast_signed()))
-            });
-        host.report.line(format_args!(
-            "This learner has revision {} or later. Time of its last entry: {time}.",
-            data.revision
-        ));
-        host.report.field("last_revision", data.revision);
+    let time = stored
+        .last_request_milliseconds
+        .map_or("unknown".to_owned(), |it| {
+            local(at_millisecond(it.cast_signed()))
+        });
+    host.report.line(format_args!(
+        "This learner's last entry has index {}, and is from {time}.",
+        stored.last_entry.0
+    ));
+    if let Some(revision) = Box::pin(last_revision(host, config, stored)).await {
+        host.report
+            .line(format_args!("It has revision {revision} or later."));
+        host.report.field("last_revision", revision);
     }
     let drill =
         "it gets a new cluster ID, its backups are disabled, and the voters are not affected"

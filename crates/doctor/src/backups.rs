@@ -41,10 +41,12 @@ fn lost(backup: &Backup, facts: &Facts) -> Option<Finding> {
     let is_removed =
         !facts.members.is_empty() && facts.members.iter().all(|it| it.id != backup.member_id);
     (backup.member_id != 0 && is_removed && !backup.is_running()).then(|| Finding {
-severity: Severity::Notice, code: "archiver-lost", subject: subject(backup),
-problem: "it last reported to a member that has since been removed or replaced".to_owned(),
-fix: "a new host does not inherit backups: run `etcd cluster init --backup-to LOCATION` there, or enable etcd-backup.timer".to_owned(),
-})
+        severity: Severity::Notice,
+        code: "archiver-lost",
+        subject: subject(backup),
+        problem: "it last reported to a member that has since been removed or replaced".to_owned(),
+        fix: "a new host does not inherit backups: run `etcd cluster init --backup-to LOCATION` there, or enable etcd-backup.timer".to_owned(),
+    })
 }
 
 fn unencrypted(backup: &Backup, table: &BackupTable) -> Option<Finding> {

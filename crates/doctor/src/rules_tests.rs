@@ -488,6 +488,28 @@ fn faults_that_members_report() {
         with(code, &text);
     }
     with(
+        "learner-corrupt",
+        r#"etcd_server_learner_hash_mismatch{member="4"} 1"#,
+    );
+    with(
+        "certificate-not-deployed",
+        r#"etcd_tls_superseded_certificate_in_use{certain="true",name="a",serial="1"} 1"#,
+    );
+    with("backup-none", "etcd_server_auto_compaction_enabled 1");
+    seeded(&["backup-none", "history-uncompacted"], |facts| {
+        let mvcc = [
+            "compact_revision 0",
+            "db_compaction_last 0",
+            "current_revision 500",
+            "keys_total 1",
+        ];
+        let page = mvcc
+            .map(|it| format!("etcd_debugging_mvcc_{it}\n"))
+            .concat()
+            + "process_start_time_seconds 1\netcd_server_auto_compaction_enabled 0";
+        facts.endpoints[0].metrics = Some(Metrics::new(page));
+    });
+    with(
         "second-data-directory",
         r#"etcd_server_second_data_directory{path="/a",contents="b"} 1"#,
     );
@@ -583,6 +605,9 @@ fn faults_of_backups() {
         backup.details.as_mut().unwrap()
     }
     with("backup-failing", |[it, _]| it.error = "503".to_owned());
+    with("archiver-lost", |[it, _]| {
+        (it.member_id, it.report_age_milliseconds) = (9, 60_000)
+    });
     with("archiver-stale", |[it, _]| {
         it.recovery_point_age_milliseconds = None
     });

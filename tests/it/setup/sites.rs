@@ -85,6 +85,13 @@ fn an_interrupted_drill_leaves_production_alone_and_a_mistaken_failover_can_be_u
         lag("lag_revisions") > Some(0) && lag("lag_seconds") >= Some(2)
     });
     assert_eq!(production(), before);
+    for _ in 0..10 {
+        assert_eq!(
+            a.etcd("cluster status")["hosts"].as_array().unwrap().len(),
+            2
+        );
+    }
+    assert!(!a.etcdctl("doctor").contains("different-clusters"));
 
     b.etcd("cluster leave --force");
     b.etcd(&format!("{join} --replace b"));
@@ -112,7 +119,7 @@ fn post(issuer: &Host, at: &Host, path: &str, body: &Value, token: &str) -> Valu
         .body(body.to_string().into());
     let response = tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = HttpClient::new(HttpOptions {
-            tls: Some(tls.unwrap().into()),
+            tls: Some(tls.unwrap()),
             ..HttpOptions::default()
         });
         client.ask(&url, request.unwrap(), 1 << 20).await.unwrap()

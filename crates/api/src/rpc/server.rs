@@ -155,7 +155,7 @@ impl Server {
 
     fn admit_if(&self, context: &Context, kind: &str, learner: bool) -> Result<(), Status> {
         let status = self.node.status();
-        if status.role == Role::Learner && !learner {
+        if !learner && (status.role == Role::Learner || self.node.is_read_replica()) {
             return Err(status::unsupported_for_learner());
         }
         let version = match context.headers.get(CLIENT_API_VERSION) {

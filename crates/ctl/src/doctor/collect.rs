@@ -61,7 +61,7 @@ pub(crate) async fn collect(spec: &Spec, timeout: Duration) -> Result<Facts, Fai
         let found = members.find(|member| member.client_ur_ls.iter().any(is_own));
         endpoint.advertised_by = found.map(|member| member.id);
     }
-    Ok(facts)
+    Ok(facts.without_drills())
 }
 
 /// Verifies the certificates on peer ports with the client's CAs.

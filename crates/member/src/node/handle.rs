@@ -15,7 +15,6 @@ use crate::node::reads::read_pool::{LongRead, ReadKind};
 use crate::node::settings::Identity;
 use crate::node::shared::{Shared, Status};
 use crate::node::storage::Storage;
-use crate::node::threads::raft::status::Role;
 use crate::node::watches::Watches;
 use etcd_accounting::{Clients, Meter};
 use etcd_base::disk::RealDisk;
@@ -85,8 +84,9 @@ impl NodeHandle {
         &self.shared.values
     }
 
+    /// Also true of a member that has rejected its own addition, which upstream etcd leaves to each member's `--max-learners`.
     pub fn is_read_replica(&self) -> bool {
-        self.shared.settings.is_read_replica && self.shared.raft_status.role() == Role::Learner
+        self.shared.settings.is_read_replica && !self.shared.is_voter()
     }
 
     pub fn has_auto_compaction(&self) -> bool {

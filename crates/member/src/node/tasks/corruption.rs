@@ -31,6 +31,7 @@ pub const LEARNER_HASH_QUERY: &str = "learner";
 
 /// A hash shows no progress, so another member gets this many times as long as this one took, besides the request timeout.
 const HASH_TIME_FACTOR: u32 = 4;
+const LEARNER_DELAY: Duration = Duration::from_secs(1);
 
 /// A start must not wait for a hung member until the service manager gives up.
 const INITIAL_HASH_TIME_MAX: Duration = Duration::from_secs(60);
@@ -304,6 +305,11 @@ fn judge(own: MemberId, ours: &KvHash, responses: &PeerHashes) -> Verdict {
 }
 
 async fn check_learners(shared: &Shared, ours: &KvHash, took: Duration) {
+    if !shared.view().membership.members().any(|it| it.is_learner) {
+        return;
+    }
+    // No commit waits for a learner, so it may not have that revision yet.
+    tokio::time::sleep(LEARNER_DELAY).await;
     let responses = ask_members(shared, ours, took, |it| it.is_learner).await;
     for (learner, hash) in comparable(ours, &responses) {
         let differs = hash != ours.hash;
