@@ -13,6 +13,7 @@ use super::{Stop, overview};
 use etcd_api::endpoints::client::{Endpoints, Traffic, serve_clients, serve_metrics};
 use etcd_api::endpoints::peer::{PeerEndpoints, serve_peers, serve_proofs};
 use etcd_api::rpc;
+use etcd_base::disk::RealDisk;
 use etcd_config::{self as config, Config, Tls};
 use etcd_http::json_api::{Backend, TRANSLATED, json_api};
 use etcd_http::listener::{self, Access, Bound, ConnectionLimits, Http2Settings};
@@ -21,6 +22,7 @@ use etcd_platform::logging::List;
 use etcd_platform::net::{Address, Url};
 use etcd_platform::systemd;
 use etcd_platform::tls;
+use etcd_storage::wal;
 
 /// Long-lived streams continue for this time after clients have been asked to leave, so that writes move to other
 /// members first, and thousands of watches do not delay them there.
@@ -69,7 +71,15 @@ impl Listeners {
             "configuring peer listeners"
         );
         let peer_tls = peer_tls(config)?;
-        let peer = bind_all(&listen.peer_urls, listen.reuse_port).map_err(Stop::Failure)?;
+        // Production still lists these URLs, and its members and commands would take the responses for their own cluster's.
+        let peer = if wal::metadata(&RealDisk, &config.member.wal_dir())
+            .is_ok_and(|it| it.cluster_id.is_drill())
+        {
+            tracing::warn!("this member runs a drill, so its peer port stays closed");
+            Vec::new()
+        } else {
+            bind_all(&listen.peer_urls, listen.reuse_port).map_err(Stop::Failure)?
+        };
         // Otherwise a stream that a firewall has cut would count as open for 15 minutes.
         for (bound, _) in &peer {
             bound

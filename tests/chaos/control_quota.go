@@ -23,7 +23,7 @@ func (t *trial) catchUpNearQuota() {
 	t.note("near the quota")
 	for _, m := range t.members {
 		m.halt(syscall.SIGTERM)
-		m.settings = append(m.settings, fmt.Sprint("--quota-backend-bytes=", quotaBytes), "--snapshot-count=100000")
+		m.settings = append(m.settings, fmt.Sprint("--quota-backend-bytes=", quotaBytes), "--snapshot-count=100000", "--snapshot-catchup-entries=100000")
 		m.start()
 		t.awaitRecovery()
 	}
@@ -47,7 +47,10 @@ func (t *trial) catchUpNearQuota() {
 			return
 		}
 	}
-	t.awaitRecovery()
+	t.await(belowQuota, nil, "the catch-up", func(ctx context.Context) error {
+		_, err := t.chosen.kv.Range(ctx, &pb.RangeRequest{Key: []byte("probe")})
+		return err
+	})
 }
 
 func (t *trial) updateAndCompact(at *member, keys int) {

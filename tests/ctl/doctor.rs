@@ -24,6 +24,8 @@ use crate::{Options, ensure, words};
 
 /// Findings that may be caused by a slow machine.
 const OF_THE_MACHINE: [&str; 4] = ["slow-read", "slow-fsync", "slow-commit", "slow-peers"];
+/// These clusters have neither backups nor compaction.
+const UPKEEP: [&str; 2] = ["backup-none", "history-uncompacted"];
 /// The finding for a single-member cluster.
 const ALONE: &str = "single-member";
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -147,7 +149,9 @@ impl Trial<'_> {
             let code = of(finding, "code");
             let known =
                 expected.is_some_and(|e| e.code == code || e.others.contains(&code.as_str()));
-            let beside = OF_THE_MACHINE.contains(&code.as_str()) || always.contains(&code.as_str());
+            let beside = [&OF_THE_MACHINE[..], &UPKEEP, always]
+                .concat()
+                .contains(&code.as_str());
             ensure(known || beside, || {
                 wrong(format!("{code} is a false alarm"))
             })?;

@@ -49,7 +49,7 @@ fn a_dead_archiver_shows_on_every_member_until_it_is_forgotten() {
     let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let mut members = Member::start_cluster(&[binary; 3], &[]);
     assert_eq!(metric(&members[0], CONTINUOUS), None);
-    assert!(!etcdctl(&members[0], "doctor").1.contains("backup"));
+    assert!(etcdctl(&members[0], "doctor").1.contains("[backup-none]"));
 
     members[2].terminate();
     let last = json!({ "archiver": "vault", "recovery_point_age_milliseconds": 600_000, "error": "503 \u{1b}[2J" });

@@ -271,7 +271,7 @@ fn fenced_members_serve_until_the_witness_is_removed() {
         let claims = claims.map(|it| wait_for("claim", || pair.names(&it).pop()));
         pair.members.iter_mut().for_each(Member::kill);
         for claim in &claims[..fenced] {
-            pair.store.write(claim, "0-of-another-copy");
+            pair.store.write(claim, &format!("0-{:032x}", 1));
         }
         pair.members.iter_mut().for_each(Member::start_again);
         pair.members.iter().for_each(|it| put(it, "fenced"));

@@ -13,6 +13,19 @@ pub struct MemberId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClusterId(pub u64);
 
+impl ClusterId {
+    /// The upper 48 bits of a drill's ID (ADR 61).
+    const DRILL: u64 = 0xd211_d211_d211;
+
+    pub fn of_drill(random: u16) -> Self {
+        Self(Self::DRILL << 16 | u64::from(random))
+    }
+
+    pub fn is_drill(self) -> bool {
+        self.0 >> 16 == Self::DRILL
+    }
+}
+
 /// A lease ID, formatted as lower-case hexadecimal; 0: no lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LeaseId(pub i64);

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::host::{Host, Outcome};
 use super::network::reach;
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_base::types::ClusterId;
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, TlsOptions, text};
 use etcd_core::membership::Votes;
@@ -42,6 +43,25 @@ pub(super) async fn connect(store: &PkiStore, endpoint: &str) -> Result<Client, 
         logger: Logger::silent(),
     })
     .await
+}
+
+/// A host of the registry may be in a drill, and accepts the same certificates then.
+async fn connect_to_production(store: &PkiStore, endpoint: &str) -> Result<Client, Error> {
+    let client = connect(store, endpoint).await?;
+    // Every member serves this without a quorum or a permission, except that learners refuse it.
+    let listed = client
+        .member_list(
+            pb::MemberListRequest {
+                linearizable: false,
+            },
+            deadline(),
+        )
+        .await;
+    let header = unless(text::NOT_SUPPORTED_FOR_LEARNER, listed)?.and_then(|it| it.header);
+    if header.is_some_and(|it| ClusterId(it.cluster_id).is_drill()) {
+        return Err(Error::Local(format!("{endpoint} is in a drill")));
+    }
+    Ok(client)
 }
 
 pub(super) fn deadline() -> Deadline {
@@ -145,7 +165,7 @@ impl<'a> Api<'a> {
             // A member's error response is more informative than a connection failure.
             let (mut response, mut unreachable) = (None, Error::NoEndpoints);
             for endpoint in &self.endpoints {
-                match Box::pin(connect(&self.host.store, endpoint)).await {
+                match Box::pin(connect_to_production(&self.host.store, endpoint)).await {
                     Ok(client) => match Box::pin(request(&client)).await {
                         Ok(result) => return Ok(result),
                         Err(error) if error.is(text::PERMISSION_DENIED) => {

@@ -245,13 +245,6 @@ impl PeerPorts {
                     .get(member, "/members")
                     .await
                     .map_err(|error| error.text)?;
-                let theirs = response.headers().get("x-etcd-cluster-id");
-                let is_foreign = theirs
-                    .zip(self.metadata)
-                    .is_some_and(|(theirs, own)| *theirs != own.cluster_id.to_string());
-                if member.is_learner && is_foreign {
-                    return Err("the learner is in a drill".to_owned());
-                }
                 serde_json::from_slice::<Vec<Member>>(response.body())
                     .map_err(|error| error.to_string())
             })

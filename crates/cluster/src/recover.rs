@@ -124,7 +124,9 @@ impl Plan for RecoverPlan {
         let Some(progress) = &self.progress else {
             steps.resume_member();
             steps.wait_for(MEMBER);
-            steps.then(await_quorum(host, config));
+            if !self.is_drill {
+                steps.then(await_quorum(host, config));
+            }
             steps.conclude(async {
                 Ok(host
                     .report
@@ -373,7 +375,7 @@ impl DataCopy {
         };
         let revision = if progress.is_drill {
             recovery.run_as(
-                ClusterId(u64::from_str_radix(&random_hex()[..16], 16)?),
+                ClusterId::of_drill(u16::from_str_radix(&random_hex()[..4], 16)?),
                 self.seen,
             )?
         } else {

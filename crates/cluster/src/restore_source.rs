@@ -286,6 +286,14 @@ async fn require_all_timelines(
     )
     .await;
     let backups = facts.endpoints.iter().flat_map(|it| &it.backups);
+    let is_reported = backups
+        .clone()
+        .filter_map(|it| it.details.as_ref())
+        .any(|it| !it.timeline.is_empty());
+    if !is_reported && Path::new(location).is_absolute() {
+        host.report
+            .note("no archiver reports its timeline: check that all hosts share this directory");
+    }
     for backup in backups.filter(|it| {
         !it.is_forgotten
             && it.report_age_milliseconds < REPORT_AGE_MILLISECONDS_MAX

@@ -39,7 +39,6 @@ pub(super) fn check_drill(host: &Host, command: &Command) -> Outcome {
         Command::Cluster { command, .. } => matches!(
             command,
             ClusterCommand::Leave { force: true }
-                | ClusterCommand::Status
                 | ClusterCommand::OkToStop
                 | ClusterCommand::Recover(Recover { drill: true, .. })
         ),

@@ -153,7 +153,6 @@ pub(super) async fn gather(peers: &PeerPorts, members: &[Member]) -> Facts {
         members: members.iter().map(Member::to_wire).collect(),
         ..Facts::default()
     }
-    .without_drills()
 }
 
 async fn ask(peers: &PeerPorts, member: &Member) -> EndpointFacts {

@@ -1,32 +1,9 @@
 //! What the voters report about learners.
 
-use super::facts::{EndpointFacts, Facts};
+use super::facts::Facts;
 use super::finding::{Finding, Severity};
 
 impl Facts {
-    /// Drops the learners that respond for another cluster: they are in a drill, and so absent from this one.
-    pub fn without_drills(mut self) -> Self {
-        let cluster_id = |it: &EndpointFacts| Some(it.status.as_ref()?.header?.cluster_id);
-        let members = &self.members;
-        let is_learner = |it: &EndpointFacts| {
-            members
-                .iter()
-                .any(|member| member.is_learner && it.advertised_by == Some(member.id))
-        };
-        let own = self
-            .endpoints
-            .iter()
-            .filter(|it| !is_learner(it))
-            .find_map(cluster_id);
-        self.endpoints.retain(|it| {
-            !is_learner(it)
-                || cluster_id(it)
-                    .zip(own)
-                    .is_none_or(|(theirs, own)| theirs == own)
-        });
-        self
-    }
-
     /// How far a learner is behind, in revisions and seconds. The leader is preferred, or else the most advanced voter.
     pub fn learner_lag(&self, id: u64) -> Option<(u64, u64)> {
         let label = format!("{id:x}");

@@ -371,6 +371,12 @@ fn faults_of_members() {
 fn faults_of_tenants() {
     let with = |codes: &[&str], text: &str| {
         seeded(codes, |facts| {
+            facts.endpoints[1].backups.push(Backup {
+                archiver: "a".to_owned(),
+                version: 1,
+                recovery_point_age_milliseconds: Some(0),
+                ..Backup::default()
+            });
             facts.endpoints[1].metrics = Some(Metrics::new(text.to_owned()))
         });
     };

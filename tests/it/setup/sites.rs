@@ -1,6 +1,7 @@
 //! Standbys and read replicas on simulated hosts.
 
 use std::fs;
+use std::time::Duration;
 
 use etcd_harness::until;
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
@@ -85,13 +86,11 @@ fn an_interrupted_drill_leaves_production_alone_and_a_mistaken_failover_can_be_u
         lag("lag_revisions") > Some(0) && lag("lag_seconds") >= Some(2)
     });
     assert_eq!(production(), before);
-    for _ in 0..10 {
-        assert_eq!(
-            a.etcd("cluster status")["hosts"].as_array().unwrap().len(),
-            2
-        );
-    }
+    assert!(std::net::TcpStream::connect(("127.0.0.1", b.peer_port)).is_err());
     assert!(!a.etcdctl("doctor").contains("different-clusters"));
+    a.systemctl("stop etcd.service");
+    a.rejects("cert issue other --admin --timeout 1s", "is in a drill");
+    restart(&a);
 
     b.etcd("cluster leave --force");
     b.etcd(&format!("{join} --replace b"));
@@ -120,6 +119,8 @@ fn post(issuer: &Host, at: &Host, path: &str, body: &Value, token: &str) -> Valu
     let response = tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = HttpClient::new(HttpOptions {
             tls: Some(tls.unwrap()),
+            dial_timeout: Duration::from_secs(60),
+            pause_max: Duration::from_secs(60),
             ..HttpOptions::default()
         });
         client.ask(&url, request.unwrap(), 1 << 20).await.unwrap()

@@ -91,13 +91,17 @@ impl<'a> Pruner<'a> {
         let mut outdated = Vec::new();
         let has_earlier_neighbour = self.has_earlier_neighbour(catalog).await;
         self.is_suspended = has_earlier_neighbour != Some(false);
-        // A new archiver cannot tell whether a record has expired.
-        if own.is_empty() && (others.is_empty() || known.is_empty() && refreshes)
-            || has_earlier_neighbour == Some(true)
-        {
+        let infers_all = own.is_empty() && others.is_empty() || has_earlier_neighbour == Some(true);
+        // A new archiver cannot tell whether a record has expired. Surplus hours and days may just await their deletion.
+        let infers_weeks = own.is_empty() && known.is_empty() && refreshes;
+        if infers_all || infers_weeks {
             let least = policy_of(own.iter().chain(&others))
                 .map_or(wanted.retention, |it| it.longest(wanted.retention));
-            if let Some(record) = inherited(catalog, id, least) {
+            let mut inferred = inherited(catalog, id, least);
+            if let Some(record) = inferred.as_mut().filter(|_| !infers_all) {
+                (record.retention.hours, record.retention.days) = (least.hours, least.days);
+            }
+            if let Some(record) = inferred.filter(|it| it.retention != least) {
                 outdated.extend(others.extract_if(.., |it| it.owner == INHERITED));
                 others.push(record.clone());
                 missing.push(record);

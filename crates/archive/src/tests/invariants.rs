@@ -148,8 +148,11 @@ pub(super) async fn check_missing_keys(
         assert!(cause.contains("which is missing"), "{cause}");
         return true;
     }
+    // Entries of upstream etcd get their time from each archiver, so copies under different keys agree only within the tolerance.
+    let is_approximate =
+        matches!(wanted.target, Target::Time(_)) && found.is_ok() && expected.is_some();
     // A conflict in files that a restore neither reads nor can read stays unknown to it.
-    if complete.timelines.iter().all(|it| it.conflict.is_none()) {
+    if !is_approximate && complete.timelines.iter().all(|it| it.conflict.is_none()) {
         // Entries that change nothing are not applied after the last change, but a later snapshot has them.
         let content = |state: Option<Model>| state.map(|it| (it.revision, it.content));
         assert_eq!(

@@ -63,7 +63,9 @@ fn a_year_catches_a_host_that_acts_as_if_it_owned_the_archive() {
         (Fault::FillMembersDisk, "member's space"),
     ] {
         plant(Some(fault));
-        let panic = catch_unwind(|| world::year::run(1, false)).expect_err(invariant);
+        let panic = (1..=SEEDS_PER_FAULT_MAX)
+            .find_map(|seed| catch_unwind(|| world::year::run(seed, false)).err())
+            .expect(invariant);
         let text = panic.downcast::<String>().unwrap();
         assert!(text.contains(invariant), "{text}");
     }

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use crate::global::Spec;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::{BackupsRequest, SpaceRequest};
+use etcd_base::types::ClusterId;
 use etcd_cli::exit::Failure;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, Endpoint, Error, probe};
 use etcd_doctor::prometheus::{Metrics, page};
@@ -54,6 +55,12 @@ pub(crate) async fn collect(spec: &Spec, timeout: Duration) -> Result<Facts, Fai
     }
     let unnamed = ask_all(spec, &unnamed(&facts), false, timeout).await;
     facts.endpoints.extend(unnamed);
+    // A learner in a drill is absent from this cluster.
+    let is_drill =
+        |it: &EndpointFacts| Some(ClusterId(it.status.as_ref()?.header?.cluster_id).is_drill());
+    if facts.endpoints.iter().any(|it| is_drill(it) == Some(false)) {
+        facts.endpoints.retain(|it| is_drill(it) != Some(true));
+    }
     for endpoint in &mut facts.endpoints {
         let own = authority(&endpoint.endpoint);
         let is_own = |url: &String| authority(url) == own;
@@ -61,7 +68,7 @@ pub(crate) async fn collect(spec: &Spec, timeout: Duration) -> Result<Facts, Fai
         let found = members.find(|member| member.client_ur_ls.iter().any(is_own));
         endpoint.advertised_by = found.map(|member| member.id);
     }
-    Ok(facts.without_drills())
+    Ok(facts)
 }
 
 /// Verifies the certificates on peer ports with the client's CAs.

@@ -118,20 +118,6 @@ impl NodeHandle {
                     .await
                     .unwrap_or_else(|_| Err(ConnectError::no_response()))
             };
-            let header = report
-                .as_ref()
-                .ok()
-                .and_then(|it| it.status.as_ref()?.header);
-            if member.is_learner
-                && header.is_some_and(|it| it.cluster_id != self.identity().cluster_id.0)
-            {
-                return (
-                    member.clone(),
-                    Err(ConnectError::other(
-                        "it runs another cluster, as in a drill",
-                    )),
-                );
-            }
             (member.clone(), report)
         });
         join_all(asking).await

@@ -48,6 +48,8 @@ fn verify(file: &dyn DiskFile, pages: &Pages, trees: &[Tree]) -> Result<(), Stor
                 .map(|page| (page, tree)),
         );
     }
+    // Pages beyond the end count as corrupt blocks.
+    leaves.retain(|(page, _)| page.first + page.blocks <= pages.blocks);
     leaves.sort_unstable_by_key(|(page, _)| page.first);
     let mut buffer = Vec::new();
     for run in leaves.chunk_by(|(a, _), (b, _)| a.first / RUN_BLOCKS == b.first / RUN_BLOCKS) {
