@@ -372,6 +372,7 @@ fn faults_of_tenants() {
     let with = |codes: &[&str], text: &str| {
         seeded(codes, |facts| {
             facts.endpoints[1].backups.push(Backup {
+                is_snapshot_only: true,
                 archiver: "a".to_owned(),
                 version: 1,
                 recovery_point_age_milliseconds: Some(0),
