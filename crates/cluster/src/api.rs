@@ -176,6 +176,8 @@ impl<'a> Api<'a> {
                         Err(error) if error.is(text::NOT_SUPPORTED_FOR_LEARNER) => {}
                         Err(error) => response = Some(error),
                     },
+                    // A drill must not hide why the others have failed.
+                    Err(Error::Local(_)) if !matches!(unreachable, Error::NoEndpoints) => {}
                     Err(error) => unreachable = error,
                 }
             }

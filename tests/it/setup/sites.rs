@@ -89,7 +89,7 @@ fn an_interrupted_drill_leaves_production_alone_and_a_mistaken_failover_can_be_u
     assert!(std::net::TcpStream::connect(("127.0.0.1", b.peer_port)).is_err());
     assert!(!a.etcdctl("doctor").contains("different-clusters"));
     a.systemctl("stop etcd.service");
-    a.rejects("cert issue other --admin --timeout 1s", "is in a drill");
+    a.rejects("cert issue other --admin --timeout 1s", "gave up waiting");
     restart(&a);
 
     b.etcd("cluster leave --force");

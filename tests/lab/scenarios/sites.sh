@@ -99,8 +99,7 @@ scenario_sites() {
     invited m4 m2 "sites join" "--san etcd.lab"
     for number in 4 5 6; do run m2 ip route add blackhole "$network.1$number"; done
     create_objects lost
-    sleep 5
-    assert_prints m4 'Learner m2 is [1-9][0-9]* revisions and [1-9]' etcd cluster status
+    until_in m4 'etcd cluster status | grep "Learner m2 is [1-9][0-9]* revisions and [1-9]"' 60 || fail "the standby's lag is not shown"
     ip link set site-a down
     for number in 4 5 6; do run m2 ip route del blackhole "$network.1$number"; done
     follow m2 "sites failover" "$from_second_site"
