@@ -39,7 +39,8 @@ func runTrial(ctx context.Context) error {
 		defer t.cleanup.run()
 		t.createHosts()
 		t.play()
-		if t.seed%quotaSeeds == 0 {
+		// etcd often raises NOSPACE here as well, which must excuse nothing.
+		if t.seed%quotaSeeds == 0 && !isUpstream(*server) {
 			t.catchUpNearQuota()
 		}
 	})
