@@ -97,11 +97,11 @@ scenario_sites() {
     [[ $revision -lt 100000 ]] || fail "the move has raised the revision to $revision"
 
     invited m4 m2 "sites join" "--san etcd.lab"
-    for number in 4 5 6; do run m2 ip route add blackhole "$network.1$number"; done
+    for number in 4 5 6; do run m$number ip route add blackhole "$network.12"; done
     create_objects lost
     until_in m4 'etcd cluster status | grep "Learner m2 is [1-9][0-9]* revisions and [1-9]"' 60 || fail "the standby's lag is not shown"
     ip link set site-a down
-    for number in 4 5 6; do run m2 ip route del blackhole "$network.1$number"; done
+    for number in 4 5 6; do run m$number ip route del blackhole "$network.12"; done
     follow m2 "sites failover" "$from_second_site"
     redirect 2
     create_objects recovered
