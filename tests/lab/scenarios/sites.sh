@@ -9,6 +9,7 @@ boot_second_site() {
     local number
     ip link show "$bridge-b" &>/dev/null || ip link add "$bridge-b" up type bridge
     python3 "$repo/tests/lab/link.py" "$bridge" "$bridge-b" 50 &
+    link_pid=$!
     for number in 4 5 6; do
         bridge=$bridge-b boot m$number $number
         quietly m$number "$dpkg_install"
@@ -113,4 +114,6 @@ scenario_sites() {
         follow m$number "sites return"
     done
     assert_objects 16 m2
+    kill "$link_pid"
+    wait "$link_pid" || :
 }
