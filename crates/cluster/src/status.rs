@@ -272,7 +272,7 @@ fn numbers(facts: &Facts, id: u64) -> Value {
     })
 }
 
-pub(super) fn backups(facts: &Facts) -> BackupTable {
+fn backups(facts: &Facts) -> BackupTable {
     let mut table = BackupTable::default();
     table.merge(facts.endpoints.iter().flat_map(|it| it.backups.clone()));
     table

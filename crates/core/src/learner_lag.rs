@@ -52,21 +52,23 @@ mod tests {
         let (mut random, mut lag) = (rand::rngs::StdRng::seed_from_u64(1), LearnerLag::default());
         assert_eq!(lag.observe(1, 0, None), None);
         let (mut history, mut applied, mut overstated) = (vec![1], 1, 0);
-        for now in 1..9000 {
-            let revision = history[now - 1] + random.random_range(0..3);
+        for second in 1..9000 {
+            let revision = history[second - 1] + random.random_range(0..3);
             history.push(revision);
-            let responds = !(500..8000).contains(&now);
+            let responds = !(500..8000).contains(&second);
             if responds {
                 applied = revision.min(applied + random.random_range(0..20));
             }
             let (revisions, seconds) = lag
-                .observe(revision, now as u64, responds.then_some(applied))
+                .observe(revision, second as u64, responds.then_some(applied))
                 .unwrap();
-            let expected = now.saturating_sub(history.partition_point(|it| *it <= applied)) as u64;
+            let expected =
+                second.saturating_sub(history.partition_point(|it| *it <= applied)) as u64;
             assert_eq!(revisions, revision - applied);
             assert!(
-                seconds == expected || now >= 8000 && (expected..expected + 20).contains(&seconds),
-                "{now}"
+                seconds == expected
+                    || second >= 8000 && (expected..expected + 20).contains(&seconds),
+                "{second}"
             );
             assert!(lag.lacking.len() <= SAMPLES_MAX);
             overstated += u32::from(seconds > expected);

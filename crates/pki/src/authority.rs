@@ -361,7 +361,7 @@ impl Leaf {
 
     /// Whether half of its validity has passed, or the clock was ahead when it was issued.
     pub fn is_due(&self, now: i64) -> bool {
-        now < self.not_before || now > (self.not_before + BACKDATING).midpoint(self.not_after)
+        now < self.not_before || now > self.created().midpoint(self.not_after)
     }
 }
 

@@ -136,6 +136,8 @@ pub(super) struct Life {
     pub(super) term: u64,
     pub(super) ended: Option<i64>,
     pub(super) has_earlier_archiver: bool,
+    /// The times of the puts that have no timestamp.
+    pub(super) upstream_puts: Vec<i64>,
 }
 
 impl Life {
@@ -166,6 +168,7 @@ impl Life {
             term: 1,
             ended: None,
             has_earlier_archiver: false,
+            upstream_puts: Vec::new(),
         }
     }
 
@@ -204,6 +207,7 @@ impl Life {
             ..PutRequest::default()
         };
         self.propose(Command::Put(put), member, id, now);
+        self.upstream_puts.extend(member.is_none().then_some(now));
         if id.is_multiple_of(2) {
             let login = InternalAuthenticateRequest {
                 simple_token: TOKEN.to_owned(),

@@ -149,8 +149,13 @@ pub(super) async fn check_missing_keys(
         return true;
     }
     // Entries of upstream etcd get their time from each archiver, so copies under different keys agree only within the tolerance.
-    let is_approximate =
-        matches!(wanted.target, Target::Time(_)) && found.is_ok() && expected.is_some();
+    let follows_upstream_put = |time: Timestamp| {
+        let mut puts = lives.iter().flat_map(|it| &it.upstream_puts);
+        puts.any(|put| (0..=TOLERANCE_MILLISECONDS).contains(&(time.as_millisecond() - put)))
+    };
+    let is_approximate = matches!(wanted.target, Target::Time(time) if follows_upstream_put(time))
+        && found.is_ok()
+        && expected.is_some();
     // A conflict in files that a restore neither reads nor can read stays unknown to it.
     if !is_approximate && complete.timelines.iter().all(|it| it.conflict.is_none()) {
         // Entries that change nothing are not applied after the last change, but a later snapshot has them.

@@ -13,7 +13,7 @@ use twox_hash::XxHash3_128;
 use super::StoreError;
 use super::blocks::{logical_blocks, read_header, read_unverified};
 use super::branch::{BRANCH, REGION_BITS, blocks_of};
-use super::page_layout::{LEAF, extents, page_header, u32_at};
+use super::page_layout::{LEAF, extents, leaf_content, page_header, u32_at};
 use etcd_base::disk::{BLOCK_BYTES, DiskFile};
 
 /// The sizes of a tree's keys and values, if they are fixed.
@@ -363,7 +363,8 @@ pub(super) fn parse(page: &Bytes, (key_width, value_width): Widths) -> Option<(N
         LEAF if count > 0 => {
             let value_ends_at = 4 + ends_bytes(key_width);
             let (keys, end) = parts(key_width, 4, value_ends_at + ends_bytes(value_width))?;
-            let (values, end) = parts(value_width, value_ends_at, end)?;
+            let (values, _) = parts(value_width, value_ends_at, end)?;
+            let end = leaf_content(page, (key_width, value_width))?.len();
             Some((Node::Leaf(keys.into_iter().zip(values).collect()), end))
         }
         BRANCH if count > 0 => {

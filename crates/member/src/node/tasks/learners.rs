@@ -63,7 +63,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 }
 
 async fn revision_of(shared: &Shared, learner: &Member) -> Option<i64> {
-    // A connected member has this cluster's history, which one in a drill has not.
+    // Only a connected member is known to have this cluster's history.
     shared.peers.connected_since(MemberId(learner.id))?;
     // Up to 0.4.0, only the full report has the status.
     for uri in [BACKUPS_REPORT_URI, REPORT_PATH] {
