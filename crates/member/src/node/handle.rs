@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::watch::streams::Watches;
+use super::writes::proposals::Proposals;
 use crate::node::error::NodeError;
 use crate::node::leases::Leases;
 use crate::node::messages::RaftInput;
 use crate::node::passwords::Passwords;
-use crate::node::proposals::Proposals;
 use crate::node::reads::read_pool::{LongRead, ReadKind};
 use crate::node::settings::Identity;
 use crate::node::shared::{Shared, Status};
 use crate::node::storage::Storage;
-use crate::node::watches::Watches;
 use etcd_accounting::{Clients, Meter};
 use etcd_base::disk::RealDisk;
 use etcd_base::pb::etcdserverpb::TxnRequest;

@@ -3,9 +3,9 @@
 use std::io;
 use std::time::Duration;
 
+use super::watch::inbox::WatchLimits;
 use crate::node::messages::{ReadResponder, Waiter};
 use crate::node::settings::Settings;
-use crate::node::watch_inbox::WatchLimits;
 use etcd_base::pb::raftpb::{Entry, Message};
 use etcd_base::types::MemberId;
 use etcd_core::machine::Applied;

@@ -17,9 +17,9 @@ use http::StatusCode;
 use prost::Message;
 use tokio::sync::oneshot;
 
+use super::writes::proposals::Proposals;
 use crate::node::error::NodeError;
 use crate::node::messages::Renewal;
-use crate::node::proposals::Proposals;
 use crate::node::shared::Shared;
 use crate::node::storage::Storage;
 use crate::node::tasks::member_requests::protobuf_request;

@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use tokio::sync::oneshot;
 
-use crate::node::admission::Permit;
+use super::writes::admission::Permit;
+use super::writes::proposal_trace::Stages;
 use crate::node::error::NodeError;
-use crate::node::proposal_trace::Stages;
 use crate::node::reads::frozen_view::FrozenView;
 use crate::node::startup::state::Received;
 use etcd_accounting::ClientAddress;

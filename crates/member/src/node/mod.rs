@@ -12,10 +12,7 @@
 //! A thread that cannot continue (after an I/O error, or if state contradicts the log) reports a [`Failure`], and the
 //! process stops: nothing is retried after an unknown outcome.
 
-mod admission;
-mod apply_level;
 mod backups;
-mod client_writes;
 mod clock;
 mod disk_space;
 mod drain;
@@ -27,15 +24,10 @@ mod membership;
 mod messages;
 mod passwords;
 mod proof;
-mod proposal_meter;
-mod proposal_trace;
-mod proposals;
 mod queue;
 mod reads;
 mod repair;
 mod reports;
-mod request_id;
-mod responses;
 mod senders;
 mod settings;
 mod shared;
@@ -47,15 +39,10 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod threads;
-mod watch_inbox;
-mod watch_queue;
-mod watches;
+mod watch;
 mod witness;
-mod witness_health;
-mod witness_store;
+mod writes;
 
-pub use admission::{CHEAP_WORK_MAX, Permit};
-pub use apply_level::APPLY_LEVEL_PATH;
 pub use backups::{BackupTable, RejectedReport};
 pub use drain::DRAIN_PATH;
 pub use error::{Diagnosis, Exclusion, Failure, NodeError, StartError};
@@ -91,9 +78,11 @@ pub use tasks::corruption::LEARNER_HASH_QUERY;
 pub(crate) use tasks::forwarded::{diversion, run as propose_diverted};
 pub use tasks::renewals::LIVE_LEASES_PATH;
 pub use threads::raft::status::Role;
-pub use watches::WatchStream;
+pub use watch::streams::WatchStream;
+pub use witness::store::{ObjectVersion, WitnessSettings, WitnessStore, witness_timeout};
 pub use witness::{
     CLAIM_INTERVAL, WITNESS_PATH, WitnessCommand, WitnessState, witness_record_name,
     witness_test_name,
 };
-pub use witness_store::{ObjectVersion, WitnessSettings, WitnessStore, witness_timeout};
+pub use writes::admission::{CHEAP_WORK_MAX, Permit};
+pub use writes::apply_level::APPLY_LEVEL_PATH;

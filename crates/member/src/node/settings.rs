@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::witness::store::WitnessSettings;
 use crate::node::startup::bootstrap::Bootstrap;
-use crate::node::witness_store::WitnessSettings;
 pub use etcd_base::settings::{AutoCompaction, AutoRepair, Identity, MEMORY_BUDGET_BYTES_MIN};
 use etcd_platform::net::HttpOptions;
 use etcd_storage::wal;

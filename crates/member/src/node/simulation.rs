@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::writes::responses::respond;
 use crate::node::clock::Clock;
 pub use crate::node::disk_space::StartSpace;
 use crate::node::error::{NodeError, StartError};
@@ -17,7 +18,6 @@ pub use crate::node::host::Limits;
 use crate::node::host::{Host, Job};
 use crate::node::messages::{RaftInput, ReadResponder, Waiter};
 use crate::node::queue::OrderedOutbox;
-use crate::node::responses::respond;
 use crate::node::settings::Settings;
 use crate::node::startup::open::Opened;
 use crate::node::startup::pipeline::{Channels, Surroundings, assemble};

@@ -18,10 +18,10 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::node::admission::Admission;
 use crate::node::error::NodeError;
 use crate::node::reads::needs::{Need, Needs};
 use crate::node::reads::run_queue::RunQueue;
+use crate::node::writes::admission::Admission;
 use etcd_accounting::{CALL_BYTES, CallStage, Connection, Limit, Meter, Tenant};
 
 /// Maximum number of concurrent long reads per client and [`ReadKind`], because a snapshot that is not received can keep 2 MiB

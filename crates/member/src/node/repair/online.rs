@@ -15,13 +15,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::node::error::{Diagnosis, Failure, NodeError};
 use crate::node::handle::NodeHandle;
-use crate::node::proposals::Proposals;
 use crate::node::repair::scrub;
 use crate::node::repair::state::{RepairKind, RepairState, Repairs, now, suffix};
 use crate::node::repair::unreadable::UnreadableBlocks;
 use crate::node::settings::AutoRepair;
 use crate::node::shared::Shared;
 use crate::node::storage::Storage;
+use crate::node::writes::proposals::Proposals;
 use etcd_base::pb::etcdserverpb::AlarmRequest;
 use etcd_base::pb::inspectpb::ScrubResponse;
 use etcd_base::types::BoxError;

@@ -16,7 +16,6 @@ use crate::node::passwords::Passwords;
 use crate::node::queue::queue;
 use crate::node::reads::read_pool::ReadPool;
 use crate::node::repair::state::Repairs;
-use crate::node::request_id::RequestIds;
 use crate::node::settings::{Identity, Settings};
 use crate::node::shared::Shared;
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
@@ -37,9 +36,10 @@ use crate::node::threads::raft::status::RaftStatus;
 use crate::node::threads::wal::WalStage;
 use crate::node::threads::wal::status::WalStatus;
 use crate::node::threads::watch::WatchStage;
-use crate::node::watch_inbox;
-use crate::node::watches::Watches;
-use crate::node::witness_health::WitnessHealth;
+use crate::node::watch::inbox;
+use crate::node::watch::streams::Watches;
+use crate::node::witness::health::WitnessHealth;
+use crate::node::writes::request_id::RequestIds;
 use etcd_accounting::Clients;
 use etcd_base::disk::Disk;
 use etcd_core::auth::Tokens;
@@ -147,7 +147,7 @@ pub(crate) fn assemble(
     }
     let admission = Arc::default();
     let shared = Arc::new(Shared {
-        watches: Watches(Arc::new(watch_inbox::Inbox::new(
+        watches: Watches(Arc::new(inbox::Inbox::new(
             state.mvcc.revision(),
             limits.watch,
         ))),

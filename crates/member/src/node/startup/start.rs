@@ -17,7 +17,6 @@ use crate::node::messages::RaftInput;
 use crate::node::reads::read_pool::{Lane, SPARE_THREADS};
 use crate::node::repair::online;
 use crate::node::repair::values::{IS_APPLYING, ValueFetcher};
-use crate::node::responses;
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
 use crate::node::startup::pipeline::{Stages, Surroundings, assemble, rejoin_advice};
@@ -28,7 +27,9 @@ use crate::node::tasks::{
     versions, witness_setting,
 };
 use crate::node::threads::stage::run;
-use crate::node::{apply_level, witness};
+use crate::node::witness;
+use crate::node::writes::apply_level;
+use crate::node::writes::responses;
 use etcd_base::disk::{Disk, RealDisk, ReserveDisk};
 use etcd_base::types::BoxError;
 use etcd_core::raft::Rejected;

@@ -8,11 +8,11 @@ use tokio::task::JoinSet;
 
 use crate::node::error::NodeError;
 use crate::node::messages::RaftInput;
-use crate::node::proposals::Proposals;
 use crate::node::shared::Shared;
 use crate::node::startup::lines;
 use crate::node::storage::Storage;
 use crate::node::tasks::versions;
+use crate::node::writes::proposals::Proposals;
 use etcd_base::pb::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use etcd_base::types::MemberId;
 use etcd_core::machine::{Command, Effect};

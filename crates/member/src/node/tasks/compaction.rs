@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::node::error::NodeError;
-use crate::node::proposals::Proposals;
 use crate::node::settings::AutoCompaction;
+use crate::node::writes::proposals::Proposals;
 use etcd_base::pb::etcdserverpb::CompactionRequest;
 use etcd_core::machine::{ApplyError, Command, KeySpaceError};
 

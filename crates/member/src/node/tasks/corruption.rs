@@ -12,9 +12,9 @@ use futures_util::future::join_all;
 use http::{Request, StatusCode};
 
 use crate::node::error::{Failure, NodeError};
-use crate::node::proposals::Proposals;
 use crate::node::shared::Shared;
 use crate::node::storage::Storage;
+use crate::node::writes::proposals::Proposals;
 use etcd_accounting::Meter;
 use etcd_base::disk::REBUILD;
 use etcd_base::pb::etcdserverpb::AlarmType;

@@ -10,11 +10,11 @@ use futures_util::StreamExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::node::admission::SLOW_WORK_MIN;
 use crate::node::messages::{RaftInput, Waiter};
-use crate::node::request_id::is_from;
 use crate::node::shared::Shared;
 use crate::node::threads::apply::status::ApplyStatus;
+use crate::node::writes::admission::SLOW_WORK_MIN;
+use crate::node::writes::request_id::is_from;
 use etcd_accounting::{Meter, OrderedWrite, Tenant, WriteOrders};
 use etcd_base::pb::raftpb::{Entry, Message, MessageType};
 use etcd_base::types::MemberId;

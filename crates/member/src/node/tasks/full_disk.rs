@@ -15,9 +15,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::node::disk_space::Volume;
 use crate::node::error::Failure;
-use crate::node::proposals::Proposals;
 use crate::node::shared::Shared;
 use crate::node::storage::Storage;
+use crate::node::writes::proposals::Proposals;
 use etcd_base::disk::ReserveDisk;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;

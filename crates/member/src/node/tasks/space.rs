@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use crate::node::proposals::Proposals;
 use crate::node::shared::Shared;
 use crate::node::tasks::compaction::compact;
+use crate::node::writes::proposals::Proposals;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::types::{MemberId, RestoreId};

@@ -16,11 +16,11 @@ use futures_util::future::join_all;
 use http::Request;
 use semver::Version;
 
-use crate::node::proposals::Proposals;
 use crate::node::shared::Shared;
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::lines::minor;
 use crate::node::storage::Storage;
+use crate::node::writes::proposals::Proposals;
 use etcd_base::pb::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use etcd_core::machine::Command;
 use etcd_core::membership::{FIRST_STORAGE_VERSION, Member, Membership, storage_version};

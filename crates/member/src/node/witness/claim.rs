@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::health::ClaimError;
 use super::location::Location;
 use super::object::{REPLACE, REVOKED, WitnessObject};
+use super::store::ObjectVersion;
 use crate::node::settings::Settings;
-use crate::node::witness_health::ClaimError;
-use crate::node::witness_store::ObjectVersion;
 use etcd_base::disk::{RealDisk, replace_file};
 use etcd_base::types::MemberId;
 use etcd_witness::{ClaimLost, REVOKED_TOKEN, Tokens};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::node::witness_store::{ObjectVersion, WitnessStore};
+use super::store::{ObjectVersion, WitnessStore};
 
 /// What a request may take beyond the store's own timeout: name resolution, connecting, credentials and a rate limit.
 const OVERHEAD_MAX: Duration = Duration::from_secs(15);

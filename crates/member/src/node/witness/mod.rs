@@ -3,8 +3,10 @@
 mod changes;
 mod claim;
 mod conditions;
+pub(super) mod health;
 mod location;
 mod object;
+pub(super) mod store;
 pub(crate) mod task;
 
 pub use changes::{WITNESS_PATH, WitnessCommand, WitnessState};

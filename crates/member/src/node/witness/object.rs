@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::location::Location;
+use super::store::{ObjectVersion, witness_timeout};
 use crate::node::settings::{Identity, Settings};
-use crate::node::witness_store::{ObjectVersion, witness_timeout};
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_witness::{EntryId, Record, StoreRequest};
 

@@ -15,11 +15,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::claim::{CLAIM_INTERVAL, Claim};
+use super::health::{ClaimError, WitnessHealth};
 use super::object::{REVOKED, WitnessObject};
 use crate::node::messages::RaftInput;
 use crate::node::queue::SendError;
 use crate::node::shared::Shared;
-use crate::node::witness_health::{ClaimError, WitnessHealth};
 use etcd_base::types::MemberId;
 use etcd_core::raft::WitnessRequest;
 use etcd_witness::{Record, StoreRequest, StoreResponse};

@@ -12,13 +12,13 @@ use tokio::sync::mpsc;
 use super::compaction::Compactions;
 use super::meter::ApplyMeter;
 use super::zones;
-use crate::node::admission::{Permit, SLOW_WORK_MIN};
 use crate::node::error::NodeError;
 use crate::node::messages::{
     AfterCheckpoint, ApplyInput, CheckpointTask, Committed, Responses, Waiter,
 };
 use crate::node::queue::Sender;
 use crate::node::shared::Shared;
+use crate::node::writes::admission::{Permit, SLOW_WORK_MIN};
 use etcd_accounting::{CallStage, Meter};
 use etcd_base::failpoint;
 use etcd_base::fault::{Fault, is_planted};

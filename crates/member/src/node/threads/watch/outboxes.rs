@@ -6,7 +6,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use hashbrown::HashMap;
 
-use crate::node::watch_queue::{Completion, Pushed, Queue, Queued};
+use crate::node::watch::deliveries::{Completion, Pushed, Queue, Queued};
 use etcd_accounting::{FanOut, IMMEDIATE_STREAMS_MAX};
 use etcd_base::footprint::Footprint;
 use etcd_core::watch::{Delivery, Outbox, StreamId, UnreadPrevious};

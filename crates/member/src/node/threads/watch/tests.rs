@@ -12,8 +12,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
-use crate::node::watch_inbox::WatchLimits;
-use crate::node::watches::{WatchStream, Watches};
+use crate::node::watch::inbox::WatchLimits;
+use crate::node::watch::streams::{WatchStream, Watches};
 use etcd_accounting::{Clients, Connection};
 use etcd_base::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse,

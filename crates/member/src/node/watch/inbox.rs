@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::node::watch_queue::Queue;
+use super::deliveries::Queue;
 use etcd_accounting::{FanOut, Meter};
 use etcd_base::footprint::Footprint;
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;

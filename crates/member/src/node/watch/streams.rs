@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use crate::node::watch_inbox::{Inbox, Request};
-use crate::node::watch_queue::{Queue, Taken};
+use super::deliveries::{Queue, Taken};
+use super::inbox::{Inbox, Request};
 use etcd_accounting::Meter;
 use etcd_base::failpoint;
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;

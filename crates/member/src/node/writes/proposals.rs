@@ -6,11 +6,11 @@ use std::time::Instant;
 use jiff::Timestamp;
 use tokio::sync::oneshot;
 
-use crate::node::admission::Permit;
+use super::admission::Permit;
+use super::proposal_meter::ProposalMeter;
+use super::proposal_trace::{ProposalTrace, Stages};
 use crate::node::error::NodeError;
 use crate::node::messages::{RaftInput, Waiter};
-use crate::node::proposal_meter::ProposalMeter;
-use crate::node::proposal_trace::{ProposalTrace, Stages};
 use crate::node::shared::Shared;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::pb::etcdserverpb::{AlarmRequest, AlarmType};

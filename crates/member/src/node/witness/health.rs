@@ -23,15 +23,15 @@ impl From<String> for ClaimError {
 /// The last outcome of each kind of request that a failover needs; `None`: not known yet.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct WitnessHealth {
-    pub(super) id: u64,
-    pub(super) claim: Option<Result<(), ClaimError>>,
-    pub(super) read: Option<Result<(), String>>,
+    pub(in crate::node) id: u64,
+    pub(in crate::node) claim: Option<Result<(), ClaimError>>,
+    pub(in crate::node) read: Option<Result<(), String>>,
     /// Of the claim, which stands for all writes until a swap fails.
-    pub(super) write: Option<Result<(), String>>,
+    pub(in crate::node) write: Option<Result<(), String>>,
     /// Why and when the last swap failed. A hold or a policy may protect the record alone.
-    pub(super) swap_error: Option<(String, Instant)>,
+    pub(in crate::node) swap_error: Option<(String, Instant)>,
     /// The highest serial number that the object is known to have had.
-    pub(super) serial: u64,
+    pub(in crate::node) serial: u64,
 }
 
 impl WitnessHealth {
@@ -53,13 +53,13 @@ impl WitnessHealth {
     }
 
     /// Whether the witness is usable, and how the claim was lost: unlike an outage before it, that needs an operator.
-    pub(super) fn condition(&self) -> (Option<bool>, Option<ClaimLost>) {
+    pub(in crate::node) fn condition(&self) -> (Option<bool>, Option<ClaimLost>) {
         let is_usable = self.of(self.id).map(|it| it.is_ok());
         (is_usable, self.lost_claim().map(|(lost, _)| lost))
     }
 
     /// Why this member must not use the witness at all.
-    pub(super) fn lost_claim(&self) -> Option<(ClaimLost, &str)> {
+    pub(in crate::node) fn lost_claim(&self) -> Option<(ClaimLost, &str)> {
         match &self.claim {
             Some(Err(ClaimError::Lost(lost, text))) => Some((*lost, text)),
             _ => None,

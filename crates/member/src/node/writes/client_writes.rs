@@ -3,7 +3,7 @@
 use futures_util::TryFutureExt;
 use futures_util::future::Either;
 
-use crate::node::admission::Permit;
+use super::admission::Permit;
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
 use etcd_accounting::{
