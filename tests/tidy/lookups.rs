@@ -34,14 +34,14 @@ const RESOLVING: &[(&str, &[&str])] = &[
     (
         "TcpListener::bind(",
         &[
-            "crates/cluster/src/network.rs",
+            "crates/cluster/src/host/network.rs",
             "crates/base/src/failpoint/gofail.rs",
         ],
     ),
     (
         "UdpSocket::bind(",
         &[
-            "crates/cluster/src/network.rs",
+            "crates/cluster/src/host/network.rs",
             "crates/config/src/process.rs",
             "crates/platform/src/net/dns.rs",
         ],

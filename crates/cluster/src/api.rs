@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::host::{Host, Outcome};
-use super::network::reach;
+use crate::host::network::reach;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::types::ClusterId;
 use etcd_client::log::Logger;

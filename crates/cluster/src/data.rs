@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::host::Outcome;
 use super::plan::Steps;
-use super::service::{self, MEMBER};
+use crate::host::service::{self, MEMBER};
 use etcd_base::disk::{REBUILD, RealDisk, parent_of};
 use etcd_config::Config;
 use etcd_datadir::migration::{StoredMember, summarize, summarize_database};

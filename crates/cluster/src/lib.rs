@@ -7,49 +7,21 @@
 
 #![forbid(unsafe_code)]
 
-mod agent;
 mod api;
-mod archiving;
 mod arguments;
 mod backup;
-mod backup_key;
-mod backup_policy;
-mod certificates;
-mod clone;
+mod cert;
+mod clone_detection;
 mod data;
-mod enrollment;
-mod fence;
 mod host;
-mod init;
-mod invite;
-mod issue;
-mod join;
-mod leave;
-mod network;
+mod membership;
 mod package;
 mod peers;
 mod plan;
-mod recover;
-mod repair;
-mod repair_host;
 mod report;
-mod restart;
 mod restore;
-mod restore_decision;
-mod restore_journal;
-mod restore_members;
-mod restore_source;
-mod restore_staging;
-mod revisions;
-mod rotate;
-mod secure;
-mod service;
-mod settings;
-mod staging;
 mod standby;
 mod status;
-mod stop_check;
-mod witness;
 
 use std::pin::Pin;
 use std::process::ExitCode;
@@ -57,9 +29,13 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 
 use arguments::{CertCommand, ClusterCommand, Command, Common};
+use backup::archive_key;
+use cert::{agent, certificates, issue, rotate, secure};
 use host::{Host, Outcome};
+use membership::{init, invite, join, leave, repair, stop_check, witness};
 pub use package::run_previous_program;
 use plan::execute;
+use restore::recover;
 
 pub fn is_command(word: &str) -> bool {
     matches!(word, "cluster" | "cert" | "package")
@@ -120,7 +96,7 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
             ClusterCommand::Repair(options) => execute(host, repair::plan(host, options)),
             ClusterCommand::Restore(options) => execute(host, restore::plan(host, options)),
             ClusterCommand::RotateBackupKey { backup_recipient } => {
-                execute(host, backup_key::plan(host, backup_recipient))
+                execute(host, archive_key::plan(host, backup_recipient))
             }
             ClusterCommand::Witness(action) => execute(host, witness::plan(host, action)),
             ClusterCommand::Secure(options) => execute(host, secure::plan(host, options)),

@@ -8,8 +8,8 @@ use std::collections::HashMap;
 use futures_util::future::LocalBoxFuture;
 
 use super::host::{Host, Outcome};
-use super::service::{self, AGENT, MEMBER, SOCKET};
-use super::settings::Changes;
+use crate::host::service::{self, AGENT, MEMBER, SOCKET};
+use crate::host::settings::Changes;
 use etcd_config::SETTINGS_FILE;
 use etcd_pki::{PkiState, files};
 

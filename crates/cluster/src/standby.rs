@@ -6,7 +6,7 @@ use super::api::label;
 use super::arguments::{CertCommand, ClusterCommand, Command, Recover};
 use super::host::{Host, Outcome};
 use super::peers::PeerPorts;
-use super::revisions;
+use crate::backup::revisions;
 use etcd_archive::{at_millisecond, local};
 use etcd_config::Config;
 use etcd_datadir::migration::StoredMember;

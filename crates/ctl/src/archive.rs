@@ -15,13 +15,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
 
 use self::host::ArchiverHost;
-use super::archive_keys::{
+use etcd_admin::GlobalFlags;
+use etcd_admin::archive_keys::{
     self, IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, given, given_list, variable,
 };
-use super::print::eprint;
-use super::signals;
-use crate::GlobalFlags;
-use crate::backup_details::ArchiveDescription;
+use etcd_admin::backup_details::ArchiveDescription;
+use etcd_admin::print::eprint;
+use etcd_admin::signals;
 use etcd_archive::{Archiver, Encryption, RetentionSettings, Spool, storage};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
@@ -235,7 +235,7 @@ async fn spool(path: &Path, is_durable: bool) -> Result<Spool, Failure> {
     let free_bytes = move || {
         let disk = capacity(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         Ok(disk.free_bytes.saturating_sub(
-            crate::member_disk::shared_disk(&path).map_or(0, etcd_archive::headroom_bytes),
+            etcd_admin::member_disk::shared_disk(&path).map_or(0, etcd_archive::headroom_bytes),
         ))
     };
     Ok(Spool {

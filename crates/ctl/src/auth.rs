@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
-use super::{get, print, role};
-use crate::GlobalFlags;
+use super::{get, role};
+use etcd_admin::GlobalFlags;
+use etcd_admin::print;
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;

@@ -2,9 +2,9 @@
 
 use tonic::Code;
 
-use super::backup_details::public_location;
-use super::print;
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::backup_details::public_location;
+use etcd_admin::print;
 use etcd_base::pb::archivepb::{BackupDetails, ReportRequest};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};

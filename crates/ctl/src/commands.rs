@@ -1,10 +1,11 @@
 //! The command tree of `etcdctl`: commands in the order suggestions use.
 
 use super::{
-    alarm, auth, check, compaction, completion, defrag, del, doctor, downgrade, elect, endpoint,
-    get, global, lease, lock, man, member, mirror, move_leader, put, quota, restore, role, scrub,
-    snapshot, top, txn, usage, user, version, watch,
+    alarm, auth, check, compaction, defrag, del, doctor, downgrade, elect, endpoint, get, lease,
+    lock, member, mirror, move_leader, put, quota, restore, role, scrub, snapshot, top, txn, usage,
+    user, watch,
 };
+use etcd_admin::{completion, global, man, version};
 use etcd_cli::Command;
 use etcd_cli::groups::{AUTHENTICATION, CONCURRENCY, KEY_VALUE, MAINTENANCE, UTILITY};
 

@@ -2,9 +2,9 @@
 
 use futures_util::future::join_all;
 
-use super::global::Spec;
-use super::print;
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::global::Spec;
+use etcd_admin::print;
 use etcd_base::go::parse_int;
 use etcd_base::pb::etcdserverpb::CompactionRequest;
 use etcd_cli::exit::Failure;

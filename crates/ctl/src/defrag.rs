@@ -1,9 +1,9 @@
 //! `defrag`, member by member.
 
 use super::endpoint::{CLUSTER, endpoints};
-use super::print::{eprint, say};
-use super::progress;
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::{eprint, say};
+use etcd_admin::progress;
 use etcd_base::go::GoDuration;
 use etcd_base::pb::etcdserverpb::DefragmentRequest;
 use etcd_base::pb::inspectpb::SpaceRequest;

@@ -1,8 +1,8 @@
 //! `del`.
 
 use super::get::{self, CHOOSE_ONE, TOO_MANY_ARGUMENTS, range};
-use super::print::eprint;
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::eprint;
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb::DeleteRangeRequest;
 use etcd_cli::exit::Failure;

@@ -1,8 +1,8 @@
 //! `elect`: campaigns in an election, or observes it.
 
-use super::print::Display;
-use super::signals;
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::Display;
+use etcd_admin::signals;
 use etcd_base::locks::Observer;
 use etcd_base::pb::etcdserverpb::RangeResponse;
 use etcd_cli::exit::Failure;

@@ -1,9 +1,9 @@
 //! `endpoint health`, `status` and `hashkv`: one client per endpoint.
 
 use super::alarm::alarms;
-use super::global::Spec;
-use super::print::{EndpointHealth, EndpointResponse, eprint};
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::global::Spec;
+use etcd_admin::print::{EndpointHealth, EndpointResponse, eprint};
 use etcd_base::go::GoDuration;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::secrets::without_secrets;

@@ -1,7 +1,7 @@
 //! `lease grant`, `revoke`, `timetolive`, `list` and `keep-alive`.
 
-use super::print::{Format, Remaining, header_fields, say};
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::{Format, Remaining, header_fields, say};
 use etcd_base::go::parse_int;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::{Failure, code};

@@ -8,15 +8,12 @@
 
 mod alarm;
 mod archive;
-pub mod archive_keys;
 mod auth;
-pub mod backup_details;
 mod backup_report;
 mod check;
 mod child;
 mod commands;
 mod compaction;
-pub mod completion;
 mod defrag;
 mod del;
 mod destination;
@@ -27,46 +24,36 @@ mod download_writer;
 mod elect;
 mod endpoint;
 mod get;
-mod global;
 mod hints;
-mod input;
-pub mod latest_state;
 mod lease;
-mod local_member;
 mod lock;
-pub mod log;
-pub mod man;
 mod member;
 mod member_address;
 mod member_change;
-pub mod member_disk;
 mod member_name;
 mod member_replace;
 mod member_stop;
 mod mirror;
 mod move_leader;
 mod offline;
-pub mod print;
-pub mod progress;
-mod prompt;
 mod put;
 mod quota;
-pub mod recovery_flags;
 mod restore;
 mod role;
-pub mod scratch;
 mod scrub;
-mod signals;
 mod snapshot;
 mod top;
 mod txn;
 mod usage;
 mod user;
-pub mod version;
 mod watch;
 mod words;
 
-pub use global::{GlobalFlags, WRITE_OUT};
+// Paths that earlier releases exported.
+pub use etcd_admin::{
+    GlobalFlags, WRITE_OUT, archive_keys, backup_details, completion, latest_state, log, man,
+    member_disk, print, progress, recovery_flags, scratch, version,
+};
 
 use etcd_cli::Program;
 

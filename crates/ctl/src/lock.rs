@@ -1,7 +1,8 @@
 //! `lock`: holds a lock until a signal arrives, or while a command runs.
 
-use super::{child, signals};
-use crate::GlobalFlags;
+use super::child;
+use etcd_admin::GlobalFlags;
+use etcd_admin::signals;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_client::{Candidate, Session};

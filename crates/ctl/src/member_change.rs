@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::print::{Display, Format, say};
-use super::progress;
+use etcd_admin::print::{Display, Format, say};
+use etcd_admin::progress;
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use super::doctor::collect::collect;
-use super::global::Spec;
 use super::member_address::{self, AddressState};
 use super::member_change::{check_urls, once_settled, peer_urls, print_start_variables};
-use super::print::{Display, MemberChange, eprint};
-use super::progress;
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::global::Spec;
+use etcd_admin::print::{Display, MemberChange, eprint};
+use etcd_admin::progress;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};

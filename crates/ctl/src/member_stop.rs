@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use super::GlobalFlags;
 use super::doctor::collect::collect;
-use super::print::json::push_value;
-use super::print::{Display, Out, Printable, Printed, eprint};
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::json::push_value;
+use etcd_admin::print::{Display, Out, Printable, Printed, eprint};
 use etcd_cli::exit::{Failure, reported};
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_doctor::{Facts, StopVerdict, member_label};

@@ -1,8 +1,9 @@
 //! `make-mirror`: copies a prefix to another cluster, then replicates its changes until a signal arrives.
 
-use super::global::{self, Spec};
-use super::{get, print, progress};
-use crate::GlobalFlags;
+use super::get;
+use etcd_admin::GlobalFlags;
+use etcd_admin::global::{self, Spec};
+use etcd_admin::{print, progress};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::{EventFields, EventType, KeyValue, KeyValueFields};
 use etcd_cli::exit::Failure;

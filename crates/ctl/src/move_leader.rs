@@ -1,8 +1,8 @@
 //! `move-leader`.
 
 use super::member_name::resolve;
-use super::print::Format;
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::Format;
 use etcd_base::pb::etcdserverpb::{MoveLeaderRequest, StatusRequest};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};

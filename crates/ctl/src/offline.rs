@@ -1,6 +1,6 @@
 //! The commands that etcd 3.6 moved to `etcdutl`. Most runbooks and installers are older than that.
 
-use super::print::eprint;
+use etcd_admin::print::eprint;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Arg, Command, Flag, FlagValue, Invocation};
 

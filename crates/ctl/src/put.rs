@@ -1,7 +1,7 @@
 //! `put`.
 
-use super::print::eprint;
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::eprint;
 use etcd_base::go::parse_int;
 use etcd_base::pb::etcdserverpb::PutRequest;
 use etcd_cli::exit::Failure;

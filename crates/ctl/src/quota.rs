@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tonic::Code;
 
-use super::global::Spec;
-use super::print::{Format, eprint, say};
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::global::Spec;
+use etcd_admin::print::{Format, eprint, say};
 use etcd_base::go::{HumanBytes, escape};
 use etcd_base::pb::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleListRequest, Member, MemberListRequest,

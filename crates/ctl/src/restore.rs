@@ -24,10 +24,10 @@ mod tests;
 
 use std::io::{IsTerminal, Write};
 
-use super::print::{Format, emit, eprint};
-use super::{progress, prompt, signals};
-use crate::GlobalFlags;
 use cluster::Connected;
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::{Format, emit, eprint};
+use etcd_admin::{progress, prompt, signals};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
 use etcd_client::text;

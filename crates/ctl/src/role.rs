@@ -1,8 +1,8 @@
 //! `role add`, `delete`, `get`, `list`, `grant-permission` and `revoke-permission`. None has a timeout.
 
 use super::get;
-use super::print::{self, RoleGet};
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::{self, RoleGet};
 use etcd_base::pb::authpb::Permission;
 use etcd_base::pb::authpb::permission::Type;
 use etcd_base::pb::etcdserverpb as pb;

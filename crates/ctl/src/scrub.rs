@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use super::endpoint::{CLUSTER, endpoints};
-use super::print::{eprint, say};
-use super::progress;
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::{eprint, say};
+use etcd_admin::progress;
 use etcd_base::go::{GoDuration, HumanBytes};
 use etcd_base::pb::inspectpb::ScrubRequest;
 use etcd_cli::exit::{Failure, reported};

@@ -1,8 +1,9 @@
 //! `snapshot save`: saves the database of one member to a file.
 
 use super::download::download;
-use super::{archive, backup_report, offline, print};
-use crate::GlobalFlags;
+use super::{archive, backup_report, offline};
+use etcd_admin::GlobalFlags;
+use etcd_admin::print;
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Command, Invocation};
 use etcd_client::log::Logger;

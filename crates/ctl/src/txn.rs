@@ -2,10 +2,11 @@
 //! them hold, and requests to run otherwise. The end of a file also ends its last section, and those it lacks are empty.
 //! etcd rejects such input, which may have been cut off; earlier releases accepted it, so it gets a warning.
 
-use super::input::Lines;
-use super::print::eprint;
-use super::{del, get, print, put, words};
-use crate::GlobalFlags;
+use super::{del, get, put, words};
+use etcd_admin::GlobalFlags;
+use etcd_admin::input::Lines;
+use etcd_admin::print;
+use etcd_admin::print::eprint;
 use etcd_base::go::{parse_int, quote, unquote_prefix};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::{Failure, code};
@@ -105,7 +106,7 @@ fn section<T, R: Read>(
     needs_newline: fn(&T) -> bool,
 ) -> Result<Vec<T>, Failure> {
     let mut items = Vec::new();
-    while let Some(line) = lines.next()? {
+    while let Some(line) = lines.next_line()? {
         match line.trim_ascii() {
             b"" => return Ok(items),
             line => {

@@ -1,9 +1,9 @@
 //! `user add`, `delete`, `get`, `list`, `passwd`, `grant-role` and `revoke-role`. None has a timeout.
 
-use super::print::{RoleGet, UserGet, say};
-use super::prompt;
 use super::role::one_name;
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::{RoleGet, UserGet, say};
+use etcd_admin::prompt;
 use etcd_base::pb::authpb::UserAddOptions;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;

@@ -3,16 +3,16 @@
 use serde_json::json;
 
 use super::backup_location::{BackupLocation, FROM};
+use etcd_admin::GlobalFlags;
+use etcd_admin::archive_keys::ReaderKeys;
+use etcd_admin::log::log;
+use etcd_admin::print::json::push_value;
+use etcd_admin::print::{Printable, Printed};
 use etcd_archive::{Catalog, KeyId, KeyPeriod, RecoveryWindow, Timeline, local};
 use etcd_base::go::HumanBytes;
 use etcd_base::secrets::without_secrets;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
-use etcd_ctl::GlobalFlags;
-use etcd_ctl::archive_keys::ReaderKeys;
-use etcd_ctl::log::log;
-use etcd_ctl::print::json::push_value;
-use etcd_ctl::print::{Printable, Printed};
 use etcd_platform::logging::Line;
 
 pub(super) static COMMAND: Command = Command {

@@ -2,11 +2,11 @@
 
 use std::io::ErrorKind;
 
+use etcd_admin::archive_keys::{ReaderKeys, variable};
+use etcd_admin::recovery_flags::open_location;
 use etcd_archive::Archive;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
-use etcd_ctl::archive_keys::{ReaderKeys, variable};
-use etcd_ctl::recovery_flags::open_location;
 
 pub(super) const LOCATION_VARIABLE: &str = "ETCD_BACKUP_TO";
 const SETTINGS: &str = "etc/etcd/backup.conf";

@@ -5,7 +5,7 @@ use etcd_config::InitialCluster;
 use etcd_core::membership::{Member, cluster_id};
 use etcd_platform::net::url;
 
-use etcd_ctl::log::log;
+use etcd_admin::log::log;
 
 /// The term of the entries that bootstrap a cluster.
 pub(super) const TERM: u64 = 1;

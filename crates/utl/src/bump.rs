@@ -3,13 +3,13 @@
 
 use std::path::Path;
 
+use etcd_admin::log::log;
 use etcd_archive::{Catalog, TimelineId};
 use etcd_base::disk::RealDisk;
 use etcd_base::go::{parse_uint, quote};
 use etcd_base::types::{BoxError, RestoreId, Revision};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
-use etcd_ctl::log::log;
 use etcd_platform::logging::Line;
 use etcd_storage::store::{self, Store};
 

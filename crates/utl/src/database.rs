@@ -5,18 +5,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use etcd_admin::print::eprint;
 use etcd_base::disk::{RealDisk, StagedFile};
 use etcd_base::go::path_error;
 use etcd_base::types::BoxError;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
-use etcd_ctl::print::eprint;
 use etcd_platform::logging::{Level, Line};
 use etcd_storage::bbolt::File;
 use etcd_storage::store::{self, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
 
 use super::diagnosis;
-use etcd_ctl::log::log;
+use etcd_admin::log::log;
 
 /// Interval between attempts to lock a file.
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);

@@ -3,19 +3,19 @@
 use std::path::Path;
 use std::time::Instant;
 
+use etcd_admin::progress;
 use etcd_base::disk::RealDisk;
 use etcd_base::go::{GoDuration, HumanBytes};
 use etcd_base::types::BoxError;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
-use etcd_ctl::progress;
 use etcd_platform::logging::Line;
 use etcd_storage::bbolt::{File, write_beside};
 use etcd_storage::store::Size;
 
 use super::database::{self, Database};
 use super::edited::Edited;
-use etcd_ctl::log::log;
+use etcd_admin::log::log;
 
 pub(super) static COMMAND: Command = Command {
     name: "defrag",

@@ -7,7 +7,7 @@ use etcd_platform::logging::Line;
 
 use super::etcd_version::parse;
 use super::migration_dry_run::directories;
-use etcd_ctl::log::log;
+use etcd_admin::log::log;
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Failure> {
     let text = invocation.flags.text("to");

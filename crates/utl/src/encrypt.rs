@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
+use etcd_admin::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption, variable};
+use etcd_admin::print::say;
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
-use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption, variable};
-use etcd_ctl::print::say;
 
 pub(super) static COMMAND: Command = Command {
     name: "encrypt",

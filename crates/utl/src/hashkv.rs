@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use serde_json::json;
 
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::json::push_value;
+use etcd_admin::print::{Out, Printable, Printed, fields};
+use etcd_admin::progress;
 use etcd_base::types::Revision;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_core::mvcc::{CompactMarks, KvHash, Loader, MvccError};
-use etcd_ctl::GlobalFlags;
-use etcd_ctl::print::json::push_value;
-use etcd_ctl::print::{Out, Printable, Printed, fields};
-use etcd_ctl::progress;
 use etcd_storage::store::{ForeignRevisions, RevisionSource, Values};
 
 use super::database::{self, Database};

@@ -52,9 +52,9 @@ pub use recovery::Recovery;
 pub use status::check_snapshot;
 pub use stopped_member::{applied_revision, committed_revision};
 
+use etcd_admin::{WRITE_OUT, completion, man, version};
 use etcd_cli::{Command, Flag};
 use etcd_cli::{HELP_COMMAND, Program};
-use etcd_ctl::{WRITE_OUT, completion, man, version};
 
 static PROGRAM: Program = Program {
     root: &ROOT,

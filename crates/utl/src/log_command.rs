@@ -12,6 +12,13 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::wal_reader::MemberLog;
+use etcd_admin::GlobalFlags;
+use etcd_admin::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
+use etcd_admin::log::log;
+use etcd_admin::print::json::push_value;
+use etcd_admin::print::{Printable, Printed};
+use etcd_admin::recovery_flags;
+use etcd_admin::scratch::private_scratch;
 use etcd_archive::{
     Archive, ArchivedEntry, LogReadResult, Replay, SnapshotName, TimeBounds, Timeline, TimelineId,
     at_millisecond, local, read,
@@ -23,13 +30,6 @@ use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_client::prefix_end;
 use etcd_core::machine::{Command as SignalRequest, Request};
-use etcd_ctl::GlobalFlags;
-use etcd_ctl::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
-use etcd_ctl::log::log;
-use etcd_ctl::print::json::push_value;
-use etcd_ctl::print::{Printable, Printed};
-use etcd_ctl::recovery_flags;
-use etcd_ctl::scratch::private_scratch;
 use etcd_platform::logging::Line;
 use etcd_storage::store::RevisionRow;
 

@@ -8,11 +8,11 @@ use std::path::Path;
 use bytes::Bytes;
 use semver::Version;
 
+use etcd_admin::progress;
 use etcd_base::types::BoxError;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, FlagValue, Invocation};
 use etcd_config::COMPATIBLE_VERSION;
-use etcd_ctl::progress;
 use etcd_platform::logging::Line;
 use etcd_storage::bbolt::{File, write_beside};
 use etcd_storage::store::{Bucket, BucketWrite};
@@ -21,7 +21,7 @@ use super::database::{self, Database, UpstreamFile};
 use super::edited::Edited;
 use super::etcd_version::{FIRST_NOTED, OLDEST, parse};
 use super::{downgrade, migration_dry_run, wal_version};
-use etcd_ctl::log::log;
+use etcd_admin::log::log;
 
 pub(super) static COMMAND: Command = Command {
     name: "migrate",

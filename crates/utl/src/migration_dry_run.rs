@@ -4,11 +4,11 @@
 
 use std::path::{Path, PathBuf};
 
+use etcd_admin::print::{emit, say};
 use etcd_base::disk::RealDisk;
 use etcd_base::types::MemberId;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
-use etcd_ctl::print::{emit, say};
 use etcd_datadir::migration::{self, Found, UpstreamMember};
 use etcd_storage::store::Store;
 

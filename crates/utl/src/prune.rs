@@ -6,11 +6,11 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
+use etcd_admin::print::{eprint, say};
 use etcd_archive::{Retention, TimelineId};
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
-use etcd_ctl::print::{eprint, say};
 
 pub(super) static COMMAND: Command = Command {
     name: "prune",

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::backup_location::{BackupLocation, FROM};
+use etcd_admin::archive_keys::ReaderKeys;
+use etcd_admin::print::say;
 use etcd_archive::{Retention, RetentionRecord, describe, loss, policy_of};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
-use etcd_ctl::archive_keys::ReaderKeys;
-use etcd_ctl::print::say;
 
 const LIMITS: [&str; 3] = ["keep-hourly", "keep-daily", "keep-weekly"];
 

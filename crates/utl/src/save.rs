@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use super::migration_dry_run::directories;
 use super::stopped_member::{self, OMIT_DAMAGED};
+use etcd_admin::print::say;
+use etcd_admin::progress;
 use etcd_base::disk::{RealDisk, follow_links, parent_of};
 use etcd_base::types::BoxError;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
-use etcd_ctl::print::say;
-use etcd_ctl::progress;
 use etcd_storage::bbolt::write_offline_snapshot_beside;
 use etcd_storage::store::{self, Store};
 

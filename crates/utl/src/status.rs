@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use serde_json::json;
 
+use etcd_admin::GlobalFlags;
+use etcd_admin::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
+use etcd_admin::print::eprint;
+use etcd_admin::print::json::push_value;
+use etcd_admin::print::{Out, Printable, Printed, fields};
+use etcd_admin::scratch::private_scratch;
 use etcd_base::disk::RealDisk;
 use etcd_base::go::HumanBytes;
 use etcd_base::pb::KeyValueFields;
 use etcd_base::types::{BoxError, Revision};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
-use etcd_ctl::GlobalFlags;
-use etcd_ctl::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
-use etcd_ctl::print::eprint;
-use etcd_ctl::print::json::push_value;
-use etcd_ctl::print::{Out, Printable, Printed, fields};
-use etcd_ctl::scratch::private_scratch;
 use etcd_storage::bbolt::{BboltError, File, Layout, RowSource as Rows};
 
 use super::database::{self, Database};

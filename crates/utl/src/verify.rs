@@ -8,16 +8,16 @@ use jiff::Timestamp;
 
 use super::backup_location::{BackupLocation, FROM};
 use super::status::check_snapshot;
+use etcd_admin::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys, keys_in_name};
+use etcd_admin::log::log;
+use etcd_admin::print::say;
+use etcd_admin::scratch::private_scratch;
+use etcd_admin::{progress, recovery_flags};
 use etcd_archive::storage::{self, Storage};
 use etcd_archive::{self as archive, TimelineId, local};
 use etcd_base::go::GoDuration;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
-use etcd_ctl::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys, keys_in_name};
-use etcd_ctl::log::log;
-use etcd_ctl::print::say;
-use etcd_ctl::scratch::private_scratch;
-use etcd_ctl::{progress, recovery_flags};
 use etcd_platform::logging::Line;
 
 pub(super) static COMMAND: Command = Command {

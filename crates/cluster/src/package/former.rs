@@ -10,9 +10,9 @@ use etcd_config::replacement::{
 };
 use etcd_pki::files::{self, FileAccess};
 
+use crate::host::service::{has_systemd, systemctl};
 use crate::host::{Host, Outcome};
 use crate::report::say;
-use crate::service::{has_systemd, systemctl};
 
 /// Has the saved files under their paths. An empty one did not exist.
 pub(super) const STATE: &str = "/var/lib/etcd-package";

@@ -11,10 +11,11 @@ use tokio::process::Command;
 
 use super::former::{self, PROGRAM, STATE};
 use super::running::{self, INSTANCES, MainProcess};
+use crate::data;
+use crate::host::service::{self, MEMBER, has_systemd, systemctl};
 use crate::host::{Host, Outcome};
+use crate::membership::stop_check;
 use crate::peers::PeerPorts;
-use crate::service::{self, MEMBER, has_systemd, systemctl};
-use crate::{data, stop_check};
 
 /// Upstream etcd may overwrite pages while they are read.
 const READ_ATTEMPTS: usize = 3;

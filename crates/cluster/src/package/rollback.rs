@@ -13,10 +13,11 @@ use tokio::process::Command;
 
 use super::former;
 use super::running::{self, INSTANCES, MainProcess};
+use crate::data;
+use crate::host::service::{self, MEMBER, SOCKET, has_systemd};
 use crate::host::{Host, Outcome};
+use crate::membership::stop_check;
 use crate::peers::PeerPorts;
-use crate::service::{self, MEMBER, SOCKET, has_systemd};
-use crate::{data, stop_check};
 
 const FEDORA_SETTINGS: &str = "/etc/etcd/etcd.conf";
 

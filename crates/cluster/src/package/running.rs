@@ -12,8 +12,8 @@ use etcd_storage::store::{database_path, locate};
 use procfs::process::{FDTarget, Process};
 
 use super::former::{self, PROGRAM, STATE};
+use crate::host::service::{has_systemd, property, systemctl};
 use crate::host::{Host, Outcome};
-use crate::service::{has_systemd, property, systemctl};
 
 pub(super) const INSTANCES: &str = "etcd@*.service";
 

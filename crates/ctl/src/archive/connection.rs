@@ -8,10 +8,10 @@ use futures_util::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
-use crate::backup_details::ArchiveDescription;
 use crate::download::download_with;
-use crate::global::Spec;
-use crate::member_disk::shared_disk;
+use etcd_admin::backup_details::ArchiveDescription;
+use etcd_admin::global::Spec;
+use etcd_admin::member_disk::shared_disk;
 use etcd_archive::{
     Downloaded, Entries, FollowError, Source, index_and_revision, require_headroom,
 };

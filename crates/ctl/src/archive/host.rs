@@ -8,10 +8,10 @@ use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::connection::MemberConnection;
-use crate::backup_details::ArchiveDescription;
-use crate::global::Spec;
-use crate::member_disk::shared_disk;
-use crate::print::eprint;
+use etcd_admin::backup_details::ArchiveDescription;
+use etcd_admin::global::Spec;
+use etcd_admin::member_disk::shared_disk;
+use etcd_admin::print::eprint;
 use etcd_archive::{ArchiverEvent, Environment, Source, local};
 use etcd_base::disk::DiskCapacity;
 use etcd_base::go::escape_controls;

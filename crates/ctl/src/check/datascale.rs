@@ -4,8 +4,8 @@ use super::load::{
     AUTO_COMPACT, AUTO_DEFRAG, Summary, compact_and_defragment, delete_all, load, prepare, puts,
     writers,
 };
-use crate::print::say;
-use crate::progress::Bar;
+use etcd_admin::print::say;
+use etcd_admin::progress::Bar;
 use etcd_cli::exit::{Failure, code, reported};
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_client::{Client, Endpoint, TlsOptions};

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use rand::Rng;
 use tokio::sync::mpsc;
 
-use crate::GlobalFlags;
-use crate::global::Spec;
-use crate::print::say;
+use etcd_admin::GlobalFlags;
+use etcd_admin::global::Spec;
+use etcd_admin::print::say;
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::{Failure, code};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 
-use crate::global::Spec;
+use etcd_admin::global::Spec;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::{BackupsRequest, SpaceRequest};
 use etcd_base::types::ClusterId;

@@ -2,9 +2,9 @@
 
 pub(super) mod collect;
 
-use super::GlobalFlags;
-use super::print::json::push_value;
-use super::print::{Display, Out, Printable, Printed};
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::json::push_value;
+use etcd_admin::print::{Display, Out, Printable, Printed};
 use etcd_cli::counted;
 use etcd_cli::exit::{Failure, reported};
 use etcd_cli::{Command, Invocation};

@@ -3,8 +3,8 @@
 mod decode;
 mod tree;
 
-use crate::GlobalFlags;
-use crate::print::{Format, emit};
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::{Format, emit};
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb::RangeRequest;
 use etcd_base::pb::etcdserverpb::range_request::{SortOrder, SortTarget};

@@ -6,8 +6,8 @@ use jiff::{Timestamp, Zoned};
 
 use super::plan::RestorePolicy;
 use super::selection::{self, Selector};
-use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY};
-use crate::recovery_flags::{ACCEPT_EARLIER, AT, FROM, REVISION, TIMELINE};
+use etcd_admin::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY};
+use etcd_admin::recovery_flags::{ACCEPT_EARLIER, AT, FROM, REVISION, TIMELINE};
 use etcd_archive::parse_time;
 use etcd_base::go::quote;
 use etcd_cli::exit::Failure;

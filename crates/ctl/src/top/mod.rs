@@ -9,9 +9,9 @@ mod prefixes;
 mod reading;
 mod table;
 
-use super::print::{Display, Format, Out, Printable, Printed, emit};
-use super::signals;
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::print::{Display, Format, Out, Printable, Printed, emit};
+use etcd_admin::signals;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::{Sample, SamplesRequest};
 use etcd_cli::exit::Failure;
@@ -136,7 +136,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 
 /// All members with a client URL, each with its own client.
 async fn members(
-    spec: &super::global::Spec,
+    spec: &etcd_admin::global::Spec,
     client: &Client,
     deadline: Deadline,
 ) -> Result<Vec<Watched>, Failure> {

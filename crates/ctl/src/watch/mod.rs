@@ -3,11 +3,11 @@
 mod args;
 
 use super::get::range;
-use super::global::needs_fragments;
-use super::input::Lines;
-use super::print::{Display, eprint, event_type, say};
 use super::{child, words};
-use crate::GlobalFlags;
+use etcd_admin::GlobalFlags;
+use etcd_admin::global::needs_fragments;
+use etcd_admin::input::Lines;
+use etcd_admin::print::{Display, eprint, event_type, say};
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use etcd_cli::exit::{Failure, code};
@@ -195,7 +195,7 @@ fn read_lines() -> Result<mpsc::Receiver<Vec<u8>>, Failure> {
     let mut lines = Lines::open()?;
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
-        while let Ok(Some(line)) = lines.next() {
+        while let Ok(Some(line)) = lines.next_line() {
             // As in etcd, a line that may have been cut off is not run.
             if lines.has_ended || sender.blocking_send(line).is_err() {
                 return;

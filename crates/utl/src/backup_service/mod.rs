@@ -12,12 +12,12 @@ use nix::sys::stat::{Mode, umask};
 
 use self::settings::{BackupSettings, COMPRESS_VARIABLE, KEEP_VARIABLES};
 use super::backup_location::LOCATION_VARIABLE;
+use etcd_admin::archive_keys::{IDENTITY_VARIABLE, variable};
+use etcd_admin::print::eprint;
 use etcd_archive::Retention;
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
-use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, variable};
-use etcd_ctl::print::eprint;
 
 pub(super) static COMMAND: Command = Command {
     name: "run",

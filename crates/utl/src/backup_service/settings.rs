@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::backup_location;
+use etcd_admin::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, variable};
+use etcd_admin::print::eprint;
 use etcd_archive::Retention;
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
 use etcd_config::host_root;
-use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, variable};
-use etcd_ctl::print::eprint;
 use etcd_pki::{PkiStore, names};
 
 /// Variables that name a file with credentials; `packaging/etcd-backup-setup` has the same list.

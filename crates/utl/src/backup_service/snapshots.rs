@@ -17,15 +17,15 @@ use jiff::{Timestamp, Zoned};
 use super::settings::BackupSettings;
 use crate::prune::prune;
 use crate::status::verified_status;
+use etcd_admin::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption, keys_in_name};
+use etcd_admin::member_disk::shared_disk;
+use etcd_admin::print::{eprint, say};
+use etcd_admin::scratch::{private_scratch, remove_on_signal};
 use etcd_archive::{Encryption, IdentityFile, KeySet, Keyring, require_headroom};
 use etcd_base::disk::parent_of;
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;
 use etcd_core::auth::ENCRYPTION_ROLE;
-use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption, keys_in_name};
-use etcd_ctl::member_disk::shared_disk;
-use etcd_ctl::print::{eprint, say};
-use etcd_ctl::scratch::{private_scratch, remove_on_signal};
 use etcd_platform::systemd::Notifier;
 
 /// The exit status if the snapshot is saved, but has a lower revision than the previous one.

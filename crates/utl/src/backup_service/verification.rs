@@ -8,11 +8,11 @@ use etcd_base::disk::capacity;
 use jiff::Timestamp;
 
 use super::settings::BackupSettings;
+use etcd_admin::backup_details::{LAST_SENT, record_verification};
+use etcd_admin::print::eprint;
 use etcd_archive::Name;
 use etcd_base::go::{GoDuration, HumanBytes, path_error};
 use etcd_cli::exit::Failure;
-use etcd_ctl::backup_details::{LAST_SENT, record_verification};
-use etcd_ctl::print::eprint;
 
 const VERIFICATION_MAX: Duration = Duration::from_secs(6 * 3600);
 /// The scratch directory may be on the member's disk, which must not fill up.

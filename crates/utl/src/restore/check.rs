@@ -4,10 +4,10 @@ use std::path::Path;
 
 use super::create::check_sha256;
 use crate::{bootstrap, diagnosis};
+use etcd_admin::progress::Shown;
 use etcd_archive::last_revision;
 use etcd_base::disk::RealDisk;
 use etcd_base::types::{BoxError, ClusterId};
-use etcd_ctl::progress::Shown;
 use etcd_storage::bbolt::File;
 
 /// The revision of an unencrypted snapshot file, if it is complete and intact.

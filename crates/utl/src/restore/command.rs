@@ -5,11 +5,11 @@ use super::options::{DataFormat, RestoreOptions, RestorePoint};
 use super::other_members;
 use crate::bump::{self, Bump};
 use crate::stopped_member::OMIT_DAMAGED;
+use etcd_admin::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
+use etcd_admin::recovery_flags;
 use etcd_base::go::quote;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
-use etcd_ctl::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
-use etcd_ctl::recovery_flags;
 
 pub(crate) static COMMAND: Command = Command {
     name: "restore",

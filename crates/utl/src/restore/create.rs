@@ -13,13 +13,13 @@ use std::thread;
 
 use bytes::Bytes;
 
+use etcd_admin::progress::{self, Shown};
+use etcd_admin::scratch::private_scratch;
 use etcd_archive::{Replay, last_revision};
 use etcd_base::disk::{Access, Disk, RealDisk, create_dir_all};
 use etcd_base::go::{path_error, quote};
 use etcd_base::types::{BoxError, Origin, RestoreId, Revision};
 use etcd_cli::exit::Failure;
-use etcd_ctl::progress::{self, Shown};
-use etcd_ctl::scratch::private_scratch;
 use etcd_datadir::migration::snap_file;
 use etcd_platform::logging::Line;
 use etcd_storage::bbolt::{
@@ -37,7 +37,7 @@ use crate::bump::{Bump, BumpedRevision};
 use crate::member::compacted_until;
 use crate::stopped_member;
 use crate::{diagnosis, restore_id, upstream_member};
-use etcd_ctl::log::log;
+use etcd_admin::log::log;
 
 /// Creates the data directory of a member. It blocks, except while it waits for an archive.
 pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> {

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use jiff::Timestamp;
 
 use crate::bump::Bump;
+use etcd_admin::archive_keys::ReaderKeys;
+use etcd_admin::latest_state::MemberRevision;
 use etcd_archive::RecoveryOptions;
 use etcd_core::membership::Member;
-use etcd_ctl::archive_keys::ReaderKeys;
-use etcd_ctl::latest_state::MemberRevision;
 
 /// The state to restore.
 #[derive(Clone, Debug)]

@@ -1,11 +1,11 @@
 //! The commands with which the other members of a cluster restore exactly what the first one did.
 
 use super::options::{RestorePoint, RestoreResult};
+use etcd_admin::archive_keys::{IDENTITY, identity_argument};
+use etcd_admin::print::say;
 use etcd_archive::Target;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
-use etcd_ctl::archive_keys::{IDENTITY, identity_argument};
-use etcd_ctl::print::say;
 
 /// Flags that are the same for all members if they were given.
 const SHARED: [&str; 5] = [

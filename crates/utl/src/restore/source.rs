@@ -8,16 +8,16 @@ use tokio::time::{Instant, sleep};
 
 use super::options::{RestoreOptions, RestorePoint};
 use crate::bump::{KnownRevisions, MARGIN};
+use etcd_admin::archive_keys::ReaderKeys;
+use etcd_admin::latest_state::{ARCHIVER_LAG_MAX, MemberRevision, reachable_members};
+use etcd_admin::log::log;
+use etcd_admin::recovery_flags;
 use etcd_archive::{
     Archive, Name, Recovered, RecoveryOptions, Replay, Replayed, SnapshotName, Target,
 };
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::Origin;
 use etcd_cli::exit::Failure;
-use etcd_ctl::archive_keys::ReaderKeys;
-use etcd_ctl::latest_state::{ARCHIVER_LAG_MAX, MemberRevision, reachable_members};
-use etcd_ctl::log::log;
-use etcd_ctl::recovery_flags;
 use etcd_platform::logging::Line;
 
 /// Interval between listings while an archiver may still be sending the latest changes.

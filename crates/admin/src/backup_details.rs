@@ -1,0 +1,133 @@
+//! What an archiver reports about its archive: the location, the encryption and the last verification.
+//!
+//! `etcd-archive-verify.service` leaves its result in the archiver's state directory. It then needs neither a reachable member nor a
+//! writable archive, whose failures are what it may have to report.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use etcd_archive::KeySet;
+use etcd_base::disk::{RealDisk, replace_file};
+use etcd_base::pb::archivepb::BackupDetails;
+
+/// The file in the state directory that names the last log file that the archiver has uploaded.
+pub const LAST_SENT: &str = "queue/last-sent";
+const FILE: &str = ".verification";
+
+#[derive(Deserialize, Serialize)]
+struct VerificationRecord {
+    location: String,
+    unix_milliseconds: i64,
+    error: Option<String>,
+}
+
+/// Saves the result of a verification that has just ended.
+pub fn record_verification(state: &Path, location: &str, error: Option<String>) -> io::Result<()> {
+    let record = VerificationRecord {
+        location: public_location(location),
+        unix_milliseconds: Timestamp::now().as_millisecond(),
+        error,
+    };
+    replace_file(&RealDisk, &state.join(FILE), &serde_json::to_vec(&record)?)
+}
+
+/// Omits the parts of a URL that may be credentials.
+pub fn public_location(location: &str) -> String {
+    let Some((scheme, rest)) = location.trim().split_once("://") else {
+        return location.trim().to_owned();
+    };
+    // A user without a password is the name of a container in Azure.
+    let login = rest
+        .rsplit_once('@')
+        .filter(|(login, _)| login.contains(':'));
+    let rest = login.map_or(rest, |(_, rest)| rest);
+    format!(
+        "{scheme}://{}",
+        rest.split(['?', '#']).next().unwrap_or(rest)
+    )
+}
+
+#[derive(Clone)]
+pub struct ArchiveDescription {
+    pub location: String,
+    /// `None`: it is not encrypted.
+    pub keys: Option<KeySet>,
+    /// The state directory, if the archiver has one.
+    pub state: Option<PathBuf>,
+}
+
+impl ArchiveDescription {
+    pub fn details(&self) -> BackupDetails {
+        let mut details = BackupDetails {
+            location: public_location(&self.location),
+            is_encrypted: self.keys.is_some(),
+            follows_retention: true,
+            keys: self.keys.map(|it| it.to_string()).unwrap_or_default(),
+            ..BackupDetails::default()
+        };
+        let Some(path) = self.state.as_ref().map(|it| it.join(FILE)) else {
+            return details;
+        };
+        let record: io::Result<VerificationRecord> =
+            std::fs::read(&path).and_then(|it| Ok(serde_json::from_slice(&it)?));
+        match record {
+            Ok(record) if record.location == details.location => {
+                let age = Timestamp::now()
+                    .as_millisecond()
+                    .saturating_sub(record.unix_milliseconds);
+                details.verification_age_milliseconds = Some(age.max(0).unsigned_abs());
+                details.verification_error = record.error.unwrap_or_default();
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                details.verification_age_milliseconds = Some(0);
+                details.verification_error = format!(
+                    "it has left no readable result in {}: {error}",
+                    path.display()
+                );
+            }
+            _ => {}
+        }
+        details
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locations_have_no_credentials() {
+        for (location, public) in [
+            ("s3://id:se/c?ret@bucket/a", "s3://bucket/a"),
+            ("az://container/a?sig=secret", "az://container/a"),
+            ("abfs://container@account/a", "abfs://container@account/a"),
+            ("/srv/a:b@c?", "/srv/a:b@c?"),
+        ] {
+            assert_eq!(public_location(location), public);
+        }
+    }
+
+    #[test]
+    fn a_verification_only_counts_for_its_location() {
+        let state = tempfile::tempdir().unwrap();
+        let archive = ArchiveDescription {
+            location: "/new".to_owned(),
+            keys: None,
+            state: Some(state.path().to_owned()),
+        };
+        record_verification(state.path(), "/old", None).unwrap();
+        assert_eq!(archive.details().verification_age_milliseconds, None);
+        record_verification(state.path(), "/new", Some("gap".to_owned())).unwrap();
+        assert_eq!(archive.details().verification_error, "gap");
+        std::fs::write(state.path().join(FILE), "").unwrap();
+        assert!(
+            archive
+                .details()
+                .verification_error
+                .contains("no readable result")
+        );
+    }
+}

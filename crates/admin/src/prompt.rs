@@ -1,0 +1,75 @@
+//! Password prompts: the prompt on standard output, the password from standard input without echo.
+//!
+//! If standard input is not a terminal, etcd reads a line from it and reports (through `stty`) that it could not
+//! disable the echo.
+
+use super::input::{BYTE_ORDER_MARK, require_utf8};
+use super::print::eprint;
+use etcd_cli::exit::Failure;
+use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::fd::AsFd;
+
+pub fn password(question: &str) -> Result<Vec<u8>, Failure> {
+    let mut out = std::io::stdout();
+    write!(out, "{question}")?;
+    out.flush()?;
+    let response = without_echo(read_line);
+    writeln!(out)?;
+    out.flush()?;
+    response.map_err(Failure::error)
+}
+
+/// Runs `read` with the terminal's echo disabled.
+fn without_echo<T>(read: impl FnOnce() -> T) -> T {
+    let input = std::io::stdin();
+    let not_a_terminal = || {
+        eprint(format_args!(
+            "stty: 'standard input': Inappropriate ioctl for device"
+        ))
+    };
+    let Ok(before) = tcgetattr(&input) else {
+        not_a_terminal();
+        let response = read();
+        not_a_terminal();
+        return response;
+    };
+    let mut silent = before.clone();
+    silent.local_flags.remove(LocalFlags::ECHO);
+    // If this fails, the password is visible; not prompting would be worse.
+    let _ = tcsetattr(&input, SetArg::TCSANOW, &silent);
+    let response = read();
+    let _ = tcsetattr(&input, SetArg::TCSANOW, &before);
+    response
+}
+
+/// Reads one line byte by byte and without a buffer, so that the rest of the input remains for the next prompt, even
+/// if that is one of another process: scripts can be given all passwords at once.
+pub fn read_line() -> std::io::Result<Vec<u8>> {
+    let mut line = Vec::new();
+    let mut byte = [0];
+    let mut input = File::from(std::io::stdin().as_fd().try_clone_to_owned()?);
+    while read_byte(&mut input, &mut byte)? && byte[0] != b'\n' {
+        line.push(byte[0]);
+    }
+    require_utf8(&line)?;
+    // A file saved on Windows may start with a byte order mark and end lines with a carriage return.
+    while line.starts_with(BYTE_ORDER_MARK) {
+        line.drain(..BYTE_ORDER_MARK.len());
+    }
+    while line.ends_with(b"\r") {
+        line.pop();
+    }
+    Ok(line)
+}
+
+fn read_byte(input: &mut impl Read, byte: &mut [u8; 1]) -> std::io::Result<bool> {
+    loop {
+        match input.read(byte) {
+            Ok(count) => return Ok(count == 1),
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+}

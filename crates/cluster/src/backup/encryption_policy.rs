@@ -1,0 +1,113 @@
+//! Whether the cluster requires encrypted archives (ADR 52).
+
+use crate::api::{Api, deadline};
+use crate::host::service::{self, MEMBER};
+use crate::host::{Host, Outcome};
+use crate::plan::Steps;
+use etcd_admin::archive_keys::IDENTITY_VARIABLE;
+use etcd_base::pb::etcdserverpb::{AuthRoleAddRequest, AuthRoleListRequest};
+use etcd_base::pb::inspectpb::BackupsRequest;
+use etcd_client::{Client, Error};
+use etcd_core::auth::ENCRYPTION_ROLE;
+
+async fn has_role(client: &Client) -> Result<bool, Error> {
+    let listed = client.role_list(AuthRoleListRequest {}, deadline()).await?;
+    Ok(listed.roles.iter().any(|it| it == ENCRYPTION_ROLE))
+}
+
+impl Host {
+    /// `false` also if this host has no running member of the cluster yet.
+    pub(crate) async fn is_encryption_required(&self) -> Outcome<bool> {
+        let Some(state) = self.store.load()? else {
+            return Ok(false);
+        };
+        if !self.is_configured(&self.service_config()?.config)
+            || self.needs_restart()?
+            || !service::is_ready(MEMBER).await?
+        {
+            return Ok(false);
+        }
+        Api::new(self, &state).call("for a quorum", has_role).await
+    }
+
+    /// Whether the requirement would stop an archiver of an earlier release, which may well encrypt. Adds a note if so.
+    pub(crate) async fn has_earlier_archiver(&self) -> Outcome<bool> {
+        let list =
+            async |client: &Client| client.backups(BackupsRequest::default(), deadline()).await;
+        let state = self.store.state()?;
+        let reports = Api::new(self, &state)
+            .call("for a member", list)
+            .await?
+            .backups;
+        let earlier = reports
+            .iter()
+            .find(|it| it.details.is_none() && !it.is_snapshot_only && it.is_running());
+        if let Some(earlier) = earlier {
+            self.report.note(format!(
+                "encryption is not required yet, because {} runs an earlier release: upgrade it, and repeat this command",
+                earlier.archiver
+            ));
+        }
+        Ok(earlier.is_some())
+    }
+
+    /// A restore brings the requirement of its data, whatever the host's keys are.
+    pub(crate) async fn compare_encryption(&self) -> Outcome {
+        if self.backup_location()?.is_none() {
+            return Ok(());
+        }
+        match (self.is_encryption_required().await?, self.backup_setting(IDENTITY_VARIABLE)?) {
+            (true, None) => self.report.note(format!(
+                "THIS HOST'S BACKUPS HAVE STOPPED, because the restored data requires encryption: run etcd cluster init with a new \
+                 --backup-to and --backup-recipient, or etcdctl role delete {ENCRYPTION_ROLE}"
+            )),
+            (false, Some(_)) => self.report.note(format!("the restored data does not require encrypted backups: run etcdctl role add {ENCRYPTION_ROLE}")),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Fails if the members would refuse an archiver that does not encrypt, as after the restore of an encrypted archive.
+    pub(crate) async fn check_unencrypted_allowed(&self) -> Outcome {
+        if self.is_encryption_required().await? {
+            return Err(format!("this cluster requires encrypted backups: pass --backup-recipient to etcd cluster init, or run etcdctl role delete {ENCRYPTION_ROLE}").into());
+        }
+        Ok(())
+    }
+}
+
+impl Steps<'_> {
+    /// Makes the members refuse archivers that do not encrypt. The encrypted archive must have a snapshot by now, or the cluster
+    /// could be left without any backup.
+    pub(crate) fn require_encryption(&mut self) {
+        let host = self.host;
+        let add = async |client: &Client| {
+            let reports = client
+                .backups(BackupsRequest::default(), deadline())
+                .await?
+                .backups;
+            let mut details = reports
+                .iter()
+                .filter(|report| !report.is_snapshot_only)
+                .flat_map(|report| &report.details);
+            if !details.any(|details| details.is_encrypted) {
+                return Err(Error::Local("none reports that it encrypts; etcdctl and the running member must be of this release".to_owned()));
+            }
+            if !has_role(client).await? {
+                let name = ENCRYPTION_ROLE.to_owned();
+                client
+                    .role_add(AuthRoleAddRequest { name }, deadline())
+                    .await?;
+            }
+            Ok(())
+        };
+        self.change("make the members refuse archivers that do not encrypt", async move {
+            let state = host.store.state()?;
+            Api::new(host, &state).call("for an archiver", add).await?;
+            if state.registry.current_hosts().count() > 1 {
+                host.report.note("on every other host that archives, run etcd cluster init --backup-to with this location; etcd cluster status lists them");
+            }
+            Ok(())
+        });
+    }
+}

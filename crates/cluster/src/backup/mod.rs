@@ -1,0 +1,261 @@
+//! The settings and the units of the archiver.
+
+pub(crate) mod archive_key;
+pub(crate) mod archiving;
+mod encryption_policy;
+pub(crate) mod revisions;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use nix::sys::statvfs::{FsFlags, statvfs};
+
+use super::host::{Host, Outcome};
+use super::plan::Steps;
+use crate::host::service::MEMBER;
+use etcd_admin::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
+use etcd_archive::Catalog;
+use etcd_archive::storage::{self, Storage, StorageError};
+use etcd_config as config;
+use etcd_pki::{files, names, random_hex};
+
+pub(super) const SETTINGS: &str = "/etc/etcd/backup.conf";
+pub(super) const ARCHIVER: &str = "etcd-backup.service";
+pub(super) const TIMER: &str = "etcd-backup.timer";
+const LOCATION: &str = "ETCD_BACKUP_TO";
+/// The variables of each kind of object store.
+const CREDENTIALS: [(&str, &str); 3] =
+    [("s3://", "AWS_"), ("gs://", "GOOGLE_"), ("az://", "AZURE_")];
+/// Variables whose values expire.
+pub(super) const TEMPORARY: [&str; 7] = [
+    "AWS_SESSION_TOKEN",
+    "AWS_TOKEN",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "GOOGLE_BEARER_TOKEN",
+    "AZURE_STORAGE_TOKEN",
+    "AZURE_STORAGE_SAS_KEY",
+    "AZURE_STORAGE_SAS_TOKEN",
+];
+/// `ReadWritePaths=` of the unit.
+const WRITABLE: [&str; 4] = ["/srv/", "/mnt/", "/media/", "/backup/"];
+/// Timeout for a listing that a command can do without.
+pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// This process's variables for a kind of object store. `None`: the location is not in one.
+pub(super) fn store_variables(location: &str) -> Option<Vec<(String, String)>> {
+    let (_, prefix) = CREDENTIALS
+        .iter()
+        .find(|(scheme, _)| location.starts_with(scheme))?;
+    let environment = std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    Some(
+        environment
+            .filter(|(name, _)| name.starts_with(prefix))
+            .collect(),
+    )
+}
+
+/// `None`: the location cannot be listed.
+pub(super) async fn list(location: &str, variables: &[(String, String)]) -> Option<Catalog> {
+    catalog(location, variables, LISTING_TIMEOUT).await.ok()
+}
+
+/// A directory that does not exist is empty, because the archiver creates it.
+pub(super) async fn catalog(
+    location: &str,
+    variables: &[(String, String)],
+    timeout: Duration,
+) -> Result<Catalog, String> {
+    let list = async |storage: &dyn Storage| match storage.list().await {
+        Err(StorageError::Missing(_)) if store_variables(location).is_none() => Ok(Vec::new()),
+        files => files,
+    };
+    request(location, variables, timeout, list)
+        .await
+        .map(Catalog::new)
+}
+
+/// Writes an object that readers ignore. A directory must not be read-only; the rest only shows in the archiver's sandbox.
+pub(super) async fn test_write(
+    location: &str,
+    variables: &[(String, String)],
+    timeout: Duration,
+) -> Result<(), String> {
+    if store_variables(location).is_none() {
+        let existing = Path::new(location).ancestors().find(|path| path.exists());
+        let disk = existing.and_then(|path| statvfs(path).ok());
+        if disk.is_some_and(|disk| disk.flags().contains(FsFlags::ST_RDONLY)) {
+            return Err("its file system is read-only".to_owned());
+        }
+        return Ok(());
+    }
+    let name = format!("test/.{}", random_hex());
+    request(location, variables, timeout, async |storage| {
+        storage
+            .put(&name, "etcd cluster has tested this location.\n".into())
+            .await?;
+        // An archive may forbid deletions.
+        let _ = storage.delete(std::slice::from_ref(&name)).await;
+        Ok(())
+    })
+    .await
+}
+
+async fn request<T>(
+    location: &str,
+    variables: &[(String, String)],
+    timeout: Duration,
+    send: impl AsyncFnOnce(&dyn Storage) -> Result<T, StorageError>,
+) -> Result<T, String> {
+    let cause = Arc::new(OnceLock::new());
+    let retried = cause.clone();
+    let notice = Arc::new(move |cause: &str| drop(retried.set(cause.to_owned())));
+    let storage = storage::open(location, variables, notice)?;
+    match tokio::time::timeout(timeout, send(&*storage)).await {
+        Ok(result) => result.map_err(|error| error.to_string()),
+        Err(_) => Err(cause
+            .get()
+            .cloned()
+            .unwrap_or_else(|| format!("no response within {} s", timeout.as_secs()))),
+    }
+}
+
+impl Host {
+    /// The archiver's variables, including its credentials.
+    pub(super) fn backup_variables(&self) -> Outcome<Vec<(String, String)>> {
+        let file = files::read(&self.path(SETTINGS))?.unwrap_or_default();
+        Ok(config::variables(&file).map_err(|reason| format!("read {SETTINGS}: {reason}"))?)
+    }
+
+    pub(super) fn backup_setting(&self, wanted: &str) -> Outcome<Option<String>> {
+        let last = self
+            .backup_variables()?
+            .into_iter()
+            .rfind(|(name, _)| name == wanted);
+        Ok(last.map(|(_, value)| value).filter(|it| !it.is_empty()))
+    }
+
+    pub(super) fn backup_location(&self) -> Outcome<Option<String>> {
+        self.backup_setting(LOCATION)
+    }
+
+    fn cluster_key_path(&self) -> String {
+        self.store.path(names::ARCHIVE_KEY).display().to_string()
+    }
+
+    pub(super) fn has_archive_key(&self) -> Outcome<bool> {
+        let state = self.store.load()?;
+        Ok(state.is_some_and(|it| it.registry.active_archive_key().is_some()))
+    }
+
+    /// Whether this host's backups are encrypted with the key that the hosts share.
+    pub(super) fn uses_cluster_key(&self) -> Outcome<bool> {
+        Ok(self.backup_setting(IDENTITY_VARIABLE)? == Some(self.cluster_key_path()))
+    }
+
+    /// Fails unless the archiver's keys suit a location. `recovery_keys`: those on the command line.
+    pub(super) async fn check_encryption(
+        &self,
+        location: &str,
+        recovery_keys: &BTreeSet<String>,
+        catalog: &Catalog,
+    ) -> Outcome {
+        let registry = self.store.load()?.map(|it| it.registry).unwrap_or_default();
+        let active = registry.active_archive_key();
+        let identity = self.backup_setting(IDENTITY_VARIABLE)?;
+        let recipients = self.backup_setting(RECIPIENTS_VARIABLE)?;
+        let is_manual = recipients.is_some() || identity.is_some() && !self.uses_cluster_key()?;
+        let is_unfinished = active.is_none() && registry.pending_archive_key().is_some();
+        if is_unfinished
+            && recovery_keys.is_empty()
+            && !is_manual
+            && self.backup_location()?.as_deref() != Some(location)
+        {
+            return Err("enabling encryption was interrupted: repeat etcd cluster init with --backup-recipient".into());
+        }
+        let is_encrypting = if recovery_keys.is_empty() && (is_manual || active.is_none()) {
+            let remedy = |error| {
+                format!(
+                    "{SETTINGS}: {error}. Correct it, or remove the keys there and pass --backup-recipient"
+                )
+            };
+            encryption(identity, recipients).map_err(remedy)?.is_some()
+        } else if is_manual {
+            return Err(format!(
+                "{SETTINGS} has keys of its own: remove {IDENTITY_VARIABLE} and {RECIPIENTS_VARIABLE} there and use a new location, or \
+                 omit --backup-recipient"
+            )
+            .into());
+        } else if active
+            .is_some_and(|(_, it)| !recovery_keys.is_empty() && it.recovery_keys != *recovery_keys)
+        {
+            return Err("the archive has other recovery keys: replace them with etcd cluster rotate-backup-key".into());
+        } else {
+            true
+        };
+        if !is_encrypting {
+            self.check_unencrypted_allowed().await?;
+        }
+        Ok(catalog.check_writer(is_encrypting)?)
+    }
+
+    /// The settings file for archiving to a location, with the store's credentials from this process's environment.
+    pub(super) fn backup_settings(&self, location: &str) -> Outcome<Vec<u8>> {
+        let credentials = store_variables(location);
+        let path = Path::new(location);
+        let is_writable = WRITABLE
+            .iter()
+            .any(|parent| path.starts_with(parent) || path.starts_with(self.path(parent)));
+        if credentials.is_none()
+            && !is_writable
+            && self.backup_location()?.as_deref() != Some(location)
+        {
+            let directories = WRITABLE.join(", ");
+            return Err(format!("--backup-to must be an s3://, gs:// or az:// URL, or a directory in one of {directories}").into());
+        }
+        let mut changes = vec![(LOCATION, Some(location))];
+        let key_path = self.cluster_key_path();
+        if self.has_archive_key()? && self.backup_setting(IDENTITY_VARIABLE)?.is_none() {
+            changes.push((IDENTITY_VARIABLE, Some(&key_path)));
+        }
+        changes.extend(
+            credentials
+                .iter()
+                .flatten()
+                .map(|(name, value)| (&**name, Some(&**value))),
+        );
+        let file = files::read(&self.path(SETTINGS))?.unwrap_or_default();
+        Ok(config::edit(&file, &changes)
+            .map_err(|reason| format!("cannot edit {SETTINGS}: {reason}"))?)
+    }
+}
+
+impl Steps<'_> {
+    /// Starts the units that a journal entry lists as stopped.
+    pub(super) fn resume(&mut self, units: &[String]) {
+        let is_listed = |unit: &&str| units.iter().any(|name| name == unit);
+        if is_listed(&MEMBER) {
+            self.resume_member();
+        }
+        [TIMER, ARCHIVER]
+            .into_iter()
+            .filter(is_listed)
+            .for_each(|unit| self.start(unit));
+    }
+
+    /// For a host that gives up its copy of the cluster's key.
+    pub(super) fn forget_cluster_key(&mut self) -> Outcome {
+        let host = self.host;
+        if host.uses_cluster_key()? {
+            let file = files::read(&host.path(SETTINGS))?.unwrap_or_default();
+            let contents = config::edit(&file, &[(IDENTITY_VARIABLE, None)])?;
+            let what = format!("remove {IDENTITY_VARIABLE} from {SETTINGS}");
+            self.change(what, async move {
+                host.replace_file(SETTINGS, &contents, 0o600)
+            });
+        }
+        Ok(())
+    }
+}

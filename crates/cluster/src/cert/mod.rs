@@ -1,0 +1,9 @@
+//! A cluster's certificates: `etcd cert`, the enrollment of hosts, and `etcd cluster secure`.
+
+pub(crate) mod agent;
+pub(crate) mod certificates;
+pub(crate) mod enrollment;
+pub(crate) mod issue;
+mod restart;
+pub(crate) mod rotate;
+pub(crate) mod secure;

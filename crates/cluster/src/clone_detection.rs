@@ -1,0 +1,47 @@
+//! Detects a host that is a copy of a running member's, so that no command acts in that member's name.
+
+use crate::data;
+use crate::host::service::{self, MEMBER, SOCKET};
+use crate::host::{Host, Outcome};
+use crate::peers::PeerPorts;
+use etcd_base::disk::RealDisk;
+use etcd_pki::is_clone;
+use etcd_storage::wal;
+
+impl Host {
+    /// The peer address at which another host uses this one's identity, if any. What cannot be read is left to the command to report.
+    pub(crate) async fn original(&self) -> Option<String> {
+        if let Ok(Some(state)) = self.store.load()
+            && Box::pin(is_clone(&self.root, &state)).await.ok()?
+        {
+            return Some(state.own().ok()?.details.peer_address.clone());
+        }
+        // Without an agent, the member itself must respond. Checked before and after, because it may be starting or stopping.
+        let is_stopped = async || {
+            let is_down = service::is_down(MEMBER).await.ok()?;
+            (is_down && !service::is_started(SOCKET).await.ok()?).then_some(())
+        };
+        is_stopped().await?;
+        let config = self.service_config().ok()?.config;
+        let stored = data::stored(&config).ok()??;
+        let own = stored.membership.member(stored.member_id);
+        let own = own.filter(|_| stored.membership.members().count() > 1)?;
+        let found = PeerPorts::new(self, &config).ok()?.identify(own).await;
+        let cluster_id = wal::metadata(&RealDisk, &config.member.wal_dir())
+            .ok()?
+            .cluster_id;
+        found.filter(|it| *it == (cluster_id.0, own.id))?;
+        is_stopped().await.map(|()| own.peer_urls.join(","))
+    }
+
+    pub(crate) async fn reject_clone(&self) -> Outcome {
+        match self.original().await {
+            None => Ok(()),
+            Some(address) => Err(format!(
+                "this host's member is running elsewhere, at {address}. If this host is a clone, run etcd cluster repair, which sets \
+                 the copied data and keys aside"
+            )
+            .into()),
+        }
+    }
+}

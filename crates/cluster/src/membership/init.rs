@@ -1,0 +1,325 @@
+//! `etcd cluster init`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::api::{Api, deadline};
+use crate::arguments::Init;
+use crate::backup::ARCHIVER;
+use crate::backup::archive_key;
+use crate::backup::archiving::{Archiving, ArchivingHost};
+use crate::cert::enrollment::are_active;
+use crate::data;
+use crate::host::network;
+use crate::host::service::{self, AGENT, MEMBER};
+use crate::host::settings::{
+    CLUSTER_STATE, Changes, METRICS, address_settings, initial_cluster, membership_settings,
+    peer_url,
+};
+use crate::host::{Host, Outcome};
+use crate::plan::{Plan, Steps};
+use etcd_base::go::GoDuration;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_config::Config;
+use etcd_datadir::migration::StoredMember;
+use etcd_pki::{Authority, ClusterMember, HostDetails, PkiState, random_hex};
+use etcd_platform::net::Url;
+
+/// The token is for a cluster of three.
+const TOKEN_USES: usize = 2;
+const ENABLE_AUTH: &str = "create the user root and enable authentication";
+
+pub(crate) struct InitPlan {
+    config: Config,
+    details: HostDetails,
+    pki: Pki,
+    /// The package's member has the same cluster ID on every host, so it is replaced with one that has a random token.
+    replaces_member: bool,
+    is_serving: bool,
+    changes: Changes,
+    /// Unknown, and assumed, unless the member serves with TLS already.
+    lacks_auth: bool,
+    /// The recovery keys, if the cluster gets its first archive key.
+    new_archive_key: Option<BTreeSet<String>>,
+    archiving: Option<Archiving>,
+    /// Whether the members are yet to refuse archivers that do not encrypt.
+    requires_encryption: bool,
+    has_archiver: bool,
+    token_uses: usize,
+}
+
+enum Pki {
+    /// With the operator's CAs, or generated ones.
+    Create(Option<Box<(Authority, Authority)>>),
+    AddNames(Vec<String>),
+}
+
+pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
+    let recovery_keys = archive_key::recovery_keys(&options.backup_recipient)?;
+    host.begin()?;
+    service::require(&[MEMBER, AGENT]).await?;
+    let config = host.service_config()?.config;
+    let (stored, supplied) = (data::stored(&config)?, options.authorities.import(host)?);
+    let is_configured = host.is_configured(&config);
+    let state = host.store.load()?.map(|_| host.enrolled()).transpose()?;
+    let details = match &state {
+        Some(state) => {
+            options.identity.check_unchanged(&state.own()?.details)?;
+            if supplied
+                .as_ref()
+                .map(|it| are_active(state, it))
+                .transpose()?
+                == Some(false)
+            {
+                return Err(
+                    "this cluster has other CAs: replace them with etcd cert rotate-ca".into(),
+                );
+            }
+            state.own()?.details.clone()
+        }
+        None => options.identity.details(&config, network::only_address)?,
+    };
+    check_start_state(&config, state.as_ref(), stored.as_ref(), is_configured)?;
+    if state.is_none() {
+        host.require_unrestricted()?;
+        network::require_own(&details.peer_address).await?;
+    }
+    if network::is_loopback(Url::parse(&details.client_url)?.host()) {
+        host.report.note("the member's address is a loopback address, so other hosts can neither join nor connect");
+    }
+    let keeps_data = stored.as_ref().is_some_and(|it| !it.is_unused);
+    if let Some(url) = &options.metrics {
+        check_metrics_port(&config, &Url::parse(url)?).await?;
+    }
+    let mut changes = option_settings(options.metrics, options.history_retention);
+    if !is_configured {
+        changes.extend(first_settings(host, &config, &details, keeps_data)?);
+    }
+    let replaces_member = !is_configured && !keeps_data;
+    if replaces_member {
+        data::check_movable(&config)?;
+    } else if !is_configured {
+        name_affected_clients(host, &config);
+    }
+    // After an interruption, it may still run with other settings than the file's.
+    let is_serving =
+        !replaces_member && !host.needs_restart()? && service::is_ready(MEMBER).await?;
+    let mut archiving = None;
+    if let Some(location) = options.backup_to {
+        let writer = ArchivingHost::Member {
+            config: &config,
+            recovery_keys: &recovery_keys,
+            is_replaced: replaces_member,
+        };
+        archiving = Some(Archiving::plan(host, location, writer).await?);
+    }
+    let needs_key = !recovery_keys.is_empty() && !host.has_archive_key()?;
+    let mut lacks_auth = true;
+    if let Some(state) = state.as_ref().filter(|_| is_configured && is_serving) {
+        let api = Api::new(host, state);
+        lacks_auth = !api.is_auth_enabled().await?;
+        if lacks_auth {
+            require_tls_only(&api.members().await?)?;
+        }
+        if needs_key && state.registry.current_hosts().count() > 1 {
+            host.require_all_members().await?;
+        }
+    }
+    // Provisioning may repeat the command that has enabled encryption during a rolling upgrade.
+    let requires_encryption = !recovery_keys.is_empty()
+        && !host.is_encryption_required().await?
+        && (needs_key || !is_configured || !is_serving || !host.has_earlier_archiver().await?);
+    let is_alone = stored.is_none_or(|stored| stored.membership.members().count() <= 1);
+    // A repetition must not replace a token that has expired or was revoked.
+    let has_invited = state
+        .as_ref()
+        .is_some_and(|state| !state.registry.invitations.is_empty());
+    Ok(InitPlan {
+        pki: match state {
+            None => Pki::Create(supplied.map(Box::new)),
+            Some(_) => Pki::AddNames(options.identity.san),
+        },
+        config,
+        details,
+        replaces_member,
+        is_serving,
+        changes,
+        lacks_auth,
+        requires_encryption,
+        new_archive_key: needs_key.then_some(recovery_keys),
+        archiving,
+        has_archiver: service::is_started(ARCHIVER).await?,
+        token_uses: if is_alone && !has_invited {
+            TOKEN_USES
+        } else {
+            0
+        },
+    })
+}
+
+impl Plan for InitPlan {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        match &self.pki {
+            Pki::Create(supplied) => steps.create_pki(&self.details, supplied.as_deref()),
+            Pki::AddNames(names) => steps.add_names(names),
+        }
+        steps.run_agent();
+        if self.replaces_member {
+            steps.set_aside_unused(&self.config, "init");
+        }
+        let is_changed = steps.reconfigure(self.changes.clone(), self.is_serving)?;
+        let expected = self.lacks_auth.then(|| ENABLE_AUTH.to_owned());
+        steps.expect(expected, finish_cluster(host, &self.details));
+        steps.configure(vec![(CLUSTER_STATE, "existing".to_owned())], false)?;
+        // A running archiver has the plaintext URL.
+        if is_changed && self.has_archiver {
+            steps.stop(ARCHIVER);
+            steps.start(ARCHIVER);
+        }
+        if let Some(recovery_keys) = &self.new_archive_key {
+            steps.introduce_archive_key(recovery_keys);
+        }
+        if let Some(archiving) = &self.archiving {
+            archiving.list(host, steps)?;
+        }
+        if self.requires_encryption {
+            steps.require_encryption();
+        }
+        steps.conclude(async { Ok(host.describe_member(&self.details)) });
+        steps.offer_token("join", self.token_uses)
+    }
+}
+
+async fn check_metrics_port(config: &Config, url: &Url) -> Outcome {
+    let port = |url: &Url| url.host_port().map(|(_, port)| port.to_owned());
+    let mut current = config.listen.metrics_urls.iter();
+    if url.is_unix() || url.host().is_empty() || current.any(|own| port(own) == port(url)) {
+        return Ok(());
+    }
+    let address = url.authority();
+    network::require_free(address).await.map_err(|error| {
+        format!("the member cannot listen on {address} ({error}): correct --metrics")
+    })?;
+    Ok(())
+}
+
+fn check_start_state(
+    config: &Config,
+    state: Option<&PkiState>,
+    stored: Option<&StoredMember>,
+    is_configured: bool,
+) -> Outcome {
+    let members = stored.map_or(0, |it| it.membership.members().count());
+    let has_other_hosts = state.is_some_and(|it| it.registry.current_hosts().count() > 1);
+    let mut urls = config
+        .listen
+        .peer_urls
+        .iter()
+        .chain(&config.cluster.advertise_client_urls);
+    let problem = if state.is_none() && is_configured {
+        "the member uses /etc/etcd/pki/cluster, but the CAs are missing there: restore that directory, or run etcd cluster leave --force"
+    } else if members > 1 && !is_configured {
+        "this member belongs to a cluster with other members: move it to TLS with etcd cluster secure"
+    } else if has_other_hosts && !is_configured {
+        "this host has begun to join a cluster: repeat etcd cluster join, or run etcd cluster leave --force"
+    } else if is_configured && urls.any(|url| !url.is_tls() && !url.is_unix()) {
+        "this member still uses plaintext: finish with etcd cluster secure --close-plaintext"
+    } else if is_configured && stored.is_none() && config.cluster.join_existing {
+        "this member has lost its data: run etcd cluster join TOKEN --replace NAME if its cluster is running, otherwise etcd cluster restore"
+    } else {
+        return Ok(());
+    };
+    Err(problem.into())
+}
+
+fn option_settings(metrics: Option<String>, retention: Option<Duration>) -> Changes {
+    let mut changes = Vec::from_iter(metrics.map(|url| (METRICS, url)));
+    if let Some(retention) = retention {
+        changes.push(("ETCD_AUTO_COMPACTION_MODE", "periodic".to_owned()));
+        changes.push((
+            "ETCD_AUTO_COMPACTION_RETENTION",
+            GoDuration::from(retention).to_string(),
+        ));
+    }
+    changes
+}
+
+fn first_settings(
+    host: &Host,
+    config: &Config,
+    details: &HostDetails,
+    keeps_data: bool,
+) -> Outcome<Changes> {
+    let urls = [peer_url(details)];
+    let cluster = initial_cluster([(&*details.name, &urls[..])]);
+    let mut changes = address_settings(config, details)?;
+    changes.extend(membership_settings(
+        &urls,
+        cluster,
+        if keeps_data { "existing" } else { "new" },
+    ));
+    if !keeps_data {
+        changes.push(("ETCD_INITIAL_CLUSTER_TOKEN", random_hex()));
+    }
+    changes.extend(host.tls_changes()?);
+    Ok(changes)
+}
+
+fn name_affected_clients(host: &Host, config: &Config) {
+    let clients = Vec::from_iter(network::connected_clients(&config.listen.client_urls));
+    let which = if clients.is_empty() {
+        "none is connected now".to_owned()
+    } else {
+        format!("those connected now are at {}", clients.join(", "))
+    };
+    host.report.note(format!(
+        "the data is kept. Every client needs https:// and credentials from etcd cert issue NAME --prefix PREFIX; {which}"
+    ));
+    host.report.field("clients", clients);
+}
+
+/// Registers the peer URL and enables authentication.
+async fn finish_cluster(host: &Host, details: &HostDetails) -> Outcome {
+    let api = Api::new(host, &host.store.state()?);
+    let (members, urls) = (api.members().await?, [peer_url(details)]);
+    if let [only] = &members[..]
+        && only.peer_urls != urls
+    {
+        host.step(
+            format!("change the member's peer URL to {}", urls[0]),
+            api.update_member(only.id, &urls),
+        )
+        .await?;
+    }
+    if api.is_auth_enabled().await? {
+        return Ok(());
+    }
+    require_tls_only(&members)?;
+    host.step(ENABLE_AUTH, async {
+        api.add_user("root", None).await?;
+        api.grant_role("root", "root").await?;
+        api.call("for a quorum", async |client| {
+            client
+                .auth_enable(pb::AuthEnableRequest {}, deadline())
+                .await
+                .map(drop)
+        })
+        .await
+    })
+    .await
+}
+
+/// Authentication would lock plaintext clients out.
+fn require_tls_only(members: &[ClusterMember]) -> Outcome {
+    if let Some(member) = members
+        .iter()
+        .find(|it| it.client_urls.iter().any(|url| url.starts_with("http://")))
+    {
+        let name = &member.name;
+        return Err(format!(
+            "{name} still serves plaintext clients: run etcd cluster secure --close-plaintext there"
+        )
+        .into());
+    }
+    Ok(())
+}

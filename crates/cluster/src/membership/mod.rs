@@ -1,0 +1,10 @@
+//! The commands that add, remove, repair or stop a member.
+
+pub(crate) mod init;
+pub(crate) mod invite;
+pub(crate) mod join;
+pub(crate) mod leave;
+pub(crate) mod repair;
+mod repair_host;
+pub(crate) mod stop_check;
+pub(crate) mod witness;

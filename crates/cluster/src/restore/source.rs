@@ -1,0 +1,534 @@
+//! What `etcd cluster restore` restores, and the checks of it that need no replay.
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use sha2::{Digest, Sha256};
+
+use crate::arguments::Restore;
+use crate::backup::ARCHIVER;
+use crate::data;
+use crate::host::restore_journal::{Point, Progress, RestoredState};
+use crate::host::service;
+use crate::host::{Host, Outcome};
+use crate::peers::PeerPorts;
+use crate::status::gather;
+use etcd_admin::archive_keys::{ReaderKeys, identity_argument};
+use etcd_admin::latest_state::{ARCHIVER_LAG_MAX, MemberRevision};
+use etcd_admin::recovery_flags;
+use etcd_admin::scratch::private_scratch;
+use etcd_archive::storage::ScratchDirectory;
+use etcd_archive::{
+    Archive, Catalog, Coverage, RecoveryError, RecoveryOptions, SnapshotName, Target, Timeline,
+    TimelineId, is_compressed, parse_time,
+};
+use etcd_base::secrets::without_secrets;
+use etcd_base::types::ClusterId;
+use etcd_cli::exit::Failure;
+use etcd_config::Config;
+use etcd_utl::BUMP_MARGIN;
+use etcd_utl::restore::{RestorePoint, snapshot_revision};
+
+/// Interval between listings while an archiver may still be sending the target.
+const LISTING_INTERVAL: Duration = Duration::from_secs(1);
+/// Archivers are often stopped before a restore. The timeline of an older report may have expired.
+const REPORT_AGE_MILLISECONDS_MAX: u64 = 24 * 3_600_000;
+/// Ends the token of a restore that must lose no member's writes. Unlike a flag, members of earlier releases accept it.
+const LATEST_SUFFIX: &str = "-latest";
+/// Likewise, followed by the revision up to which the operator has accepted their loss on the first member, with a flag or by
+/// selecting an earlier timeline.
+const ACCEPTED_SUFFIX: &str = "-upto";
+
+pub(crate) struct RestoreSource {
+    /// Whether the latest state was asked for, here or on the first member.
+    pub(crate) is_latest: bool,
+    /// A member whose revision is at most this may lose writes nevertheless.
+    accepted_revision: i64,
+    pub(crate) point: RestorePoint,
+    pub(crate) keys: ReaderKeys,
+    /// As they were given; the first names the file or the location.
+    pub(crate) arguments: Vec<String>,
+    pub(crate) sha256: Option<String>,
+}
+
+pub(crate) struct FoundState {
+    pub(crate) state: RestoredState,
+    /// Includes the revision of that state.
+    pub(crate) revisions: RangeInclusive<i64>,
+    /// The least space that its restore needs, if that is known.
+    pub(crate) bytes: Option<u64>,
+    /// The archived cluster, if it is in this host's own archive, or a restore here has replaced it.
+    predecessor: Option<ClusterId>,
+    /// The archived cluster, if the state must include all writes that this host's member has of it.
+    compared_cluster: Option<ClusterId>,
+}
+
+impl FoundState {
+    /// A restored member succeeds that cluster even if it was restored from elsewhere, so its writes are later ones.
+    pub(crate) fn as_successor(&self, member: MemberRevision) -> MemberRevision {
+        let predecessor = self.predecessor.filter(|_| member.revision >= BUMP_MARGIN);
+        MemberRevision {
+            origin: predecessor.or(member.origin),
+            ..member
+        }
+    }
+}
+
+impl RestoreSource {
+    pub(crate) fn new(host: &Host, options: &Restore) -> Outcome<Self> {
+        let variables = host.backup_variables()?;
+        let point = point(host, options)?;
+        let token = options.initial_cluster_token.as_deref().unwrap_or_default();
+        let accepted = token
+            .rsplit_once(ACCEPTED_SUFFIX)
+            .and_then(|(_, revision)| revision.parse().ok());
+        let is_latest = token.ends_with(LATEST_SUFFIX)
+            || accepted.is_some()
+            || matches!(&point, RestorePoint::Archive { wanted, .. } if wanted.target == Target::Latest);
+        Ok(Self {
+            is_latest: is_latest && !options.accept_earlier,
+            accepted_revision: accepted.unwrap_or(0),
+            arguments: arguments(host, options)?,
+            point,
+            sha256: checksum(options)?,
+            keys: ReaderKeys::new(&options.identity, options.allow_unencrypted, &variables)?,
+        })
+    }
+
+    pub(crate) fn target(&self) -> Option<Target> {
+        match &self.point {
+            RestorePoint::File(_) => None,
+            RestorePoint::Archive { wanted, .. } => Some(wanted.target),
+        }
+    }
+
+    /// The end of a new restore's token, which tells the other members whether they may lose writes.
+    pub(crate) fn token_suffix(
+        &self,
+        found: &FoundState,
+        member: Option<&MemberRevision>,
+    ) -> String {
+        if self.target() != Some(Target::Latest) {
+            String::new()
+        } else if found.compared_cluster.is_some() {
+            LATEST_SUFFIX.to_owned()
+        } else {
+            format!("{ACCEPTED_SUFFIX}{}", member.map_or(0, |it| it.revision))
+        }
+    }
+
+    /// Whether a member has writes after a revision of the found state that the operator has not agreed to lose.
+    pub(crate) fn would_lose(
+        &self,
+        found: &FoundState,
+        member: &MemberRevision,
+        revision: i64,
+    ) -> bool {
+        let member = found.as_successor(member.clone());
+        let revision = revision.max(self.accepted_revision);
+        found
+            .compared_cluster
+            .is_some_and(|id| member.is_later_than(id, revision, BUMP_MARGIN))
+    }
+
+    /// Whether the arguments are those of an earlier restore. A file is identified by its checksum.
+    pub(crate) fn has_arguments_of(&self, earlier: &Progress) -> bool {
+        self.sha256 == earlier.sha256 && (self.sha256.is_some() || self.arguments == earlier.source)
+    }
+
+    /// For `--prepare`. Returns the least space that a restore needs, if it is known.
+    pub(crate) async fn check_readable(
+        &self,
+        host: &Host,
+        config: &Config,
+    ) -> Outcome<Option<u64>> {
+        let (location, archive) = match &self.point {
+            RestorePoint::File(path) => {
+                return self.find_file(host, config, path).map(|found| found.bytes);
+            }
+            RestorePoint::Archive { wanted, .. } if wanted.selector.is_some() => {
+                if wanted.target == Target::Latest {
+                    return Err("--prepare --timeline needs --at, --revision or --index, because the timeline may grow until the first host restores it".into());
+                }
+                return Ok(self.find(host, config, None, &[]).await?.bytes);
+            }
+            RestorePoint::Archive { location, .. } => (location, self.open(host, location).await?),
+        };
+        Box::pin(require_all_timelines(
+            host,
+            config,
+            location,
+            &archive.catalog,
+        ))
+        .await?;
+        if self.target() != Some(Target::Latest) {
+            return Ok(self.find(host, config, None, &[]).await?.bytes);
+        }
+        // The recovery target may need only an earlier key.
+        let snapshots = archive
+            .catalog
+            .timelines
+            .iter()
+            .flat_map(|it| &it.snapshots);
+        let keys: Vec<_> = snapshots.clone().map(|it| it.keys).collect();
+        if let Some(Some(newest)) = keys.last()
+            && !archive.keyring.can_read(Some(*newest))
+        {
+            let missing = format!(
+                "its latest state needs {}, which is missing: pass its file with --identity",
+                newest.describe()
+            );
+            if !keys.iter().any(|keys| archive.keyring.can_read(*keys)) {
+                return Err(format!("this host cannot read the archive: {missing}").into());
+            }
+            host.report.note(format!(
+                "this host can only read a part of the archive: {missing}"
+            ));
+        }
+        // An earlier target needs less, and can be passed to this command too.
+        Ok(snapshots
+            .max_by_key(|name| name.time)
+            .and_then(|name| needed_bytes(location, name)))
+    }
+
+    /// Fails unless the source has the state. `member`: this host's, whose writes the latest state must include.
+    pub(crate) async fn find(
+        &self,
+        host: &Host,
+        config: &Config,
+        member: Option<&MemberRevision>,
+        predecessors: &[u64],
+    ) -> Outcome<FoundState> {
+        let (location, wanted) = match &self.point {
+            RestorePoint::File(path) => return self.find_file(host, config, path),
+            RestorePoint::Archive { location, wanted } => (location, wanted),
+        };
+        let is_own = host
+            .backup_location()?
+            .is_some_and(|own| Path::new(&own) == Path::new(location));
+        let has_archiver = is_own && service::is_started(ARCHIVER).await?;
+        let is_predecessor = |id: ClusterId| is_own || predecessors.contains(&id.0);
+        let (began, scratch) = (Instant::now(), scratch(host, config)?);
+        loop {
+            let archive = self.open(host, location).await?;
+            let error = match find_archived(
+                (&archive, location, scratch.path()),
+                (wanted, self),
+                member,
+                is_predecessor,
+            )
+            .await
+            {
+                Err(RecoveryError::NotCovered(error)) => error,
+                found => return Ok(found?),
+            };
+            if began.elapsed() >= ARCHIVER_LAG_MAX.min(host.timeout())
+                || !may_arrive(&archive, wanted.target, has_archiver)
+            {
+                return Err(error.into());
+            }
+            host.report
+                .waiting("for the archiver to send the latest changes".to_owned());
+            tokio::time::sleep(LISTING_INTERVAL).await;
+        }
+    }
+
+    async fn open(&self, host: &Host, location: &str) -> Outcome<Archive> {
+        let variables = host.backup_variables()?;
+        let archive = recovery_flags::open_location(location, &variables, &self.keys).await;
+        let archive = archive
+            .map_err(|error| format!("this host cannot read the archive: {}", message(error)))?;
+        if archive.catalog.timelines.is_empty() {
+            return Err("this host cannot read the archive: there is none at that location. Check the path, and that it is mounted".into());
+        }
+        Ok(archive)
+    }
+
+    fn find_file(&self, host: &Host, config: &Config, path: &Path) -> Outcome<FoundState> {
+        let scratch = self
+            .keys
+            .needs_decoding(path)?
+            .then(|| scratch(host, config));
+        let scratch = scratch.transpose()?;
+        let plaintext = scratch
+            .as_ref()
+            .map(|scratch| self.keys.plaintext(path, scratch.path()));
+        let revision = snapshot_revision(plaintext.transpose()?.as_deref().unwrap_or(path))?;
+        Ok(FoundState {
+            state: RestoredState::File {
+                sha256: self.sha256.clone().unwrap_or_default(),
+            },
+            revisions: revision..=revision,
+            // That of upstream etcd includes free pages.
+            bytes: None,
+            predecessor: None,
+            compared_cluster: None,
+        })
+    }
+}
+
+/// Each host may have a directory of its own at that path, and the printed command names the first host's timeline.
+async fn require_all_timelines(
+    host: &Host,
+    config: &Config,
+    location: &str,
+    catalog: &Catalog,
+) -> Outcome {
+    // Without a working member, there is no vote to give up.
+    let (Ok(Some(stored)), Ok(peers)) = (data::stored(config), PeerPorts::new(host, config)) else {
+        return Ok(());
+    };
+    let facts = gather(
+        &peers,
+        &Vec::from_iter(stored.membership.members().cloned()),
+    )
+    .await;
+    let backups = facts.endpoints.iter().flat_map(|it| &it.backups);
+    let is_reported = backups
+        .clone()
+        .filter_map(|it| it.details.as_ref())
+        .any(|it| !it.timeline.is_empty());
+    if !is_reported && Path::new(location).is_absolute() {
+        host.report
+            .note("no archiver reports its timeline: check that all hosts share this directory");
+    }
+    for backup in backups.filter(|it| {
+        !it.is_forgotten
+            && it.report_age_milliseconds < REPORT_AGE_MILLISECONDS_MAX
+            && it.may_be_at(location)
+    }) {
+        let id = backup
+            .details
+            .as_ref()
+            .and_then(|it| TimelineId::parse(&it.timeline));
+        if let Some(id) = id.filter(|id| catalog.timeline(*id).is_none()) {
+            return Err(format!("this host's {1} lacks timeline {id} of the archiver on {0}. Stop the other members, and restore on one host with --alone; \
+                 or copy that host's archive here, and pass the same --timeline and --revision to both commands", backup.archiver, without_secrets(location)).into());
+        }
+    }
+    Ok(())
+}
+
+/// The time that `--at` named for an earlier restore.
+pub(crate) fn named_time(earlier: &Progress, options: &Restore) -> Option<Timestamp> {
+    let at = options.at.as_ref()?;
+    match earlier.details.as_ref().map(|details| &details.state) {
+        Some(RestoredState::Archived {
+            point: Point::Millisecond(time),
+            ..
+        }) => Timestamp::from_millisecond(*time).ok(),
+        _ => {
+            let then = Timestamp::from_second(earlier.time.saturating_add(1)).ok()?;
+            Some(parse_time(at, &then.to_zoned(TimeZone::system())).unwrap_or(then))
+        }
+    }
+}
+
+/// The least space that the restore of a snapshot needs: the database, and a copy of the file unless that is read in place.
+fn needed_bytes(location: &str, snapshot: &SnapshotName) -> Option<u64> {
+    let path =
+        Path::new(location.strip_prefix("file://").unwrap_or(location)).join(snapshot.to_string());
+    let is_in_place = snapshot.keys.is_none() && path.is_file() && !is_compressed(&path);
+    Some(
+        snapshot
+            .proof?
+            .1
+            .saturating_mul(if is_in_place { 1 } else { 2 }),
+    )
+}
+
+/// A private directory on the file system of the member's data.
+fn scratch(host: &Host, config: &Config) -> Outcome<ScratchDirectory> {
+    let member_dir = config.member.member_dir();
+    let directory = member_dir.ancestors().skip(1).find(|path| path.is_dir());
+    Ok(private_scratch(directory.unwrap_or(&host.root)).map_err(message)?)
+}
+
+/// Why a member's data must not be replaced with an earlier revision without `--accept-earlier`.
+pub(crate) fn later_writes(member: &MemberRevision, revision: i64) -> String {
+    format!(
+        "this restore of the latest state ends at revision {revision}, but {} has revision {}: the cluster has served writes since. To keep \
+         them, let an archiver upload them, and begin a new restore; to discard them, add --accept-earlier",
+        member.member, member.revision
+    )
+}
+
+async fn find_archived(
+    (archive, location, scratch): (&Archive, &str, &Path),
+    (wanted, source): (&RecoveryOptions, &RestoreSource),
+    member: Option<&MemberRevision>,
+    is_predecessor: impl Fn(ClusterId) -> bool,
+) -> Result<FoundState, RecoveryError> {
+    let Coverage {
+        timeline,
+        snapshot,
+        revisions,
+    } = archive.coverage(wanted, scratch).await?;
+    let (cluster_id, highest) = (timeline.id.cluster_id, *revisions.end());
+    let point = match wanted.target {
+        Target::Latest => Point::End(timeline.last_index()),
+        Target::Revision(revision) => Point::Revision(revision),
+        Target::Time(time) => Point::Millisecond(time.as_millisecond()),
+        Target::Index(index) => Point::Index(index),
+    };
+    let selector = wanted.selector.as_deref();
+    // A printed command always selects a timeline, although the old cluster may have begun another one since.
+    let is_printed = wanted.target != Target::Latest;
+    let is_compared = source.is_latest
+        && member.is_none_or(|it| is_printed || it.is_selected(&archive.catalog, selector));
+    let found = FoundState {
+        compared_cluster: is_compared.then_some(cluster_id),
+        state: RestoredState::Archived {
+            timeline: timeline.id.to_string(),
+            point,
+        },
+        revisions,
+        bytes: needed_bytes(location, &snapshot),
+        predecessor: is_predecessor(cluster_id).then_some(cluster_id),
+    };
+    if let (Some(member), None) = (member, selector) {
+        require_own_history(&archive.catalog, timeline, member)?;
+    }
+    if let Some(member) = member.filter(|it| source.would_lose(&found, it, highest)) {
+        if is_printed {
+            return Err(RecoveryError::Failed(later_writes(member, highest)));
+        }
+        let reason = member.shortfall(highest, timeline.ends().unwrap_or_default());
+        return Err(RecoveryError::NotCovered(format!(
+            "the latest state cannot be restored: {reason}. Add --accept-earlier to restore revision {highest}, or continue \
+             with this member's data: see etcd cluster recover"
+        )));
+    }
+    Ok(found)
+}
+
+/// Fails if another cluster, such as a copy for a test, has continued the archive of this member's.
+fn require_own_history(
+    catalog: &Catalog,
+    selected: &Timeline,
+    member: &MemberRevision,
+) -> Result<(), RecoveryError> {
+    let is_own = |timeline: &&Timeline| timeline.id.cluster_id == member.cluster_id;
+    let own = catalog.timelines.iter().rfind(is_own);
+    let is_continued = own.is_some_and(|own| own.id.generation < selected.id.generation);
+    let is_related = catalog.family(selected.id).iter().any(is_own);
+    let parents = std::iter::successors(selected.parent(), |(id, ..)| {
+        catalog.timeline(*id)?.parent()
+    });
+    let fork = parents
+        .take(catalog.timelines.len())
+        .find(|(id, ..)| id.cluster_id == member.cluster_id);
+    let has_own_writes = fork.is_none_or(|(.., revision)| member.revision > revision);
+    if is_continued
+        && member.revision > 1
+        && (!is_related || has_own_writes || member.is_ahead_of(catalog))
+    {
+        return Err(RecoveryError::Ambiguous(format!(
+            "this location holds several clusters: choose with --chain={} (the later one) or --chain={} (this member's)",
+            selected.id.cluster_id, member.cluster_id
+        )));
+    }
+    Ok(())
+}
+
+/// Whether the target is after the end of an archive that is being written, here or on another host.
+fn may_arrive(archive: &Archive, target: Target, has_archiver: bool) -> bool {
+    let Some(newest) = archive.catalog.timelines.last() else {
+        return false;
+    };
+    let is_recent =
+        |time: Timestamp| Timestamp::now().duration_since(time).unsigned_abs() < ARCHIVER_LAG_MAX;
+    let is_after = match target {
+        Target::Latest => true,
+        Target::Revision(revision) => revision > newest.highest_revision(),
+        Target::Time(time) => newest
+            .ends()
+            .is_none_or(|ends| time.as_second() + 1 >= ends.as_second()),
+        Target::Index(index) => index > newest.last_index(),
+    };
+    (is_after || newest.snapshots.is_empty())
+        && (has_archiver || newest.ends().is_some_and(is_recent))
+}
+
+pub(crate) fn key_arguments(options: &Restore) -> Vec<String> {
+    let identities = options.identity.iter().map(|it| identity_argument(it));
+    let flag = options
+        .allow_unencrypted
+        .then(|| "--allow-unencrypted".to_owned());
+    identities.chain(flag).collect()
+}
+
+pub(crate) fn message(failure: Failure) -> String {
+    failure.message.unwrap_or_default()
+}
+
+/// The SHA-256 of the snapshot file, which must be that of the first member's.
+fn checksum(options: &Restore) -> Outcome<Option<String>> {
+    let Some(path) = &options.snapshot else {
+        return Ok(None);
+    };
+    let mut hasher = Sha256::new();
+    let hashed =
+        std::fs::File::open(path).and_then(|mut file| std::io::copy(&mut file, &mut hasher));
+    hashed.map_err(|error| format!("read {path}: {error}"))?;
+    let found = hex::encode(hasher.finalize());
+    match &options.sha256 {
+        Some(expected) if !expected.eq_ignore_ascii_case(&found) => {
+            Err(format!("{path} is not the snapshot that the first member has restored (its SHA-256 is {found}): copy it again").into())
+        }
+        _ => Ok(Some(found)),
+    }
+}
+
+fn snapshot_path(file: &str) -> Outcome<String> {
+    let path = std::fs::canonicalize(file).map_err(|error| format!("open {file}: {error}"))?;
+    Ok(path
+        .to_str()
+        .ok_or("the snapshot's path is not UTF-8")?
+        .to_owned())
+}
+
+fn location(host: &Host, options: &Restore) -> Outcome<String> {
+    let from = options.from.clone().or(host.backup_location()?);
+    Ok(from.ok_or(
+        "pass --from or a snapshot file: ETCD_BACKUP_TO is not set in /etc/etcd/backup.conf",
+    )?)
+}
+
+fn point(host: &Host, options: &Restore) -> Outcome<RestorePoint> {
+    if let Some(file) = &options.snapshot {
+        return Ok(RestorePoint::File(snapshot_path(file)?.into()));
+    }
+    let target = recovery_flags::target(options.at.as_deref(), options.revision, options.index);
+    let wanted = RecoveryOptions {
+        target: target.map_err(message)?,
+        selector: options.timeline.clone().filter(|it| !it.is_empty()),
+        accepts_earlier: options.accept_earlier,
+    };
+    Ok(RestorePoint::Archive {
+        location: location(host, options)?,
+        wanted,
+    })
+}
+
+fn arguments(host: &Host, options: &Restore) -> Outcome<Vec<String>> {
+    if let Some(file) = &options.snapshot {
+        return Ok(vec![snapshot_path(file)?]);
+    }
+    let from = location(host, options)?;
+    let number = |it: Option<u64>| it.map(|it| it.to_string());
+    let flags = [
+        ("from", Some(from)),
+        ("at", options.at.clone()),
+        ("revision", number(options.revision)),
+        ("index", number(options.index)),
+        ("chain", options.timeline.clone()),
+    ];
+    Ok(flags
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("--{name}={}", value?)))
+        .collect())
+}
