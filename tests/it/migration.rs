@@ -1,4 +1,4 @@
-//! Migrates directories of upstream etcd, and rolls them back. `tests/upstream-data` has the directories.
+//! Migrates directories of upstream etcd, and rolls them back. `tests/data/upstream-data` has the directories.
 
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
@@ -17,7 +17,7 @@ fn unpack(state: &str) -> TempDir {
 fn unpack_file(name: &str) -> TempDir {
     let directory = tempfile::tempdir().expect("temporary directory");
     let packed = format!(
-        "{}/tests/upstream-data/{name}.tar.gz",
+        "{}/tests/data/upstream-data/{name}.tar.gz",
         env!("CARGO_MANIFEST_DIR")
     );
     let unpacked = Command::new("tar")

@@ -20,7 +20,7 @@ pub fn v0_3_0() -> tempfile::TempDir {
 fn unpack(commit: &str) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let packed = format!(
-        "{}/tests/datadir/{commit}.tar.gz",
+        "{}/tests/data/datadir/{commit}.tar.gz",
         env!("CARGO_MANIFEST_DIR")
     );
     let mut tar = Command::new("tar");

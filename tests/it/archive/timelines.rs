@@ -36,12 +36,15 @@ fn histories(archive: &str) -> Vec<serde_json::Value> {
     list["histories"].as_array().expect("histories").clone()
 }
 
-/// `tests/archive/format-1.tar.gz` has what b865dbd wrote: the archive, the archiver's state, and the member's data with one more
+/// `tests/data/archive/format-1.tar.gz` has what b865dbd wrote: the archive, the archiver's state, and the member's data with one more
 /// change.
 #[test]
 fn an_archive_of_format_1_is_restored_and_continued() {
     let directory = tempfile::tempdir().expect("temporary directory");
-    let packed = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/archive/format-1.tar.gz");
+    let packed = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/data/archive/format-1.tar.gz"
+    );
     let mut tar = Command::new("tar");
     let unpacked = tar
         .args(["-xzf", packed, "-C"])

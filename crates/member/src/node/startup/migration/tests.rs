@@ -1,6 +1,6 @@
 //! Data directories of upstream etcd, in the states that they were left in, together with their last responses.
 //!
-//! `tests/upstream-data` has a few of each kind. `ETCD_DIRECTORIES=path cargo test -p etcd-member migration` also runs all
+//! `tests/data/upstream-data` has a few of each kind. `ETCD_DIRECTORIES=path cargo test -p etcd-member migration` also runs all
 //! below `path`: directories with an `expected.json` and the data of members `m1`, `m2`, ….
 
 mod downgrade;
@@ -312,7 +312,7 @@ fn differences(directory: &Path) -> (Vec<String>, usize) {
 
 /// The directories that come with the tests, unpacked.
 fn own_directories(to: &Path) -> Vec<PathBuf> {
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/upstream-data");
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/upstream-data");
     let mut directories = Vec::new();
     for entry in fs::read_dir(packed).unwrap() {
         let path = entry.unwrap().path();
@@ -367,7 +367,7 @@ fn a_migrated_member_keeps_its_identity_and_data() {
 fn a_single_member_migrates_with_a_truncated_wal() {
     for (state, is_alone) in [("etcd-3.5.36-plain", true), ("etcd-3.6.17-upgraded", false)] {
         let directory = tempfile::tempdir().unwrap();
-        let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/upstream-data");
+        let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/upstream-data");
         unpack(&packed.join(format!("{state}.tar.gz")), directory.path());
         let settings = member_settings(directory.path(), "m1");
         let wal_dir = &settings.wal_dir;
@@ -566,7 +566,7 @@ fn an_interrupted_migration_completes_at_the_next_start() {
     let directory = tempfile::tempdir().unwrap();
     unpack(
         &Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../../tests/upstream-data/etcd-3.5.36-plain.tar.gz"),
+            .join("../../tests/data/upstream-data/etcd-3.5.36-plain.tar.gz"),
         directory.path(),
     );
     let member = simulated(directory.path());

@@ -1,4 +1,4 @@
-//! Data directories of b865dbd, whose database is `member/state.redb`. `tests/datadir` has one that was stopped and one that was
+//! Data directories of b865dbd, whose database is `member/state.redb`. `tests/data/datadir` has one that was stopped and one that was
 //! killed with changes only in its log, each with the hash that it reported last.
 
 use super::*;
@@ -6,7 +6,8 @@ use etcd_storage::store;
 
 /// Settings and expected hash of each member.
 fn members(directory: &Path) -> [(Settings, u32); 2] {
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/datadir/b865dbd.tar.gz");
+    let packed =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/datadir/b865dbd.tar.gz");
     unpack(&packed, directory);
     ["stopped", "killed"].map(|how| {
         let reported = fs::read(directory.join(how).join("hashkv.json")).unwrap();

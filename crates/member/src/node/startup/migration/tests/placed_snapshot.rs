@@ -16,7 +16,7 @@ use etcd_storage::wal::{Metadata, Wal};
 #[test]
 fn a_snapshot_that_may_be_uncommitted_or_predate_a_restore_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/upstream-data");
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/upstream-data");
     unpack(
         &packed.join("etcd-3.6.17-upgraded.tar.gz"),
         directory.path(),
