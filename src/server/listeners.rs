@@ -15,7 +15,7 @@ use etcd_api::endpoints::peer::{PeerEndpoints, serve_peers, serve_proofs};
 use etcd_api::rpc;
 use etcd_base::disk::RealDisk;
 use etcd_config::{self as config, Config, Tls};
-use etcd_http::json_api::{Backend, TRANSLATED, json_api};
+use etcd_http::json_api::{Backend, CallBody, TRANSLATED, json_api};
 use etcd_http::listener::{self, Access, Bound, ConnectionLimits, Http2Settings};
 use etcd_member::node::NodeHandle;
 use etcd_platform::logging::List;
@@ -224,7 +224,7 @@ impl Serving {
                 json_api(Backend {
                     message_bytes_max: services.message_bytes_max(),
                     call: Box::new(move |remote, name, request| {
-                        services.call(remote, name, request)
+                        services.call(remote, name, request.map(CallBody::Right))
                     }),
                     calls_max: config.rpc.concurrent_streams_max,
                     certificates_name_users: Box::new(move || {
@@ -263,7 +263,11 @@ impl Serving {
                     let is_callers =
                         |_: &_| names_users && !request.headers().contains_key(TRANSLATED);
                     let user = remote.common_name.as_ref().filter(is_callers);
-                    services.call(remote.connection.clone(), user.cloned(), request)
+                    services.call(
+                        remote.connection.clone(),
+                        user.cloned(),
+                        request.map(CallBody::Left),
+                    )
                 },
             );
         }

@@ -1,9 +1,11 @@
 //! Making a call: deadlines, retries, tokens, and a log line for each failed attempt.
 
 use super::balancer::Balancer;
+use super::codec::RawCodec;
 use super::connection::{Connection, Peer};
 use super::error::{Error, text};
 use super::{Client, Credentials, Deadline};
+use bytes::Bytes;
 use etcd_base::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use etcd_platform::logging::Line;
 use http::uri::PathAndQuery;
@@ -56,12 +58,26 @@ const API_VERSION: &str = "3.7";
 
 impl Client {
     /// Makes a unary call.
-    pub(super) async fn unary<Req: WireMessage + Clone, Resp: WireMessage>(
+    pub(super) async fn unary<Req: WireMessage, Resp: WireMessage>(
         &self,
         method: Method,
         request: Req,
         deadline: Deadline,
     ) -> Result<Resp, Error> {
+        let response = self
+            .unary_encoded(method, request.encode_to_vec().into(), deadline)
+            .await?;
+        Resp::decode(response)
+            .map_err(|error| Error::from_status(&Status::internal(error.to_string()), false))
+    }
+
+    /// Not generic, so that the retries and tonic's client are compiled once for all methods.
+    async fn unary_encoded(
+        &self,
+        method: Method,
+        request: Bytes,
+        deadline: Deadline,
+    ) -> Result<Bytes, Error> {
         if deadline.is_none() {
             self.connected().await?;
         }
@@ -225,13 +241,13 @@ impl Client {
         })
     }
 
-    async fn attempt<Req: WireMessage + Clone, Resp: WireMessage>(
+    async fn attempt(
         &self,
         method: Method,
-        request: &Req,
+        request: &Bytes,
         deadline: Deadline,
-    ) -> Result<Resp, Failed> {
-        let (size, limit) = (request.encoded_len(), self.inner.config.request_bytes_max);
+    ) -> Result<Bytes, Failed> {
+        let (size, limit) = (request.len(), self.inner.config.request_bytes_max);
         if size > limit {
             let text = format!("trying to send message larger than max ({size} vs. {limit})");
             return Err(Failed {
@@ -251,7 +267,7 @@ impl Client {
                 let path = PathAndQuery::from_static(method.path);
                 let request = self.request(request.clone(), deadline, false);
                 let mut grpc = self.grpc(connection.clone());
-                match grpc.unary(request, path, ProstCodec::default()).await {
+                match grpc.unary(request, path, RawCodec).await {
                     Err(_) if connection.was_unsent() => peer = None,
                     responded => {
                         return responded.map(tonic::Response::into_inner).map_err(reworded);

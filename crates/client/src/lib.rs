@@ -18,6 +18,7 @@
 mod api;
 mod balancer;
 mod call;
+mod codec;
 mod connection;
 mod discovery;
 mod endpoint;

@@ -55,6 +55,9 @@ use responses::Responses;
 pub use routes::paths;
 use routes::{Routes, routes};
 
+/// The body of a native or a translated gRPC call. With one type for both, each method is compiled once.
+pub type CallBody = Either<IncomingBody, requests::RequestBody>;
+
 /// The type of the response that was translated; etcd's gateway reports it.
 const METADATA_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 /// The header that names the origin of a request's page. Scripts cannot set it, but other clients can.

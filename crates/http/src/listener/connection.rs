@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use super::cork::Corked;
 use super::eviction::Eviction;
-use super::rejections::{Resets, log_http2_error, log_reset};
+use super::rejections::{Resets, log_http2_error, reset_logger};
 use super::request_body::IncomingBody;
 use super::sanitize::Sanitized;
 use super::shutdown::Shutdown;
@@ -217,7 +217,7 @@ pub async fn run_http2<S, H, F, B>(
     let (io, cork) = Corked::pair(io);
     let io = KeepaliveIo::new(io, settings.keepalive());
     let io = Sanitized::new(YieldingIo { io, read_bytes: 0 });
-    let io = Resets::new(io, move |reason| log_reset(address, reason));
+    let io = Resets::new(io, reset_logger(address));
     let io = TokioIo::new(io);
     let executor = CallExecutor::new();
     let connection = settings

@@ -68,8 +68,13 @@ pub(super) fn log_http2_error(remote: Option<SocketAddr>, error: &hyper::Error) 
     }
 }
 
+/// A closure in a generic caller would have a type for each handler, and h2's server would be compiled for each.
+pub(super) fn reset_logger(remote: Option<SocketAddr>) -> impl FnMut(Reason) {
+    move |reason| log_reset(remote, reason)
+}
+
 /// Logs a stream that the server resets, unless that is how an ordinary call ends.
-pub(super) fn log_reset(remote: Option<SocketAddr>, reason: Reason) {
+fn log_reset(remote: Option<SocketAddr>, reason: Reason) {
     let cause = match reason {
         Reason::PROTOCOL_ERROR => {
             "the HTTP/2 request has a malformed or forbidden header, more than 1 MiB of headers or 4,096 header names, or a wrong content-length"
