@@ -388,6 +388,7 @@ install:
 	install -D -m 0644 systemd/etcd.tmpfiles $(DESTDIR)$(TMPFILES_DIR)/etcd.conf
 	install -D -m 0644 systemd/etcd.catalog $(DESTDIR)$(CATALOG_DIR)/etcd.catalog
 	install -D -m 0644 systemd/etcd.tmpfiles $(DESTDIR)$(SHARE_DIR)/tmpfiles.conf
+	install -m 0644 systemd/50-hardening.conf $(DESTDIR)$(SHARE_DIR)/
 	for sample in config/etcd.conf packaging/backup.conf packaging/gateway.conf packaging/grpc-proxy.conf; do \
 		shared=$(DESTDIR)$(SHARE_DIR)/$${sample##*/}; \
 		settings=$(DESTDIR)$(SYSCONF_DIR)/etcd/$${sample#packaging/}; \

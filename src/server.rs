@@ -12,6 +12,7 @@ mod check;
 mod disk_findings;
 mod downgrade;
 mod exit;
+mod hardened_check;
 mod listeners;
 mod memory;
 mod memory_budget;

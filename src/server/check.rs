@@ -17,7 +17,7 @@ use nix::unistd::{Gid, Group, Uid, User, geteuid, getgrouplist, setgid, setgroup
 use super::peer_check::{PeerCheck, peer_urls};
 use super::running_unit::{RunningUnit, load_problem};
 use super::second_directory::SecondDirectory;
-use super::{Stop, bootstrap, listeners, memory, old_peers, port_check, settings};
+use super::{Stop, bootstrap, hardened_check, listeners, memory, old_peers, port_check, settings};
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
 use etcd_config::diagnostics::contradictions::Expected;
@@ -35,6 +35,16 @@ pub(super) fn run(mut check: Check) -> Done {
     // The settings of a unit that does not load mean nothing.
     let is_loadable = !found.iter().any(|it| it.is_error);
     if let Some(config) = check.config.take().filter(|_| is_loadable) {
+        if let Some(unit) = check.unit.as_ref().filter(|_| check.is_hardened) {
+            if !hardened_check::is_in_sandbox() {
+                return hardened_check::run_in_sandbox(unit);
+            }
+            let mut files = sockets_and_logs(&config);
+            if let Some(AuditOutput::File(path)) = config.audit.as_ref().map(|it| &it.output) {
+                files.push(path.clone());
+            }
+            found.extend(hardened_check::private_files(unit, &files));
+        }
         found.extend(find_problems(&check, config));
     }
     check.done(found)
@@ -456,25 +466,29 @@ fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Opti
     })
 }
 
+fn sockets_and_logs(config: &Config) -> Vec<PathBuf> {
+    let listen = &config.listen;
+    let urls = listen.client_urls.iter().chain(&listen.client_http_urls);
+    let urls = urls.chain(&listen.peer_urls).chain(&listen.metrics_urls);
+    let sockets = urls
+        .filter(|url| url.is_unix())
+        .filter_map(|url| url.address().ok());
+    let logs = config.log.outputs.iter().filter_map(|output| match output {
+        Output::File(path) => Some(PathBuf::from(path)),
+        _ => None,
+    });
+    sockets
+        .map(|socket| socket.to_string().into())
+        .chain(logs)
+        .collect()
+}
+
 /// The paths that a check may create and must remove.
 struct CreatedPaths(Vec<PathBuf>);
 
 impl CreatedPaths {
     fn of(config: &Config) -> Self {
-        let listen = &config.listen;
-        let urls = listen.client_urls.iter().chain(&listen.client_http_urls);
-        let urls = urls.chain(&listen.peer_urls).chain(&listen.metrics_urls);
-        let sockets = urls
-            .filter(|url| url.is_unix())
-            .filter_map(|url| url.address().ok());
-        let logs = config.log.outputs.iter().filter_map(|output| match output {
-            Output::File(path) => Some(PathBuf::from(path)),
-            _ => None,
-        });
-        let mut paths: Vec<_> = sockets
-            .map(|socket| socket.to_string().into())
-            .chain(logs)
-            .collect();
+        let mut paths = sockets_and_logs(config);
         paths.extend(config.member.data_dir.ancestors().map(Path::to_owned));
         paths.retain(|path| fs::symlink_metadata(path).is_err());
         Self(paths)

@@ -220,3 +220,36 @@ fn the_check_has_the_credentials_of_the_unit() {
         }
     }
 }
+
+/// The lab's `hardening_check` has a real systemd.
+#[test]
+fn the_hardened_check_runs_with_the_merged_restrictions_or_fails() {
+    let directory = tempfile::tempdir().expect("directory");
+    let (unit, program) = (
+        directory.path().join("m.service"),
+        directory.path().join("systemd-run"),
+    );
+    fs::write(
+        &unit,
+        "[Service]\nExecStart=/usr/bin/etcd\nProtectHome=no\nStateDirectory=m\n",
+    )
+    .expect("unit");
+    let check = |stand_in: &str| {
+        std::os::unix::fs::symlink(stand_in, &program).expect("link");
+        let output = Command::new(env!("CARGO_BIN_EXE_etcd"))
+            .args(["config", "check", "--hardened"])
+            .arg(format!("--unit={}", unit.display()))
+            .env_clear()
+            .env("PATH", directory.path())
+            .output();
+        fs::remove_file(&program).expect("link");
+        output.expect("etcd config check")
+    };
+    let arguments = String::from_utf8(check("/bin/echo").stdout).expect("text");
+    let at = |property: &str| arguments.find(property).expect(&arguments);
+    assert!(at("=ProtectHome=no") < at("=ProtectHome=yes"));
+    assert!(at("=ProtectSystem=strict") < at("=ReadWritePaths=\"-/var/lib/m\""));
+    for silent in ["/bin/true", "/bin/false", "/missing"] {
+        assert_eq!(check(silent).status.code(), Some(1), "{silent}");
+    }
+}

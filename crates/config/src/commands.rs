@@ -18,7 +18,13 @@ pub(super) struct ConfigCommand {
 #[derive(Subcommand)]
 pub(super) enum Task {
     /// Report configuration errors with their location and a fix
-    Check(Input),
+    Check {
+        /// Check the unit as it would be with the drop-in /usr/share/etcd/50-hardening.conf
+        #[arg(long, requires = "unit", conflicts_with = "env_file")]
+        hardened: bool,
+        #[command(flatten)]
+        input: Input,
+    },
     /// Show the effective value of every option
     Show {
         /// Show where each value comes from

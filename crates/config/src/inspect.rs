@@ -32,7 +32,7 @@ pub(super) fn discovery<'a>(sources: &Sources<'a>) -> Result<(Sources<'a>, Strin
     let words = sources.words.iter().skip(1);
     let command = DiscoveryCommand::try_parse_from(words).map_err(|error| not_run(&error))?;
     let DiscoveryTask::Check(input) = command.task;
-    let given = MemberSources::read(sources, &input);
+    let given = MemberSources::read(sources, &input, false);
     let given = given.map_err(|reason| Done::failed(EXIT_FAILURE, reason))?;
     let warnings = given.warnings();
     Ok((given.sources, warnings))
@@ -66,10 +66,14 @@ pub(super) fn run(sources: &Sources<'_>) -> Inspected {
         Err(error) => return Inspected::Done(not_run(&error)),
     };
     Inspected::Done(match command.task {
-        Task::Check(input) => match MemberSources::read(sources, &input.member) {
-            Ok(given) => return Inspected::Check(Box::new(Check::of(given, input.write_out))),
-            Err(reason) => Done::failed(EXIT_FAILURE, reason),
-        },
+        Task::Check { hardened, input } => {
+            match MemberSources::read(sources, &input.member, hardened) {
+                Ok(given) => {
+                    return Inspected::Check(Box::new(Check::of(given, input.write_out, hardened)));
+                }
+                Err(reason) => Done::failed(EXIT_FAILURE, reason),
+            }
+        }
         Task::Show {
             origin,
             changed,
@@ -107,14 +111,19 @@ pub struct Check {
     pub unread_files: Vec<PathBuf>,
     /// False if a wrapper program, or a value that only systemd knows, may select another data directory.
     pub is_data_dir_known: bool,
+    /// Whether the unit includes the hardening drop-in because of `--hardened`.
+    pub is_hardened: bool,
     report: Report,
     form: Form,
 }
 
 impl Check {
-    fn of(given: MemberSources<'_>, form: Form) -> Self {
+    fn of(given: MemberSources<'_>, form: Form, is_hardened: bool) -> Self {
         let (mut report, config) = examine(&given.sources);
         report.problems.splice(0..0, given.problem());
+        if let Some(unit) = given.unit.as_ref().filter(|_| is_hardened) {
+            report.problems.extend(unit.hardening_risks());
+        }
         let variables = &given.sources.variables;
         let is_explicit = config
             .as_ref()
@@ -125,6 +134,7 @@ impl Check {
         });
         Self {
             is_data_dir_known,
+            is_hardened,
             config,
             unit: given.unit,
             unread_files: given.unread_files,
@@ -150,7 +160,7 @@ impl Check {
 
 /// Reads the configuration `input` describes and prints what `print` makes of it.
 fn examined(sources: &Sources<'_>, input: &Input, print: impl Fn(&Report) -> String) -> Done {
-    let given = match MemberSources::read(sources, &input.member) {
+    let given = match MemberSources::read(sources, &input.member, false) {
         Ok(given) => given,
         Err(reason) => return Done::failed(EXIT_FAILURE, reason),
     };
@@ -171,7 +181,7 @@ struct MemberSources<'a> {
 }
 
 impl<'a> MemberSources<'a> {
-    fn read(sources: &Sources<'a>, input: &MemberInput) -> Result<Self, String> {
+    fn read(sources: &Sources<'a>, input: &MemberInput, is_hardened: bool) -> Result<Self, String> {
         let mut given = Self {
             sources: Sources {
                 words: vec!["etcd".to_owned()],
@@ -184,7 +194,12 @@ impl<'a> MemberSources<'a> {
         };
         let of = &mut given.sources;
         if let Some(name) = &input.unit {
-            let unit = Unit::load(name, sources)?;
+            let load = if is_hardened {
+                Unit::load_hardened
+            } else {
+                Unit::load
+            };
+            let unit = load(name, sources)?;
             unit.require_whole()?;
             of.variables = unit.environment(sources)?;
             of.environment_files = unit.environment_files(sources);

@@ -6,6 +6,7 @@
 //! The order is systemd's: the unit file, then its drop-ins by file name. Environment files override `Environment=`, and
 //! `UnsetEnvironment=` applies last. Only `[Service]` is read. [`Unit::unresolved`] reports what the files do not determine.
 
+mod hardening;
 mod syntax;
 
 use std::io::ErrorKind;
@@ -98,7 +99,27 @@ pub struct Unit {
     unknown_specifiers: Vec<String>,
     /// `PassEnvironment=`
     passed: Vec<String>,
+    /// The assignments of [`NAMESPACE_SETTINGS`], in order.
+    namespace_settings: Vec<String>,
 }
+
+/// Settings that need a namespace. Those for `/proc` are absent, because a check must see the running member.
+const NAMESPACE_SETTINGS: [&str; 14] = [
+    "BindPaths",
+    "BindReadOnlyPaths",
+    "PrivateDevices",
+    "PrivateMounts",
+    "PrivateTmp",
+    "ProtectControlGroups",
+    "ProtectHome",
+    "ProtectHostname",
+    "ProtectKernelLogs",
+    "ProtectKernelModules",
+    "ProtectKernelTunables",
+    "ProtectSystem",
+    "ReadOnlyPaths",
+    "ReadWritePaths",
+];
 
 /// Settings for directories that systemd creates, the variables in which it passes them, and their parents.
 const MANAGED_DIRECTORIES: [(&str, &str, &str); 5] = [
@@ -189,6 +210,10 @@ impl Unit {
             };
             let (key, value) = (key.trim_end(), value.trim_start());
             self.unknown_specifiers.extend(names.unknown(value));
+            if NAMESPACE_SETTINGS.contains(&key) {
+                self.namespace_settings
+                    .push(format!("{key}={}", names.expand(value)));
+            }
             let (all, valid) = split(
                 value,
                 matches!(key, "ExecStart" | "Environment" | "UnsetEnvironment"),

@@ -39,10 +39,36 @@ scenario_configuration() {
     assert_value kept 1
 }
 
+# Each of these works by default. The check must refuse the drop-in, without touching the member.
+scenario_hardening_check() {
+    install_and_start
+    quietly m1 'install -d -o etcd -g etcd /data /home/etcd; ln -s /data /var/lib/etcd/link; echo "data-dir: /var/lib/etcd" >/home/etcd/etcd.yml'
+    local case pid
+    for case in /data/etcd@Environment=ETCD_DATA_DIR=/data/etcd link/etcd@Environment=ETCD_DATA_DIR=/var/lib/etcd/link/etcd \
+        PrivateTmp=@Environment=ETCD_DATA_DIR=/var/tmp/etcd /data/log@Environment=ETCD_LOG_OUTPUTS=/data/log \
+        PrivateTmp=@Environment=ETCD_LISTEN_METRICS_URLS=unix:///tmp/metrics etcd.yml@Environment=ETCD_CONFIG_FILE=/home/etcd/etcd.yml \
+        ExecStartPre=@ExecStartPre=/bin/true; do
+        drop_in own "${case#*@}"
+        quietly m1 'systemctl restart etcd; etcd config check --unit'
+        pid=$(property MainPID)
+        assert_prints m1 "^error: .*${case%@*}" bash -c "$(guide 'restrict the member')"
+        assert_eq "$(property MainPID) $(property ProtectSystem)" "$pid no" "the member after the check of ${case#*@}"
+    done
+    drop_in own Environment=ETCD_DATA_DIR=/data/etcd ReadWritePaths=/data ExecStartPre=+/bin/true
+    run m1 systemctl restart etcd
+    put kept 1
+    follow m1 'restrict the member'
+    assert_eq "$(property ProtectSystem)" strict ProtectSystem
+    assert_value kept 1
+    quietly m1 'etcd config check --unit --hardened; systemctl reload etcd; systemctl start etcd-backup-now'
+    drop_in missing ReadWritePaths=/missing
+    assert_prints m1 'cannot run the check.*226' etcd config check --unit --hardened
+}
+
 scenario_read_only_data_dir() {
     install_and_start
-    guide 'restrict the member' | sh_in m1 'install -D /dev/stdin -m 0644 /etc/systemd/system/etcd.service.d/strict.conf'
-    quietly m1 'systemctl daemon-reload; systemctl restart etcd; systemd-analyze security --threshold=15 etcd'
+    follow m1 'restrict the member'
+    quietly m1 'systemd-analyze security --threshold=15 etcd'
     sh_in m1 'mkdir -p /data; echo ETCD_DATA_DIR=/data/etcd >>/etc/etcd/config/etcd.conf'
     ! run m1 systemctl restart etcd 2>/dev/null || fail "etcd started with a read-only data directory"
     # It is restarted continually, and each start clears both properties.

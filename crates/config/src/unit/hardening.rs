@@ -1,0 +1,73 @@
+//! A unit as it would be with the optional drop-in of `docs/hardening.md`.
+
+use std::path::Path;
+
+use super::{MANAGED_DIRECTORIES, Unit, split_prefixes};
+use crate::problem::Problem;
+use crate::sources::Sources;
+
+const NAME: &str = "50-hardening.conf";
+const DROP_IN: &str = include_str!("../../../../systemd/50-hardening.conf");
+/// It applies to every service, and has the lowest priority: the operator's own copy wins.
+const DIRECTORY: &str = "/lib/systemd/system/service.d";
+
+impl Unit {
+    pub(crate) fn load_hardened(name: &str, sources: &Sources<'_>) -> Result<Self, String> {
+        let directory = Path::new(DIRECTORY);
+        let read_file = |path: &Path| {
+            if path == directory.join(NAME) {
+                Ok(DROP_IN.into())
+            } else {
+                (sources.read_file)(path)
+            }
+        };
+        let list_directory = |path: &Path| {
+            let mut names = (sources.list_directory)(path);
+            names.extend((path == directory).then(|| NAME.to_owned()));
+            names
+        };
+        let sources = Sources {
+            words: Vec::new(),
+            variables: Vec::new(),
+            environment_files: Vec::new(),
+            read_file: &read_file,
+            list_directory: &list_directory,
+            ..*sources
+        };
+        Self::load(name, &sources)
+    }
+
+    /// The properties that give a transient unit the same view of the file system, without creating directories.
+    pub fn namespace_properties(&self) -> Vec<String> {
+        let writable = MANAGED_DIRECTORIES
+            .iter()
+            .filter(|it| it.0 != "ConfigurationDirectory");
+        let managed = writable
+            .flat_map(|it| self.managed(it.1))
+            .map(|path| format!("ReadWritePaths=\"-{path}\""));
+        self.namespace_settings
+            .iter()
+            .cloned()
+            .chain(managed)
+            .collect()
+    }
+
+    /// What the drop-in may break, and a check cannot try.
+    pub(crate) fn hardening_risks(&self) -> Vec<Problem> {
+        let is_root = !self.has_dynamic_user && matches!(&*self.user, "" | "root" | "0");
+        let is_sandboxed =
+            |hook: &String| !self.has_privileged_hooks && !split_prefixes(hook).0.contains('+');
+        let root = is_root.then_some((
+            "the member runs as root, and may depend on the capabilities that the drop-in removes",
+            "run it as the user etcd",
+        ));
+        let hooks = self.hooks.iter().any(is_sandboxed).then_some((
+            "the drop-in also restricts commands such as ExecStartPre=, which are not checked",
+            "prefix them with + if they may run unrestricted as root; otherwise test them yourself",
+        ));
+        root.into_iter()
+            .chain(hooks)
+            .map(|(text, fix)| Problem::error(text, None, fix))
+            .collect()
+    }
+}
