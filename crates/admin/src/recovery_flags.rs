@@ -141,7 +141,7 @@ pub async fn find(
     }
     if found.is_unproved {
         log(Line::warn(
-            "these log files use archive format 1, which cannot prove that they belong to the same history: `etcdutl \
+            "these log files use archive format 1, which cannot prove that they belong to the same timeline: `etcdutl \
              backup verify` compares them with the cluster's hashes",
         ));
     }

@@ -135,7 +135,7 @@ impl Reading {
         if differs || goes_back {
             let (name, index) = (log.name, self.index);
             return Err(FileError::Lost(format!(
-                "{name} belongs to a different history: it does not continue entry {index}"
+                "{name} belongs to a different timeline: it does not continue entry {index}"
             )));
         }
         let (known, skipped) = (self.digest.filter(|_| before.is_empty()), before.len());

@@ -270,8 +270,8 @@ impl Archive {
     ) -> Result<Recovered<S>, RecoveryError> {
         if timeline.is_mixed() {
             return Err(RecoveryError::Ambiguous(format!(
-                "{} has files of two histories, which an earlier release could not tell apart: restore one of its snapshot files, \
-                 or move the files of the other history away",
+                "{} has files of two timelines, which an earlier release could not tell apart: restore one of its snapshot files, \
+                 or move the files of the other timeline away",
                 timeline.id
             )));
         }

@@ -1,5 +1,5 @@
 //! Selects the timeline that contains a recovery target. If that is ambiguous, the operator must choose with `--timeline`.
-//! Messages print its alias `--chain`, which scripts look for.
+//! Messages also name its alias `--chain`, which scripts look for.
 
 use jiff::SignedDuration;
 
@@ -49,7 +49,7 @@ impl Catalog {
         selected.retain(|timeline| timeline.id.is_selected_by(selector));
         if selected.is_empty() {
             Err(RecoveryError::NotCovered(format!(
-                "the archive has no history {selector:?}; {}",
+                "the archive has no timeline {selector:?}; {}",
                 choices(&all)
             )))
         } else {
@@ -96,14 +96,14 @@ impl Catalog {
         }
         let mut clusters: Vec<String> = Vec::new();
         for timeline in timelines.iter().rev() {
-            let flag = format!("--chain={} ", timeline.id.cluster_id);
+            let flag = format!("--timeline={} ", timeline.id.cluster_id);
             if !clusters.iter().any(|said| said.starts_with(&flag)) {
                 let until = local(timeline.ends().unwrap_or_default());
                 clusters.push(format!("{flag}(archived until {until})"));
             }
         }
         Err(RecoveryError::Ambiguous(format!(
-            "this location holds several clusters: choose with {}",
+            "this location holds several clusters: choose with {}; --chain is an alias",
             clusters.join(" or ")
         )))
     }
@@ -236,13 +236,13 @@ fn choices(timelines: &[&Timeline]) -> String {
     let choice = |timeline: &&Timeline| {
         let (from, to) = (timeline.begins(), timeline.ends());
         let [from, to] = [from.or(to), to].map(|time| local(time.unwrap_or_default()));
-        format!("--chain={} ({from} to {to})", timeline.id.selector())
+        format!("--timeline={} ({from} to {to})", timeline.id.selector())
     };
     let choices: Vec<_> = timelines.iter().map(choice).collect();
     if choices.is_empty() {
         "it is empty".to_owned()
     } else {
-        format!("choose with {}", choices.join(" or "))
+        format!("choose with {}; --chain is an alias", choices.join(" or "))
     }
 }
 
@@ -284,7 +284,7 @@ mod tests {
             (Target::Revision(40), "a-0"),
             (
                 Target::Revision(20),
-                "several timelines have revision 20: choose with --chain=a-0-t0 (",
+                "several timelines have revision 20: choose with --timeline=a-0-t0 (",
             ),
             (
                 Target::Time(jiff::Timestamp::MIN),
@@ -304,8 +304,8 @@ mod tests {
     async fn timelines_whose_logs_have_expired_are_offered_as_choices() {
         let pruned = catalog(&["a-0 00 s5", "a-0 10 s50", "a-1 11 s7", "a-1 20 s30"]);
         let asked = select(&pruned, Target::Revision(30), None).await;
-        assert!(asked.contains("choose with --chain=a-0-t0 ("), "{asked}");
-        assert!(asked.contains(" or --chain=a-1-t0 ("), "{asked}");
+        assert!(asked.contains("choose with --timeline=a-0-t0 ("), "{asked}");
+        assert!(asked.contains(" or --timeline=a-1-t0 ("), "{asked}");
         let chosen = select(&pruned, Target::Revision(30), Some("a-1-t0")).await;
         assert_eq!(chosen, "a-1");
     }
@@ -352,12 +352,12 @@ mod tests {
         let others = catalog(&["a-0 00 s5", "a-0 10 6-50", "b-0 11 s7", "b-0 20 8-30"]);
         let asked = select(&others, Target::Latest, None).await;
         assert!(
-            asked.contains("several clusters: choose with --chain=b ("),
+            asked.contains("several clusters: choose with --timeline=b ("),
             "{asked}"
         );
         assert_eq!(select(&others, Target::Latest, Some("a")).await, "a-0");
         let unknown = select(&others, Target::Latest, Some("c")).await;
-        assert!(unknown.contains("has no history \"c\""), "{unknown}");
+        assert!(unknown.contains("has no timeline \"c\""), "{unknown}");
 
         let same_id = catalog(&["a-0 00 s5", "a-0 30 6-50", "a-1 11 s7", "a-1 20 8-30"]);
         let asked = select(&same_id, Target::Time(at(15)), None).await;

@@ -91,7 +91,7 @@ async fn verify_timeline(
     let timeline = readable.as_ref().unwrap_or(timeline);
     let window = timeline.windows().pop().ok_or("there is no snapshot")?;
     if timeline.is_mixed() {
-        return Err(format!("{} has files of two histories", timeline.id).into());
+        return Err(format!("{} has files of two timelines", timeline.id).into());
     }
     if window.last_index < timeline.last_index() {
         return Err(missing(window.last_index));

@@ -127,7 +127,7 @@ fn each_restore_of_the_same_point_starts_a_timeline() {
     assert_eq!(histories[3]["highestRevision"], 2_000_000_001);
 
     let asked = restored(&[], &archive, &["--revision=3"]).expect_err("ambiguous");
-    assert_eq!(asked.matches("--chain=").count(), 3, "{asked}");
+    assert_eq!(asked.matches("--timeline=").count(), 3, "{asked}");
     let chain = format!("--chain={}", histories[1]["id"].as_str().expect("ID"));
     assert_eq!(
         keys(&archive, &["--revision=3", &chain]),

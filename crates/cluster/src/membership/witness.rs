@@ -227,7 +227,7 @@ impl Plan for WitnessPlan {
                 if let Some(credentials) = credentials {
                     steps.change("test the new credentials", credentials.test());
                 }
-                // It changes nothing then, and members of d6e76ab know it too.
+                // It changes nothing then, and members of 0.2.0+d6e76ab know it too.
                 let command = WitnessCommand::Add(location.clone());
                 self.set_up(
                     steps,

@@ -427,7 +427,7 @@ fn require_own_history(
         && (!is_related || has_own_writes || member.is_ahead_of(catalog))
     {
         return Err(RecoveryError::Ambiguous(format!(
-            "this location holds several clusters: choose with --chain={} (the later one) or --chain={} (this member's)",
+            "this location holds several clusters: choose with --timeline={} (the later one) or --timeline={} (this member's)",
             selected.id.cluster_id, member.cluster_id
         )));
     }
@@ -525,6 +525,7 @@ fn arguments(host: &Host, options: &Restore) -> Outcome<Vec<String>> {
         ("at", options.at.clone()),
         ("revision", number(options.revision)),
         ("index", number(options.index)),
+        // Compared with the journals of earlier releases.
         ("chain", options.timeline.clone()),
     ];
     Ok(flags

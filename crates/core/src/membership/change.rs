@@ -77,7 +77,7 @@ struct Limited<T> {
 
 impl ConfigurationChange {
     /// The limit on learners under which an entry was proposed. It replaces the setting of the member that applies the entry,
-    /// which may differ between members and over time. Entries of etcd and of releases up to d6e76ab have none.
+    /// which may differ between members and over time. Entries of etcd and of releases up to 0.2.0+d6e76ab have none.
     pub fn learners_max(data: &[u8]) -> Option<usize> {
         let context = ConfChange::decode(data).ok()?.context;
         let limited: Limited<Context> = serde_json::from_slice(&context).ok()?;

@@ -34,7 +34,7 @@ pub struct KvHash {
     pub compact_revision: i64,
     /// The last revision covered.
     pub revision: i64,
-    /// What releases up to d6e76ab compute for the same data, if that differs, which it can only at a revision that
+    /// What releases up to 0.2.0+d6e76ab compute for the same data, if that differs, which it can only at a revision that
     /// deletes all keys. A mismatch with another member is then no evidence of corruption.
     pub legacy_hash: Option<u32>,
 }

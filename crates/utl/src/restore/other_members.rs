@@ -31,7 +31,7 @@ impl RestorePoint {
         };
         let mut arguments = vec![format!("--from={location}")];
         // Unlike --timeline, earlier releases know this name, and scripts may look for it.
-        arguments.extend(wanted.selector.iter().map(|it| format!("--chain={it}")));
+        arguments.extend(wanted.selector.iter().map(|it| format!("--timeline={it}")));
         arguments.extend(match wanted.target {
             Target::Latest => None,
             Target::Time(time) => Some(format!("--at={time}")),

@@ -299,7 +299,7 @@ fn two_histories_in_one_directory_of_format_1_are_rejected() {
     let archive = Written::new();
     archive.snapshot(-30, 40, &unpack(SNAPSHOT));
     let rejected = archive.restore("").unwrap_err();
-    assert!(rejected.contains("files of two histories"), "{rejected}");
+    assert!(rejected.contains("files of two timelines"), "{rejected}");
 }
 
 #[test]

@@ -37,7 +37,7 @@ pub enum WitnessCommand {
     Test(String, Option<u64>),
     /// Between members: fails if the settings would add the witness again.
     MayRemove,
-    /// Between members: fails at d6e76ab, whose tests pass on stores with which it cannot fail over.
+    /// Between members: fails at 0.2.0+d6e76ab, whose tests pass on stores with which it cannot fail over.
     MayAdd,
     /// Fails unless this member can read and write the witness now.
     Probe,
