@@ -48,11 +48,21 @@ func (o agentOptions) config(t *testing.T) clientv3.Config {
 		must(t, err)
 		config.TLS = &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{pair}}
 		config.TLS.RootCAs.AddCert(pair.Leaf)
+	case "Lab":
+		// The files of `etcd cert issue`.
+		pair, err := tls.LoadX509KeyPair(o.Directory+"/client.crt", o.Directory+"/client.key")
+		must(t, err)
+		roots, err := os.ReadFile(o.Directory + "/ca.crt")
+		must(t, err)
+		config.TLS = &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{pair}}
+		config.TLS.RootCAs.AppendCertsFromPEM(roots)
+		config.DialKeepAliveTime, config.DialKeepAliveTimeout = 10*time.Second, 10*time.Second
 	}
 	return config
 }
 
-// Half of the clients of TestAgents. It reads revisions, and prints a line when all have one. A lost event or lease ends it.
+// Half of the clients of TestAgents, or those of the lab. It reads revisions, and prints a line when all have one.
+// A lost event or lease ends it.
 func TestAgentProcess(t *testing.T) {
 	var options agentOptions
 	if json.Unmarshal([]byte(os.Getenv("AGENT_OPTIONS")), &options) != nil {
@@ -63,6 +73,7 @@ func TestAgentProcess(t *testing.T) {
 		if options.Kind == "JSON" {
 			return agents[i].startJSON(options.Endpoints[0])
 		}
+		agents[i].checksVersions = options.Kind == "Lab"
 		return agents[i].start(t.Context(), config, options.TTL)
 	}); err != nil {
 		log.Fatal(err)
@@ -78,7 +89,20 @@ func TestAgentProcess(t *testing.T) {
 	}
 }
 
-type agent struct{ revision atomic.Int64 }
+type agent struct {
+	revision atomic.Int64
+	// Where other applications write too, the prefix has one key, whose versions must be contiguous.
+	checksVersions bool
+	version        int64
+}
+
+func (a *agent) receiveVersion(revision, version int64) {
+	if a.version != 0 && version != a.version+1 {
+		log.Fatalf("version %d follows %d", version, a.version)
+	}
+	a.version = version
+	a.revision.Store(revision)
+}
 
 // Every revision after the first is a put below the prefix.
 func (a *agent) receive(revision int64) {
@@ -121,7 +145,11 @@ func (a *agent) start(ctx context.Context, config clientv3.Config, ttl int64) er
 				log.Fatal("a watch has ended: ", err, response)
 			}
 			for _, event := range response.GetEvents() {
-				a.receive(event.Kv.ModRevision)
+				if a.checksVersions {
+					a.receiveVersion(event.Kv.ModRevision, event.Kv.Version)
+				} else {
+					a.receive(event.Kv.ModRevision)
+				}
 			}
 		}
 	}()

@@ -96,11 +96,11 @@ assert_no_warnings() {
     done
 }
 
-# start_load SETTINGS: a client on m1 writes new keys, and records those that were acknowledged.
+# start_load SETTINGS [PAUSE]: a client on m1 writes new keys, and records those that were acknowledged.
 start_load() {
     sh_in m1 "rm -f /var/tmp/stop; while [ ! -e /var/tmp/stop ]; do $1; key=/web/\$EPOCHREALTIME
         etcdctl put \$key x >/dev/null 2>>/var/tmp/errors && echo \$key >>/var/tmp/acknowledged || echo \$key >>/var/tmp/failed
-        sleep 0.05; done" &
+        sleep ${2:-0.05}; done" &
     load=$!
     sleep 2
 }
