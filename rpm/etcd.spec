@@ -30,7 +30,7 @@ URL:            %{homepage}
 %endif
 Source0:        %{name}-%{version}.tar.gz
 
-%{!?etcd_binaries:BuildRequires: cargo >= 1.90, cmake, gcc}
+%{!?etcd_binaries:BuildRequires: cargo >= 1.90, gcc}
 %if 0%{?fedora} || 0%{?rhel} || 0%{?suse_version}
 BuildRequires:  make
 BuildRequires:  systemd-rpm-macros
@@ -62,12 +62,8 @@ This package has no service and no scripts, and replaces no program.
 
 %build
 %if ! 0%{?etcd_binaries:1}
-export CARGO_HOME="${CARGO_HOME:-$HOME/.cargo}"
-# The same flags as in debian/rules.
-export RUSTFLAGS="-Cforce-frame-pointers=yes -Clink-arg=-Wl,-z,relro,-z,now \
---remap-path-prefix=$PWD=/usr/src/etcd --remap-path-prefix=$CARGO_HOME=/usr/share/cargo $(packaging/profile flags)"
-export CFLAGS="${CFLAGS:-} -ffile-prefix-map=$PWD=/usr/src/etcd -ffile-prefix-map=$CARGO_HOME=/usr/share/cargo"
-packaging/build --locked
+# The distribution's flags would override those that packaging/build sets.
+RUSTFLAGS= packaging/build --locked
 %endif
 
 %install

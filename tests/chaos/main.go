@@ -33,7 +33,7 @@ var (
 	authMode      = flag.String("auth", "", "yes or no: whether authentication is enabled; by default, in every second round")
 	idleLeases    = flag.Int64("leases", -1, "the number of idle leases; by default, 100,000 in a quarter of the rounds")
 	minio         = flag.String("minio", "", "a MinIO server; with it, each cluster has two members and a witness")
-	testStore     = flag.String("store", "", "the program of tests/store, instead of -minio")
+	testStore     = flag.String("store", "", "the program of tests/object-store, instead of -minio")
 	storeProfile  = flag.String("store-profile", "", "its profile: s3, gcs, azure or r2")
 	logs          = flag.String("logs", os.TempDir(), "where to create the directory for logs and disks")
 )

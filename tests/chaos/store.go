@@ -22,7 +22,7 @@ const (
 	storeAddress = subnet + ".1:" + storePort
 )
 
-// store is the object store with the witness: MinIO, or a profile of tests/store.
+// store is the object store with the witness: MinIO, or a profile of tests/object-store.
 type store struct {
 	directory string
 	process   *launch.Process

@@ -1,4 +1,4 @@
-//! Runs `tests/store`, the object store with a profile of each provider.
+//! Runs `tests/object-store`, the object store with a profile of each provider.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -27,7 +27,7 @@ static PROGRAM: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
     let lock = File::create(program.with_extension("lock")).expect("lock file");
     lock.lock().expect("lock");
     let built = Command::new("go")
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/store"))
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/object-store"))
         .args(["build", "-buildvcs=false", "-o"])
         .arg(&program)
         .env("CGO_ENABLED", "0")
@@ -103,7 +103,7 @@ impl Store {
         });
     }
 
-    /// Changes the settings that an object names, such as `{"down": true}`. `tests/store/control.go` lists them.
+    /// Changes the settings that an object names, such as `{"down": true}`. `tests/object-store/control.go` lists them.
     pub fn set(&self, settings: Value) {
         self.control("POST", "settings", &settings.to_string());
     }
