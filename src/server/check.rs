@@ -36,14 +36,16 @@ pub(super) fn run(mut check: Check) -> Done {
     let is_loadable = !found.iter().any(|it| it.is_error);
     if let Some(config) = check.config.take().filter(|_| is_loadable) {
         if let Some(unit) = check.unit.as_ref().filter(|_| check.is_hardened) {
+            let outputs = sockets_and_logs(&config);
             if !hardened_check::is_in_sandbox() {
-                return hardened_check::run_in_sandbox(unit);
+                let hidden = hardened_check::hidden_paths(unit, &config, &outputs);
+                return if hidden.is_empty() {
+                    hardened_check::run_in_sandbox(unit)
+                } else {
+                    check.done(hidden)
+                };
             }
-            let mut files = sockets_and_logs(&config);
-            if let Some(AuditOutput::File(path)) = config.audit.as_ref().map(|it| &it.output) {
-                files.push(path.clone());
-            }
-            found.extend(hardened_check::private_files(unit, &files));
+            found.extend(hardened_check::read_only_paths(unit, &config, &outputs));
         }
         found.extend(find_problems(&check, config));
     }

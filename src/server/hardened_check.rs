@@ -1,12 +1,16 @@
 //! `etcd config check --hardened`: repeats the check in a transient unit with the drop-in's namespaces.
 //!
-//! Unlike a model of the sandbox, that covers every file that a start opens, symbolic links, and hosts without namespaces.
+//! Unlike a model of the sandbox, that covers symbolic links, mounts, and hosts without namespaces.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::{env, io};
 
-use etcd_config::{Done, EXIT_CONFIG, EXIT_FAILURE, Problem, Unit};
+use nix::sys::statvfs::{FsFlags, statvfs};
+
+use etcd_config::{Config, Done, EXIT_CONFIG, EXIT_FAILURE, Problem, Unit};
+use etcd_platform::logging::AuditOutput;
 
 /// Set in the transient unit.
 const MARKER: &str = "CONFIG_CHECK_IN_SANDBOX";
@@ -63,22 +67,74 @@ fn systemd_run(unit: &Unit) -> io::Result<Output> {
         .output()
 }
 
-/// The sockets and logs that the member could create, but only in its private `/tmp`.
-pub(super) fn private_files(unit: &Unit, files: &[PathBuf]) -> Vec<Problem> {
-    let base = unit.working_directory.as_deref().unwrap_or(Path::new("/"));
-    let is_private = |path: &PathBuf| matches!(unit.discards(path), Some(("PrivateTmp=", _)));
+/// What the member could not see, or would create in its private `/tmp`. In the sandbox, such a path just seems to be missing.
+pub(super) fn hidden_paths(unit: &Unit, config: &Config, outputs: &[PathBuf]) -> Vec<Problem> {
+    let mut paths = written_paths(config, outputs);
+    paths.extend(
+        unit.own_paths()
+            .chain(config.witness_credentials_file.clone()),
+    );
     let problem = |path: PathBuf| {
-        let text = format!("PrivateTmp= hides {} from other processes", path.display());
-        Problem::error(
-            &text,
+        let hiding_setting = |path: &Path| match unit.discards(path) {
+            Some((setting @ "PrivateTmp=", _)) => Some(setting),
+            _ => unit.hides(path).then_some("ProtectHome="),
+        };
+        let setting =
+            hiding_setting(&path).or_else(|| hiding_setting(&existing_part(unit, &path)?))?;
+        let fix = format!(
+            "move it, or add {setting}no with systemctl edit {}",
+            unit.stem
+        );
+        Some(Problem::error(
+            &format!("{setting} hides {}", path.display()),
             None,
-            "move it to /run/etcd or /var/log/etcd, or add PrivateTmp=no and ReadWritePaths=",
+            &fix,
+        ))
+    };
+    paths.into_iter().filter_map(problem).collect()
+}
+
+/// In the sandbox: what the member could not write. The ordinary check leaves the files of a running member alone.
+pub(super) fn read_only_paths(unit: &Unit, config: &Config, outputs: &[PathBuf]) -> Vec<Problem> {
+    let paths = written_paths(config, outputs).into_iter();
+    // systemd creates these before the first start.
+    let made = || unit.state_directories.iter().chain(&unit.logs_directories);
+    let paths = paths.filter(|path| !made().any(|it| path.starts_with(it) && !it.exists()));
+    let existing: BTreeSet<_> = paths
+        .filter_map(|path| existing_part(unit, &path))
+        .collect();
+    let is_read_only =
+        |path: &&PathBuf| statvfs(*path).is_ok_and(|it| it.flags().contains(FsFlags::ST_RDONLY));
+    let fix = format!(
+        "add the directory to ReadWritePaths= with systemctl edit {}",
+        unit.stem
+    );
+    let problem = |path: &PathBuf| {
+        Problem::error(
+            &format!("{} would be read-only", path.display()),
+            None,
+            &fix,
         )
     };
-    files
-        .iter()
-        .map(|path| base.join(path))
-        .filter(is_private)
-        .map(problem)
-        .collect()
+    existing.iter().filter(is_read_only).map(problem).collect()
+}
+
+fn written_paths(config: &Config, outputs: &[PathBuf]) -> Vec<PathBuf> {
+    let member_dir = config.member.member_dir();
+    let mut paths = vec![member_dir.join("snap"), member_dir, config.member.wal_dir()];
+    paths.extend_from_slice(outputs);
+    if let Some(AuditOutput::File(path)) = config.audit.as_ref().map(|it| &it.output) {
+        paths.push(path.clone());
+    }
+    // Such as /dev/stdout, which is another file for this process.
+    paths.retain(|path| !path.starts_with("/dev") || path.starts_with("/dev/shm"));
+    paths
+}
+
+/// The path or its closest ancestor that exists, with symbolic links resolved.
+fn existing_part(unit: &Unit, path: &Path) -> Option<PathBuf> {
+    let base = unit.working_directory.as_deref().unwrap_or(Path::new("/"));
+    base.join(path)
+        .ancestors()
+        .find_map(|it| it.canonicalize().ok())
 }

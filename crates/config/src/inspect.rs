@@ -120,7 +120,12 @@ pub struct Check {
 impl Check {
     fn of(given: MemberSources<'_>, form: Form, is_hardened: bool) -> Self {
         let (mut report, config) = examine(&given.sources);
-        report.problems.splice(0..0, given.problem());
+        // Whether the drop-in fits cannot be told from a part of the settings.
+        let unknown = given.problem().map(|it| Problem {
+            is_error: is_hardened,
+            ..it
+        });
+        report.problems.splice(0..0, unknown);
         if let Some(unit) = given.unit.as_ref().filter(|_| is_hardened) {
             report.problems.extend(unit.hardening_risks());
         }

@@ -295,7 +295,8 @@ impl Unit {
                     )
                 })),
                 "PermissionsStartOnly" => self.has_privileged_hooks = is_enabled(value),
-                "ExecStartPre" | "ExecStartPost" | "ExecStop" | "ExecStopPost" => {
+                "ExecCondition" | "ExecStartPre" | "ExecStartPost" | "ExecStop"
+                | "ExecStopPost" => {
                     self.hooks
                         .extend((!value.is_empty()).then(|| value.to_owned()));
                 }

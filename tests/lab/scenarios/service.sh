@@ -47,6 +47,8 @@ scenario_hardening_check() {
     for case in /data/etcd@Environment=ETCD_DATA_DIR=/data/etcd link/etcd@Environment=ETCD_DATA_DIR=/var/lib/etcd/link/etcd \
         PrivateTmp=@Environment=ETCD_DATA_DIR=/var/tmp/etcd /data/log@Environment=ETCD_LOG_OUTPUTS=/data/log \
         PrivateTmp=@Environment=ETCD_LISTEN_METRICS_URLS=unix:///tmp/metrics etcd.yml@Environment=ETCD_CONFIG_FILE=/home/etcd/etcd.yml \
+        /data/wal@Environment=ETCD_WAL_DIR=/var/lib/etcd/link/wal\ ETCD_DATA_DIR=other ProtectHome=@WorkingDirectory=/home/etcd \
+        /data/socket@Environment=ETCD_LISTEN_METRICS_URLS=unix:///data/socket wrapper@$'ExecStart=\nExecStart=/usr/bin/env etcd' \
         ExecStartPre=@ExecStartPre=/bin/true; do
         drop_in own "${case#*@}"
         quietly m1 'systemctl restart etcd; etcd config check --unit'
@@ -54,7 +56,8 @@ scenario_hardening_check() {
         assert_prints m1 "^error: .*${case%@*}" bash -c "$(guide 'restrict the member')"
         assert_eq "$(property MainPID) $(property ProtectSystem)" "$pid no" "the member after the check of ${case#*@}"
     done
-    drop_in own Environment=ETCD_DATA_DIR=/data/etcd ReadWritePaths=/data ExecStartPre=+/bin/true
+    drop_in own Environment=ETCD_DATA_DIR=/data/etcd ReadWritePaths=/data ExecStartPre=+/bin/true \
+        AmbientCapabilities=CAP_NET_BIND_SERVICE Environment=ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:81
     run m1 systemctl restart etcd
     put kept 1
     follow m1 'restrict the member'

@@ -1,6 +1,6 @@
 //! A unit as it would be with the optional drop-in of `docs/hardening.md`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::{MANAGED_DIRECTORIES, Unit, split_prefixes};
 use crate::problem::Problem;
@@ -52,6 +52,16 @@ impl Unit {
             .collect()
     }
 
+    /// The program, the working directory and the environment files.
+    pub fn own_paths(&self) -> impl Iterator<Item = PathBuf> {
+        let program = self.command.first().map(|it| split_prefixes(it).1.into());
+        self.files
+            .iter()
+            .map(|it| it.0.clone())
+            .chain(program)
+            .chain(self.working_directory.clone())
+    }
+
     /// What the drop-in may break, and a check cannot try.
     pub(crate) fn hardening_risks(&self) -> Vec<Problem> {
         let is_root = !self.has_dynamic_user && matches!(&*self.user, "" | "root" | "0");
@@ -65,8 +75,12 @@ impl Unit {
             "the drop-in also restricts commands such as ExecStartPre=, which are not checked",
             "prefix them with + if they may run unrestricted as root; otherwise test them yourself",
         ));
-        root.into_iter()
-            .chain(hooks)
+        let credentials = self.managed("CREDENTIALS_DIRECTORY").next().map(|_| (
+"systemd hides the unit's credentials from the check, though not from the member",
+"if all other errors are about /run/credentials, install the drop-in without the check"));
+        [root, hooks, credentials]
+            .into_iter()
+            .flatten()
             .map(|(text, fix)| Problem::error(text, None, fix))
             .collect()
     }
