@@ -61,10 +61,10 @@ soak_start_applications() {
         scrape_configs: [{job_name: "etcd", static_configs: [{targets: [range(12; 16) | "\($at).\(.):2381"]}]}]}' |
         sh_in m1 'cat >/etc/prometheus/prometheus.yml'
     sh_in m1 'cat >/etc/prometheus/etcd.rules.yml' <"$repo/packaging/monitoring/etcd.rules.yml"
-    sh_in m1 'cat >/root/churn; systemd-run -q --unit=churn bash /root/churn' <<SCRIPT
+    sh_in m1 'touch /root/{large,objects}; cat >/root/churn; systemd-run -q --unit=churn bash /root/churn' <<SCRIPT
 $as_web
 for ((i = 0; ; i++)); do
-    head -c 1300000 /dev/urandom | etcdctl put /churn/large
+    head -c 1300000 /dev/urandom | etcdctl put /churn/large >>/root/large
     etcdctl put /shared/key \$i
     $kubectl create configmap soak-\$i -o name >>/root/objects
     sleep 9
@@ -77,7 +77,7 @@ soak_leader_key() { sh_in m2 "etcdctl get --prefix /postgresql-common/ -w fields
 
 # Everything is back without an operator, and no application has noticed more than a failed request.
 soak_assert_recovered() {
-    local number revision
+    local number revision file
     until_in m2 "etcdctl --endpoints=$soak_endpoints --cacert=$soak_pki/ca.crt --cert=$soak_pki/admin.crt --key=$soak_pki/admin.key \
         endpoint health" || fail "the voters do not recover"
     revision=$(run m2 etcdctl put /shared/key check -w json | jq .header.revision)
@@ -89,6 +89,9 @@ soak_assert_recovered() {
     assert_eq "$(run m2 etcdctl alarm list)" "" alarms
     assert_eq "$(soak_leader_key)" "$primary_key" "Patroni's leader key"
     until_in m1 "$kubectl get --raw /readyz" || fail "the API server is not ready"
+    for file in /root/large /root/objects /var/tmp/acknowledged; do
+        until_in m1 "[ \$(wc -l <$file) -gt $(sh_in m1 "wc -l <$file") ]" || fail "the writer of $file makes no progress"
+    done
     assert_nothing_lost
 }
 
@@ -110,6 +113,8 @@ soak_shorten_certificates() {
             mv short $name.crt
         done'
 }
+
+soak_pids() { run m2 systemctl show -P MainPID etcd etcd-backup etcd-pki | xargs; }
 
 soak_sample() {
     sh_in m2 'for unit in etcd etcd-backup etcd-pki; do
@@ -217,7 +222,6 @@ soak() {
     soak_host 5 /packages
     soak_join 5 --learner
     run m1 systemctl restart prometheus
-    pid=$(state 2 MainPID)
 
     for (( ; round < 3 || SECONDS < soak_seconds; round++)); do
         number=$((2 + round % 4)) end=$((SECONDS + 130))
@@ -232,10 +236,11 @@ soak() {
         # In the warm-up, which the growth check ignores.
         [[ $round -ne 0 ]] || soak_replace_host
         [[ $round -ne 1 ]] || soak_rotate_cas
+        [[ $round -ne 2 ]] || pid=$(soak_pids)
     done
 
     soak_assert_recovered
-    assert_eq "$(state 2 MainPID)" "$pid" "the process of m2"
+    assert_eq "$(soak_pids)" "$pid" "the processes of m2"
     run m1 systemctl stop churn
     stop_load
     quietly m1 "[ -s /root/objects ]; $kubectl get configmaps -o name >/root/listed; ! grep -vxFf /root/listed /root/objects"

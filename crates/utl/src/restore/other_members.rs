@@ -30,7 +30,6 @@ impl RestorePoint {
             Self::Archive { location, wanted } => (location, wanted),
         };
         let mut arguments = vec![format!("--from={location}")];
-        // Unlike --timeline, earlier releases know this name, and scripts may look for it.
         arguments.extend(wanted.selector.iter().map(|it| format!("--timeline={it}")));
         arguments.extend(match wanted.target {
             Target::Latest => None,
