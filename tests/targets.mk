@@ -1,6 +1,6 @@
 ### Long tests and benchmarks; see tests/README.md
 
-LONG_TARGETS += witness-model sim failovers workloads archive-sim operator x509 crash syscalls power-cuts bit-flips watch lock doctor \
+LONG_TARGETS += samples witness-model sim failovers workloads archive-sim operator x509 crash syscalls power-cuts bit-flips watch lock doctor \
 	load soak fleet chaos chaos-control clients suites robustness fuzz bench agents cloud diff compat compat-record lab-test lab-matrix \
 	lab-vm lab-installers lab-podman lab-soak
 
@@ -45,6 +45,11 @@ FUZZ_TARGETS ?= $(notdir $(wildcard fuzz/corpus/*))
 TEST = $(CLIPPY) $(CARGO) test --quiet --workspace --features bench
 # For long searches: several times faster, and still with debug assertions.
 OPTIMISED = $(foreach crate,base storage core member archive,--config profile.dev.package.etcd-$(crate).opt-level=2)
+
+## samples    run the full versions of the sampled tests that have no target of their own
+samples: deps
+	ALL_ROUTES=1 MOMENTS=50 PROXY_SEEDS=0..100 $(TEST) --test it -- every_route every_moment proxy::differential
+	PKI_SEEDS=20 $(CARGO) test --quiet --package etcd-pki
 
 ## witness-model  check the witness's rules exhaustively, within the bounds in docs/internals/protocol.md
 witness-model: deps
@@ -92,7 +97,7 @@ syscalls: deps
 
 ## power-cuts simulate $(CUTS) power failures with log and database; synced data must survive
 power-cuts: deps
-	POWER_CUTS=$(CUTS) $(CARGO) test $(OPTIMISED) --quiet --package etcd-storage --lib power_cut -- --nocapture
+	POWER_CUTS=$(CUTS) $(CARGO) test $(OPTIMISED) --quiet --package etcd-storage --lib -- power_cut a_failing_call --nocapture
 
 ## bit-flips  flip every bit and destroy every block of a small log and database; no result may be wrong
 bit-flips: deps

@@ -21,6 +21,7 @@ jobs:
           - workloads
           - archive-sim SEEDS=200
           - operator
+          - samples
           - syscalls
           - power-cuts bit-flips
     runs-on: ubuntu-24.04

@@ -31,7 +31,7 @@ const KEYS: usize = 20;
 /// Writes between two faults.
 const WRITES: usize = 150;
 /// Moments that are restored; `MOMENTS` sets another number.
-const MOMENTS: usize = 12;
+const MOMENTS: usize = 3;
 
 /// An acknowledged change.
 #[derive(Clone, Debug)]

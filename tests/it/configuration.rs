@@ -224,7 +224,9 @@ fn write_certificates(directory: &Path) {
 
 fn etcd() -> Command {
     let mut etcd = Command::new(env!("CARGO_BIN_EXE_etcd"));
-    etcd.env_clear().stdin(Stdio::null());
+    etcd.env_clear()
+        .envs(etcd_harness::SYSTEM_CAS)
+        .stdin(Stdio::null());
     etcd
 }
 

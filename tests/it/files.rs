@@ -142,7 +142,11 @@ fn files_of_any_editor_are_read_or_diagnosed() {
     let run = |script: &str, file: &str| -> Output {
         let mut shell = Command::new("sh");
         shell.args(["-c", script]).current_dir(directory);
-        shell.env_clear().env("F", file).env("MEMBER", &flags);
+        shell
+            .env_clear()
+            .envs(etcd_harness::SYSTEM_CAS)
+            .env("F", file)
+            .env("MEMBER", &flags);
         shell.env("ETCD", env!("CARGO_BIN_EXE_etcd"));
         shell.env("CTL", env!("CARGO_BIN_EXE_etcdctl"));
         shell.env("ETCDCTL_ENDPOINTS", &member.endpoint);

@@ -55,6 +55,7 @@ impl Host {
         let mut command = Command::new(ETCD);
         command
             .env_clear()
+            .envs(etcd_harness::SYSTEM_CAS)
             .env("ETCDROOT", self.0.path())
             .env("PATH", self.0.path());
         command
@@ -287,6 +288,7 @@ fn data_that_an_earlier_package_has_moved_is_reported() {
         let mut command = Command::new(ETCD);
         command
             .env_clear()
+            .envs(etcd_harness::SYSTEM_CAS)
             .env(variable, directory)
             .args(["config", "check"])
             .capture()

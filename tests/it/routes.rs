@@ -490,7 +490,10 @@ impl World {
         decisions: &Decisions,
     ) -> Vec<String> {
         let mut wrong = Vec::new();
-        for probe in probes {
+        // These serve the routes of the listener "client", which is always tried whole.
+        let is_sampled = ["gateway", "gRPC only", "HTTP only"].contains(&listener.name)
+            && std::env::var_os("ALL_ROUTES").is_none();
+        for probe in probes.iter().step_by(if is_sampled { 7 } else { 1 }) {
             let section = match probe.protocol {
                 Protocol::Page => listener.pages,
                 protocol if listener.rpcs.contains(&protocol) => "rpc",

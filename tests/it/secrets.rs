@@ -110,10 +110,12 @@ async fn use_secrets(endpoint: &str) -> [String; 2] {
 }
 
 fn assert_absent(secrets: &[&str], text: &[u8], place: &Path) {
+    // Most of a WAL segment is zeros.
+    let used: Vec<_> = text.chunks(4096).filter(|it| **it != [0; 4096]).collect();
+    let used = used.concat();
+    let text = String::from_utf8_lossy(&used);
     for secret in secrets {
-        let is_here = text
-            .windows(secret.len())
-            .any(|part| part == secret.as_bytes());
+        let is_here = text.contains(secret);
         assert!(!is_here, "{secret} is in {}", place.display());
     }
 }

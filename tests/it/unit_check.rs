@@ -37,6 +37,7 @@ fn check_with(lines: &str, properties: &str, client: &str, flags: &str, error: &
         .args(["config", "check"])
         .arg(format!("--unit={}/m@blue.service", directory.display()))
         .env_clear()
+        .envs(etcd_harness::SYSTEM_CAS)
         .env("PATH", directory)
         .current_dir(directory)
         .output()
@@ -240,6 +241,7 @@ fn the_hardened_check_runs_with_the_merged_restrictions_or_fails() {
             .args(["config", "check", "--hardened"])
             .arg(format!("--unit={}", unit.display()))
             .env_clear()
+            .envs(etcd_harness::SYSTEM_CAS)
             .env("PATH", directory.path())
             .output();
         fs::remove_file(&program).expect("link");

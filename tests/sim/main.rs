@@ -55,7 +55,7 @@ use world::{Summary, World};
 const SMOKE_SEEDS: u64 = 40;
 /// Rare paths that the smoke set must reach, each with the seed at which its search starts.
 const PATHS: &[(&str, u64)] = &[
-    ("torn_large_record", 166),
+    ("torn_large_record", 174),
     ("retired_segment", 607),
     ("compaction_on_full_disk", 90),
     ("deletion_on_full_disk", 42),
@@ -81,6 +81,9 @@ const PATHS: &[(&str, u64)] = &[
 ];
 /// Seeds of leaders that crash or go silent.
 const FAILOVER_SEEDS: u64 = 2;
+/// Leaders that stop, and that fail, in a run of `--failovers`. The smoke set has one of each kind.
+const HAND_OVERS: u64 = 6;
+const FAILOVERS: u64 = 8;
 /// Seeds of two members and a witness, with random faults and with single failures.
 const WITNESS_SEEDS: u64 = 12;
 const PAIR_SEEDS: u64 = 2;
@@ -141,7 +144,7 @@ fn main() -> ExitCode {
         seeds.flat_map(pair_scenarios).collect()
     } else if let Some(seeds) = options.failovers {
         seeds
-            .flat_map(|seed| [failovers(seed), stops(seed, false)])
+            .flat_map(|seed| [failovers(seed, FAILOVERS), stops(seed, HAND_OVERS, false)])
             .collect()
     } else if let Some(seeds) = options.seeds {
         seeds
@@ -155,7 +158,7 @@ fn main() -> ExitCode {
         };
         faults.into_iter().map(planted).collect()
     } else if let Some(seed) = options.stops {
-        vec![stops(seed, true)]
+        vec![stops(seed, HAND_OVERS, true)]
     } else if options.away {
         vec![away()]
     } else {
@@ -163,8 +166,8 @@ fn main() -> ExitCode {
         faults()
             .map(planted)
             .chain([away(), twice(7), every_copy_corrupt()])
-            .chain([stops(1, false)])
-            .chain((1..=FAILOVER_SEEDS).map(failovers))
+            .chain([stops(1, 1, false)])
+            .chain((1..=FAILOVER_SEEDS).map(|seed| failovers(seed, 2)))
             .chain((1..=SMOKE_SEEDS).map(|seed| random_failures(seed, false)))
             .chain((1..=WITNESS_SEEDS).map(|seed| random_failures(seed, true)))
             .chain((1..=PAIR_SEEDS).flat_map(pair_scenarios))
@@ -256,15 +259,15 @@ fn every_copy_corrupt() -> Trial {
     })
 }
 
-fn stops(seed: u64, is_verbose: bool) -> Trial {
+fn stops(seed: u64, rounds: u64, is_verbose: bool) -> Trial {
     Trial::test(format!("leaders_stop_{seed}"), move || {
-        World::leaders_stop(seed, is_verbose).map_err(Failed::from)
+        World::leaders_stop(seed, rounds, is_verbose).map_err(Failed::from)
     })
 }
 
-fn failovers(seed: u64) -> Trial {
+fn failovers(seed: u64, rounds: u64) -> Trial {
     Trial::test(format!("leaders_fail_{seed}"), move || {
-        World::leaders_fail(seed, [5, 3][seed as usize % 2]).map_err(Failed::from)
+        World::leaders_fail(seed, rounds, [5, 3][seed as usize % 2]).map_err(Failed::from)
     })
 }
 

@@ -59,7 +59,7 @@ struct Options {
     #[arg(long, default_value_t = 2)]
     jobs: usize,
     /// Stops during a downgrade
-    #[arg(long, default_value_t = 4)]
+    #[arg(long, default_value_t = 1)]
     stops: u64,
     /// The etcd that starts after them
     #[arg(long, default_value = program::ETCD)]

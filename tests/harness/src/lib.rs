@@ -12,7 +12,7 @@ mod wait;
 pub use bootstrap::Bootstrap;
 pub use member::{KEEP_NOSPACE, Member, flag_for_alarms};
 pub use ports::free_port;
-pub use process::{Process, Running, TIMEOUT, isolated_command, silent_listener};
+pub use process::{Process, Running, SYSTEM_CAS, TIMEOUT, isolated_command, silent_listener};
 pub use tool::{Capture, Captured, etcdctl_at};
 pub use wait::{until, wait_for};
 

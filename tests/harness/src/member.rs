@@ -184,6 +184,7 @@ fn spawn(binary: &Path, arguments: &[String], log: &Path) -> Child {
     Command::new(binary)
         .args(arguments)
         .env_clear()
+        .envs(crate::SYSTEM_CAS)
         .env("PATH", std::env::var_os("PATH").unwrap_or_default())
         .stdin(Stdio::null())
         .stdout(log.try_clone().expect("log file"))

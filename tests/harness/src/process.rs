@@ -23,13 +23,22 @@ pub fn silent_listener() -> (TcpListener, u16) {
     (listener, port)
 }
 
+/// Variables that replace this machine's CAs, which take an unoptimized server 0.3 s to parse at each start.
+pub const SYSTEM_CAS: [(&str, &str); 2] = [
+    (
+        "SSL_CERT_FILE",
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../data/system-ca.pem"),
+    ),
+    ("SSL_CERT_DIR", "/nonexistent"),
+];
+
 /// A program in a directory of its own, without the caller's environment.
 pub fn isolated_command(program: &Path, directory: &Path) -> Command {
     let mut command = Command::new(program);
     command.current_dir(directory).stdin(Stdio::null());
     // `ETCDROOT` hides the files of an etcd that is installed on this machine.
     command.env_clear().env("ETCDROOT", directory);
-    command.env("HOME", directory);
+    command.env("HOME", directory).envs(SYSTEM_CAS);
     command
 }
 

@@ -413,7 +413,7 @@ fn simulate(seed: u64) -> (Vec<String>, usize) {
 
 #[test]
 fn proxy_responses_match_a_direct_connection() {
-    let seeds = std::env::var("PROXY_SEEDS").unwrap_or("0..12".to_owned());
+    let seeds = std::env::var("PROXY_SEEDS").unwrap_or("0..8".to_owned());
     let (first, end) = seeds.split_once("..").expect("PROXY_SEEDS=FIRST..END");
     let seeds = Mutex::new(first.parse::<u64>().unwrap()..end.parse().unwrap());
     let (failed, events) = (Mutex::new(Vec::new()), AtomicUsize::new(0));

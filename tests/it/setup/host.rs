@@ -83,6 +83,7 @@ impl Host {
         command
             .args(shlex::split(arguments).unwrap())
             .env_clear()
+            .envs(etcd_harness::SYSTEM_CAS)
             .env(
                 "PATH",
                 format!("{}:/usr/bin:/bin", self.path("bin").display()),

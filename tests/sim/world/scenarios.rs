@@ -14,8 +14,6 @@ use crate::swarm::Swarm;
 const WRITTEN_BYTES: usize = 64 << 20;
 /// How long the follower may take to catch up.
 const CATCHING_UP_TIME: u64 = 60 * SECOND;
-/// Leaders that stop in a run.
-const HAND_OVERS: u64 = 6;
 /// How long a member drains after its leadership transfer.
 const DRAIN: u64 = 200 * MILLISECOND;
 /// How long a member that crashed may take until it is up and knows the leader.
@@ -24,8 +22,6 @@ const RESTART_MAX: u64 = 4 * SECOND;
 const TIMEOUT: u64 = 7 * SECOND;
 /// How long a request may take while the leader stops.
 const WAIT_MAX: u64 = 100 * MILLISECOND;
-/// Leaders that fail in a run.
-const FAILOVERS: u64 = 8;
 /// Time until the next leader has applied an entry: after a crash, and after a partition with the slowest of clocks.
 const FAILOVER_MAX: [u64; 2] = [50 * MILLISECOND, 1_250 * MILLISECOND];
 /// What a split vote adds.
@@ -88,14 +84,14 @@ impl World {
 
     /// One leader after the other transfers leadership under load and shuts down gracefully. No
     /// request fails or waits for long, wherever it was made.
-    pub(crate) fn leaders_stop(seed: u64, is_verbose: bool) -> Result<(), String> {
+    pub(crate) fn leaders_stop(seed: u64, rounds: u64, is_verbose: bool) -> Result<(), String> {
         let swarm = Swarm {
             clients: 30,
             timeout: (TIMEOUT, TIMEOUT + 1),
             ..Swarm::calm()
         };
         let (mut world, _) = Self::calm(swarm, seed, is_verbose)?;
-        for _ in 0..HAND_OVERS {
+        for _ in 0..rounds {
             world.run_until(world.now + SECOND, |_| false)?;
             let leader = world.leader().ok_or("nobody leads")?;
             (world.given_up, world.longest_wait) = (0, 0);
@@ -120,7 +116,7 @@ impl World {
 
     /// Leaders crash and are partitioned in turn, under load. Each is replaced in time, by a single election; with five
     /// voters, the vote may split once. No write fails, except at a deposed leader.
-    pub(crate) fn leaders_fail(seed: u64, voters: u64) -> Result<(), String> {
+    pub(crate) fn leaders_fail(seed: u64, rounds: u64, voters: u64) -> Result<(), String> {
         let swarm = Swarm {
             voters,
             clients: 10,
@@ -130,7 +126,7 @@ impl World {
         let all: Vec<u64> = (1..=voters).collect();
         let retries = u64::from(voters > 3);
         let mut deposed = 0;
-        for (round, limit) in (0..FAILOVERS).zip(FAILOVER_MAX.into_iter().cycle()) {
+        for (round, limit) in (0..rounds).zip(FAILOVER_MAX.into_iter().cycle()) {
             world.run_until(world.now + RESTART_MAX, |_| false)?;
             world.check_no_write_failed(deposed)?;
             let leader = world.leader().ok_or("nobody leads")?;

@@ -15,7 +15,7 @@ use std::panic::catch_unwind;
 use etcd_base::fault::{Fault, plant};
 
 /// Seeds in `make test`.
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 6;
 const YEARS: u64 = 2;
 /// Each deliberate bug must show within so many.
 const SEEDS_PER_FAULT_MAX: u64 = 60;

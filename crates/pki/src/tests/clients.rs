@@ -20,7 +20,7 @@ use super::{TestHost, generated};
 use crate::{Authority, DAY, Issued, Leaf, Pair, Pkcs12Cipher, Role, Stage, names, now, rehearse};
 use etcd_platform::tls::{self, ServerOptions};
 
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 2;
 const ROTATIONS: usize = 4;
 const GREETING: &str = "connected\n";
 

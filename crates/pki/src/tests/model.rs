@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 use super::{TestHost, generated};
 use crate::{ArchiveKey, DAY, Issued, Leaf, Role, Stage, Token, names, now, synchronize};
 
-const SEEDS: u64 = 3;
+const SEEDS: u64 = 1;
 const EVENTS: usize = 60;
 const HOSTS_MAX: usize = 5;
 

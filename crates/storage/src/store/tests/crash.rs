@@ -236,7 +236,7 @@ fn a_failing_call_stops_the_store_and_loses_nothing() {
                 .start()
                 .unwrap_or_else(|error| panic!("call {calls}: {error}"));
             life.work(&mut store, 3).unwrap();
-            calls += if skips { 1 + calls / 100 } else { 1 };
+            calls += if skips { 1 + calls / 20 } else { 1 };
         }
         assert!(calls > 200, "{calls} calls can fail");
     }

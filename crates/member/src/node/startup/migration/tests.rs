@@ -407,11 +407,7 @@ fn a_single_member_migrates_with_a_truncated_wal() {
 }
 
 fn interruptions_leave_a_snap_file(member: &SimulatedDisk) {
-    let settings = Settings {
-        bootstrap: None,
-        drops_v2_keys: true,
-        ..settings(Path::new("/data"))
-    };
+    let settings = simulated_settings();
     let mut calls = 0;
     loop {
         let disk = member.fork();
@@ -570,11 +566,7 @@ fn an_interrupted_migration_completes_at_the_next_start() {
         directory.path(),
     );
     let member = simulated(directory.path());
-    let settings = Settings {
-        bootstrap: None,
-        drops_v2_keys: true,
-        ..settings(Path::new("/data"))
-    };
+    let settings = simulated_settings();
     let hash = |disk: &SimulatedDisk| {
         let opened = start_on(Arc::new(disk.clone()), &settings)?;
         let mvcc = opened.state.machine.publish().mvcc;
@@ -657,4 +649,14 @@ fn only_data_with_v2_keys_needs_the_operators_consent() {
         }
     }
     assert_eq!(rejected, ["etcd-3.4.13-v2"]);
+}
+
+fn simulated_settings() -> Settings {
+    Settings {
+        bootstrap: None,
+        drops_v2_keys: true,
+        // The simulated disk copies its files for each fault.
+        wal_segment_bytes: 256 << 10,
+        ..settings(Path::new("/data"))
+    }
 }
