@@ -100,9 +100,14 @@ pub(super) fn read_only_paths(unit: &Unit, config: &Config, outputs: &[PathBuf])
     // systemd creates these before the first start.
     let made = || unit.state_directories.iter().chain(&unit.logs_directories);
     let paths = paths.filter(|path| !made().any(|it| path.starts_with(it) && !it.exists()));
-    let existing: BTreeSet<_> = paths
-        .filter_map(|path| existing_part(unit, &path))
-        .collect();
+    // A socket is replaced, and a log may be rotated, so their directories count.
+    let directory = |path: PathBuf| {
+        existing_part(unit, &path)?
+            .ancestors()
+            .find(|it| it.is_dir())
+            .map(Path::to_owned)
+    };
+    let existing: BTreeSet<_> = paths.filter_map(directory).collect();
     let is_read_only =
         |path: &&PathBuf| statvfs(*path).is_ok_and(|it| it.flags().contains(FsFlags::ST_RDONLY));
     let fix = format!(

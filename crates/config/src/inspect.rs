@@ -120,11 +120,12 @@ pub struct Check {
 impl Check {
     fn of(given: MemberSources<'_>, form: Form, is_hardened: bool) -> Self {
         let (mut report, config) = examine(&given.sources);
+        let mut unknown = given.problem();
         // Whether the drop-in fits cannot be told from a part of the settings.
-        let unknown = given.problem().map(|it| Problem {
-            is_error: is_hardened,
-            ..it
-        });
+        if let Some(problem) = unknown.as_mut().filter(|_| is_hardened) {
+            problem.is_error = true;
+            problem.fix = Some("pass the member's real flags after --unit; if this remains the only error, the drop-in fits".to_owned());
+        }
         report.problems.splice(0..0, unknown);
         if let Some(unit) = given.unit.as_ref().filter(|_| is_hardened) {
             report.problems.extend(unit.hardening_risks());

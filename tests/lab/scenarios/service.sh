@@ -48,7 +48,7 @@ scenario_hardening_check() {
         PrivateTmp=@Environment=ETCD_DATA_DIR=/var/tmp/etcd /data/log@Environment=ETCD_LOG_OUTPUTS=/data/log \
         PrivateTmp=@Environment=ETCD_LISTEN_METRICS_URLS=unix:///tmp/metrics etcd.yml@Environment=ETCD_CONFIG_FILE=/home/etcd/etcd.yml \
         /data/wal@Environment=ETCD_WAL_DIR=/var/lib/etcd/link/wal\ ETCD_DATA_DIR=other ProtectHome=@WorkingDirectory=/home/etcd \
-        /data/socket@Environment=ETCD_LISTEN_METRICS_URLS=unix:///data/socket wrapper@$'ExecStart=\nExecStart=/usr/bin/env etcd' \
+        '/data would@Environment=ETCD_LISTEN_METRICS_URLS=unix:///data/socket' wrapper@$'ExecStart=\nExecStart=/usr/bin/env etcd' \
         ExecStartPre=@ExecStartPre=/bin/true; do
         drop_in own "${case#*@}"
         quietly m1 'systemctl restart etcd; etcd config check --unit'

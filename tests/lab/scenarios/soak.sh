@@ -222,6 +222,7 @@ soak() {
     soak_host 5 /packages
     soak_join 5 --learner
     run m1 systemctl restart prometheus
+    pid=$(soak_pids)
 
     for (( ; round < 3 || SECONDS < soak_seconds; round++)); do
         number=$((2 + round % 4)) end=$((SECONDS + 130))
@@ -236,7 +237,6 @@ soak() {
         # In the warm-up, which the growth check ignores.
         [[ $round -ne 0 ]] || soak_replace_host
         [[ $round -ne 1 ]] || soak_rotate_cas
-        [[ $round -ne 2 ]] || pid=$(soak_pids)
     done
 
     soak_assert_recovered
