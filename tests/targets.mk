@@ -49,6 +49,7 @@ OPTIMISED = $(foreach crate,base storage core member archive,--config profile.de
 ## samples    run the full versions of the sampled tests that have no target of their own
 samples: deps
 	ALL_ROUTES=1 MOMENTS=50 PROXY_SEEDS=0..100 $(TEST) --test it -- every_route every_moment proxy::differential
+	ALL_CALLS=1 $(TEST) --lib a_single_member_migrates
 	PKI_SEEDS=20 $(CARGO) test --quiet --package etcd-pki
 
 ## witness-model  check the witness's rules exhaustively, within the bounds in docs/internals/protocol.md

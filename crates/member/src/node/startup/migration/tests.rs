@@ -420,7 +420,8 @@ fn interruptions_leave_a_snap_file(member: &SimulatedDisk) {
         drop(start_on(Arc::new(killed.clone()), &settings).unwrap());
         let members = migration::snap_file::newest_members(&killed, Path::new("/data/member/snap"));
         assert_eq!(members.len(), 1, "at call {calls}");
-        calls += 1;
+        // `make samples` tries each.
+        calls += std::env::var_os("ALL_CALLS").map_or(11, |_| 1);
     }
 }
 
@@ -532,10 +533,13 @@ fn simulated(directory: &Path) -> SimulatedDisk {
     let disk = SimulatedDisk::new();
     for path in ["snap/db", "wal/0000000000000000-0000000000000000.wal"] {
         let mut content = fs::read(directory.join("m1/member").join(path)).unwrap();
-        if path.starts_with("wal") {
-            let used = used_bytes(&content);
-            content.truncate(used.next_multiple_of(512));
-        }
+        // The files are copied for each fault, and most of both is preallocated space.
+        let unit = if path.starts_with("wal") {
+            512
+        } else {
+            64 << 10
+        };
+        content.truncate(used_bytes(&content).next_multiple_of(unit));
         disk.put(&Path::new("/data/member").join(path), &content)
             .unwrap();
     }
@@ -655,8 +659,7 @@ fn simulated_settings() -> Settings {
     Settings {
         bootstrap: None,
         drops_v2_keys: true,
-        // The simulated disk copies its files for each fault.
-        wal_segment_bytes: 256 << 10,
+
         ..settings(Path::new("/data"))
     }
 }
