@@ -36,15 +36,15 @@ soak_start_agents() {
     options=$(jq -cn --arg urls "$soak_endpoints" \
         '{Kind: "Lab", Directory: "/etc/etcd/clients/web", Count: 1000, TTL: 60, Endpoints: ($urls / ",")}')
     run m1 systemd-run -q --unit=agents -E "AGENT_OPTIONS=$options" \
-        sh -c 'exec load.test -test.run=TestAgentProcess <>/root/revisions >/root/agents.log 2>&1'
+        sh -c 'exec load.test -test.run=TestAgentProcess <>/srv/revisions >/srv/agents.log 2>&1'
     soak_await_agents 0
 }
 
 # soak_await_agents REVISION: all have their leases, and every event up to that revision.
 soak_await_agents() {
-    quietly m1 "touch /root/agents.log; before=\$(wc -l </root/agents.log); echo $1 >/root/revisions &
-        while systemctl is-active -q agents && [ \$(wc -l </root/agents.log) = \$before ]; do sleep 0.5; done
-        tail -n 3 /root/agents.log; systemctl is-active agents; ! grep -vx complete /root/agents.log" 180
+    quietly m1 "touch /srv/agents.log; before=\$(wc -l </srv/agents.log); echo $1 >/srv/revisions &
+        while systemctl is-active -q agents && [ \$(wc -l </srv/agents.log) = \$before ]; do sleep 0.5; done
+        tail -n 3 /srv/agents.log; systemctl is-active agents; ! grep -vx complete /srv/agents.log" 180
 }
 
 soak_start_applications() {
@@ -61,12 +61,12 @@ soak_start_applications() {
         scrape_configs: [{job_name: "etcd", static_configs: [{targets: [range(12; 16) | "\($at).\(.):2381"]}]}]}' |
         sh_in m1 'cat >/etc/prometheus/prometheus.yml'
     sh_in m1 'cat >/etc/prometheus/etcd.rules.yml' <"$repo/packaging/monitoring/etcd.rules.yml"
-    sh_in m1 'touch /root/{large,objects}; cat >/root/churn; systemd-run -q --unit=churn bash /root/churn' <<SCRIPT
+    sh_in m1 'touch /srv/{large,objects}; cat >/srv/churn; systemd-run -q --unit=churn bash /srv/churn' <<SCRIPT
 $as_web
 for ((i = 0; ; i++)); do
-    head -c 1300000 /dev/urandom | etcdctl put /churn/large >>/root/large
+    head -c 1300000 /dev/urandom | etcdctl put /churn/large >>/srv/large
     etcdctl put /shared/key \$i
-    $kubectl create configmap soak-\$i -o name >>/root/objects
+    $kubectl create configmap soak-\$i -o name >>/srv/objects
     sleep 9
 done
 SCRIPT
@@ -89,7 +89,7 @@ soak_assert_recovered() {
     assert_eq "$(run m2 etcdctl alarm list)" "" alarms
     assert_eq "$(soak_leader_key)" "$primary_key" "Patroni's leader key"
     until_in m1 "$kubectl get --raw /readyz" || fail "the API server is not ready"
-    for file in /root/large /root/objects /var/tmp/acknowledged; do
+    for file in /srv/large /srv/objects /var/tmp/acknowledged; do
         until_in m1 "[ \$(wc -l <$file) -gt $(sh_in m1 "wc -l <$file") ]" || fail "the writer of $file makes no progress"
     done
     assert_nothing_lost
@@ -156,7 +156,7 @@ soak_rotate_cas() {
     follow m2 "rotate ca"
     soak_assert_recovered
     soak_issue_credentials
-    quietly m1 "chown -R postgres /etc/etcd/clients/patroni; systemctl stop agents; rm /root/agents.log
+    quietly m1 "chown -R postgres /etc/etcd/clients/patroni; systemctl stop agents; rm /srv/agents.log
         systemctl restart kube-apiserver 'patroni@*'"
     soak_start_agents
     assert_primary m1
@@ -178,14 +178,14 @@ soak_assert_restore() {
     revision=$(run m2 etcdctl put /end 1 -w json | jq .header.revision)
     local dump="etcdctl get '' --prefix --consistency=s --rev=$revision -w json"
     for number in 2 3 4 5; do
-        until_in m$number "$dump >/root/dump" || fail "m$number does not reach revision $revision"
+        until_in m$number "$dump >/srv/dump" || fail "m$number does not reach revision $revision"
     done
     until_in m2 "($with_settings; etcdutl snapshot restore --from=\$ETCD_BACKUP_TO --revision=$revision --disable-auth \
-        --data-dir=/root/restored &>/root/restore.log)" 600 || fail "no restore: $(run m2 tail -n 3 /root/restore.log)"
-    quietly m2 "systemd-run -q -p Type=notify etcd --data-dir=/root/restored --listen-peer-urls=http://127.0.0.1:12380 \
+        --data-dir=/srv/restored &>/srv/restore.log)" 600 || fail "no restore: $(run m2 tail -n 3 /srv/restore.log)"
+    quietly m2 "systemd-run -q -p Type=notify etcd --data-dir=/srv/restored --listen-peer-urls=http://127.0.0.1:12380 \
         --listen-client-urls=$restored --advertise-client-urls=$restored"
     sh_in m2 "$dump --endpoints=$restored" | jq -ce '.kvs[]' >"$work/restored"
-    for number in 2 3 4 5; do run m$number cat /root/dump | jq -c '.kvs[]' | cmp - "$work/restored"; done
+    for number in 2 3 4 5; do run m$number cat /srv/dump | jq -c '.kvs[]' | cmp - "$work/restored"; done
     soak_note "the restore and all members have the same $(wc -l <"$work/restored") keys at revision $revision"
 }
 
@@ -199,7 +199,7 @@ soak_set_up() {
     install_from_debian m1 "${names[@]}" prometheus
     install_kubernetes
     quietly m1 "install /dev/stdin /usr/bin/load.test; dpkg -i /former/etcd-client_*.deb
-        mkfifo /root/revisions; echo $network.11 m1 >>/etc/hosts" <"$work/load.test"
+        mkfifo /srv/revisions; echo $network.11 m1 >>/etc/hosts" <"$work/load.test"
     start_store
     for number in 2 3 4; do soak_host $number /former; done
     follow m2 "encrypted init" "1i $soak_store"$'\n'"s/age1.../$(recovery_key recovery.key) --metrics 2381 --history-retention 2m/"
@@ -243,7 +243,7 @@ soak() {
     assert_eq "$(soak_pids)" "$pid" "the processes of m2"
     run m1 systemctl stop churn
     stop_load
-    quietly m1 "[ -s /root/objects ]; $kubectl get configmaps -o name >/root/listed; ! grep -vxFf /root/listed /root/objects"
+    quietly m1 "[ -s /srv/objects ]; $kubectl get configmaps -o name >/srv/listed; ! grep -vxFf /srv/listed /srv/objects"
     soak_assert_alerts
     soak_assert_restore
     LAB_SAMPLES=$work/samples "$work/load.test" -test.v -test.run=TestLabLevels | indent
