@@ -200,6 +200,7 @@ fn the_commands_printed_for_other_members_restore_the_same_state() {
         command.contains("--bump-revision=1999999998 ") && command.contains("--name=b "),
         "{command}"
     );
+    assert!(command.contains(" --chain="), "{command}");
     let mut shell = Command::new("sh");
     let output = shell
         .args([

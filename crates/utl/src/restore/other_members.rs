@@ -30,7 +30,8 @@ impl RestorePoint {
             Self::Archive { location, wanted } => (location, wanted),
         };
         let mut arguments = vec![format!("--from={location}")];
-        arguments.extend(wanted.selector.iter().map(|it| format!("--timeline={it}")));
+        // Scripts read these commands, and other hosts may run a release without --timeline.
+        arguments.extend(wanted.selector.iter().map(|it| format!("--chain={it}")));
         arguments.extend(match wanted.target {
             Target::Latest => None,
             Target::Time(time) => Some(format!("--at={time}")),
