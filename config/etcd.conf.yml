@@ -78,7 +78,7 @@
 # Idle time before the server sends a keepalive ping to a client (0: never).
 #grpc-keepalive-interval: 7200000000000 # 2h
 
-# Timeout for the response to a keepalive ping, after which the client is disconnected (0: no limit).
+# Timeout for the response to a keepalive ping, after which the client is disconnected (0: no pings).
 #grpc-keepalive-timeout: 20000000000 # 20s
 
 #socket-options:

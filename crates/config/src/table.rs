@@ -75,7 +75,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("grpc-keepalive-min-time", Duration, "5s", Member, "Minimum interval between client pings; clients that ping more often are disconnected.")
         .no_effect("the HTTP/2 library responds to pings itself, at negligible cost"),
     opt("grpc-keepalive-interval", Duration, "2h", Member, "Idle time before the server sends a keepalive ping to a client (0: never)."),
-    opt("grpc-keepalive-timeout", Duration, "20s", Member, "Timeout for the response to a keepalive ping, after which the client is disconnected (0: no limit)."),
+    opt("grpc-keepalive-timeout", Duration, "20s", Member, "Timeout for the response to a keepalive ping, after which the client is disconnected (0: no pings)."),
     opt("socket-reuse-port", Bool, "false", Member, "Set SO_REUSEPORT on listeners, so that several processes can share a port.")
         .key("socket-options.reuse-port"),
     opt("socket-reuse-address", Bool, "false", Member, "Set SO_REUSEADDR on listeners, so that a port in TIME_WAIT can be reused.")
