@@ -232,7 +232,7 @@ fn the_hardened_check_runs_with_the_merged_restrictions_or_fails() {
     );
     fs::write(
         &unit,
-        "[Service]\nExecStart=/usr/bin/etcd\nProtectHome=no\nStateDirectory=m\n",
+        "[Service]\nExecStart=/usr/bin/etcd\nProtectHome=no\nStateDirectory=m\nLoadCredential=k:/k\n",
     )
     .expect("unit");
     let check = |stand_in: &str| {
@@ -251,6 +251,7 @@ fn the_hardened_check_runs_with_the_merged_restrictions_or_fails() {
     let at = |property: &str| arguments.find(property).expect(&arguments);
     assert!(at("=ProtectHome=no") < at("=ProtectHome=yes"));
     assert!(at("=ProtectSystem=strict") < at("=ReadWritePaths=\"-/var/lib/m\""));
+    assert!(at("=SetCredential=") < at("=BindReadOnlyPaths=\"-/run/credentials/"));
     for silent in ["/bin/true", "/bin/false", "/missing"] {
         assert_eq!(check(silent).status.code(), Some(1), "{silent}");
     }

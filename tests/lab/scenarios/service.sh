@@ -56,10 +56,16 @@ scenario_hardening_check() {
         assert_prints m1 "^error: .*${case%@*}" bash -c "$(guide 'restrict the member')"
         assert_eq "$(property MainPID) $(property ProtectSystem)" "$pid no" "the member after the check of ${case#*@}"
     done
+    quietly m1 'openssl ecparam -genkey -name prime256v1 -noout -out /root/jwt.key'
     drop_in own Environment=ETCD_DATA_DIR=/data/etcd ReadWritePaths=/data ExecStartPre=+/bin/true \
-        AmbientCapabilities=CAP_NET_BIND_SERVICE Environment=ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:81
+        AmbientCapabilities=CAP_NET_BIND_SERVICE Environment=ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:81 \
+        LoadCredential=jwt.key:/root/jwt.key Environment=ETCD_AUTH_TOKEN=jwt,sign-method=ES256,priv-key=%d/jwt.key
     run m1 systemctl restart etcd
     put kept 1
+    local files='find /data /etc /run/etcd /var/lib/etcd /var/log/etcd -printf "%p %u %g %m\n" | sort' before
+    before=$(sh_in m1 "$files")
+    quietly m1 'etcd config check --unit --hardened'
+    assert_eq "$(sh_in m1 "$files")" "$before" "the files after the check"
     follow m1 'restrict the member'
     assert_eq "$(property ProtectSystem)" strict ProtectSystem
     assert_value kept 1

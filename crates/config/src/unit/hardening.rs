@@ -45,10 +45,18 @@ impl Unit {
         let managed = writable
             .flat_map(|it| self.managed(it.1))
             .map(|path| format!("ReadWritePaths=\"-{path}\""));
+        // systemd makes /run/credentials inaccessible, mounts below it included, unless a unit has a credential of its own.
+        let credentials = self.managed("CREDENTIALS_DIRECTORY").flat_map(|path| {
+            [
+                "SetCredential=unused:unused".to_owned(),
+                format!("BindReadOnlyPaths=\"-{path}\""),
+            ]
+        });
         self.namespace_settings
             .iter()
             .cloned()
             .chain(managed)
+            .chain(credentials)
             .collect()
     }
 
@@ -75,10 +83,7 @@ impl Unit {
             "the drop-in also restricts commands such as ExecStartPre=, which are not checked",
             "prefix them with + if they may run unrestricted as root; otherwise test them yourself",
         ));
-        let credentials = self.managed("CREDENTIALS_DIRECTORY").next().map(|_| (
-"systemd hides the unit's credentials from the check, though not from the member",
-"if all other errors are about /run/credentials, install the drop-in without the check"));
-        [root, hooks, credentials]
+        [root, hooks]
             .into_iter()
             .flatten()
             .map(|(text, fix)| Problem::error(text, None, fix))
