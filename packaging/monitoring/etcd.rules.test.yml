@@ -27,6 +27,9 @@ tests:
       - {series: 'etcd_tls_certificate_expiry_timestamp_seconds{job="etcd", instance="n1"}', values: '1300000x60'}
       - {series: 'etcd_tls_application_certificate_expiry_timestamp_seconds{job="etcd", instance="n1", name="web"}', values: '1300000x60'}
       - {series: 'etcd_tls_reloads_total{job="etcd", instance="n1", result="success"}', values: '0+1x60'}
+      # The member has read the files between the replacement of the key and that of the certificate.
+      - {series: 'etcd_tls_reloads_total{job="etcd", instance="n1", result="failure"}', values: '_x50 1x10'}
+      - {series: 'etcd_tls_files_rejected{job="etcd", instance="n1", usage="peer"}', values: '_x50 1 stale'}
     alert_rule_test:
       - {eval_time: 50m, alertname: EtcdDown}
       - {eval_time: 50m, alertname: EtcdSingleCopy}
@@ -75,7 +78,7 @@ tests:
       - {series: 'etcd_server_leader_changes_seen_total{job="etcd", instance="n1"}', values: '0+1x60'}
       - {series: 'etcd_tls_certificate_expiry_timestamp_seconds{job="etcd", instance="n1", file="server.crt"}', values: '1000000x60'}
       - {series: 'etcd_tls_application_certificate_expiry_timestamp_seconds{job="etcd", instance="n1", name="web"}', values: '1000000x60'}
-      - {series: 'etcd_tls_reloads_total{job="etcd", instance="n1", result="failure"}', values: '_x30 1x30'}
+      - {series: 'etcd_tls_files_rejected{job="etcd", instance="n1", usage="peer"}', values: '_x30 1x30'}
     promql_expr_test:
       - expr: ALERTS{alertname="EtcdDown", alertstate="firing"}
         eval_time: 50m
@@ -153,7 +156,7 @@ tests:
       - expr: ALERTS{alertname="EtcdCertificatesRejected", alertstate="firing"}
         eval_time: 50m
         exp_samples:
-          - {labels: 'ALERTS{alertname="EtcdCertificatesRejected", alertstate="firing", job="etcd", severity="warning", instance="n1", result="failure"}', value: 1}
+          - {labels: 'ALERTS{alertname="EtcdCertificatesRejected", alertstate="firing", job="etcd", severity="warning", instance="n1", usage="peer"}', value: 1}
   # Backups: one job per situation.
   - interval: 1m
     input_series:

@@ -122,10 +122,9 @@ groups:
           summary: "The certificate of {{ $labels.name }} expires in {{ $value | humanizeDuration }}"
           action: "On a member: etcd cert issue {{ $labels.name }} --for {{ $labels.kind }} --renew"
       - alert: EtcdCertificatesRejected
-        # The first failure creates the series, which increase() does not count.
-        expr: >
-          increase(etcd_tls_reloads_total{result="failure"}[1h]) > 0
-          or (etcd_tls_reloads_total{result="failure"} unless etcd_tls_reloads_total{result="failure"} offset 1h)
+        # A key and its certificate do not match while they are being replaced.
+        expr: etcd_tls_files_rejected == 1
+        for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot use its new certificates and is still using the old ones"

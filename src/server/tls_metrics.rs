@@ -9,7 +9,7 @@ use etcd_config::Config;
 use etcd_pki::{PkiStore, Stage, names};
 use etcd_platform::{metrics, tls};
 
-/// Exports rejected certificate files, and the expiry of the certificates that `etcd cert issue` has created.
+/// Exports the expiry of the certificates that `etcd cert issue` has created.
 pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
     // The operator may have replaced either with a bundle.
     let ca_files = [
@@ -32,10 +32,6 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
     }
     let exported = Mutex::new(Vec::<[String; 2]>::new());
     metrics::global().on_gather(move |metrics| {
-        let rejected = listeners.iter().filter(|it| it.rejected().is_some());
-        metrics
-            .tls_files_rejected
-            .set_ones(rejected.map(|it| vec![it.usage().to_owned()]));
         let Some(Ok(Some(registry))) = store.as_ref().map(PkiStore::registry) else {
             return;
         };

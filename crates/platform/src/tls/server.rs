@@ -157,6 +157,8 @@ impl Server {
         let text = Vec::from_iter(errors.iter().map(ToString::to_string)).join("; ");
         let rejected = Some(text).filter(|text| !text.is_empty());
         let before = std::mem::replace(&mut *self.rejected.lock(), rejected.clone());
+        let gauge = metrics::global().tls_files_rejected.with(&[usage]);
+        gauge.set(rejected.is_some().into());
         match &rejected {
             None => {
                 self.warn_of_expiry(jiff::Timestamp::now().as_second());

@@ -422,8 +422,11 @@ async fn mismatched_files_leave_the_previous_ones_in_use() {
         failures,
         "one attempt per change"
     );
+    let gauge = crate::metrics::global().tls_files_rejected.with(&["unfit"]);
+    assert_eq!(gauge.get(), 1);
     fs::write(files.path("server.key"), good_key).unwrap();
     server.check();
+    assert_eq!(gauge.get(), 0);
     assert_eq!(family.with(&["success", "unfit"]).get(), 1);
     assert_eq!(server.rejected(), None);
     assert!(cert.ends_with("server.crt"));
