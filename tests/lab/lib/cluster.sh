@@ -121,5 +121,7 @@ stop_load() {
 # $client_settings is a command that sets the variables for etcdctl, if it needs any.
 assert_nothing_lost() {
     assert_eq "$(sh_in m1 "${client_settings:-:}
-        etcdctl get --prefix /web/ --keys-only | sort | comm -13 - <(sort /var/tmp/acknowledged) | wc -l")" 0 "lost writes"
+        # First, because the writer may still run.
+        sort /var/tmp/acknowledged >/var/tmp/expected
+        etcdctl get --prefix /web/ --keys-only | sort | comm -13 - /var/tmp/expected | wc -l")" 0 "lost writes"
 }

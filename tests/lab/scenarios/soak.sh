@@ -35,6 +35,7 @@ soak_start_agents() {
     local options
     options=$(jq -cn --arg urls "$soak_endpoints" \
         '{Kind: "Lab", Directory: "/etc/etcd/clients/web", Count: 1000, TTL: 60, Endpoints: ($urls / ",")}')
+    sh_in m1 '! systemctl is-active -q agents || systemctl stop agents; rm -f /srv/agents.log'
     run m1 systemd-run -q --unit=agents -E "AGENT_OPTIONS=$options" \
         sh -c 'exec load.test -test.run=TestAgentProcess <>/srv/revisions >/srv/agents.log 2>&1'
     soak_await_agents 0
@@ -156,8 +157,7 @@ soak_rotate_cas() {
     follow m2 "rotate ca"
     soak_assert_recovered
     soak_issue_credentials
-    quietly m1 "chown -R postgres /etc/etcd/clients/patroni; systemctl stop agents; rm /srv/agents.log
-        systemctl restart kube-apiserver 'patroni@*'"
+    quietly m1 "chown -R postgres /etc/etcd/clients/patroni; systemctl restart kube-apiserver 'patroni@*'"
     soak_start_agents
     assert_primary m1
     primary_key=$(soak_leader_key)
@@ -237,6 +237,8 @@ soak() {
         # In the warm-up, which the growth check ignores.
         [[ $round -ne 0 ]] || soak_replace_host
         [[ $round -ne 1 ]] || soak_rotate_cas
+        # A stream moves only when its member fails, so all would end up on m2.
+        [[ $((round % 6)) -ne 5 ]] || soak_start_agents
     done
 
     soak_assert_recovered
@@ -244,7 +246,7 @@ soak() {
     run m1 systemctl stop churn
     stop_load
     quietly m1 "[ -s /srv/objects ]; $kubectl get configmaps -o name >/srv/listed; ! grep -vxFf /srv/listed /srv/objects"
-    soak_assert_alerts
     soak_assert_restore
+    soak_assert_alerts
     LAB_SAMPLES=$work/samples "$work/load.test" -test.v -test.run=TestLabLevels | indent
 }
