@@ -371,6 +371,13 @@ impl<'a> Maintenance<'a> {
             is_kept: self.keeps_next,
             ..local.name
         };
+        let bytes = Name::Snapshot(name).bytes().unwrap_or(0);
+        let require_room =
+            async || require_headroom(context.environment.shared_disk().await, bytes);
+        // Also before the wait: the log may lack room too, and only this failure applies a shorter retention.
+        require_room()
+            .await
+            .inspect_err(|_| self.has_upload_failed.set(true))?;
         // Otherwise the log could be continued from before the snapshot, with another history.
         let sent = timeout(LOG_WAIT_MAX, context.outbox.sent_up_to(id, name.index));
         if !matches!(context.stop.run_until_cancelled(sent).await, Some(Ok(()))) {
@@ -380,10 +387,7 @@ impl<'a> Maintenance<'a> {
             );
         }
         let uploaded = async {
-            require_headroom(
-                context.environment.shared_disk().await,
-                Name::Snapshot(name).bytes().unwrap_or(0),
-            )?;
+            require_room().await?;
             let uploaded = context
                 .store
                 .upload(&name.to_string(), &local.path, &context.stop)

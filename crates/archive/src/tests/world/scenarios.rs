@@ -228,6 +228,45 @@ fn an_unreadable_log_file_fails_only_restores_after_the_conflict_that_it_may_sho
 }
 
 #[test]
+fn a_shorter_retention_applies_at_once_on_a_disk_without_headroom() {
+    in_virtual_time(async {
+        let mut world = World::new(0, false);
+        let snapshots = |world: &World| {
+            let names = world.files().into_keys();
+            names.filter(|name| name.contains(".db")).count()
+        };
+        let keeping = |hours| RetentionSettings {
+            owner: "host".to_owned(),
+            hours: Some(hours),
+            days: Some(0),
+            weeks: Some(0),
+        };
+        world.processes[0].retention = Some(keeping(24));
+        world.start(0);
+        for _ in 0..5 {
+            advance(Duration::from_secs(3600)).await;
+            world.happen(Event::Write).await;
+            pass_seconds(20).await;
+        }
+        assert!(world.stop_in_order(0).await);
+        world.processes[0].retention = Some(keeping(1));
+        world.start(0);
+        pass_seconds(20).await;
+        assert_eq!(snapshots(&world), 5, "it waits for the next snapshot");
+
+        let used = world.store.shared.lock().used_bytes();
+        world.store.shared.lock().disk_bytes = Some(used);
+        let now = world.clock.now();
+        world.lives[0].borrow_mut().put(Some(0), 1001, now);
+        pass_seconds(5).await;
+        assert_eq!(snapshots(&world), 5, "no audit has come by chance");
+        world.processes[0].host.keep.notify_one();
+        pass_seconds(5).await;
+        assert!(snapshots(&world) < 5, "{:?}", world.files().keys());
+    });
+}
+
+#[test]
 fn a_missing_scratch_directory_is_not_reported_as_a_full_disk() {
     in_virtual_time(async {
         let mut world = World::new(0, false);
