@@ -374,7 +374,7 @@ impl<'a> Maintenance<'a> {
         let bytes = Name::Snapshot(name).bytes().unwrap_or(0);
         let require_room =
             async || require_headroom(context.environment.shared_disk().await, bytes);
-        // Also before the wait: the log may lack room too, and only this failure applies a shorter retention.
+        // Also before the wait: the log may lack room too, and meanwhile no audit can apply a shorter retention.
         require_room()
             .await
             .inspect_err(|_| self.has_upload_failed.set(true))?;
