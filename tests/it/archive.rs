@@ -280,8 +280,19 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
     let has_saved = |scratch: &Path| {
         fs::read_to_string(scratch.join("log")).is_ok_and(|log| log.contains("\nsaved "))
     };
+    // An archiver that starts late joins the other's timeline, and needs no snapshot of its own.
+    let has_joined = |scratch: &Path| {
+        let last_sent = fs::read_to_string(scratch.join("queue/last-sent")).unwrap_or_default();
+        let timeline = last_sent.split_once('/').map(|it| to.join(it.0));
+        let snapshots = files(&to, ".db");
+        snapshots
+            .iter()
+            .any(|it| it.parent() == timeline.as_deref())
+    };
     until("first snapshots", || {
-        has_saved(&scratch) && has_saved(&other_scratch)
+        [&scratch, &other_scratch]
+            .iter()
+            .all(|it| has_saved(it) || has_joined(it))
     });
     // Their names have whole seconds, and none is earlier than what is in the snapshot.
     std::thread::sleep(Duration::from_secs(1));
