@@ -46,6 +46,8 @@ start_archived_cluster() {
 
 # assert_archives KEY: a new key gets into the archive.
 assert_archives() {
+    # An earlier key would be in the first snapshot, not in the log.
+    until_in m1 'systemctl is-active etcd-backup' || fail "the archiver is $(property ActiveState etcd-backup)"
     put "$1" 1
     assert_archived "$1"
 }

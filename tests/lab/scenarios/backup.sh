@@ -35,8 +35,6 @@ scenario_archive_reboot() {
     start_store
     archive_settings m1 ^ETCDCTL_
     reboot_m1
-    # An earlier key would be in the first snapshot, not in the log.
-    until_in m1 'systemctl is-active etcd-backup' || fail "no archiver after the boot"
     assert_archives booted
     local signal pid
     for signal in KILL ABRT; do
