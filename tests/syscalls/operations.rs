@@ -156,7 +156,7 @@ fn start(run: &Run, keys: &mut Acknowledged) -> Result<bool> {
     let mut server = Server::faulty(run, "");
     let is_ready = server.is_ready()?;
     let missing = is_ready
-        .then(|| server.client.missing(keys, false))
+        .then(|| server.client.missing(keys, false).ok())
         .flatten();
     ensure!(
         missing.unwrap_or(0) == 0,
@@ -258,7 +258,7 @@ fn snapshot_from_leader(run: &Run, keys: &mut Acknowledged) -> Result<bool> {
     let catches_up = |learner: &mut Server<'_>| -> Result<bool> {
         let is_ready = learner.is_ready()?;
         let missing = is_ready
-            .then(|| learner.client.missing(keys, true))
+            .then(|| learner.client.missing(keys, true).ok())
             .flatten();
         ensure!(
             missing.unwrap_or(0) == 0,

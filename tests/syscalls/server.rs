@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_harness::{TIMEOUT, free_port};
@@ -101,6 +101,13 @@ impl<'a> Client<'a> {
         &self,
         call: impl AsyncFnOnce(Channel) -> tonic::Result<tonic::Response<T>>,
     ) -> Option<T> {
+        self.try_call(call).ok()
+    }
+
+    fn try_call<T>(
+        &self,
+        call: impl AsyncFnOnce(Channel) -> tonic::Result<tonic::Response<T>>,
+    ) -> Result<T> {
         let endpoint = Channel::from_shared(self.url.clone())
             .unwrap()
             .timeout(TIMEOUT);
@@ -112,8 +119,8 @@ impl<'a> Client<'a> {
         };
         self.runtime.block_on(async {
             tokio::select! {
-                response = call(endpoint.connect_lazy()) => response.ok().map(tonic::Response::into_inner),
-                () = stalled => None,
+                response = call(endpoint.connect_lazy()) => Ok(response?.into_inner()),
+                () = stalled => bail!("the fault stalls the call"),
             }
         })
     }
@@ -171,8 +178,8 @@ impl<'a> Client<'a> {
         .is_some()
     }
 
-    /// How many acknowledged keys are missing or different; `None` if the read fails.
-    pub fn missing(&self, acknowledged: &Acknowledged, serializable: bool) -> Option<usize> {
+    /// How many acknowledged keys are missing or different.
+    pub fn missing(&self, acknowledged: &Acknowledged, serializable: bool) -> Result<usize> {
         let range = pb::RangeRequest {
             key: "key/".into(),
             range_end: "key0".into(),
@@ -185,19 +192,16 @@ impl<'a> Client<'a> {
                 .range(range)
                 .await
         };
-        let pairs = self.call(read)?.kvs;
+        let pairs = self.try_call(read).context("cannot read the keys")?.kvs;
         let pairs = pairs.iter().map(|it| it.fields());
         let is_acknowledged = pairs
             .filter(|it| acknowledged.get(&it.key) == Some(&(it.value.clone(), it.mod_revision)));
-        Some(acknowledged.len() - is_acknowledged.count())
+        Ok(acknowledged.len() - is_acknowledged.count())
     }
 
     pub fn require(&self, acknowledged: &Acknowledged) -> Result<()> {
-        let missing = self.missing(acknowledged, false);
-        ensure!(
-            missing == Some(0),
-            "of the acknowledged keys, {missing:?} are missing"
-        );
+        let missing = self.missing(acknowledged, false)?;
+        ensure!(missing == 0, "{missing} acknowledged keys are missing");
         Ok(())
     }
 }
