@@ -4,6 +4,8 @@ use std::collections::HashSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
@@ -16,6 +18,9 @@ use super::chain::Trust;
 use super::defect::{Cause, FileError, Input, PemDefect};
 use super::{TlsError, pem};
 use crate::environment::Environment;
+
+/// How long a handshake waits for another thread's reload. The wait blocks a runtime thread, and a file system can hang.
+pub(super) const RELOAD_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Identifies a version of a file. Includes the change time, because copying can preserve the modification time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,19 +38,31 @@ pub(super) struct Watched {
     paths: Vec<PathBuf>,
     /// Stamps as of the last attempt to read them.
     seen: Mutex<Vec<Option<Stamp>>>,
+    /// The reload in progress has exceeded its timeout, so nobody else waits for it.
+    is_stalled: AtomicBool,
 }
 
 impl Watched {
     /// Files as they are now, about to be read.
     pub(super) fn new(paths: Vec<PathBuf>) -> Self {
         let seen = Mutex::new(stamps(&paths));
-        Self { paths, seen }
+        Self {
+            paths,
+            seen,
+            is_stalled: AtomicBool::default(),
+        }
     }
 
-    /// Reloads the files if one has changed since the last attempt.
+    /// Reloads the files if one has changed since the last attempt. Waits for a reload in progress, because the caller's peer
+    /// may already reject the previous certificate.
     pub(super) fn check(&self, read: impl FnOnce()) {
-        // The holder of the lock is already reloading them.
-        let Some(mut seen) = self.seen.try_lock() else {
+        let seen = if self.is_stalled.load(Ordering::Relaxed) {
+            self.seen.try_lock()
+        } else {
+            self.seen.try_lock_for(RELOAD_TIMEOUT)
+        };
+        self.is_stalled.store(seen.is_none(), Ordering::Relaxed);
+        let Some(mut seen) = seen else {
             return;
         };
         let now = stamps(&self.paths);

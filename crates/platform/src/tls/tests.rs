@@ -19,6 +19,7 @@ use super::*;
 
 mod chains;
 mod go_library;
+mod reloads;
 mod variants;
 
 /// A CA that writes PEM files to a directory.
