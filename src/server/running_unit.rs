@@ -102,8 +102,15 @@ pub(super) fn load_problem(unit: &Unit) -> Option<Problem> {
             ..error(reason, fix)
         });
     }
+    let has_failed = matches!(&*state, "bad-setting" | "error" | "masked");
+    // For a unit that has failed to load, NeedDaemonReload does not say whether its files have changed.
+    let is_outdated = if has_failed {
+        verifies(&service)
+    } else {
+        show(&service, "NeedDaemonReload") == "yes"
+    };
     // The state is that of the previous files, and a script may reload after the check.
-    if show(&service, "NeedDaemonReload") == "yes" {
+    if is_outdated {
         return Some(Problem {
             fix: Some("run systemctl daemon-reload, and check again".to_owned()),
             ..Problem::warning(format!(
@@ -111,10 +118,20 @@ pub(super) fn load_problem(unit: &Unit) -> Option<Problem> {
             ))
         });
     }
-    matches!(&*state, "bad-setting" | "error" | "masked").then(|| {
+    has_failed.then(|| {
         let fix = format!("correct what systemd-analyze verify {service} reports");
         error(&format!("its state is {state}"), &fix)
     })
+}
+
+/// Whether systemd accepts the unit's current files.
+fn verifies(service: &str) -> bool {
+    let verified = Command::new("systemd-analyze")
+        .args(["verify", "--man=no", service])
+        // A file of that name in the working directory would take precedence.
+        .current_dir("/")
+        .output();
+    verified.is_ok_and(|it| it.status.success())
 }
 
 fn client_sockets(unit: &str) -> Vec<SocketAddr> {

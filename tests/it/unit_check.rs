@@ -33,6 +33,9 @@ fn check_with(lines: &str, properties: &str, client: &str, flags: &str, error: &
     std::os::unix::fs::symlink("/bin/sh", directory.join("systemctl")).expect("link");
     let script = format!("{properties}\ncase $4 in */m@blue.*) eval echo \\$$3;; esac");
     fs::write(directory.join("show"), script).expect("script");
+    // `systemd-analyze verify …` runs `true` or `false`.
+    let analyze = format!("/bin/{}", properties.contains("Verifies=yes"));
+    std::os::unix::fs::symlink(analyze, directory.join("systemd-analyze")).expect("link");
     let output = Command::new(env!("CARGO_BIN_EXE_etcd"))
         .args(["config", "check"])
         .arg(format!("--unit={}/m@blue.service", directory.display()))
@@ -163,7 +166,13 @@ fn a_unit_that_systemd_cannot_load_is_an_error() {
         ("", "LoadState=bad-setting", "systemd cannot load"),
         ("", "LoadState=error", "systemd cannot load"),
         ("", "LoadState=masked", "systemd cannot load"),
-        ("", "LoadState=bad-setting NeedDaemonReload=yes", ""),
+        ("", "LoadState=bad-setting Verifies=yes", ""),
+        (
+            "",
+            "LoadState=bad-setting NeedDaemonReload=yes",
+            "systemd cannot load",
+        ),
+        ("", edited, ""),
         ("ExecStart=", edited, "no ExecStart="),
         (second, edited, "more than one ExecStart="),
         (&format!("ExecStart=\n{second}"), edited, ""),

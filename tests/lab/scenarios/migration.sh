@@ -140,6 +140,8 @@ scenario_move_data() {
     run m1 sed -i /typo/d /etc/etcd/config/etcd.conf
     drop_in invalid Type=oneshot
     ! run m1 etcd config check --unit >/dev/null || fail "the check accepts a unit that systemd cannot load"
+    sh_in m1 'echo [Service] >/etc/systemd/system/etcd.service.d/invalid.conf'
+    run m1 etcd config check --unit >/dev/null || fail "the check rejects a corrected unit before daemon-reload"
     drop_in invalid
     follow m1 "move data"
     assert_prints m1 /data/etcd/member/snap/db ls -l "/proc/$(property MainPID)/fd"
