@@ -224,6 +224,11 @@ fn run_with<F: AsyncFnOnce(&TestMember)>(change: fn(&mut etcd_member::node::Sett
         .unwrap();
     runtime.block_on(async {
         let world = TestMember::with(change).await;
+        // The last entry of the startup, which a test could mistake for its own.
+        let node = &world.services.server.node;
+        while node.view().membership.version().is_none() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
         test(&world).await;
         tokio::task::spawn_blocking(move || world.stop())
             .await
