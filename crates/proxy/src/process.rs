@@ -5,11 +5,12 @@ use std::pin::Pin;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::runtime::Builder;
+use tokio::signal::unix::{SignalKind, signal};
 
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Flags, Invocation};
-use etcd_platform::logging::{self, Level, Line, Options};
-use etcd_platform::systemd::Notifier;
+use etcd_platform::logging::{self, Level, Line, Options, message_id};
+use etcd_platform::systemd::{Notifier, ReloadFiles, feed_watchdog_while_running};
 
 /// A program: it only returns if it cannot start or go on.
 pub(super) type Start = fn(Flags) -> Pin<Box<dyn Future<Output = String> + Send>>;
@@ -36,10 +37,15 @@ pub(super) async fn run(mut invocation: Invocation, start: Start) -> Result<(), 
         .enable_all()
         .build();
     let runtime = runtime.map_err(Failure::error)?;
+    // A drop-in can make etcd.service run a proxy, with the member's watchdog and reload command.
+    runtime.spawn(feed_watchdog_while_running());
+    runtime.spawn(refuse_reloads());
     let ended = runtime.spawn(start(invocation.flags)).await;
     runtime.shutdown_background();
     let reason = ended.unwrap_or_else(|panic| panic.to_string());
     Notifier::default().failed(0, &reason);
+    let line = Line::error("the proxy has failed").with("error", reason.as_str());
+    logging::emit_to_journal(line.exit_reason(message_id::FAILED));
     logging::flush();
     // As in etcd, which does not write `Error:` in front.
     match parent {
@@ -47,6 +53,16 @@ pub(super) async fn run(mut invocation: Invocation, start: Start) -> Result<(), 
         _ => eprintln!("{reason}"),
     }
     Err(Failure::silent(code::ERROR))
+}
+
+/// Makes `systemctl reload` fail, instead of ending the process.
+async fn refuse_reloads() -> Option<()> {
+    let files = ReloadFiles::register()?;
+    let mut reloads = signal(SignalKind::hangup()).ok()?;
+    loop {
+        reloads.recv().await?;
+        files.report("a proxy cannot reload its settings: restart it\n");
+    }
 }
 
 /// `ETCD_GATEWAY_LISTEN_ADDR` for `--listen-addr` of `gateway`.

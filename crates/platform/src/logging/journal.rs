@@ -1,7 +1,8 @@
 //! Writes to systemd's journal in its native protocol: one datagram of fields per line.
 //!
-//! `journalctl -u etcd` shows `MESSAGE`, so that includes the fields as `key=value`. Each field is also sent
-//! separately, for example `local-member-id` as `ETCD_LOCAL_MEMBER_ID`, and lists as repeated fields. A line that is too
+//! `journalctl -u etcd` shows `MESSAGE`, so that includes the fields: as `key=value`, or in the format that was
+//! asked for. Each field is also sent separately,
+//! for example `local-member-id` as `ETCD_LOCAL_MEMBER_ID`, and lists as repeated fields. A line that is too
 //! large for a datagram is sent as a file in memory.
 //!
 //! tracing-journald is not used because it cannot write these fields and drops lines silently (ADR 15).
@@ -11,6 +12,7 @@ use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
@@ -18,7 +20,9 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::socket::{ControlMessage, MsgFlags, UnixAddr, sendmsg};
 use nix::sys::stat::fstat;
 
+use super::encode::Encoder;
 use super::line::{FieldValue, Line};
+use super::options::Format;
 use etcd_base::go::os_error_text;
 use etcd_base::secrets::without_secrets;
 
@@ -29,6 +33,15 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const NAME_BYTES_MAX: usize = 64;
 /// Prefix of all field names.
 const PREFIX: &str = "ETCD_";
+/// The syslog facility that systemd gives to the output of a service.
+const FACILITY_DAEMON: &str = "3";
+
+static MESSAGE_ENCODER: OnceLock<Encoder> = OnceLock::new();
+
+/// From now on, `MESSAGE` has this format instead of `key=value`. Only the first call counts.
+pub fn set_journal_format(format: Format) {
+    MESSAGE_ENCODER.get_or_init(|| Encoder::new(format));
+}
 
 /// Whether standard error is connected to the journal, which then gets fields instead.
 pub(super) fn reads_stderr() -> bool {
@@ -78,6 +91,7 @@ impl Journal {
         for (name, value) in [
             ("MESSAGE", message),
             ("PRIORITY", "6"),
+            ("SYSLOG_FACILITY", FACILITY_DAEMON),
             ("SYSLOG_IDENTIFIER", identifier),
         ] {
             push_field(&mut fields, name, value);
@@ -119,8 +133,15 @@ impl Journal {
 fn encode(line: &Line) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     let mut field = |name: &str, value: &str| push_field(&mut out, name, value);
-    field("MESSAGE", &line.to_string());
-    field("PRIORITY", &line.level.priority().to_string());
+    let mut message = String::new();
+    match MESSAGE_ENCODER.get() {
+        Some(encoder) => encoder.encode(line, &mut message),
+        None => message = line.to_string(),
+    }
+    field("MESSAGE", message.trim_end_matches('\n'));
+    let level = line.journal_level.unwrap_or(line.level);
+    field("PRIORITY", &level.priority().to_string());
+    field("SYSLOG_FACILITY", FACILITY_DAEMON);
     field("SYSLOG_IDENTIFIER", "etcd");
     field("CODE_FILE", &line.file);
     field("CODE_LINE", &line.file_line.to_string());
@@ -197,7 +218,8 @@ mod tests {
         let expected: &[&[u8]] = &[
             b"MESSAGE=slow fdatasync local-member-id=8e9e05c52164694d took=\"1.5 s\" urls=a,b \
               text=\"x\\ny\"\n",
-            b"PRIORITY=4\nSYSLOG_IDENTIFIER=etcd\nCODE_FILE=src/wal/sync.rs\nCODE_LINE=9\n",
+            b"PRIORITY=4\nSYSLOG_FACILITY=3\n",
+            b"SYSLOG_IDENTIFIER=etcd\nCODE_FILE=src/wal/sync.rs\nCODE_LINE=9\n",
             b"MESSAGE_ID=0123456789abcdef0123456789abcdef\n",
             b"ETCD_LOCAL_MEMBER_ID=8e9e05c52164694d\nETCD_TOOK=1.5 s\nETCD_URLS=a\nETCD_URLS=b\n",
             b"ETCD_TEXT\n\x03\0\0\0\0\0\0\0x\ny\n",

@@ -115,6 +115,7 @@ fn compare() {
     let reference = reference
         .with_field_prefix(Some("ETCD".to_owned()))
         .with_syslog_identifier("etcd".to_owned())
+        .with_custom_fields([("SYSLOG_FACILITY", "3")])
         .with_priority_mappings(PriorityMappings {
             info: Priority::Informational,
             ..PriorityMappings::new()

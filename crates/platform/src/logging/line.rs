@@ -32,6 +32,7 @@ pub struct Line {
     pub(crate) message: Cow<'static, str>,
     pub fields: Vec<(Cow<'static, str>, FieldValue)>,
     pub(crate) message_id: Option<String>,
+    pub(crate) journal_level: Option<Level>,
 }
 
 impl Line {
@@ -48,6 +49,7 @@ impl Line {
             message: message.into(),
             fields: Vec::new(),
             message_id: None,
+            journal_level: None,
         }
     }
 
@@ -112,6 +114,19 @@ impl Line {
     pub fn message_id(mut self, id: impl Into<String>) -> Self {
         self.message_id = Some(id.into());
         self
+    }
+
+    /// Sets the priority in the journal, for a message of etcd whose level misstates its importance.
+    pub fn journal_level(mut self, level: Level) -> Self {
+        self.journal_level = Some(level);
+        self
+    }
+
+    /// Marks the line as the reason why the process exits, so that `journalctl -p err` shows it and
+    /// `journalctl -x` explains it with the catalog entry `id`.
+    pub fn exit_reason(self, id: &str) -> Self {
+        let level = self.level.max(Level::Error);
+        self.journal_level(level).message_id(id)
     }
 
     #[cfg(any(test, feature = "test-support"))]

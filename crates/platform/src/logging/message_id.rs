@@ -19,6 +19,12 @@ pub const CERTIFICATES_KEPT: &str = "10c1abceb23444529beac8f02c0c46c1";
 pub const CERTIFICATE_EXPIRES: &str = "67497b3718244343b878260cc8cad751";
 /// The configuration is invalid; etcd does not start.
 pub const CONFIGURATION_WRONG: &str = "5ec87da170d14361a048cfa64bc924cd";
+/// etcd exits for a reason that may pass, so systemd restarts it.
+pub const FAILED: &str = "9c41d7e2a85b4f06b3d2e6f1087a54c3";
+/// The member runs, but a setting or another member needs attention.
+pub const PROBLEM_FOUND: &str = "2a6f80c5d9134e7bb05c47e39f1d86a2";
+/// A reload has not applied the changed settings.
+pub const RESTART_NEEDED: &str = "d05b3e9176c24a8f9e61a2c4b7f3089d";
 
 #[cfg(test)]
 mod tests {

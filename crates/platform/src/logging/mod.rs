@@ -56,6 +56,7 @@ mod writer;
 pub use audit::{AuditOutput, AuditSink};
 pub use etcd_base::go::{GoDuration, HumanBytes};
 pub use fields::List;
+pub use journal::set_journal_format;
 pub use level::Level;
 pub use line::{FieldValue, Line};
 pub use options::{Format, Options, OptionsError, Output, Rotation};
@@ -89,7 +90,11 @@ pub enum LogError {
 ///
 /// From then on panics are logged too.
 pub fn init(options: &Options) -> Result<(), LogError> {
-    let sinks = open_sinks(options)?;
+    let mut sinks = open_sinks(options)?;
+    if journal::reads_stderr() && !sinks.iter().any(|sink| matches!(sink, Sink::Journal(_))) {
+        set_journal_format(options.format);
+        sinks.extend(Journal::connect().map(Sink::ExitReasons));
+    }
     let writer = Writer::start(options.level, sinks)?;
     let events = subscriber::Events {
         writer: Arc::clone(&writer),
@@ -103,7 +108,7 @@ pub fn init(options: &Options) -> Result<(), LogError> {
         let text = text
             .or_else(|| payload.downcast_ref::<&str>().copied())
             .unwrap_or("panic");
-        let mut line = Line::new(Level::Panic, text.to_owned());
+        let mut line = Line::new(Level::Panic, text.to_owned()).message_id(message_id::FAILED);
         if let Some(place) = panic.location() {
             line = line.at(place.file().to_owned(), place.line());
         }
@@ -126,6 +131,14 @@ pub fn emit(line: Line) {
             let sinks = open_sinks(&Options::default());
             writer::write_directly(&mut sinks.unwrap_or_default(), &line);
         }
+    }
+}
+
+/// Logs a line only if standard error is connected to the journal. This is for an error that is
+/// printed as plain text, to which the journal gives the priority `info`.
+pub fn emit_to_journal(line: Line) {
+    if journal::reads_stderr() {
+        emit(line);
     }
 }
 

@@ -28,6 +28,9 @@ pub(super) enum Sink {
     Text(Encoder, Box<dyn Write + Send>),
     /// Structured fields for the journal.
     Journal(Journal),
+    /// The journal of a service that logs elsewhere, or without priorities. It gets only the lines
+    /// after which the process ends.
+    ExitReasons(Journal),
 }
 
 impl Sink {
@@ -38,6 +41,8 @@ impl Sink {
                 out.write_all(text.as_bytes())
             }
             Self::Journal(journal) => journal.send(line),
+            Self::ExitReasons(journal) if line.level > Level::Error => journal.send(line),
+            Self::ExitReasons(_) => Ok(()),
         }
     }
 }

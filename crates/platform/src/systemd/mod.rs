@@ -12,11 +12,13 @@
 //! are running; the file descriptor store, which would keep the port open for a member that does not return.
 
 mod notify;
+mod reload;
 mod sockets;
 mod status;
 mod watchdog;
 
 pub use notify::Notifier;
+pub use reload::ReloadFiles;
 pub use sockets::{InheritedListener, inherited_sockets, sockets_named};
 pub use status::{Finding, StatusText, Urgency, human_bytes};
-pub use watchdog::{Progress, feed_watchdog};
+pub use watchdog::{Progress, feed_watchdog, feed_watchdog_while_running};

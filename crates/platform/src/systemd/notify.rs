@@ -11,6 +11,9 @@ use sd_notify::NotifyState;
 
 use etcd_base::secrets::without_secrets;
 
+/// systemd discards a notification of more than 4,096 bytes, together with its `READY=1`.
+const STATUS_BYTES_MAX: usize = 4000;
+
 /// Sends a notification. Replaced in tests; normally sends to the socket named in the environment.
 type Send = fn(&[NotifyState<'_>]) -> io::Result<()>;
 
@@ -44,6 +47,18 @@ fn notify_abstract(name: &[u8], states: &[NotifyState<'_>]) -> io::Result<()> {
     let text: String = states.iter().map(|state| format!("{state}\n")).collect();
     let socket = UnixDatagram::unbound()?;
     socket.send_to_addr(text.as_bytes(), &address).map(drop)
+}
+
+/// A status that systemd accepts. After a line feed, it would read the rest as another notification.
+fn status_line(text: &str) -> String {
+    let mut line = without_secrets(text).replace(char::is_control, " ");
+    if line.len() > STATUS_BYTES_MAX {
+        while line.len() > STATUS_BYTES_MAX {
+            line.pop();
+        }
+        line.push_str("… (the journal has the rest)");
+    }
+    line
 }
 
 impl Default for Notifier {
@@ -141,7 +156,7 @@ impl Notifier {
 
     fn notify(&self, states: &[NotifyState<'_>]) {
         let shown = |state: &NotifyState<'_>| match state {
-            NotifyState::Status(text) => without_secrets(text).into_owned(),
+            NotifyState::Status(text) => status_line(text),
             _ => String::new(),
         };
         let texts: Vec<_> = states.iter().map(shown).collect();
@@ -182,6 +197,12 @@ mod tests {
         let mut bytes = [0; 500];
         let length = sockets().1.recv(&mut bytes).unwrap();
         String::from_utf8(bytes[..length].to_vec()).unwrap()
+    }
+
+    #[test]
+    fn a_status_is_one_line_that_fits_into_a_notification() {
+        assert_eq!(status_line("a\nREADY=1"), "a READY=1");
+        assert!(format!("READY=1\nSTATUS={}\n", status_line(&"é".repeat(5000))).len() < 4096);
     }
 
     #[test]

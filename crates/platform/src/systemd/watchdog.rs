@@ -107,10 +107,28 @@ impl Watchdog {
     }
 }
 
+/// `WatchdogSec=`. `WATCHDOG_PID` is ignored: if a shell has started this process, it names the
+/// shell, which never feeds the watchdog.
+fn timeout() -> Option<Duration> {
+    let microseconds = std::env::var("WATCHDOG_USEC").ok()?.parse().ok()?;
+    (microseconds > 0).then(|| Duration::from_micros(microseconds))
+}
+
+/// Feeds the manager's watchdog while the runtime runs tasks, for a program without progress counters.
+pub async fn feed_watchdog_while_running() {
+    let (notifier, Some(timeout)) = (Notifier::default(), timeout()) else {
+        return;
+    };
+    loop {
+        notifier.watchdog();
+        tokio::time::sleep(Watchdog::new(timeout).interval()).await;
+    }
+}
+
 /// Feeds the manager's watchdog while it is polled; returns immediately if there is none. Start this only when the
 /// service is ready: replay and waiting for a quorum are covered by the start timeout.
 pub async fn feed_watchdog(notifier: &Notifier, progress: impl Fn() -> Progress) {
-    let Some(limit) = sd_notify::watchdog_enabled() else {
+    let Some(limit) = timeout() else {
         return;
     };
     let mut watchdog = Watchdog::new(limit);
