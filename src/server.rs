@@ -9,6 +9,8 @@ mod bootstrap;
 mod browsers;
 mod catch_up;
 mod check;
+mod cluster_monitor;
+mod diagnosis;
 mod disk_findings;
 mod downgrade;
 mod exit;
@@ -21,8 +23,11 @@ mod overview;
 mod peer_check;
 mod pitfall_monitor;
 mod port_check;
+mod problems;
 mod quota_metrics;
 mod quota_warning;
+mod reload;
+mod remedy;
 mod running_cluster;
 mod running_unit;
 mod second_directory;
@@ -40,21 +45,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
+use tokio_util::sync::CancellationToken;
 
 use crate::discovery;
 use etcd_api::rpc::Audit;
-use etcd_base::disk::{StagedFile, set_wait_handler};
+use etcd_base::disk::set_wait_handler;
 use etcd_base::secrets::without_secrets;
 use etcd_base::threads;
 use etcd_config::{self as config, Config, Done, Start};
 use etcd_member::node::{NodeHandle, Running};
-use etcd_platform::logging;
+use etcd_platform::logging::{self, Line, message_id};
 use etcd_platform::metrics;
+use etcd_platform::net::HttpClient;
 use etcd_platform::systemd::{self, Notifier};
 use etcd_platform::traces;
 use etcd_proxy as proxy;
 use exit::Stop;
 use listeners::Serving;
+use problems::Problems;
+use reload::Reloader;
 use shutdown::StopCause;
 use signals::{SignalRequest, Signals};
 use startup::{Aborted, OpenedMember, QUORUM_TIMEOUT};
@@ -102,6 +111,10 @@ fn end(done: Done) -> ExitCode {
     // A closed pipe does not change the exit status.
     let _ = std::io::stderr().write_all(without_secrets(&done.stderr).as_bytes());
     let _ = std::io::stdout().write_all(without_secrets(&done.stdout).as_bytes());
+    if done.lines.is_empty() && !done.status.is_empty() {
+        let line = Line::error("failed to verify flags").with("error", done.status.as_str());
+        logging::emit_to_journal(line.exit_reason(message_id::CONFIGURATION_WRONG));
+    }
     done.lines.into_iter().for_each(logging::emit);
     if !done.status.is_empty() {
         Notifier::default().failed(0, &done.status);
@@ -115,8 +128,7 @@ fn serve(config: Config) -> ExitCode {
         Ok(runtime) => run_to_end(runtime, &config),
         Err(error) => Err(Stop::Failure(format!("cannot start the runtime: {error}"))),
     };
-    let result = result.map_err(|stop| stop.for_host(&config));
-    let code = result.map_or_else(Stop::report, |()| ExitCode::SUCCESS);
+    let code = result.map_or_else(|stop| stop.report(&config), |()| ExitCode::SUCCESS);
     logging::flush();
     code
 }
@@ -165,6 +177,8 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<bool,
     // Installed before any slow operation, so that a stop during startup is orderly as well.
     let mut signals = Signals::install().map_err(|error| Stop::Failure(error.to_string()))?;
     let notifier = Arc::new(Notifier::default());
+    let problems = Problems::default();
+    let reloader = Reloader::new(problems.clone());
     let OpenedMember {
         mut running,
         listeners,
@@ -178,21 +192,50 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<bool,
     let node = running.handle.clone();
     announce::starting(config, &node);
     running.spawn_tasks();
-    status::register_metrics(&node, config);
+    status::register_metrics(&node, config, problems.clone());
     let replay_end = node.status().commit_index;
     let serving = listeners.serve_before_ready(config, &node, token_kind.clone());
     tls_metrics::register(config, serving.tls.clone());
-    let cause = match join(&mut running, &mut signals, &notifier, config).await {
+    let (ready, shared) = (CancellationToken::new(), Arc::new(config.clone()));
+    let peer_tls = serving.tls.iter().find(|it| it.usage() == "peer").cloned();
+    let peers = peer_check::PeerCheck::new(config, peer_options.clone(), peer_tls);
+    let http = HttpClient::new(peer_options);
+    let mut monitors = tokio::task::JoinSet::new();
+    monitors.spawn(cluster_monitor::run(
+        shared.clone(),
+        node.clone(),
+        http,
+        problems.clone(),
+        ready.clone(),
+    ));
+    monitors.spawn(pitfall_monitor::run(
+        shared,
+        node.clone(),
+        peers,
+        problems.clone(),
+        ready.clone(),
+    ));
+    let cause = match join(&mut running, &mut signals, &notifier, &problems, config).await {
         Err(cause) => cause,
         Ok(()) => {
             serving.serve_clients(config, &node, token_kind, audit.clone());
-            report_ready(&node, &serving, &notifier, config).await;
-            let peer_tls = serving.tls.iter().find(|it| it.usage() == "peer").cloned();
-            let peers = peer_check::PeerCheck::new(config, peer_options, peer_tls);
-            tokio::spawn(pitfall_monitor::run(config.clone(), node, peers));
-            supervise(&mut running, &serving, &mut signals, &notifier, config).await
+            // What the member has waited for is no problem any more.
+            problems.replace(problems::Source::Cluster, Vec::new());
+            ready.cancel();
+            report_ready(&node, &serving, &notifier, problems, config).await;
+            supervise(
+                &mut running,
+                &serving,
+                &mut signals,
+                &notifier,
+                &reloader,
+                config,
+            )
+            .await
         }
     };
+    // A member that stops would report that its own ports are closed.
+    monitors.shutdown().await;
     shutdown::stop(cause, (running, replay_end), &serving, &notifier, config).await
 }
 
@@ -201,6 +244,7 @@ async fn join(
     running: &mut Running,
     signals: &mut Signals,
     notifier: &Notifier,
+    problems: &Problems,
     config: &Config,
 ) -> Result<(), StopCause> {
     let node = running.handle.clone();
@@ -219,7 +263,7 @@ async fn join(
         failure = running.failures.recv() => Err(StopCause::Failed(Stop::ended(failure))),
         Ok(_) = running.removed.wait_for(|removed| *removed) => Err(StopCause::Failed(removed(config))),
         ready = ready => ready.map_err(|failure| StopCause::Failed(failure.into())),
-        () = status::keep_waiting(&node, notifier) => Ok(()),
+        () = status::keep_waiting(&node, notifier, problems, config) => Ok(()),
     }
 }
 
@@ -227,11 +271,11 @@ async fn report_ready(
     node: &NodeHandle,
     serving: &Serving,
     notifier: &Arc<Notifier>,
+    problems: Problems,
     config: &Config,
 ) {
-    let mut line = status::Line::new(node.clone(), config, serving.tls.clone());
+    let mut line = status::Line::new(node.clone(), config, serving.tls.clone(), problems);
     notifier.status(&line.text().await.to_string());
-    announce::contradictions(config, node);
     tracing::info!("notifying init daemon");
     notifier.ready();
     tracing::info!("successfully notified init daemon");
@@ -245,6 +289,7 @@ async fn supervise(
     serving: &Serving,
     signals: &mut Signals,
     notifier: &Notifier,
+    reloader: &Reloader,
     config: &Config,
 ) -> StopCause {
     loop {
@@ -264,7 +309,7 @@ async fn supervise(
                 SignalRequest::Stop => return StopCause::Requested,
                 SignalRequest::Reload => {
                     let _notice = notifier.reloading();
-                    report_reload(&serving.reload_certificates());
+                    reloader.reload(serving, config);
                 }
             }
         }
@@ -274,21 +319,6 @@ async fn supervise(
 fn removed(config: &Config) -> Stop {
     announce::removed();
     Stop::Removed(config.member.member_dir())
-}
-
-/// Reports the result of a reload to the unit's `ExecReload=`, which a signal cannot return: a file with one line per
-/// error.
-fn report_reload(errors: &str) {
-    let Some(directories) = std::env::var_os("RUNTIME_DIRECTORY") else {
-        return;
-    };
-    let directory = std::env::split_paths(&directories)
-        .next()
-        .unwrap_or_default();
-    let staged = StagedFile::new(&directory.join("reload-errors"), ".new");
-    if let Err(error) = std::fs::write(staged.temporary(), errors).and_then(|()| staged.rename()) {
-        tracing::warn!(%error, "failed to report the result of the reload");
-    }
 }
 
 async fn watchdog(notifier: Arc<Notifier>, node: NodeHandle) {

@@ -1,9 +1,8 @@
 //! etcd's log lines about starting and stopping the process.
 
 use etcd_config::Config;
-use etcd_config::diagnostics::contradictions::Expected;
 use etcd_member::node::NodeHandle;
-use etcd_platform::logging::{self, HumanBytes, Line};
+use etcd_platform::logging::{self, HumanBytes, Level, Line};
 
 /// The name of the component with a quota.
 const QUOTA_NAME: &str = "v3-applier";
@@ -43,18 +42,18 @@ pub(super) fn initial_cluster_ignored(config: &Config) {
     }
 }
 
-/// Logs which settings contradict the member's data.
-pub(super) fn contradictions(config: &Config, node: &NodeHandle) {
-    let members = &node.view().membership;
-    for found in Expected::of(config).contradictions(node.identity(), members) {
-        logging::emit(Line::warn(found.text).with("fix", found.fix.unwrap_or_default()));
-    }
-}
-
 /// Logged once the member's data is open and its threads are running.
 pub(super) fn starting(config: &Config, node: &NodeHandle) {
     if config.auth_token == "simple" {
-        tracing::warn!("simple token is not cryptographically signed");
+        // Without authentication, the member issues no tokens.
+        let level = if node.is_auth_enabled() {
+            Level::Warn
+        } else {
+            Level::Info
+        };
+        logging::emit(
+            Line::warn("simple token is not cryptographically signed").journal_level(level),
+        );
     }
     quota(config);
     let identity = node.identity();

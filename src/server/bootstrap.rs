@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::diagnosis::{addresses, joining, peers};
 use super::running_cluster::{RunningCluster, ask_members};
 use crate::discovery::{self, Query, members_in_dns};
 use etcd_base::types::{MemberId, RestoreId};
@@ -12,18 +13,16 @@ use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE, InitialCluster, Mismatch, s
 use etcd_core::membership::{Member, cluster_id};
 use etcd_member::node::Bootstrap;
 use etcd_platform::logging;
-use etcd_platform::net::{ForwardProxies, HttpClient, Resolver, Url};
+use etcd_platform::net::{ForwardProxies, HttpClient, Resolver, Url, url};
 use etcd_platform::tls;
 
 /// How long a bootstrapping member waits for a response that shows that the cluster already exists.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a joining member waits for the others.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// What to do about a member without data that the cluster counts on.
-const REPLACE: &str = "this member belongs to a running cluster but has no data: mount its data directory, or \
-                       replace it with etcdctl member replace NAME NAME --peer-urls=URL, and start it with the settings \
-                       that the command prints; if the members with data are too few for a quorum, run etcd cluster recover on \
-                       one of them (or start it once with --force-new-cluster), then add this one with etcdctl member add";
+/// What to do if a member without data cannot be replaced.
+const RECOVER: &str = "if the members with data are too few for a quorum, run etcd cluster recover on one of them (or start it \
+                       once with --force-new-cluster), then add this one with etcdctl member add";
 
 /// Why a member cannot start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +30,7 @@ pub(super) struct StartRejection {
     /// etcd's text.
     pub(super) text: String,
     /// What to do.
-    pub(super) fix: &'static str,
+    pub(super) fix: String,
     /// [`EXIT_CONFIG`] if restarting cannot help, [`EXIT_FAILURE`] if the problem may be temporary.
     pub(super) exit_code: u8,
     pub(super) is_from_discovery: bool,
@@ -49,19 +48,53 @@ impl StartRejection {
 }
 
 /// The data directory may not be mounted yet.
-fn already_bootstrapped(own: MemberId) -> StartRejection {
-    failure(
-        format!("member {own} has already been bootstrapped"),
-        REPLACE,
-    )
-    .changing_members()
+fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> StartRejection {
+    let fix = copied_settings(config).unwrap_or_else(|| {
+        let is_known = joining::reserved_entry(config, members).is_none();
+        let replace = joining::admission_instruction(config, members).filter(|_| is_known);
+        format!(
+            "this member belongs to a running cluster but has no data: {}, and start it with the settings that the command prints; {RECOVER}",
+            replace.as_deref().unwrap_or("mount its data directory, or replace it with etcdctl member replace")
+        )
+    });
+    failure(format!("member {own} has already been bootstrapped"), fix).changing_members()
+}
+
+fn copied_settings(config: &Config) -> Option<String> {
+    let problem = addresses::copied_settings(config)?;
+    Some(format!("{}; {}", problem.text, problem.fix?))
+}
+
+/// What to do if no entry of the initial cluster has both this member's name and its peer URLs.
+fn own_entry_fix(config: &Config, cluster: &InitialCluster) -> String {
+    let (settings, name) = (&config.settings, &config.member.name);
+    let advertised = &config.cluster.advertise_peer_urls;
+    let by_urls = cluster
+        .members()
+        .iter()
+        .find(|(_, urls)| urls == advertised);
+    match (copied_settings(config), by_urls, cluster.urls_of(name)) {
+        (Some(fix), ..) => fix,
+        (_, Some((listed, _)), _) => format!(
+            "--initial-cluster has this member's peer URLs under another --name, so {}",
+            settings.instruction("name", listed)
+        ),
+        (_, _, Ok(urls)) if settings.is_set("initial-cluster") => format!(
+            "if the entry for {name} in --initial-cluster is right, {}; otherwise correct that entry on every member",
+            settings.instruction("initial-advertise-peer-urls", &url::join(urls))
+        ),
+        _ => format!(
+            "--initial-cluster must have an entry with this member's --name and --initial-advertise-peer-urls, which is now {}",
+            InitialCluster::of(name, advertised)
+        ),
+    }
 }
 
 /// An error that requires another configuration.
-fn mistake(text: impl Into<String>, fix: &'static str) -> StartRejection {
+fn mistake(text: impl Into<String>, fix: impl Into<String>) -> StartRejection {
     StartRejection {
         text: text.into(),
-        fix,
+        fix: fix.into(),
         exit_code: EXIT_CONFIG,
         is_from_discovery: false,
         changes_members: false,
@@ -69,7 +102,7 @@ fn mistake(text: impl Into<String>, fix: &'static str) -> StartRejection {
 }
 
 /// An error that may be temporary.
-fn failure(text: impl Into<String>, fix: &'static str) -> StartRejection {
+fn failure(text: impl Into<String>, fix: impl Into<String>) -> StartRejection {
     StartRejection {
         exit_code: EXIT_FAILURE,
         ..mistake(text, fix)
@@ -97,7 +130,7 @@ pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, S
         })
     } else {
         InitialCluster::parse(&cluster.initial_cluster)
-            .map_err(|error| mistake(text(error), "write --initial-cluster as name=url,name=url"))
+            .map_err(|error| mistake(text(error), "write --initial-cluster like n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380, without blanks"))
     }
 }
 
@@ -111,18 +144,18 @@ pub(super) async fn check_cluster(
     cluster: &InitialCluster,
 ) -> Result<(), StartRejection> {
     let name = &config.member.name;
-    cluster.urls_of(name).map_err(|text| {
-        mistake(
-            text,
-            "one of the names in --initial-cluster must be the one in --name",
-        )
-    })?;
+    cluster
+        .urls_of(name)
+        .map_err(|text| mistake(text, own_entry_fix(config, cluster)))?;
     if !config.cluster.join_existing {
         check_advertised(config, cluster.clone()).await?;
     }
-    cluster
-        .check_duplicates()
-        .map_err(|text| mistake(text, "give each member unique peer URLs"))?;
+    cluster.check_duplicates().map_err(|text| {
+        mistake(
+            text,
+            "give each member its own peer URLs in --initial-cluster",
+        )
+    })?;
     if let Some(url) = &config.cluster.discovery_url {
         ForwardProxies::only(&url.proxy)
             .map_err(|text| mistake(text, "correct --discovery-proxy"))?;
@@ -158,22 +191,30 @@ pub(super) async fn bootstrap(
 /// The members with the ids they get in the new cluster.
 fn with_ids(config: &Config, cluster: &InitialCluster) -> Result<Vec<Member>, StartRejection> {
     let members = cluster.with_ids(config.cluster.id_token());
-    members.map_err(|text| mistake(text, "give each member unique peer URLs"))
+    members.map_err(|text| {
+        mistake(
+            text,
+            "give each member its own peer URLs in --initial-cluster",
+        )
+    })
 }
 
 /// Checks that both lists of URLs lead to the same addresses. Resolving host names may take a while.
 async fn check_advertised(config: &Config, cluster: InitialCluster) -> Result<(), StartRejection> {
     let name = config.member.name.clone();
     let advertised = config.cluster.advertise_peer_urls.clone();
+    let fix = own_entry_fix(config, &cluster);
     let checked = blocking(move || cluster.check_advertised(&name, &advertised, &logging::emit));
-    checked.await.map_err(|mismatch| if mismatch.is_unresolved {
-failure(mismatch.text, "every member must be able to resolve the others' names")
-} else {
-mistake(
-            mismatch.text,
-            "--initial-cluster must contain this member's --initial-advertise-peer-urls, spelled identically on every member",
-        )
-})
+    checked.await.map_err(|mismatch| {
+        if mismatch.is_unresolved {
+            failure(
+                mismatch.text,
+                "every member must be able to resolve the others' names",
+            )
+        } else {
+            mistake(mismatch.text, fix)
+        }
+    })
 }
 
 /// On a thread of its own, which a stop does not wait for.
@@ -201,7 +242,7 @@ async fn bootstrap_new_cluster(
     if let Ok(running) = ask_members(http, others, BOOTSTRAP_TIMEOUT, false).await {
         let itself = running.members.iter().find(|member| member.id == own.0);
         if itself.is_some_and(|member| !member.client_urls.is_empty()) {
-            return Err(already_bootstrapped(own));
+            return Err(already_bootstrapped(config, own, &running.members));
         }
         if running.id == cluster_id(members.iter().map(|member| MemberId(member.id))) {
             restore_id = running.restore_id;
@@ -265,16 +306,24 @@ async fn join(
     const COMPARE: &str = "--initial-cluster must have exactly the members and peer URLs that etcdctl member list shows; a new \
                            member is added with etcdctl member add before its first start";
     let running = ask_members(http, others, JOIN_TIMEOUT, true).await;
-    let running = running.map_err(|error| {
-        failure(
-            format!("cannot fetch cluster info from peer urls: {error}"),
-            "at least one member in --initial-cluster must be running and reachable at its peer URL",
-        )
-    })?;
+    let running = match running {
+        Ok(running) => running,
+        Err(error) => {
+            let text = format!("cannot fetch cluster info from peer urls: {error}");
+            return Err(failure(
+                text,
+                unreachable_cluster_fix(config, members, http).await,
+            ));
+        }
+    };
     let invalid = |reason: &str| {
+        let step = match joining::reserved_entry(config, &running.members) {
+            Some(_) => Some(joining::settings_instruction(config, &running.members)),
+            None => joining::admission_instruction(config, &running.members),
+        };
         failure(
             format!("error validating peerURLs {running}: {reason}"),
-            COMPARE,
+            step.map_or(COMPARE.to_owned(), |step| format!("{COMPARE}: {step}")),
         )
         .changing_members()
     };
@@ -287,7 +336,7 @@ async fn join(
     let own = ids.iter().find(|(name, _)| *name == config.member.name);
     let own = own.map_or(MemberId(0), |(_, id)| *id);
     if running.has_participated(own) {
-        return Err(already_bootstrapped(own));
+        return Err(already_bootstrapped(config, own, &running.members));
     }
     let limit = Duration::from_secs(5) + 2 * config.raft.election_timeout;
     let others = running
@@ -326,6 +375,23 @@ async fn join(
         members: running.members,
         is_new_cluster: false,
     })
+}
+
+async fn unreachable_cluster_fix(config: &Config, members: &[Member], http: &HttpClient) -> String {
+    let others = members
+        .iter()
+        .filter(|member| member.name != config.member.name);
+    let asked = others.map(|member| peers::ask(http, member.clone()));
+    let asked = futures_util::future::join_all(asked).await;
+    let reasons = asked
+        .iter()
+        .filter_map(|peer| Some(format!("; {}", peer.connection_problem()?.text)));
+    format!(
+        "--initial-cluster-state is existing, so another member in --initial-cluster must be running{}. Only if this \
+         cluster has never run, {} on all members",
+        String::from_iter(reasons),
+        config.settings.instruction("initial-cluster-state", "new")
+    )
 }
 
 /// Finds the ID of each configured member in the running cluster by comparing URLs.

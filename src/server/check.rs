@@ -14,20 +14,22 @@ use std::path::{Path, PathBuf};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Gid, Group, Uid, User, geteuid, getgrouplist, setgid, setgroups, setuid};
 
+use super::diagnosis::{self, History, MemberState, addresses};
 use super::peer_check::{PeerCheck, peer_urls};
 use super::running_unit::{RunningUnit, load_problem};
 use super::second_directory::SecondDirectory;
 use super::{Stop, bootstrap, hardened_check, listeners, memory, old_peers, port_check, settings};
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
-use etcd_config::diagnostics::contradictions::Expected;
+use etcd_base::types::{ClusterId, MemberId};
 use etcd_config::diagnostics::{ProblemKind, pitfalls};
 use etcd_config::{self as config, Check, Config, Done, Problem, Unit};
+use etcd_core::membership::Membership;
 use etcd_datadir::migration::{has_every_entry, may_have_keys, summarize};
 use etcd_member::node::has_begun;
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
-use etcd_storage::store;
+use etcd_storage::{store, wal};
 
 /// Checks a configuration on this host and reports what it has found.
 pub(super) fn run(mut check: Check) -> Done {
@@ -85,32 +87,35 @@ fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
             let _ = std::env::set_current_dir(directory);
         }
     }
-    let mut peers = Vec::new();
-    let (after_start, host) = (after_start(check, &config, &mut peers), config.clone());
+    let ((after_start, state), host) = (after_start(check, &config), config.clone());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build();
     let (mut found, of_peers) = match runtime {
-        Ok(runtime) => runtime.block_on(startup_errors(check, config, peers, &running)),
+        Ok(runtime) => runtime.block_on(startup_errors(check, config, state, &running)),
         Err(error) => (
             vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
             Vec::new(),
         ),
     };
     found.dedup();
-    let found = found.into_iter().map(|stop| problem(stop.for_host(&host)));
+    let found = found.into_iter().map(|stop| stop.into_problem(&host));
     found
+        .chain(
+            after_start
+                .into_iter()
+                .chain(of_peers)
+                .map(|problem| host.settings.advise(problem)),
+        )
         .chain(warnings.map(Warnings::finish).unwrap_or_default())
         .chain(abandoned)
         .chain(SecondDirectory::find(&host).map(|it| it.problem))
-        .chain(after_start)
-        .chain(of_peers)
         .collect()
 }
 
-/// What would go wrong once the member has started. Adds the URLs of the stored peers to `peers`.
-fn after_start(check: &Check, config: &Config, peers: &mut Vec<Url>) -> Vec<Problem> {
+/// What would go wrong once the member has started, and what its data says.
+fn after_start(check: &Check, config: &Config) -> (Vec<Problem>, Option<MemberState>) {
     let mut found = Vec::new();
     let summary = summarize(
         &RealDisk,
@@ -124,42 +129,52 @@ fn after_start(check: &Check, config: &Config, peers: &mut Vec<Url>) -> Vec<Prob
         None
     });
     let stored = summary.as_ref().map(|it| (it.member_id, &it.membership));
-    let own = stored.and_then(|(id, membership)| membership.member(id));
     // Everything else would be a consequence.
     if stored.is_some_and(|(id, membership)| pitfalls::is_locked_out(config, id, membership)) {
-        return vec![Problem::error(
-            pitfalls::LOST_SETTINGS,
+        return (
+            vec![Problem::error(
+                pitfalls::LOST_SETTINGS,
+                None,
+                pitfalls::REPAIR,
+            )],
             None,
-            pitfalls::REPAIR,
-        )];
+        );
     }
-    if let Some((id, membership)) = stored.filter(|_| !config.cluster.force_new) {
-        peers.extend(peer_urls(id, membership));
-    }
-    found.extend(
-        own.filter(|own| !pitfalls::has_lost_tls_settings(config, own))
-            .and_then(|own| Expected::of(config).peer_urls(own)),
-    );
-    let pitfalls = pitfalls::find(config, stored, &check.unread_files);
-    found.extend(pitfalls);
-    found
+    found.extend(pitfalls::find(config, stored, &check.unread_files));
+    let state = summary
+        .filter(|_| !config.cluster.force_new)
+        .and_then(|stored| {
+            let cluster_id = wal::metadata(&RealDisk, &config.member.wal_dir())
+                .ok()?
+                .cluster_id;
+            let history = match stored.last_entry {
+                // The entries of a bootstrap or a restore have the first term.
+                (_, ..=1) => History::NeverHadLeader,
+                _ => History::HadLeader,
+            };
+            Some(member_state(
+                cluster_id,
+                stored.member_id,
+                stored.membership,
+                history,
+            ))
+        });
+    (found, state)
 }
 
-fn problem(stop: Stop) -> Problem {
-    match stop {
-        Stop::Rejected(rejection) => Problem::error(&rejection.text, None, rejection.fix),
-        Stop::Excluded(exclusion) => Problem::error(&exclusion.to_string(), None, ""),
-        Stop::Removed(_) => {
-            let text = "the member has been permanently removed from the cluster";
-            Problem::error(
-                text,
-                None,
-                "move its data away, run etcdctl member add, and use the settings that it prints",
-            )
-        }
-        Stop::Configuration(text) | Stop::Failure(text) | Stop::Ended(text) => {
-            Problem::error(&text, None, "")
-        }
+fn member_state(
+    cluster_id: ClusterId,
+    member_id: MemberId,
+    membership: Membership,
+    history: History,
+) -> MemberState {
+    let ids = membership.members().map(|member| MemberId(member.id));
+    MemberState {
+        cluster_id,
+        member_id,
+        unconnected: ids.filter(|id| *id != member_id).collect(),
+        membership: membership.into(),
+        history,
     }
 }
 
@@ -167,7 +182,7 @@ fn problem(stop: Stop) -> Problem {
 async fn startup_errors(
     check: &Check,
     mut config: Config,
-    mut peers: Vec<Url>,
+    mut state: Option<MemberState>,
     running: &RunningUnit,
 ) -> (Vec<Stop>, Vec<Problem>) {
     let trace = CreatedPaths::of(&config);
@@ -229,10 +244,17 @@ async fn startup_errors(
         .map(Err)
         .for_each(&mut step);
 
-    let is_new = matches!(has_begun, Ok(false));
+    let stored_peers = state
+        .as_ref()
+        .map(|state| peer_urls(state.member_id, &state.membership));
+    let mut peers = stored_peers.unwrap_or_default();
     match has_begun {
         Ok(true) => {}
-        Ok(false) => step(cluster(&config, &mut options, &mut peers).await),
+        Ok(false) => step(
+            cluster(&config, &mut options, &mut peers)
+                .await
+                .map(|new| state = new),
+        ),
         Err(stop) => step(Err(stop)),
     }
     trace.remove();
@@ -245,11 +267,18 @@ async fn startup_errors(
             .err()
             .map(Stop::Failure),
     );
+    let http = HttpClient::new(options.clone());
     let mut of_peers = PeerCheck::new(&config, options, listener)
         .problems(&peers)
         .await;
-    // The other members of a new cluster are not expected to run yet.
-    of_peers.retain(|it| !is_new || it.kind != ProblemKind::Setting);
+    // After an error, these would be its consequences.
+    if found.is_empty() && !of_peers.iter().any(|problem| problem.is_error) {
+        of_peers
+            .extend(addresses::problems(&config, &port_check::released(&config, running)).await);
+        if let Some(state) = &state {
+            of_peers.extend(diagnosis::diagnose(&config, &http, state, false).await);
+        }
+    }
     (found, of_peers)
 }
 
@@ -258,7 +287,7 @@ async fn cluster(
     config: &Config,
     options: &mut Option<HttpOptions>,
     peers: &mut Vec<Url>,
-) -> Result<(), Stop> {
+) -> Result<Option<MemberState>, Stop> {
     let http = HttpClient::new(
         options
             .insert(etcd_config::bootstrap_http_options(config)?)
@@ -270,11 +299,17 @@ async fn cluster(
     *peers = others.flat_map(|(_, urls)| urls).cloned().collect();
     // A discovery service would count this as the member's registration.
     if bootstrap::uses_discovery_service(config) {
-        bootstrap::check_cluster(config, &cluster).await?
-    } else {
-        drop(bootstrap::bootstrap(config, cluster, &http).await?)
+        bootstrap::check_cluster(config, &cluster).await?;
+        return Ok(None);
     }
-    Ok(())
+    let new = bootstrap::bootstrap(config, cluster, &http).await?;
+    let membership = new.members.into_iter().collect();
+    Ok(Some(member_state(
+        new.cluster_id,
+        new.member_id,
+        membership,
+        History::NeverStarted,
+    )))
 }
 
 /// The IDs that systemd allocates for `DynamicUser=`.

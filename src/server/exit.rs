@@ -6,13 +6,12 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use nix::errno::Errno;
-
 use super::bootstrap::StartRejection;
+use super::remedy;
 use etcd_api::rpc::TokenOptionError;
-use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE};
+use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE, Problem};
 use etcd_member::node::{Exclusion, Failure, StartError};
-use etcd_platform::logging::{self, Line};
+use etcd_platform::logging::{self, Line, message_id};
 use etcd_platform::systemd::Notifier;
 use etcd_platform::tls::TlsError;
 
@@ -106,7 +105,7 @@ impl Stop {
     }
 
     /// On an enrolled host, replaces advice to use `etcdctl member`, which would leave the PKI behind.
-    pub(super) fn for_host(self, config: &Config) -> Self {
+    fn for_host(self, config: &Config) -> Self {
         if config.is_enrolled() {
             self.for_enrolled_host()
         } else {
@@ -124,7 +123,7 @@ impl Stop {
             }
             Self::Rejected(rejection) if rejection.changes_members => {
                 Self::Rejected(StartRejection {
-                    fix: REPLACE,
+                    fix: REPLACE.to_owned(),
                     ..rejection
                 })
             }
@@ -151,7 +150,7 @@ impl Stop {
                     NOT_STARTED
                 };
                 ExitReport {
-                    fix: Some(rejection.fix.to_owned()),
+                    fix: Some(rejection.fix),
                     ..account(heading, rejection.text, rejection.exit_code)
                 }
             }
@@ -171,50 +170,39 @@ impl Stop {
         }
     }
 
+    /// The error with its setting and its fix, as a start would report it.
+    pub(super) fn into_problem(self, config: &Config) -> Problem {
+        remedy::explain(config, self.for_host(config).account().problem())
+    }
+
     /// Reports to log and service manager why the member stopped or did not start. Returns the exit status.
-    pub(super) fn report(self) -> ExitCode {
+    pub(super) fn report(self, config: &Config) -> ExitCode {
         if let Self::Rejected(rejection) = &self {
             logging::emit(Line::error("bootstrap failed").with("error", rejection.text.as_str()));
         }
-        let account = self.account();
-        Notifier::default().failed(errno(&account.error), &account.status_text());
-        let mut line = Line::fatal(account.heading);
-        if let Some(fix) = account.fix {
-            line = line.with("fix", fix);
-        }
-        line = line.with("error", account.error);
-        if account.exit_code == EXIT_CONFIG {
-            line = line.message_id(logging::message_id::CONFIGURATION_WRONG);
-        }
-        logging::emit(line);
+        let account = self.for_host(config).account();
+        let problem = remedy::explain(config, account.problem());
+        let status = problem.with_possible_cause(config.settings.misread_lines());
+        Notifier::default().failed(errno(&account.error), &status);
+        let id = match account.exit_code {
+            EXIT_CONFIG => message_id::CONFIGURATION_WRONG,
+            _ => message_id::FAILED,
+        };
+        let line = Line::fatal(account.heading).with("error", account.error);
+        logging::emit(problem.add_advice_to(line).exit_reason(id));
         ExitCode::from(account.exit_code)
     }
 }
 
 impl ExitReport {
-    fn status_text(&self) -> String {
-        match &self.fix {
-            Some(fix) => format!("{}; {fix}", self.error),
-            None => self.error.clone(),
-        }
+    fn problem(&self) -> Problem {
+        Problem::error(&self.error, None, self.fix.as_deref().unwrap_or_default())
     }
 }
 
-/// The errno to report to the service manager, derived from an error text of the system or Go.
+/// The errno to report to the service manager.
 fn errno(text: &str) -> i32 {
-    let known = [
-        ("read-only file system", Errno::EROFS),
-        ("permission denied", Errno::EACCES),
-        ("no space left", Errno::ENOSPC),
-        ("too many open files", Errno::EMFILE),
-        ("input/output error", Errno::EIO),
-        ("address already in use", Errno::EADDRINUSE),
-    ];
-    let text = text.to_lowercase();
-    let mut known = known.iter();
-    known
-        .find(|(part, _)| text.contains(part))
-        .map_or(0, |(_, errno)| *errno as i32)
+    remedy::errno(text).map_or(0, |errno| errno as i32)
 }
 
 #[cfg(test)]
@@ -229,7 +217,7 @@ mod tests {
         let text = str::to_owned;
         let rejection = |exit_code| StartRejection {
             text: text("member 1 has already been bootstrapped"),
-            fix: "replace it",
+            fix: text("replace it"),
             is_from_discovery: false,
             changes_members: false,
             exit_code,
@@ -282,7 +270,7 @@ mod tests {
         ] {
             let account = stop.account();
             assert_eq!(account.exit_code, exit_code, "{account:?}");
-            assert!(account.status_text().contains(named), "{account:?}");
+            assert!(account.problem().to_string().contains(named), "{account:?}");
         }
     }
 
@@ -290,7 +278,7 @@ mod tests {
     fn an_enrolled_host_is_never_advised_to_change_members_by_hand() {
         let rejection = StartRejection {
             text: "member 1 has already been bootstrapped".to_owned(),
-            fix: "run etcdctl member replace",
+            fix: "run etcdctl member replace".to_owned(),
             is_from_discovery: false,
             changes_members: true,
             exit_code: EXIT_CONFIG,
@@ -306,7 +294,7 @@ mod tests {
         .into_iter();
         for stop in stops.chain([Stop::Removed("/d".into()), rejection.into()]) {
             let account = stop.for_enrolled_host().account();
-            let text = account.status_text();
+            let text = account.problem().to_string();
             assert!(
                 text.contains("etcd cluster") && !text.contains("etcdctl"),
                 "{text}"

@@ -4,7 +4,7 @@
 //! migration would only fail at its last member. Every verdict is that of the code that handles real connections.
 //!
 //! A peer's client certificate cannot be seen from here. It is taken to be the one on its peer port, unless something
-//! shows that there are two. What is certain is an error; what is not, or could not be verified, is a warning.
+//! shows that there are two. What is certain is an error; what is not is a warning.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -73,9 +73,13 @@ impl PeerCheck {
         }
     }
 
-    /// Checks all peers at the same time. Peers that do not respond have the kind `Setting`.
+    /// Checks all peers at the same time. Those that do not respond are left to `diagnosis`.
     pub(super) async fn problems(&self, urls: &[Url]) -> Vec<Problem> {
-        let checks: Vec<_> = urls.iter().map(|url| self.check(url)).collect();
+        let checks: Vec<_> = urls
+            .iter()
+            .filter(|url| url.is_tls())
+            .map(|url| self.check(url))
+            .collect();
         join_all(checks).await.into_iter().flatten().collect()
     }
 
@@ -84,9 +88,6 @@ impl PeerCheck {
             Ok(stream) => stream,
             Err(error) => return Vec::from_iter(failed(url, &error)),
         };
-        if !url.is_tls() {
-            return Vec::new();
-        }
         let inbound = self.check_as_client(url, &stream);
         let (inbound, response) = tokio::join!(inbound, bounded(ask_version(url, &mut stream)));
         let outbound = match response {
@@ -97,7 +98,7 @@ impl PeerCheck {
                     "the peer {url} closes the connection after the handshake, as it does if this member's certificate is not \
                      valid for the address that it connects from"
                 ),
-                "look for \"rejected connection\" in the peer's log",
+                "look for `rejected connection` in the peer's log",
             )),
             Err(error) => failed(url, &error),
         };
@@ -189,7 +190,7 @@ async fn ask_version(url: &Url, stream: &mut Stream) -> io::Result<()> {
 fn failed(url: &Url, error: &io::Error) -> Option<Problem> {
     let reason = tls::handshake_error_text(error);
     // The kind of all errors of TLS itself, and of none of the network.
-    if url.is_tls() && error.kind() == io::ErrorKind::InvalidData {
+    if error.kind() == io::ErrorKind::InvalidData {
         let (text, fix) = if matches!(ConnectErrorKind::of(error), ConnectErrorKind::Tls(failure) if failure.is_remote())
         {
             (
@@ -204,11 +205,7 @@ fn failed(url: &Url, error: &io::Error) -> Option<Problem> {
         };
         return Some(rejection(true, text, fix));
     }
-    let is_unknown = ConnectErrorKind::of(error) == ConnectErrorKind::UnknownHost;
-    (url.is_tls() || is_unknown).then(|| Problem {
-        fix: Some("repeat the check when the peer is running and its name resolves".to_owned()),
-        ..Problem::warning(format!("the peer {url} is not verified: {reason}"))
-    })
+    None
 }
 
 /// The addresses that are or just were connected to these ports; `None` if nothing listens on them.

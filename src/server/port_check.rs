@@ -76,6 +76,14 @@ pub(super) fn errors(config: &Config, unit: &RunningUnit, is_privileged: bool) -
     errors
 }
 
+/// The addresses on which the running member listens.
+pub(super) fn released(config: &Config, unit: &RunningUnit) -> Vec<SocketAddr> {
+    let sockets = held(config, unit)
+        .into_iter()
+        .filter(|socket| socket.is_released);
+    sockets.map(|socket| socket.address).collect()
+}
+
 /// The TCP sockets of a start. Client URLs with the same address share one.
 fn wanted(config: &Config) -> Vec<SocketAddr> {
     let listen = &config.listen;

@@ -207,12 +207,6 @@ pub(super) fn unusable(directory: &Path, error: &io::Error) -> Stop {
              ProtectSystem=, add ReadWritePaths={} in a drop-in",
             directory.display()
         ),
-        ErrorKind::PermissionDenied => {
-            format!(
-                "; change the owner of {} to the user etcd runs as",
-                directory.display()
-            )
-        }
         _ => String::new(),
     };
     let text = format!(

@@ -6,19 +6,19 @@ use std::time::Duration;
 use super::backup_metrics;
 use super::catch_up::CatchUp;
 use super::disk_findings;
+use super::problems::Problems;
 use super::quota_metrics;
 use super::quota_warning::QuotaWarning;
 use super::witness;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::types::MemberId;
-use etcd_config::Config;
-use etcd_config::diagnostics::ProblemKind;
 use etcd_config::diagnostics::contradictions::Expected;
+use etcd_config::diagnostics::{Pitfall, ProblemKind};
+use etcd_config::{Config, Problem};
 use etcd_core::membership::Membership;
 use etcd_member::node::{NodeHandle, Role};
 use etcd_platform::logging;
 use etcd_platform::metrics::{self, HistogramSnapshot, Metrics, Runtime};
-use etcd_platform::net::ConnectErrorKind;
 use etcd_platform::systemd::{Finding, Notifier, StatusText, Urgency};
 use etcd_platform::tls;
 
@@ -40,15 +40,20 @@ pub(super) struct Line {
     unprotected: Option<Finding>,
     /// TLS configurations of the listeners.
     tls: Vec<Arc<tls::Server>>,
-    /// What the settings say about the cluster.
-    expected: Expected,
+    problems: Problems,
+    misread_lines: Vec<Problem>,
     /// Fsync latencies at the start of the window.
     fsyncs_before: HistogramSnapshot,
     catch_up: CatchUp,
 }
 
 impl Line {
-    pub(super) fn new(node: NodeHandle, config: &Config, tls: Vec<Arc<tls::Server>>) -> Self {
+    pub(super) fn new(
+        node: NodeHandle,
+        config: &Config,
+        tls: Vec<Arc<tls::Server>>,
+        problems: Problems,
+    ) -> Self {
         let quota_bytes = config.storage.quota_bytes.unwrap_or(0);
         Self {
             node,
@@ -59,7 +64,8 @@ impl Line {
                 text,
             }),
             tls,
-            expected: Expected::of(config),
+            problems,
+            misread_lines: config.settings.misread_lines().to_vec(),
             catch_up: CatchUp::new(true),
             fsyncs_before: metrics::global().wal_fsync.snapshot(),
         }
@@ -110,43 +116,48 @@ impl Line {
             alarms: raised.map(|(_, name)| name.to_owned()).collect(),
             ..StatusText::default()
         };
-        text.show(self.findings(&view.membership));
+        text.show(self.findings(status.leader != 0));
         text
     }
 
     /// What an administrator should change.
-    fn findings(&self, membership: &Membership) -> impl Iterator<Item = Finding> {
-        let identity = self.node.identity();
-        let contradictions = self.expected.contradictions(identity, membership);
+    fn findings(&self, has_leader: bool) -> impl Iterator<Item = Finding> {
         // Only the status line shows that a reload did not help.
         let rejected = self.tls.iter().filter_map(|tls| tls.rejected());
         let rejected = rejected.map(|reason| Finding {
             urgency: Urgency::Ineffective,
             text: format!("the new certificate files are not in use: {reason}"),
         });
-        let contradictions = contradictions
-            .into_iter()
-            .filter_map(|problem| match problem.kind {
-                ProblemKind::Contradiction { urgency, .. } => Some(Finding {
-                    urgency,
-                    text: format!("{}: {}", problem.text, problem.fix?),
-                }),
-                _ => None,
+        let problems = if has_leader {
+            self.problems.current()
+        } else {
+            self.problems.obstacles()
+        };
+        let is_urgent = !has_leader
+            || problems.iter().any(|problem| {
+                matches!(
+                    problem.kind,
+                    ProblemKind::Contradiction {
+                        urgency: Urgency::Misdirected,
+                        ..
+                    } | ProblemKind::Pitfall(Pitfall::PeerRejected)
+                )
             });
-        let unprotected = self.unprotected.clone().into_iter();
-        let quota_warning = self.quota_warning.finding();
-        let handshakes = tls_failure(&self.node).map(|text| Finding {
-            urgency: Urgency::Misdirected,
+        let diagnosis = summary(&problems, &self.misread_lines).map(|text| Finding {
+            urgency: if is_urgent {
+                Urgency::Misdirected
+            } else {
+                Urgency::Ineffective
+            },
             text,
         });
-        let findings = unprotected
-            .chain(handshakes)
+        let unprotected = self.unprotected.clone().into_iter();
+        unprotected
             .chain(witness::finding(&self.node))
             .chain(rejected)
-            .chain(contradictions);
-        findings
-            .chain(quota_warning)
+            .chain(self.quota_warning.finding())
             .chain(disk_findings::findings(&self.node))
+            .chain(diagnosis)
     }
 
     /// The number of reachable members, the number of all, and the state of each other member.
@@ -189,12 +200,12 @@ impl Line {
 
     /// Keeps the status line up to date.
     pub(super) async fn run(mut self, notifier: Arc<Notifier>) {
-        let mut timer = tokio::time::interval(INTERVAL);
         let mut window_began = tokio::time::Instant::now();
         loop {
-            timer.tick().await;
+            let replaced = self.problems.replaced();
             self.quota_warning.look(&self.node).await;
             notifier.status(&self.text().await.to_string());
+            let _ = tokio::time::timeout(INTERVAL, replaced).await;
             if window_began.elapsed() >= FSYNC_WINDOW {
                 window_began = tokio::time::Instant::now();
                 self.fsyncs_before = metrics::global().wal_fsync.snapshot();
@@ -204,43 +215,39 @@ impl Line {
 }
 
 /// Keeps the status line up to date until the member is ready. Never ends.
-pub(super) async fn keep_waiting(node: &NodeHandle, notifier: &Notifier) {
+pub(super) async fn keep_waiting(
+    node: &NodeHandle,
+    notifier: &Notifier,
+    problems: &Problems,
+    config: &Config,
+) {
     let mut catch_up = CatchUp::new(false);
     loop {
-        let cause = tls_failure(node)
-            .or_else(|| Some(witness::finding(node)?.text))
-            .map(|text| format!("; {text}"));
-        let activity = catch_up.text(node);
-        let activity = activity.as_deref().unwrap_or("waiting for a leader");
-        notifier.status(&format!("{activity}{}", cause.unwrap_or_default()));
-        tokio::time::sleep(INTERVAL).await;
+        let replaced = problems.replaced();
+        let parts = [
+            catch_up
+                .text(node)
+                .or_else(|| Some("waiting for a leader".to_owned())),
+            summary(&problems.obstacles(), config.settings.misread_lines())
+                .filter(|_| node.status().leader == 0),
+            witness::finding(node).map(|finding| finding.text),
+        ];
+        notifier.status(&Vec::from_iter(parts.into_iter().flatten()).join("; "));
+        let _ = tokio::time::timeout(INTERVAL, replaced).await;
     }
 }
 
-/// The first member to which this one cannot connect because of TLS, and the cause.
-fn tls_failure(node: &NodeHandle) -> Option<String> {
-    let view = node.view();
-    view.membership.members().find_map(|member| {
-        let error = node.peers().dial_error(MemberId(member.id))?;
-        let cause = match error.kind {
-            ConnectErrorKind::Tls(_) => error.text,
-            // A port closes connections with the other scheme without a response.
-            ConnectErrorKind::Closed => format!(
-                "{error}; check that it serves {}",
-                member.peer_urls.join(",")
-            ),
-            _ => return None,
-        };
-        let name = match member.name.as_str() {
-            "" => format!("{:x}", member.id),
-            name => name.to_owned(),
-        };
-        Some(format!("handshake with {name} FAILED: {cause}"))
-    })
+/// The first problem with its fix, and the other ones without. A misread line always has its fix,
+/// because it may be the cause of the rest.
+fn summary(problems: &[Problem], misread_lines: &[Problem]) -> Option<String> {
+    let with_fix = problems.first().into_iter().chain(misread_lines.first());
+    let mut parts = Vec::from_iter(with_fix.map(Problem::to_string));
+    parts.extend(problems.iter().skip(1).map(|problem| problem.text.clone()));
+    (!parts.is_empty()).then(|| parts.join(". Also: "))
 }
 
 /// Registers metrics that are read from the member when they are gathered.
-pub(super) fn register_metrics(node: &NodeHandle, config: &Config) {
+pub(super) fn register_metrics(node: &NodeHandle, config: &Config, problems: Problems) {
     let metrics = metrics::global();
     metrics.set_runtime(Runtime {
         version: etcd_config::COMPILER.to_owned(),
@@ -267,7 +274,7 @@ pub(super) fn register_metrics(node: &NodeHandle, config: &Config) {
         .quota
         .set(config.storage.quota_bytes.map_or(0, |bytes| bytes as i64));
     let (node, expected) = (node.clone(), Expected::of(config));
-    metrics.on_gather(move |metrics| gather(&node, &expected, metrics));
+    metrics.on_gather(move |metrics| gather(&node, &expected, &problems, metrics));
 }
 
 /// Number of tasks on the current runtime; 0 outside of one.
@@ -276,7 +283,7 @@ fn live_tasks() -> usize {
     runtime.map_or(0, |runtime| runtime.metrics().num_alive_tasks())
 }
 
-fn gather(node: &NodeHandle, expected: &Expected, metrics: &Metrics) {
+fn gather(node: &NodeHandle, expected: &Expected, problems: &Problems, metrics: &Metrics) {
     let status = node.status();
     let view = node.view();
     backup_metrics::gather(&node.backups(), metrics);
@@ -341,7 +348,9 @@ fn gather(node: &NodeHandle, expected: &Expected, metrics: &Metrics) {
     }
     let contradictions = expected.contradictions(node.identity(), &view.membership);
     let contradicted = contradictions
-        .iter()
+        .into_iter()
+        .chain(problems.current())
+        .filter(|found| matches!(found.kind, ProblemKind::Contradiction { .. }))
         .map(|found| vec![found.kind.label().to_owned()]);
     metrics.contradicted_settings.set_ones(contradicted);
     let own = node.identity().member_id.to_string();

@@ -2,6 +2,7 @@
 
 #![allow(unreachable_pub)] // Modules of one test binary.
 
+mod advice;
 mod archive;
 mod backup_health;
 mod browser;

@@ -113,7 +113,10 @@ fn config_check_verifies_a_running_peer_in_both_directions() {
     let url = new_url();
     let mut peer = start(directory, &url, "--peer-cert-file=@peer.crt");
     let (passes, text) = check(directory, &url, "");
-    assert!(passes && !text.contains(&url), "{text}");
+    assert!(
+        passes && !text.contains(&format!("the peer {url}")),
+        "{text}"
+    );
     for (more, is_error, expected) in [
         (
             "--peer-trusted-ca-file=@other-ca",
@@ -203,7 +206,7 @@ fn a_member_with_data_verifies_its_stored_peers_and_doctor_reports_it() {
             .args(flags(directory, &own, &more)))
     };
     let (passes, text) = check();
-    assert!(passes && text.contains("is not verified"), "{text}");
+    assert!(passes && text.contains("refuses connections"), "{text}");
 
     let _other = start(directory, &other, "--peer-cert-file=@stranger.crt");
     let (passes, text) = check();

@@ -22,6 +22,9 @@ pub(super) type Variables = Vec<(String, String)>;
 /// `ETCD_*` names that are not options and are ignored without a warning.
 pub(super) const FOREIGN: [&str; 1] = ["ETCD_OPTIONS"]; // extra arguments for the unit's command line
 
+/// Variables that the unit passes on as flags.
+pub(super) const FLAGS: [&str; 2] = ["DAEMON_ARGS", "ETCD_OPTIONS"];
+
 /// Begins the names of variables that replace defaults.
 pub(super) const DEFAULT_PREFIX: &str = "ETCD_DEFAULT_";
 
@@ -113,12 +116,13 @@ pub(super) fn apply(
             }
         }
     }
-    errors.extend(note_the_rest(variables, &flags, &used, notes));
+    errors.extend(note_the_rest(variables, settings, &flags, &used, notes));
     errors
 }
 
 fn note_the_rest(
     variables: &Variables,
+    settings: &Settings,
     flags: &HashSet<String>,
     used: &HashSet<String>,
     notes: &mut Vec<Line>,
@@ -141,7 +145,9 @@ fn note_the_rest(
         let line = Line::warn("unrecognized environment variable");
         let line = line.with("environment-variable", name.as_str());
         notes.push(match similar(name) {
-            Some(variable) => line.with("fix", format!("write {variable}")),
+            Some(variable) => line
+                .with("set-by", settings.provenance.describe(name))
+                .with("fix", format!("write {variable}")),
             None => line,
         });
     }

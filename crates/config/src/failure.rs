@@ -1,20 +1,20 @@
 //! Configuration errors: etcd's text and, beyond etcd, where the mistake is and how to fix it.
 
 use std::fmt;
-use std::path::PathBuf;
 
-use super::environment::EnvironmentError;
-use super::environment_file;
+use super::environment::{EnvironmentError, FLAGS, lookup};
 use super::exit::{Done, EXIT_CONFIG, EXIT_FAILURE};
 use super::file::{FileError, LocatedFileError};
-use super::settings::{Origin, Settings};
+use super::provenance::Provenance;
+use super::settings::Settings;
 use super::sources::Sources;
+use super::suggestion;
 use super::table::OPTIONS;
 use super::validate::ConfigError;
 use super::value::Kind;
 use crate::problem::Problem;
 use etcd_base::go::quote;
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{Line, message_id};
 
 /// What went wrong while the configuration was read.
 #[derive(Debug)]
@@ -44,24 +44,24 @@ impl Misconfiguration {
 
     /// Ends the process: logs the lines so far and the failure, and exits with status 78 unless a file is unreadable:
     /// it may not be mounted yet.
-    pub(super) fn into_done(
-        self,
-        mut lines: Vec<Line>,
-        settings: &Settings,
-        sources: &Sources<'_>,
-    ) -> Done {
-        let problem = self.problem(settings, sources);
+    pub(super) fn into_done(self, mut lines: Vec<Line>, settings: &Settings) -> Done {
+        let problem = self.problem(settings);
         let text = problem.text.as_str();
-        let mut line = match &self {
+        let line = match &self {
             Self::Environment(EnvironmentError::Conflict { variable }) => {
                 Line::fatal(text.to_owned()).with("environment-variable", variable.as_str())
             }
             _ => Line::warn("failed to verify flags").with("error", text),
         };
-        if let Some(set_by) = &problem.set_by {
-            line = line.with("set-by", set_by.as_str());
-        }
-        lines.push(line.with("fix", problem.fix.as_deref().unwrap_or_default()));
+        let file_error = match &self {
+            Self::File(rejection) => Some(&rejection.error),
+            _ => None,
+        };
+        let (exit_code, id) = match file_error {
+            Some(FileError::Open { .. }) => (EXIT_FAILURE, message_id::FAILED),
+            _ => (EXIT_CONFIG, message_id::CONFIGURATION_WRONG),
+        };
+        lines.push(problem.add_advice_to(line).exit_reason(id));
         if let Self::Config(error) = &self
             && error.option == "advertise-client-urls"
             && settings.urls(error.option).is_empty()
@@ -69,30 +69,26 @@ impl Misconfiguration {
             let line = Line::warn("advertise client URLs are not set");
             lines.push(line.with("error", text));
         }
-        let mut done = Done {
+        Done {
             lines,
-            status: problem.to_string(),
-            exit_code: EXIT_CONFIG,
+            status: problem.with_possible_cause(settings.misread_lines()),
+            stderr: match file_error {
+                Some(FileError::Urls { .. }) => format!("{text}\n"),
+                _ => String::new(),
+            },
+            exit_code,
             ..Done::default()
-        };
-        if let Self::File(rejection) = &self {
-            match &rejection.error {
-                FileError::Open { .. } => done.exit_code = EXIT_FAILURE,
-                FileError::Urls { .. } => done.stderr = format!("{text}\n"),
-                _ => {}
-            }
         }
-        done
     }
 
     /// The mistake, where it is, and how to fix it.
-    pub(super) fn problem(&self, settings: &Settings, sources: &Sources<'_>) -> Problem {
-        let (set_by, fix) = self.advice(settings, sources);
+    pub(super) fn problem(&self, settings: &Settings) -> Problem {
+        let (set_by, fix) = self.advice(settings);
         Problem::error(&self.to_string(), set_by, &fix)
     }
 
     /// The flag, variable or file at fault, if known, and what to do.
-    fn advice(&self, settings: &Settings, sources: &Sources<'_>) -> (Option<String>, String) {
+    fn advice(&self, settings: &Settings) -> (Option<String>, String) {
         match self {
             Self::Positional(word) => {
                 let fix = match (word.strip_prefix('-'), word.split_once('=')) {
@@ -109,19 +105,55 @@ impl Misconfiguration {
             }
             Self::Environment(EnvironmentError::Conflict { variable }) => {
                 let fix = "unset the variable or remove the flag".to_owned();
-                (Some(variable_and_file(variable, sources)), fix)
+                (Some(settings.provenance.describe(variable)), fix)
             }
-            Self::Environment(EnvironmentError::Value { variable, .. }) => {
+            Self::Environment(EnvironmentError::Value {
+                variable, value, ..
+            }) => {
                 let option = OPTIONS.iter().find(|option| option.variable() == *variable);
-                let fix = option.map_or_else(String::new, |option| expects(option.kind));
-                (Some(variable_and_file(variable, sources)), fix)
+                let fix = option.map_or_else(String::new, |option| {
+                    let suggested = suggestion::for_invalid_value(option, value);
+                    with_example(&expects(option.kind), settings, option.name, suggested)
+                });
+                (Some(settings.provenance.describe(variable)), fix)
             }
             Self::File(rejection) => rejection_advice(rejection),
             Self::Config(error) => {
-                let origin = &settings.get(error.option).origin;
-                (set_by(error.option, origin, sources), error.fix.to_owned())
+                let suggested = suggestion::for_rejected_option(error.option, settings);
+                let fix = with_example(error.fix, settings, error.option, suggested);
+                (settings.set_by(error.option), fix)
             }
         }
+    }
+}
+
+/// An invalid command line. The packaged units take its flags from variables.
+pub(super) fn usage_problem(reason: &str, sources: &Sources<'_>) -> Problem {
+    let provenance = Provenance::of(sources);
+    let given = FLAGS
+        .iter()
+        .filter(|name| !lookup(&sources.variables, name).is_empty());
+    let places = Vec::from_iter(given.map(|name| provenance.describe(name)));
+    let set_by = (!places.is_empty()).then(|| places.join(" or "));
+    Problem::error(
+        reason,
+        set_by,
+        "correct or remove the flag; `etcd --help` lists all flags",
+    )
+}
+
+fn with_example(
+    fix: &str,
+    settings: &Settings,
+    option: &'static str,
+    value: Option<String>,
+) -> String {
+    match value {
+        Some(value) => format!(
+            "{fix}; for example, {}",
+            settings.instruction(option, &value)
+        ),
+        None => fix.to_owned(),
     }
 }
 
@@ -164,11 +196,7 @@ fn rejection_advice(rejection: &LocatedFileError) -> (Option<String>, String) {
 /// The end of a process whose log cannot be opened: etcd's message, where the outputs were set, and what to do.
 pub fn log_rejected(settings: &Settings, error: impl fmt::Display) -> Done {
     let option = "log-outputs";
-    let set_by = set_by(
-        option,
-        &settings.get(option).origin,
-        &super::process::sources(),
-    );
+    let set_by = settings.set_by(option);
     let fix = "use a file in an existing directory, or stderr";
     let line = Line::warn("failed to verify flags").with("error", error.to_string());
     let line = match &set_by {
@@ -176,42 +204,11 @@ pub fn log_rejected(settings: &Settings, error: impl fmt::Display) -> Done {
         None => line.with("option", option),
     };
     Done {
-        lines: vec![line.with("fix", fix)],
+        lines: vec![line.with("fix", fix).exit_reason(message_id::FAILED)],
         status: Problem::error(&error.to_string(), set_by, fix).to_string(),
         exit_code: EXIT_FAILURE,
         ..Done::default()
     }
-}
-
-/// Where an option was set, for people; `None` for defaults.
-pub(super) fn set_by(option: &str, origin: &Origin, sources: &Sources<'_>) -> Option<String> {
-    Some(match origin {
-        Origin::Default => return None,
-        Origin::Flag => format!("flag --{option}"),
-        Origin::Variable(name) => variable_and_file(name, sources),
-        Origin::File(..) | Origin::Derived(_) => origin.to_string(),
-    })
-}
-
-fn variable_and_file(name: &str, sources: &Sources<'_>) -> String {
-    let value = super::environment::lookup(&sources.variables, name);
-    match locate(name, value, sources) {
-        Some((path, line)) => format!("{name} ({}:{line})", path.display()),
-        None => name.to_owned(),
-    }
-}
-
-/// The environment file and the line that set a variable.
-fn locate(name: &str, value: &str, sources: &Sources<'_>) -> Option<(PathBuf, usize)> {
-    for path in sources.environment_files.iter().rev() {
-        let parsed = (sources.read_file)(path).ok();
-        let parsed = parsed.and_then(|bytes| environment_file::parse(&bytes).ok());
-        let assignments = parsed.unwrap_or_default().assignments.into_iter();
-        if let Some(last) = assignments.rev().find(|assignment| assignment.name == name) {
-            return (last.value == value).then(|| (path.clone(), last.line));
-        }
-    }
-    None
 }
 
 /// Describes a valid value of this kind.

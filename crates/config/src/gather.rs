@@ -4,6 +4,8 @@ use std::path::Path;
 
 use super::failure::{self, Misconfiguration};
 use super::model::Config;
+use super::problem::Problem;
+use super::provenance::Provenance;
 use super::settings::Settings;
 use super::sources::Sources;
 use super::{environment, file, resolve, table};
@@ -54,12 +56,14 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
     let path = file_path(sources, &flags);
     if path.is_empty() {
         let mut settings = flags;
+        *settings.provenance = Provenance::of(sources);
         let errors = environment::apply(&sources.variables, &mut settings, notes);
         if errors.is_empty() {
             resolve::derive_from_flags(&mut settings, notes);
         }
         notes.extend(unintended::lost_lines(sources));
-        notes.extend(unintended::odd_values(&settings, sources));
+        notes.extend(unintended::odd_values(&settings));
+        settings.provenance.misread_lines = misread_lines(notes);
         let failures = errors
             .into_iter()
             .map(Misconfiguration::Environment)
@@ -71,6 +75,7 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
         };
     }
     let mut settings = Settings::defaults();
+    settings.provenance.yaml_file = Some(path.clone().into());
     // These have no key in the file, so the flags apply.
     for name in ["config-file", "raft-read-timeout", "raft-write-timeout"] {
         let flag = flags.get(name);
@@ -80,7 +85,8 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
     }
     let failures = match read_file_into(sources, Path::new(&path), &mut settings, notes) {
         Ok(()) => {
-            notes.extend(unintended::odd_values(&settings, sources));
+            notes.extend(unintended::odd_values(&settings));
+            settings.provenance.misread_lines = misread_lines(notes);
             Vec::new()
         }
         Err(rejection) => vec![Misconfiguration::File(rejection)],
@@ -90,6 +96,14 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
         failures,
         path: Some(path),
     }
+}
+
+/// The warnings that point to a place in the settings, and say how to correct it.
+fn misread_lines(notes: &[Line]) -> Vec<Problem> {
+    let problems = notes.iter().map(Problem::of_line);
+    problems
+        .filter(|problem| problem.set_by.is_some() && problem.fix.is_some())
+        .collect()
 }
 
 /// The path of the configuration file, from flag or variable; empty if there is none.

@@ -12,7 +12,7 @@ use super::commands::{
 };
 use super::environment::{DEFAULT_PREFIX, FOREIGN};
 use super::exit::{Done, EXIT_FAILURE, EXIT_USAGE};
-use super::failure::{Misconfiguration, set_by};
+use super::failure::{Misconfiguration, usage_problem};
 use super::gather::{file_path, gather};
 use super::model::Config;
 use super::options::{Group, Opt};
@@ -119,7 +119,31 @@ pub struct Check {
 
 impl Check {
     fn of(given: MemberSources<'_>, form: Form, is_hardened: bool) -> Self {
-        let (mut report, config) = examine(&given.sources);
+        let (mut report, mut config) = match given.sources.words.get(1).map(String::as_str) {
+            Some("gateway" | "grpc-proxy") if given.unit.is_some() && !is_hardened => {
+                let verdict = Some("the unit runs a proxy, whose flags are not checked");
+                (
+                    Report {
+                        verdict,
+                        ..Report::default()
+                    },
+                    None,
+                )
+            }
+            _ => examine(&given.sources),
+        };
+        report.read = given.names(&report.read);
+        if let Some(config) = &mut config {
+            config.settings.provenance.unit = given.unit.as_ref().map(|unit| unit.stem.clone());
+        }
+        if let Some(unit) = &given.unit {
+            report
+                .problems
+                .extend(unit.supervision_problems(&given.sources));
+        } else if let Some(problem) = given.unchecked_service(config.as_ref()) {
+            report.problems.insert(0, problem);
+            report.verdict = Some("only the defaults were checked");
+        }
         let mut unknown = given.problem();
         // Whether the drop-in fits cannot be told from a part of the settings.
         if let Some(problem) = unknown.as_mut().filter(|_| is_hardened) {
@@ -152,6 +176,9 @@ impl Check {
     /// The output, including what was found on this host.
     pub fn done(mut self, found: Vec<Problem>) -> Done {
         self.report.problems.extend(found);
+        if self.report.verdict.is_none() {
+            self.report.problems.sort_by_key(Problem::rank);
+        }
         let stdout = match self.form {
             Form::Simple => self.report.problems_text(),
             Form::Json => format!("{:#}\n", self.report.problems_json()),
@@ -222,6 +249,39 @@ impl<'a> MemberSources<'a> {
         Ok(given)
     }
 
+    /// Everything that was read, in order. The YAML file comes last.
+    fn names(&self, yaml_file: &[String]) -> Vec<String> {
+        let mut names = match &self.unit {
+            Some(unit) if unit.paths.is_empty() => vec!["the packaged etcd.service".to_owned()],
+            Some(_) => Vec::new(),
+            None => vec!["the flags and the environment of this command".to_owned()],
+        };
+        let files = self.unit.iter().flat_map(|unit| &unit.paths);
+        let files = files.chain(&self.sources.environment_files);
+        names.extend(files.map(|path| path.display().to_string()));
+        [&names, yaml_file].concat()
+    }
+
+    /// A check without any setting was probably meant for the service, if that has settings.
+    fn unchecked_service(&self, config: Option<&Config>) -> Option<Problem> {
+        let sources = &self.sources;
+        let is_set = |row: &Setting| row.is_set;
+        if config?.settings.rows().iter().any(is_set) || !sources.environment_files.is_empty() {
+            return None;
+        }
+        let file = Unit::load("etcd", sources)
+            .ok()?
+            .environment_files(sources)
+            .pop()?;
+        Some(Problem {
+            fix: Some("run `etcd config check --unit`".to_owned()),
+            ..Problem::warning(format!(
+                "the settings of etcd.service, in {}, were not read",
+                file.display()
+            ))
+        })
+    }
+
     /// For commands whose output has no place for problems.
     fn warnings(&self) -> String {
         let unit = self.unit.as_ref();
@@ -257,27 +317,27 @@ pub(super) fn examine(sources: &Sources<'_>) -> (Report, Option<Config>) {
         Ok(command_line::Words::Help) => None,
         Err(reason) => {
             let report = Report {
-                values: Vec::new(),
-                problems: vec![Problem::error(&reason, None, "")],
+                problems: vec![usage_problem(&reason, sources)],
                 is_usage: true,
+                ..Report::default()
             };
             return (report, None);
         }
     };
     let mut problems = ignored(sources, &settings);
     if let Some(word) = positional {
-        problems.push(Misconfiguration::Positional(word).problem(&settings, sources));
+        problems.push(Misconfiguration::Positional(word).problem(&settings));
     }
     let mut notes = Vec::new();
     let mut raw = gather(sources, settings, &mut notes);
     for unread in std::mem::take(&mut raw.failures) {
-        problems.push(unread.problem(&raw.settings, sources));
+        problems.push(unread.problem(&raw.settings));
     }
     let (settings, config) = match raw.resolve(sources, &mut notes) {
         Ok(config) => (config.settings.clone(), Some(config)),
         Err(rejected) => {
             let (error, settings) = *rejected;
-            problems.push(error.problem(&settings, sources));
+            problems.push(error.problem(&settings));
             (settings, None)
         }
     };
@@ -285,9 +345,15 @@ pub(super) fn examine(sources: &Sources<'_>) -> (Report, Option<Config>) {
     let warned = |line: &&Line| line.level >= Level::Warn;
     problems.extend(notes.iter().filter(warned).map(Problem::of_line));
     let report = Report {
-        values: shown(&settings, sources),
+        values: shown(&settings),
         problems,
-        is_usage: false,
+        read: Vec::from_iter(
+            settings
+                .provenance
+                .yaml_file
+                .map(|path| path.display().to_string()),
+        ),
+        ..Report::default()
     };
     (report, config)
 }
@@ -332,13 +398,15 @@ fn ignored(sources: &Sources<'_>, flags: &Settings) -> Vec<Problem> {
     problems
 }
 
-fn shown(settings: &Settings, sources: &Sources<'_>) -> Vec<Shown> {
+fn shown(settings: &Settings) -> Vec<Shown> {
     let rows = OPTIONS.iter().zip(settings.rows());
     let listed = rows.filter(|(option, _)| option.group != Group::Hidden);
     let shown = |(option, row): (&'static Opt, &Setting)| Shown {
         option,
         value: option.shown(&row.value),
-        origin: set_by(option.name, &row.origin, sources).unwrap_or_else(|| "default".to_owned()),
+        origin: settings
+            .set_by(option.name)
+            .unwrap_or_else(|| "default".to_owned()),
         is_changed: row.origin != Origin::Default,
     };
     listed.map(shown).collect()

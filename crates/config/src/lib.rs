@@ -20,10 +20,11 @@
 //! Deliberately absent: includes, and variable expansion in values. Changes take effect at the next start; only the contents of
 //! certificate files are reloaded at run time.
 
-use etcd_platform::logging::Line;
+use etcd_platform::logging::{self, Format, Line};
 use failure::Misconfiguration;
 use gather::gather;
 
+mod advice;
 mod announce;
 mod audit;
 mod command_line;
@@ -47,14 +48,17 @@ pub mod options;
 mod peer_client;
 mod problem;
 mod process;
+mod provenance;
 pub mod replacement;
 mod report;
 mod resolve;
 mod sample;
+mod saved;
 mod secrets;
 mod service;
 mod settings;
 mod sources;
+mod suggestion;
 mod support;
 pub mod table;
 #[cfg(test)]
@@ -65,6 +69,7 @@ mod value;
 mod yaml;
 mod yaml_events;
 
+pub use advice::shell_word;
 pub use edit::edit;
 pub use exit::{Done, EXIT_CONFIG, EXIT_FAILURE, EXIT_USAGE};
 pub use failure::log_rejected;
@@ -78,6 +83,7 @@ pub use peer_client::{bootstrap_http_options, peer_http_options};
 pub use problem::Problem;
 pub use process::{host_root, own_unit, unread_files_of_this_process};
 pub use sample::Description;
+pub use saved::SavedSettings;
 pub use secrets::{command_line, secret, without_password};
 pub use service::{SETTINGS_FILE, ServiceConfig};
 pub use settings::Settings;
@@ -133,13 +139,28 @@ pub struct Run {
     pub notes: Vec<Line>,
 }
 
-/// Reads the configuration of this process.
+/// Reads the configuration of this process. An explicit log format applies to the journal from then
+/// on, and so also to an error in the other settings.
 pub fn of_this_process() -> Start {
-    start(&process::sources())
+    let sources = process::sources();
+    read(&sources, &|settings| {
+        settings.provenance.unit = unit::of_this_member(&sources).map(|unit| unit.stem);
+        if settings.is_set("log-format") {
+            logging::set_journal_format(match settings.text("log-format") {
+                "console" => Format::Console,
+                _ => Format::Json,
+            });
+        }
+    })
 }
 
 /// Reads a configuration from the given sources.
 pub fn start(sources: &Sources<'_>) -> Start {
+    read(sources, &|_| {})
+}
+
+/// `before_validation` gets the settings of a member that is to run.
+fn read(sources: &Sources<'_>, before_validation: &dyn Fn(&mut Settings)) -> Start {
     match sources.words.get(1).map(String::as_str) {
         Some("config") => match inspect::run(sources) {
             Inspected::Check(check) => Start::Check(check),
@@ -147,7 +168,7 @@ pub fn start(sources: &Sources<'_>) -> Start {
             Inspected::Done(done) => Start::Done(done),
         },
         Some("discovery") => match inspect::discovery(sources) {
-            Ok((given, warnings)) => match start_member(&given) {
+            Ok((given, warnings)) => match start_member(&given, &|_| {}) {
                 Start::Run(run) => Start::CheckDiscovery(Box::new(run.config), warnings),
                 Start::Done(mut done) => {
                     done.stderr.insert_str(0, &warnings);
@@ -157,11 +178,11 @@ pub fn start(sources: &Sources<'_>) -> Start {
             },
             Err(done) => Start::Done(done),
         },
-        _ => start_member(sources),
+        _ => start_member(sources, before_validation),
     }
 }
 
-fn start_member(sources: &Sources<'_>) -> Start {
+fn start_member(sources: &Sources<'_>, before_validation: &dyn Fn(&mut Settings)) -> Start {
     let mut flags = Settings::defaults();
     let words = sources.words.get(1..).unwrap_or_default();
     let positional = match command_line::read(words, &mut flags) {
@@ -174,24 +195,27 @@ fn start_member(sources: &Sources<'_>) -> Start {
             });
         }
         Err(reason) => {
-            let reason = format!("{reason}\n{}", help::USAGE);
-            return Start::Done(Done::failed(EXIT_USAGE, reason));
+            return Start::Done(Done {
+                status: failure::usage_problem(&reason, sources).to_string(),
+                ..Done::failed(EXIT_USAGE, format!("{reason}\n{}", help::USAGE))
+            });
         }
     };
     let mut notes = Vec::new();
     if let Some(word) = positional {
         notes.push(resolve::running(&sources.words));
-        return Start::Done(Misconfiguration::Positional(word).into_done(notes, &flags, sources));
+        return Start::Done(Misconfiguration::Positional(word).into_done(notes, &flags));
     }
     if flags.bool("version") {
         return Start::Done(Done::printed(version_text()));
     }
-    let raw = gather(sources, flags, &mut notes);
+    let mut raw = gather(sources, flags, &mut notes);
+    before_validation(&mut raw.settings);
     match raw.resolve(sources, &mut notes) {
         Ok(config) => Start::Run(Box::new(Run { config, notes })),
         Err(rejected) => {
             let (failure, settings) = *rejected;
-            Start::Done(failure.into_done(notes, &settings, sources))
+            Start::Done(failure.into_done(notes, &settings))
         }
     }
 }

@@ -144,6 +144,46 @@ impl Problem {
         }
     }
 
+    /// A sort key that puts causes before their consequences, and those before lasting risks.
+    pub fn rank(&self) -> impl Ord + use<> {
+        match self.kind {
+            // The peers reject a member because of its certificate.
+            ProblemKind::Pitfall(Pitfall::CertificateRejected) => 2,
+            ProblemKind::Pitfall(Pitfall::PeerRejected) => 3,
+            _ if self.is_error => 0,
+            ProblemKind::Contradiction {
+                urgency: Urgency::Misdirected,
+                ..
+            } => 1,
+            ProblemKind::Pitfall(
+                Pitfall::PeerPortOpen
+                | Pitfall::PeerPortUnauthenticated
+                | Pitfall::SystemCasTrusted
+                | Pitfall::SharedClientUrl,
+            ) => 5,
+            ProblemKind::Pitfall(_) | ProblemKind::Contradiction { .. } => 3,
+            ProblemKind::Setting | ProblemKind::AbandonedData => 4,
+        }
+    }
+
+    /// Adds the fields `set-by` and `fix` to a log line, as far as they are known.
+    pub fn add_advice_to(&self, mut line: Line) -> Line {
+        for (name, value) in [("set-by", &self.set_by), ("fix", &self.fix)] {
+            if let Some(value) = value {
+                line = line.with(name, value.as_str());
+            }
+        }
+        line
+    }
+
+    /// The status line for a failed start, which a misread line of the settings may explain.
+    pub fn with_possible_cause(&self, misread_lines: &[Self]) -> String {
+        match misread_lines.first() {
+            Some(line) => format!("{self}. This may be the cause: {line}"),
+            None => self.to_string(),
+        }
+    }
+
     pub fn error(text: &str, set_by: Option<String>, fix: &str) -> Self {
         Self {
             kind: ProblemKind::Setting,

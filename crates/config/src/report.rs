@@ -9,12 +9,16 @@ use super::options::Opt;
 use crate::problem::{Pitfall, Problem, ProblemKind};
 
 /// The result of examining a configuration.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Report {
     pub(super) values: Vec<Shown>,
     pub(super) problems: Vec<Problem>,
     /// The command line itself is invalid.
     pub(super) is_usage: bool,
+    /// The files and other sources of the settings.
+    pub(super) read: Vec<String>,
+    /// Replaces the verdict on the member, if its settings were not what was checked.
+    pub(super) verdict: Option<&'static str>,
 }
 
 /// The effective value of one option.
@@ -77,6 +81,10 @@ impl Report {
         } else {
             "a member would not start with it"
         };
+        let verdict = self.verdict.unwrap_or(verdict);
+        if !self.read.is_empty() {
+            let _ = writeln!(text, "read: {}", self.read.join(", "));
+        }
         let _ = writeln!(text, "{verdict} (errors: {errors}, warnings: {warnings})");
         text
     }
@@ -87,7 +95,7 @@ impl Report {
             json!({"level": level, "text": problem.text, "set-by": problem.set_by, "fix": problem.fix})
         });
         let starts = !self.problems.iter().any(|problem| problem.is_error);
-        json!({"starts": starts, "problems": problems.collect::<Vec<_>>()})
+        json!({"starts": starts, "problems": problems.collect::<Vec<_>>(), "read": self.read})
     }
 
     pub(super) fn values_text(&self, values: &[&Shown], origin: bool) -> String {

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::gates::FeatureGates;
+use super::provenance::Provenance;
 use super::table::{OPTIONS, position};
 use super::value::Value;
 use etcd_platform::net::Url;
@@ -58,6 +59,7 @@ pub struct Settings {
     pub(super) peer_server_name: Option<String>,
     /// `InsecureSkipVerify` of `PeerTLSInfo`.
     pub(super) skips_peer_verification: bool,
+    pub(super) provenance: Box<Provenance>,
 }
 
 /// The name of a TLS 1.2 cipher suite, if it is supported.
@@ -113,6 +115,7 @@ impl Settings {
             peer_suites: Vec::new(),
             peer_server_name: None,
             skips_peer_verification: false,
+            provenance: Box::default(),
         }
     }
 

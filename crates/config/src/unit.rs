@@ -7,6 +7,7 @@
 //! `UnsetEnvironment=` applies last. Only `[Service]` is read. [`Unit::unresolved`] reports what the files do not determine.
 
 mod hardening;
+mod supervision;
 mod syntax;
 
 use std::io::ErrorKind;
@@ -61,8 +62,12 @@ pub struct Unit {
     command: Vec<String>,
     /// Whether `ExecStart=` was set again without being cleared.
     has_several_commands: bool,
-    /// `Type=oneshot`
-    is_oneshot: bool,
+    /// `Type=`
+    service_type: String,
+    /// `NotifyAccess=`
+    notify_access: String,
+    /// `KillMode=`
+    kill_mode: String,
     /// Whether the unit file is empty, or a link to `/dev/null`.
     is_masked: bool,
     /// Whether `AmbientCapabilities=` has [`BIND_CAPABILITY`], if it is set.
@@ -94,7 +99,9 @@ pub struct Unit {
     /// The commands that run before or after the member.
     hooks: Vec<String>,
     /// A file that systemd can read and this user cannot.
-    secret_file: Option<PathBuf>,
+    pub(super) secret_file: Option<PathBuf>,
+    /// The unit file and its drop-ins.
+    pub(super) paths: Vec<PathBuf>,
     /// Specifiers that were left as they are, such as `%m`.
     unknown_specifiers: Vec<String>,
     /// `PassEnvironment=`
@@ -162,7 +169,10 @@ impl Unit {
             let directories = DIRECTORIES.iter();
             directories.map(move |directory| Path::new(directory).join(file))
         });
-        let main = candidates.into_iter().find_map(&mut read);
+        let main = candidates
+            .into_iter()
+            .find_map(|path| read(path.clone()).zip(Some(path)));
+        let (main, path) = main.unzip();
         let main = match main {
             Some(bytes) => bytes,
             None if name == "etcd.service" => PACKAGED.as_bytes().to_vec(),
@@ -175,12 +185,14 @@ impl Unit {
         let mut unit = Self {
             stem: names.expand("%N"),
             is_masked: main.is_empty(),
+            paths: Vec::from_iter(path),
             ..Self::default()
         };
         unit.read(&String::from_utf8_lossy(&main), &names);
         for path in drop_ins(&names, sources) {
-            if let Some(bytes) = read(path) {
+            if let Some(bytes) = read(path.clone()) {
                 unit.read(&String::from_utf8_lossy(&bytes), &names);
+                unit.paths.push(path);
             }
         }
         let files = unit.files.iter();
@@ -269,7 +281,9 @@ impl Unit {
                     self.has_several_commands = !value.is_empty() && !self.command.is_empty();
                     self.command = words().collect();
                 }
-                "Type" => self.is_oneshot = value == "oneshot",
+                "Type" => self.service_type = value.to_owned(),
+                "NotifyAccess" => self.notify_access = value.to_owned(),
+                "KillMode" => self.kill_mode = value.to_owned(),
                 "User" => self.user = names.expand(value),
                 "Group" => self.group = names.expand(value),
                 "SupplementaryGroups" if value.is_empty() => self.supplementary_groups.clear(),
@@ -342,7 +356,7 @@ impl Unit {
             Some(("it is masked", "run systemctl unmask on it"))
         } else if self.command.is_empty() {
             Some(("it has no ExecStart=", "set one in the section [Service]"))
-        } else if self.has_several_commands && !self.is_oneshot {
+        } else if self.has_several_commands && self.service_type != "oneshot" {
             Some((
                 "it has more than one ExecStart=",
                 "put an empty ExecStart= before the one in the drop-in",
@@ -490,8 +504,10 @@ impl Unit {
             .files
             .iter()
             .flat_map(|(path, _)| matching(path, sources));
-        all.filter(|path| (sources.read_file)(path).is_ok())
-            .collect()
+        all.filter(|path| {
+            (sources.read_file)(path).is_ok() || self.secret_file.as_ref() == Some(path)
+        })
+        .collect()
     }
 
     /// The files of the packaged unit that contain settings, but that this replacement of it does not read.
@@ -600,6 +616,12 @@ pub(super) fn of_this_process(sources: &Sources<'_>) -> Option<Unit> {
         .filter_map(|group| group.pathname.rsplit('/').next());
     let name = names.find(|name| name.ends_with(".service"))?;
     Unit::load(name, sources).ok()
+}
+
+/// The same, unless the unit is that of another program which has started etcd, such as a CI runner.
+pub(super) fn of_this_member(sources: &Sources<'_>) -> Option<Unit> {
+    of_this_process(sources)
+        .filter(|unit| unit.stem.contains("etcd") || unit.flags(&sources.variables).is_some())
 }
 
 /// Adds the variables of an environment file.

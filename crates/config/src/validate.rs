@@ -15,7 +15,7 @@ use etcd_platform::net::url;
 use etcd_platform::traces;
 
 /// Maximum election timeout in milliseconds.
-const ELECTION_MS_MAX: u64 = 50_000;
+pub(super) const ELECTION_MS_MAX: u64 = 50_000;
 
 /// Why a configuration was rejected.
 #[derive(Debug, PartialEq, thiserror::Error)]

@@ -30,4 +30,5 @@ pub use peers::peers_to_probe;
 pub use quorum::{StopVerdict, is_cut, judge_stop, member_label};
 pub use reported::{endpoint_facts, fsync_seconds, judge};
 pub use rules::diagnose;
+pub use setup::is_peer_port;
 pub use witness::has_standby_witness;

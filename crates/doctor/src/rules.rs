@@ -43,7 +43,7 @@ const NEWEST_MINOR: u64 = 7;
 /// Limit for a linearizable read of one key.
 const READ_SECONDS_MAX: f64 = 0.100;
 
-/// All findings, most severe first.
+/// All findings, most severe first, except that a cause precedes its consequence.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut collector = FindingCollector::default();
     for (index, endpoint) in facts.endpoints.iter().enumerate() {
@@ -61,7 +61,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
             member(endpoint, status, &mut collector);
             space(facts, endpoint, status, &mut collector);
         }
-        settings(endpoint, &mut collector);
+        settings(facts, endpoint, &mut collector);
         latency(endpoint, &mut collector);
         clock(endpoint, &mut collector);
     }
@@ -85,8 +85,19 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     collector.findings.extend(super::tenants::diagnose(facts));
     collector.findings.extend(super::witness::diagnose(facts));
     collector.findings.extend(super::upkeep::diagnose(facts));
-    // Lost quorum is the outage itself; the other critical findings are its details.
-    let rank = |finding: &Finding| (finding.severity, finding.code != "quorum-lost");
+    let has_contradiction = collector
+        .findings
+        .iter()
+        .any(|finding| finding.code == "settings-contradict-data");
+    // Lost quorum is the outage itself, and wrong settings are a cause. The rest are details.
+    let rank = |finding: &Finding| match finding.code {
+        "quorum-lost" => (Severity::Critical, 0),
+        "settings-contradict-data" | "client-url-on-peer-port" | "member-unstarted" => {
+            (Severity::Warning, 0)
+        }
+        "different-clusters" if has_contradiction => (Severity::Warning, 1),
+        _ => (finding.severity, 2),
+    };
     collector.findings.sort_by_key(rank);
     collector.findings
 }
@@ -148,6 +159,15 @@ fn connection(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollect
     let authority = &endpoint.authority;
     if let Some(why) = &facts.probe.unreachable {
         return unreachable(all, facts, why, collector);
+    }
+    // `client-url-on-peer-port` explains why it does not respond.
+    let mut members = all.members.iter();
+    if facts.status.is_none()
+        && members.any(|member| {
+            facts.advertised_by == Some(member.id) && setup::is_peer_port(member, &facts.endpoint)
+        })
+    {
+        return;
     }
     match facts.probe.speaks_tls {
         Some(true) if !facts.uses_tls => {
@@ -468,11 +488,15 @@ fn days_until_full(facts: &EndpointFacts, size: i64, quota: i64) -> Option<f64> 
 }
 
 /// Settings that the member itself finds to contradict its data.
-fn settings(facts: &EndpointFacts, collector: &mut FindingCollector) {
+fn settings(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector) {
     let pages = facts.metrics.iter();
-    for option in
-        pages.flat_map(|page| page.active_labels("etcd_server_contradicted_settings", "option"))
-    {
+    let mut options = Vec::from_iter(
+        pages.flat_map(|page| page.active_labels("etcd_server_contradicted_settings", "option")),
+    );
+    if options.iter().any(|option| option == "initial-cluster") {
+        options.retain(|option| option == "initial-cluster" || !option.starts_with("initial-"));
+    }
+    for option in options {
         if option == "cluster-version-max" {
             collector.warning(
                 "way-back-closed",
@@ -482,9 +506,18 @@ fn settings(facts: &EndpointFacts, collector: &mut FindingCollector) {
             );
             continue;
         }
+        let reason = match (&*option, all.members.len()) {
+            ("initial-cluster", 1) => {
+                "it lists other members, but this member is a single-member cluster"
+            }
+            ("initial-cluster", _) => {
+                "it lists other members or peer URLs, and applies only at the first start"
+            }
+            _ => "it may be a member of the wrong cluster",
+        };
         collector.warning(
             "settings-contradict-data",
-            format!("its --{option} contradicts its data: it may be a member of the wrong cluster"),
+            format!("its --{option} contradicts its data: {reason}"),
             "`systemctl status etcd` on its machine shows the details and the fix",
         );
     }
@@ -662,6 +695,15 @@ fn members(facts: &Facts, collector: &mut FindingCollector) {
                 "member-unstarted",
                 format!("it was added ({urls}) but never started"),
                 format!("start it, or run `etcdctl member remove {id:x}`"),
+            );
+        } else if member.client_ur_ls.is_empty() && !facts.is_up(id) {
+            collector.warning(
+                "member-unstarted",
+                format!(
+                    "it has never joined the cluster, which expects it at {}",
+                    member.peer_ur_ls.join(", ")
+                ),
+                "`systemctl status etcd` on any member shows the reason and the fix",
             );
         } else if member.is_learner && !member.awaits_promotion {
             collector.notice(

@@ -288,6 +288,25 @@ fn faults_of_members() {
             format!("{metric}{{option=\"name\"}} 0\n{metric}{{option=\"initial-cluster\"}} 1\n");
         facts.endpoints[0].metrics = Some(Metrics::new(text));
     });
+    seeded(
+        &["settings-contradict-data", "different-clusters"],
+        |facts| {
+            let metric =
+                |option| format!("etcd_server_contradicted_settings{{option=\"{option}\"}} 1\n");
+            let text = metric("initial-advertise-peer-urls") + &metric("initial-cluster");
+            facts.endpoints[0].metrics = Some(Metrics::new(text));
+            status(facts, 0).header.as_mut().unwrap().cluster_id = 2;
+        },
+    );
+    seeded(&["client-url-on-peer-port"], |facts| {
+        facts.members[2].client_ur_ls = facts.members[2].peer_ur_ls.clone();
+        facts.endpoints.push(EndpointFacts {
+            endpoint: facts.members[2].peer_ur_ls.concat(),
+            advertised_by: Some(3),
+            error: Some("context deadline exceeded".to_owned()),
+            ..EndpointFacts::default()
+        });
+    });
     seeded(&["way-back-closed"], |facts| {
         let text = "etcd_server_contradicted_settings{option=\"cluster-version-max\"} 1\n";
         facts.endpoints[0].metrics = Some(Metrics::new(text.to_owned()));

@@ -43,19 +43,21 @@ fn warning(code: &'static str, subject: &str, problem: String, fix: &str) -> Fin
     }
 }
 
+/// Whether an address is one at which the member serves other members.
+pub fn is_peer_port(member: &pb::Member, url: &str) -> bool {
+    let authority = |url: &str| Endpoint::parse(url).authority;
+    member
+        .peer_ur_ls
+        .iter()
+        .any(|peer| authority(peer) == authority(url))
+}
+
 fn addresses(members: &[pb::Member]) -> Vec<Finding> {
-    let authority = |url: &String| Endpoint::parse(url).authority;
     let fix = "set ETCD_ADVERTISE_CLIENT_URLS to the member's own address and client port, and restart it";
     let mut findings = Vec::new();
     for (index, member) in members.iter().enumerate() {
         let (name, own) = (&member.name, &member.client_ur_ls);
-        let is_peer_port = |url: &&String| {
-            member
-                .peer_ur_ls
-                .iter()
-                .any(|it| authority(it) == authority(url))
-        };
-        if let Some(url) = own.iter().find(is_peer_port) {
+        if let Some(url) = own.iter().find(|url| is_peer_port(member, url)) {
             let problem = format!("member {name} advertises its peer port, {url}, to clients");
             findings.push(warning("client-url-on-peer-port", name, problem, fix));
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 use etcd_base::disk::RealDisk;
 use etcd_storage::bbolt::{BboltError, File, has_sha256};
 
-use super::restore::shell_word;
+use etcd_config::shell_word;
 
 /// The warning for an affected file; its last line is a shell command. `plaintext` is `path`, or its decrypted copy.
 pub(super) fn warning(path: &Path, plaintext: &Path) -> Result<Option<String>, BboltError> {

@@ -83,17 +83,22 @@ impl Process {
 
     /// Waits for the readiness notification that systemd would get.
     pub fn wait_until_ready(&mut self, timeout: Duration) -> Result<(), String> {
+        self.notification("READY=1", timeout).map(drop)
+    }
+
+    /// Waits for a line of a notification that contains `part`, and returns that line.
+    pub fn notification(&mut self, part: &str, timeout: Duration) -> Result<String, String> {
         let deadline = Instant::now() + timeout;
         let mut buffer = [0; 4096];
         while Instant::now() < deadline {
             let length = self.notifications.recv(&mut buffer).unwrap_or(0);
             let message = String::from_utf8_lossy(&buffer[..length]);
             self.check_running()?;
-            if message.lines().any(|line| line == "READY=1") {
-                return Ok(());
+            if let Some(line) = message.lines().find(|line| line.contains(part)) {
+                return Ok(line.to_owned());
             }
         }
-        Err(format!("not ready after {timeout:?}: {}", self.error()))
+        Err(format!("no {part} after {timeout:?}: {}", self.error()))
     }
 
     pub fn check_running(&mut self) -> Result<(), String> {

@@ -7,12 +7,14 @@
 //! An outdated `--initial-cluster` is not a contradiction, however much the membership has changed. It is only reported if it
 //! can never have described this cluster.
 
+use crate::advice::shell_word;
 use crate::initial_cluster::InitialCluster;
 use crate::model::Config;
 use crate::problem::{Problem, ProblemKind};
 use etcd_base::settings::Identity;
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership, cluster_id, member_id};
+use etcd_platform::net::url;
 use etcd_platform::systemd::Urgency;
 
 /// The token of clusters that were given none.
@@ -35,6 +37,8 @@ pub struct Expected {
     reported_version: &'static str,
     /// Where the data is, for advice.
     member_dir: String,
+    /// See [`Config::etcdctl`].
+    etcdctl: String,
     is_enrolled: bool,
 }
 
@@ -67,6 +71,7 @@ impl Expected {
             force_new_cluster: cluster.force_new,
             reported_version: cluster.reported_version,
             member_dir: config.member.member_dir().display().to_string(),
+            etcdctl: config.etcdctl(),
             is_enrolled: config.is_enrolled(),
         }
     }
@@ -93,7 +98,8 @@ impl Expected {
                 "force-new-cluster",
                 Urgency::Misdirected,
                 "every start with --force-new-cluster removes all other members".to_owned(),
-                "remove the option now, before members are added".to_owned(),
+                "remove --force-new-cluster and restart etcd now, before members are added"
+                    .to_owned(),
             )
         })
     }
@@ -124,6 +130,10 @@ impl Expected {
             problem,
             if self.is_enrolled {
                 "add members with etcd cluster invite and etcd cluster join; if the membership is as intended, correct the setting".to_owned()
+            } else if let Some(step) = self.next_addition(&foreign_members, members, own) {
+                format!(
+                    "the setting applies only at the first start. {step}. If the membership is as intended, correct the setting"
+                )
             } else {
                 format!(
                     "to bootstrap with the other members, stop etcd, move {} away and start it; to keep the data and add \
@@ -131,6 +141,38 @@ impl Expected {
                     self.member_dir
                 )
             },
+        ))
+    }
+
+    /// The next step in adding the listed members, one at a time.
+    fn next_addition(&self, names: &[&str], members: &Membership, own: &Member) -> Option<String> {
+        let (name, etcdctl) = (names.first()?, &self.etcdctl);
+        if let Some(added) = members
+            .members()
+            .find(|member| member.name.is_empty() || member.awaits_promotion)
+        {
+            let urls = added.peer_urls.join(",");
+            return Some(format!(
+                "First the member that was added at {urls} has to join: start it, and follow its status"
+            ));
+        }
+        let urls_of = |name| self.listed.as_ref()?.urls_of(name).ok().map(url::join);
+        let own_urls = urls_of(&self.name)?;
+        // A member that was started with the defaults is registered at localhost.
+        let update = if members.members().count() == 1 && own.peer_urls.join(",") != own_urls {
+            format!(
+                "{etcdctl} member update {:x} --peer-urls={} && ",
+                own.id,
+                shell_word(&own_urls)
+            )
+        } else {
+            String::new()
+        };
+        Some(format!(
+            "To keep the keys and add {name}, once this member runs with these settings, run `{update}{etcdctl} member add \
+             {} --promote --peer-urls={}`; then start etcd on {name}, and follow its status",
+            shell_word(name),
+            shell_word(&urls_of(name)?)
         ))
     }
 
@@ -211,9 +253,10 @@ impl Expected {
                 "run etcd cluster repair, with --address if this host has moved".to_owned()
             } else {
                 format!(
-                    "etcdctl member update {:x} --peer-urls={}, or correct the setting",
+                    "if the setting is right, run `{} member update {:x} --peer-urls={}`; otherwise correct it",
+                    self.etcdctl,
                     own.id,
-                    given.join(",")
+                    shell_word(&given.join(","))
                 )
             },
         ))

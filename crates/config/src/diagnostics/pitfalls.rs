@@ -211,12 +211,25 @@ fn client_url_on_peer_port(config: &Config) -> Option<Problem> {
         !has_port(&listen.client_urls, url)
             && (is_advertised_for_peers || has_port(&listen.peer_urls, url))
     })?;
+    let corrected = listen.client_urls.iter().find_map(|listener| {
+        let served = listener.with_host(url.authority().rsplit_once(':')?.0, &port(listener)?);
+        let urls = cluster.advertise_client_urls.iter();
+        let urls = Vec::from_iter(
+            urls.map(|other| if other == url { &served } else { other })
+                .cloned(),
+        );
+        Some(config.settings.instruction(
+            "advertise-client-urls",
+            &etcd_platform::net::url::join(&urls),
+        ))
+    });
     Some(pitfall(
         Pitfall::ClientUrlOnPeerPort,
         format!(
             "--advertise-client-urls contains {url}, which is the peer port and serves no clients"
         ),
-        "advertise the port of --listen-client-urls".to_owned(),
+        corrected.unwrap_or_else(|| "advertise a URL of --listen-client-urls".to_owned())
+            + ", and restart etcd",
     ))
 }
 
@@ -236,6 +249,8 @@ fn peer_scheme(config: &Config, own: &Member) -> Option<Problem> {
         ),
         if config.is_enrolled() {
             "run etcd cluster repair; if etcd cluster secure was interrupted, repeat it".to_owned()
+        } else if own.peer_urls.join(",") == join(&config.cluster.advertise_peer_urls) {
+            "use the scheme of --initial-advertise-peer-urls in --listen-peer-urls, and restart etcd".to_owned()
         } else {
             format!(
                 "before the restart, run etcdctl member update {:x} --peer-urls={}; to enable TLS without losing quorum, use etcd \

@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
+use crate::environment::FLAGS;
 use crate::environment_file::{self, Assignment, Parsed, Skipped};
-use crate::failure::set_by;
 use crate::options::Opt;
 use crate::secrets::concealed_words;
 use crate::settings::{Origin, Settings};
@@ -16,8 +16,6 @@ use crate::value::Value;
 use etcd_base::secrets::without_secrets;
 use etcd_platform::logging::Line;
 
-/// Variables that the unit passes on as flags.
-const FLAGS: [&str; 2] = ["DAEMON_ARGS", "ETCD_OPTIONS"];
 /// Words in front of an assignment in scripts and units.
 const PREFIXES: [&str; 6] = [
     "export ",
@@ -172,7 +170,7 @@ fn intended(value: &str) -> Option<String> {
 }
 
 /// Warnings about values that are taken literally, and should not be.
-pub(crate) fn odd_values(settings: &Settings, sources: &Sources<'_>) -> Vec<Line> {
+pub(crate) fn odd_values(settings: &Settings) -> Vec<Line> {
     let mut lines = Vec::new();
     for (option, row) in OPTIONS.iter().zip(settings.rows()) {
         let is_text = matches!(row.value, Value::Text(_) | Value::Texts(_) | Value::Urls(_));
@@ -183,7 +181,7 @@ pub(crate) fn odd_values(settings: &Settings, sources: &Sources<'_>) -> Vec<Line
         let value = row.value.to_string();
         if let Some((text, fix)) = suspicious_value(option, &value, &row.origin) {
             let line = Line::warn(text);
-            let line = match set_by(option.name, &row.origin, sources) {
+            let line = match settings.set_by(option.name) {
                 Some(set_by) => line.with("set-by", set_by),
                 None => line,
             };

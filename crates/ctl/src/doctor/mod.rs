@@ -1,6 +1,7 @@
 //! `doctor`: examines a cluster from the user's machine and reports problems and how to fix them.
 
 pub(super) mod collect;
+mod silent;
 
 use etcd_admin::GlobalFlags;
 use etcd_admin::print::json::push_value;
@@ -41,7 +42,8 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let timeout = invocation.duration("command-timeout");
     let mut facts = collect::collect(&spec, timeout).await?;
     collect::probe_peers(&spec, &mut facts).await?;
-    let findings = diagnose(&facts);
+    let mut findings = diagnose(&facts);
+    silent::explain(&spec, &facts.endpoints, &mut findings).await;
     let mut severities = findings.iter().map(|finding| finding.severity);
     let report = Report {
         healthy: severities.all(|severity| severity == Severity::Notice),

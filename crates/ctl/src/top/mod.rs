@@ -155,6 +155,7 @@ async fn members(
         // share.
         let client = client.at_with(config)?;
         watched.push(Watched {
+            is_peer_port: etcd_doctor::is_peer_port(&member, url),
             name: member.name,
             endpoint,
             client,

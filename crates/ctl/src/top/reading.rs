@@ -13,6 +13,8 @@ use etcd_platform::tls;
 pub(super) struct Watched {
     pub(super) name: String,
     pub(super) endpoint: Endpoint,
+    /// Whether the member advertises its peer port to clients, so that it cannot be asked.
+    pub(super) is_peer_port: bool,
     pub(super) client: Client,
     pub(super) tls: Option<Arc<tls::Client>>,
 }

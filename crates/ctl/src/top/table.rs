@@ -32,8 +32,18 @@ pub(super) fn rows(members: &[Watched], before: &[Reading], now: &[Reading]) -> 
     let ahead = indexes.map(|status| status.raft_index).max();
     let readings = before.iter().zip(now);
     let rows = members.iter().zip(readings);
-    rows.map(|(member, (before, now))| row(&member.name, before, now, ahead.unwrap_or_default()))
-        .collect()
+    rows.map(|(member, (before, now))| {
+        let mut row = row(&member.name, before, now, ahead.unwrap_or_default());
+        if member.is_peer_port && now.status.is_none() {
+            row.role = "unknown";
+            row.error = Some(
+                "it advertises its peer port to clients: correct its ETCD_ADVERTISE_CLIENT_URLS"
+                    .to_owned(),
+            );
+        }
+        row
+    })
+    .collect()
 }
 
 pub(super) fn draw(rows: &[Row]) -> String {

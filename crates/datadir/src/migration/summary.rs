@@ -11,7 +11,7 @@ use etcd_base::pb::raftpb::{Entry, EntryType};
 use etcd_base::types::{BoxError, MemberId, RestoreId};
 use etcd_core::machine::{Command, Request, V2Change};
 use etcd_core::membership::Membership;
-use etcd_storage::store::{self, Rescue};
+use etcd_storage::store::{self, Bucket, Rescue};
 use etcd_storage::wal::{self, Recovered, WalError, WalSnapshot};
 
 #[derive(Debug)]
@@ -62,7 +62,11 @@ pub fn summarize(
     let log = wal::read(disk, wal_dir, &mark)?;
     let mut history = History::new(file, learners_max);
     let committed = history.follow_past(&log.entries, log.hard_state.commit);
-    let (member_id, membership) = (log.metadata.node_id, history.membership);
+    let (member_id, mut membership) = (log.metadata.node_id, history.membership);
+    // The membership has seen only the removals after the `.snap` file.
+    for id in &history.removed {
+        membership.restore(Bucket::MembersRemoved, format!("{id:x}").as_bytes(), b"");
+    }
     let is_restored = log
         .metadata
         .restore_id

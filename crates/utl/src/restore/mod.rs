@@ -16,7 +16,6 @@ mod source;
 
 pub(crate) use command::COMMAND;
 pub use options::{DataFormat, RestoreOptions, RestorePoint, RestoreResult};
-pub(crate) use other_members::shell_word;
 
 pub use check::{cluster_id, snapshot_revision};
 pub use create::restore;

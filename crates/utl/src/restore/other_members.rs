@@ -6,6 +6,7 @@ use etcd_admin::print::say;
 use etcd_archive::Target;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
+use etcd_config::shell_word;
 
 /// Flags that are the same for all members if they were given.
 const SHARED: [&str; 5] = [
@@ -82,33 +83,4 @@ pub(super) fn print(invocation: &Invocation, restored: &RestoreResult) -> Result
         ))?;
     }
     Ok(())
-}
-
-pub(crate) fn shell_word(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=:/.,+@%".contains(c);
-    if word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_shell_reads_words_back_as_they_were() {
-        for word in [
-            "--name=a",
-            "--data-dir=/my data/it's $HOME `x`",
-            "--from=http://[::1]:1/*",
-        ] {
-            let echo = format!("printf %s {}", shell_word(word));
-            let output = std::process::Command::new("sh")
-                .args(["-c", &echo])
-                .output();
-            assert_eq!(output.unwrap().stdout, word.as_bytes());
-        }
-    }
 }

@@ -302,9 +302,12 @@ fn open_log(
     if !wal::exists(&**disk, dir).map_err(failed)? {
         if database.is_some() {
             return Err(failed(format!(
-                "the log directory {} is missing or empty, but {} exists: restore the log files, or {REBUILD}",
+                "the log directory {} is missing or empty, but {} exists: if --wal-dir has changed, move the log files there; \
+                 if this member was removed and added again, move the directory {} away; otherwise restore the log files, or \
+                 {REBUILD}",
                 dir.display(),
                 database_path(&settings.member_dir).display(),
+                settings.member_dir.display(),
             )));
         }
         let parent = etcd_base::disk::parent_of(dir);

@@ -1,0 +1,68 @@
+//! The files and lines from which the settings were read.
+//!
+//! systemd passes on only the values, so the environment files are read again, once, at the start.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use crate::environment::lookup;
+use crate::environment_file;
+use crate::problem::Problem;
+use crate::sources::Sources;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Provenance {
+    /// The file and the line of each variable.
+    lines: BTreeMap<String, (PathBuf, usize)>,
+    /// The environment file to which the operator would add a variable.
+    edited_file: Option<PathBuf>,
+    /// Whether the environment has any `ETCD_*` variable.
+    pub(crate) has_variables: bool,
+    pub(crate) yaml_file: Option<PathBuf>,
+    pub(crate) unit: Option<String>,
+    pub(crate) misread_lines: Vec<Problem>,
+}
+
+impl Provenance {
+    pub(crate) fn of(sources: &Sources<'_>) -> Self {
+        let mut provenance = Self {
+            edited_file: sources.environment_files.last().cloned(),
+            has_variables: sources
+                .variables
+                .iter()
+                .any(|(name, _)| name.starts_with("ETCD_")),
+            ..Self::default()
+        };
+        for path in &sources.environment_files {
+            let bytes = (sources.read_file)(path).unwrap_or_default();
+            for assignment in environment_file::parse(&bytes)
+                .unwrap_or_default()
+                .assignments
+            {
+                provenance.edited_file = Some(path.clone());
+                if lookup(&sources.variables, &assignment.name) == assignment.value {
+                    provenance
+                        .lines
+                        .insert(assignment.name, (path.clone(), assignment.line));
+                } else {
+                    provenance.lines.remove(&assignment.name);
+                }
+            }
+        }
+        provenance
+    }
+
+    /// A variable's name, with its file and line if they are known.
+    pub(crate) fn describe(&self, variable: &str) -> String {
+        match self.lines.get(variable) {
+            Some((path, line)) => format!("{variable} ({}:{line})", path.display()),
+            None => variable.to_owned(),
+        }
+    }
+
+    /// The file in which a new value of the variable takes effect.
+    pub(crate) fn file_for(&self, variable: &str) -> Option<&Path> {
+        let current = self.lines.get(variable).map(|(path, _)| path.as_path());
+        current.or(self.edited_file.as_deref())
+    }
+}

@@ -1,0 +1,89 @@
+//! The settings of this process as they are saved in files, to tell which ones a restart would change.
+//!
+//! The files at the start are compared with the files now, and not with the running configuration.
+//! That may include values that only systemd or a wrapper script knows, which would look changed.
+
+use std::io;
+use std::path::Path;
+
+use crate::inspect::examine;
+use crate::problem::Problem;
+use crate::settings::Settings;
+use crate::sources::Sources;
+use crate::table::OPTIONS;
+use crate::{process, unit};
+
+pub struct SavedSettings(Result<Settings, Problem>);
+
+impl SavedSettings {
+    /// Reads the files, and blocks meanwhile. The error says which of them cannot be read.
+    pub fn of_this_process() -> Result<Self, String> {
+        let mut sources = Sources {
+            read_file: &read_unless_pipe,
+            ..process::sources()
+        };
+        if let Some(unit) = unit::of_this_member(&sources) {
+            if let Some(path) = &unit.secret_file {
+                return Err(format!("the member may not read {}", path.display()));
+            }
+            sources.variables = unit.environment(&sources)?;
+            if let Some(flags) = unit.flags(&sources.variables) {
+                sources.words = [vec!["etcd".to_owned()], flags].concat();
+            }
+        }
+        let (report, config) = examine(&sources);
+        let error = report.problems.into_iter().find(|problem| problem.is_error);
+        let settings = config.map_or_else(Settings::defaults, |config| config.settings);
+        Ok(Self(error.map_or(Ok(settings), Err)))
+    }
+
+    /// What has changed since the `earlier` reading. The error says why that is unknown.
+    pub fn changes_since(&self, earlier: &Self) -> Result<Option<Problem>, String> {
+        let (before, now) = match (&earlier.0, &self.0) {
+            (Ok(before), Ok(now)) => (before, now),
+            (Err(_), _) => return Err("not all settings come from files".to_owned()),
+            (_, Err(error)) => {
+                let text = format!(
+                    "the settings have changed, and a restart would fail: {}",
+                    error.text
+                );
+                return Ok(Some(Problem {
+                    text,
+                    ..error.clone()
+                }));
+            }
+        };
+        let rows = OPTIONS.iter().zip(before.rows().iter().zip(now.rows()));
+        let changed = rows.filter(|(_, (before, now))| {
+            before.value != now.value && (before.is_set || now.is_set)
+        });
+        let changed = Vec::from_iter(changed.map(|(option, _)| option.name));
+        if changed.is_empty() {
+            let is_new = |line: &&Problem| {
+                before
+                    .misread_lines()
+                    .iter()
+                    .all(|old| old.text != line.text)
+            };
+            return Ok(now.misread_lines().iter().find(is_new).cloned());
+        }
+        let names = Vec::from_iter(changed.iter().map(|option| now.spelling(option)));
+        let places = Vec::from_iter(changed.iter().filter_map(|option| now.set_by(option)));
+        Ok(Some(Problem {
+            set_by: (!places.is_empty()).then(|| places.join(", ")),
+            ..Problem::warning(format!(
+                "changed settings need a restart: {}",
+                names.join(", ")
+            ))
+        }))
+    }
+}
+
+/// A `--config-file` may be a pipe, which would block when it is read a second time.
+fn read_unless_pipe(path: &Path) -> io::Result<Vec<u8>> {
+    if path.metadata()?.is_file() {
+        std::fs::read(path)
+    } else {
+        Ok(Vec::new())
+    }
+}

@@ -1,0 +1,54 @@
+//! Explains why a member is not, or would not be, in the cluster that its settings describe.
+//!
+//! `etcd config check` and the running member both call [`diagnose`], so the check, the status line
+//! and the journal name the same cause. `peers` asks the other members, `rules` draws conclusions,
+//! and `addresses` compares the member's own URLs with its host.
+//!
+//! Invariant: the diagnosis only gives advice, and no advice deletes data.
+
+pub(super) mod addresses;
+pub(super) mod joining;
+pub(super) mod peers;
+mod rules;
+mod state;
+#[cfg(test)]
+mod tests;
+
+use futures_util::future::join_all;
+
+use etcd_base::disk::RealDisk;
+use etcd_config::{Config, Problem};
+use etcd_datadir::migration::may_have_keys;
+use etcd_platform::net::HttpClient;
+use rules::Situation;
+pub(super) use state::{History, MemberState};
+
+/// The problems, with causes before their consequences. Unless `has_keys` is set, the WAL is read
+/// to find out whether the member has any, if the advice depends on that.
+pub(super) async fn diagnose(
+    config: &Config,
+    http: &HttpClient,
+    state: &MemberState,
+    has_keys: bool,
+) -> Vec<Problem> {
+    let situation = Situation::new(config, state);
+    let asked = situation.members_to_ask().into_iter();
+    let mut peers = join_all(asked.map(|member| peers::ask(http, member))).await;
+    // A wrong response says more than a missing one.
+    peers.sort_by_key(|peer| {
+        (
+            matches!(peer.response, peers::Response::Failed(_)),
+            peer.member.name.clone(),
+        )
+    });
+    let has_keys = match state.history {
+        History::NeverStarted => false,
+        _ if has_keys || !situation.may_need_reset(&peers) => true,
+        _ => {
+            let wal_dir = config.member.wal_dir();
+            let read = tokio::task::spawn_blocking(move || may_have_keys(&RealDisk, &wal_dir));
+            read.await.unwrap_or(true)
+        }
+    };
+    situation.problems(&peers, has_keys)
+}

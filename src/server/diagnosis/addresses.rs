@@ -1,0 +1,181 @@
+//! Compares the URLs that a member advertises with its listeners and with the addresses of its host.
+
+use std::net::{IpAddr, SocketAddr};
+
+use super::peers::DIAGNOSIS_TIMEOUT;
+use etcd_config::diagnostics::ProblemKind;
+use etcd_config::{Config, InitialCluster, Problem};
+use etcd_platform::net::{Url, dial, url};
+
+/// Each option that advertises URLs, with the option that has to serve them.
+const URL_OPTIONS: [[&str; 2]; 2] = [
+    ["initial-advertise-peer-urls", "listen-peer-urls"],
+    ["advertise-client-urls", "listen-client-urls"],
+];
+
+/// The addresses of this host's interfaces, except for link-local ones.
+pub(crate) fn local_addresses() -> Vec<IpAddr> {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let addresses = interfaces.filter_map(|interface| {
+        let address = interface.address?;
+        let v6 = address.as_sockaddr_in6().map(|address| address.ip());
+        let v6 = v6
+            .filter(|address| !address.is_unicast_link_local())
+            .map(IpAddr::V6);
+        v6.or_else(|| Some(IpAddr::V4(address.as_sockaddr_in()?.ip())))
+    });
+    addresses.collect()
+}
+
+/// Whether the URL has an IP address at which other hosts reach this one. Names are not resolved.
+pub(crate) fn is_local(url: &Url) -> bool {
+    !url.is_loopback() && ip(url).is_some_and(|address| local_addresses().contains(&address))
+}
+
+fn ip(url: &Url) -> Option<IpAddr> {
+    url.host().parse().ok()
+}
+
+fn port(url: &Url) -> Option<u16> {
+    url.host_port().filter(|_| !url.is_unix())?.1.parse().ok()
+}
+
+/// The advice to replace the host `old` with that of `new` in all of the member's own URLs.
+pub(crate) fn replace_host(config: &Config, old: &str, new: &Url) -> Option<String> {
+    let (host, _) = new.authority().rsplit_once(':')?;
+    let options = URL_OPTIONS
+        .as_flattened()
+        .iter()
+        .chain(&["listen-client-http-urls", "listen-metrics-urls"]);
+    let steps = options.filter_map(|option| {
+        let urls = config.settings.urls(option);
+        let replaced = Vec::from_iter(urls.iter().map(|url| match url.host_port() {
+            Some((current, port)) if current == old => url.with_host(host, port),
+            _ => url.clone(),
+        }));
+        (replaced != urls).then(|| config.settings.instruction(option, &url::join(&replaced)))
+    });
+    Some(Vec::from_iter(steps).join(", "))
+}
+
+/// The finding that the settings were copied from another member.
+pub(crate) fn copied_settings(config: &Config) -> Option<Problem> {
+    let listed = InitialCluster::parse(&config.cluster.initial_cluster).ok()?;
+    let [advertised] = &config.cluster.advertise_peer_urls[..] else {
+        return None;
+    };
+    let (other, _) = listed
+        .members()
+        .iter()
+        .find(|(_, urls)| urls.contains(advertised))?;
+    let (own, own_urls) = listed
+        .members()
+        .iter()
+        .find(|(_, urls)| urls.iter().all(is_local))?;
+    if ip(advertised).is_none() || advertised.is_loopback() || is_local(advertised) {
+        return None;
+    }
+    let text = format!(
+        "--initial-advertise-peer-urls has the address of {other}, but this host has that of {own}"
+    );
+    let fix = format!(
+        "{}, {}, and restart etcd",
+        config.settings.instruction("name", own),
+        replace_host(config, advertised.host(), own_urls.first()?)?
+    );
+    Some(
+        config
+            .settings
+            .advise(Problem::of_kind(ProblemKind::Setting, text, fix)),
+    )
+}
+
+/// `released` has the addresses of a running member that will stop before these settings apply.
+pub(crate) async fn problems(config: &Config, released: &[SocketAddr]) -> Vec<Problem> {
+    // In a container, the advertised ports are often mapped to others.
+    if config.settings.unit().is_none() {
+        return Vec::new();
+    }
+    if let Some(problem) = copied_settings(config) {
+        return vec![problem];
+    }
+    let mut problems = Vec::new();
+    for options @ [advertise, _] in URL_OPTIONS {
+        for url in config
+            .settings
+            .urls(advertise)
+            .iter()
+            .filter(|_| config.settings.is_set(advertise))
+        {
+            problems.extend(Box::pin(unserved(config, url, options, released)).await);
+        }
+    }
+    problems
+}
+
+async fn unserved(
+    config: &Config,
+    url: &Url,
+    [advertise, listen]: [&'static str; 2],
+    released: &[SocketAddr],
+) -> Option<Problem> {
+    let (settings, number) = (&config.settings, port(url)?);
+    let listening = settings.urls(listen);
+    let covers = |listener: &&Url| {
+        let is_wildcard = ip(listener).is_some_and(|address| address.is_unspecified());
+        // A name, or an address behind NAT, may lead to any address of the host.
+        let may_lead_here = !is_local(url) && listener.is_loopback() == url.is_loopback();
+        port(listener) == Some(number)
+            && (is_wildcard || listener.host() == url.host() || may_lead_here)
+    };
+    let covering = Vec::from_iter(listening.iter().filter(covers));
+    let fix = if covering.is_empty() {
+        // A proxy may serve the URL, and the peer port as a client URL has a finding of its own.
+        let is_released = released.iter().any(|address| address.port() == number);
+        if config
+            .listen
+            .peer_urls
+            .iter()
+            .any(|listener| covers(&listener))
+            || !is_released && !is_refused(url).await
+        {
+            return None;
+        }
+        if is_local(url)
+            && listening
+                .iter()
+                .all(|listener| port(listener) == Some(number))
+        {
+            settings.instruction(listen, &format!("{url},{}", url::join(listening)))
+        } else {
+            format!(
+                "give --{advertise} and --{listen} the same port, on an address that other hosts can reach"
+            )
+        }
+    } else if is_local(url)
+        && covering
+            .iter()
+            .all(|listener| listener.is_tls() != url.is_tls())
+    {
+        format!("use the same scheme in --{advertise} and --{listen}")
+    } else {
+        return None;
+    };
+    let text = format!(
+        "nothing serves {url} of --{advertise}, because --{listen} is {}",
+        url::join(listening)
+    );
+    Some(settings.advise(Problem::of_kind(
+        ProblemKind::Setting,
+        text,
+        fix + ", and restart etcd",
+    )))
+}
+
+async fn is_refused(url: &Url) -> bool {
+    let Ok(address) = url.address() else {
+        return false;
+    };
+    let dialed = dial(&address, None, DIAGNOSIS_TIMEOUT).await;
+    dialed.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+}

@@ -1,0 +1,39 @@
+//! What the diagnosis needs to know about a member, whether it runs or not.
+
+use std::sync::Arc;
+
+use etcd_base::settings::Identity;
+use etcd_base::types::{ClusterId, MemberId};
+use etcd_core::membership::Membership;
+
+/// What a member's data says, or would say after its first start.
+#[derive(Clone, PartialEq)]
+pub(crate) struct MemberState {
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) member_id: MemberId,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) history: History,
+    /// The other members, except for those to which this member is connected.
+    pub(crate) unconnected: Vec<MemberId>,
+}
+
+/// How far a member has come.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum History {
+    NeverStarted,
+    NeverHadLeader,
+    HadLeader,
+}
+
+impl MemberState {
+    pub(super) fn identity(&self) -> Identity {
+        Identity {
+            member_id: self.member_id,
+            cluster_id: self.cluster_id,
+            restore_id: None,
+            origin: None,
+            name: String::new(),
+            client_urls: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The current problems of a running member, for its status line and its log.
+
+use std::collections::BTreeMap;
+
+use tokio::sync::watch;
+
+use etcd_config::Problem;
+use etcd_config::diagnostics::{Pitfall, ProblemKind};
+use etcd_platform::logging::{self, Line, message_id};
+
+/// What has found a problem. Each source replaces only its own problems.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    Reload,
+    Pitfalls,
+    Cluster,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Problems(watch::Sender<BTreeMap<Source, Vec<Problem>>>);
+
+impl Problems {
+    /// Logs the problems that are new.
+    pub(super) fn replace(&self, source: Source, found: Vec<Problem>) {
+        self.0.send_modify(|all| {
+            let known = all.entry(source).or_default();
+            // A text may contain the time or a local port.
+            let is_new = |new: &&Problem| {
+                !known
+                    .iter()
+                    .any(|old| (old.kind, &old.fix) == (new.kind, &new.fix))
+            };
+            for problem in found
+                .iter()
+                .filter(|new| source == Source::Reload || is_new(new))
+            {
+                let text = problem.text.clone();
+                let line = match source {
+                    Source::Reload => Line::warn(text).message_id(message_id::RESTART_NEEDED),
+                    Source::Cluster => Line::warn(text).message_id(message_id::PROBLEM_FOUND),
+                    Source::Pitfalls => Line::warn("found a configuration problem")
+                        .with("problem", text)
+                        .message_id(message_id::PROBLEM_FOUND),
+                };
+                logging::emit(problem.add_advice_to(line));
+            }
+            *known = found;
+        });
+    }
+
+    /// All problems, in the order of `etcd config check`.
+    pub(super) fn current(&self) -> Vec<Problem> {
+        let mut problems = Vec::from_iter(self.0.borrow().values().flatten().cloned());
+        problems.sort_by_key(Problem::rank);
+        problems
+    }
+
+    /// Those that can keep the member from reaching a quorum.
+    pub(super) fn obstacles(&self) -> Vec<Problem> {
+        let mut problems = self.current();
+        problems.retain(|problem| match problem.kind {
+            ProblemKind::Pitfall(pitfall) => matches!(
+                pitfall,
+                Pitfall::CertificateRejected
+                    | Pitfall::PeerRejected
+                    | Pitfall::PeerScheme
+                    | Pitfall::SettingsNotRead
+            ),
+            _ => true,
+        });
+        problems
+    }
+
+    /// Resolves after the next call of [`Self::replace`].
+    pub(super) fn replaced(&self) -> impl Future<Output = ()> + use<> {
+        let mut changes = self.0.subscribe();
+        async move { changes.changed().await.unwrap_or_default() }
+    }
+}

@@ -1,0 +1,158 @@
+//! The check, the status line and the log name the same cause, and their advice works.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::Command;
+
+use etcd_harness::{Bootstrap, Process, TIMEOUT, free_port, isolated_command, until};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+fn etcd(directory: &Path) -> Command {
+    isolated_command(Path::new(env!("CARGO_BIN_EXE_etcd")), directory)
+}
+
+fn first_problem(directory: &Path, flags: &[String]) -> Value {
+    let output = etcd(directory)
+        .args(["config", "check", "--write-out=json"])
+        .args(flags)
+        .output()
+        .unwrap();
+    serde_json::from_slice::<Value>(&output.stdout).unwrap()["problems"][0].clone()
+}
+
+#[test]
+fn a_corrected_peer_url_is_explained_everywhere_and_its_advice_works() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, members) = (directory.path(), Bootstrap::cluster(2));
+    let start = |flags: &[String]| Process::spawn(etcd(directory).args(flags));
+    let mut flags = members[0].flags(Path::new("the data"));
+    flags.push("--wal-dir=the log".to_owned());
+    let (right, wrong) = (members[1].peer_port.to_string(), free_port().to_string());
+    let mistyped = Vec::from_iter(flags.iter().map(|flag| flag.replace(&right, &wrong)));
+    let awaited =
+        format!("waiting for a leader; m1 refuses connections at http://127.0.0.1:{wrong}");
+    start(&mistyped).notification(&awaited, TIMEOUT).unwrap();
+
+    let problem = first_problem(directory, &flags);
+    let [text, fix] = ["text", "fix"].map(|field| problem[field].as_str().unwrap());
+    assert!(
+        text.starts_with("--initial-cluster has changed"),
+        "{problem}"
+    );
+    let mut member = start(&flags);
+    assert!(member.notification(text, TIMEOUT).unwrap().contains(fix));
+    until("the log has the advice", || member.stderr().contains(fix));
+    drop(member);
+
+    let command = fix.split('`').nth(1).unwrap();
+    assert!(
+        Command::new("sh")
+            .args(["-c", command])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let _other = start(&members[1].flags(Path::new("other")));
+    start(&flags).wait_until_ready(TIMEOUT).unwrap();
+}
+
+#[test]
+fn an_error_of_the_system_names_its_line_and_a_remedy() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, port) = (directory.path(), free_port());
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    for (setting, fix) in [
+        (
+            format!(
+                "ETCD_LISTEN_METRICS_URLS=http://{}",
+                taken.local_addr().unwrap()
+            ),
+            "another program".to_owned(),
+        ),
+        (
+            "ETCD_LISTEN_METRICS_URLS=http://192.0.2.1:2381".to_owned(),
+            "not an address of this host".to_owned(),
+        ),
+        (
+            format!("ETCD_LISTEN_METRICS_URLS=http://0.0.0.0:{port},http://localhost:{port}"),
+            format!("set `ETCD_LISTEN_METRICS_URLS=http://0.0.0.0:{port}` in etcd.conf"),
+        ),
+        (
+            format!("ETCD_PEER_TRUSTED_CA_FILE={}/ca.crt", directory.display()),
+            "has etcd.conf".to_owned(),
+        ),
+    ] {
+        fs::write(directory.join("etcd.conf"), format!("\n{setting}\n")).unwrap();
+        let mut flags = Bootstrap::cluster(1)[0].flags(Path::new("data"));
+        flags.insert(0, "--env-file=etcd.conf".to_owned());
+        let problem = first_problem(directory, &flags);
+        let (variable, _) = setting.split_once('=').unwrap();
+        assert_eq!(
+            problem["set-by"],
+            format!("{variable} (etcd.conf:2)"),
+            "{problem}"
+        );
+        assert!(problem["fix"].as_str().unwrap().contains(&fix), "{problem}");
+    }
+}
+
+#[test]
+fn a_reload_lists_the_settings_that_need_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let flags = Bootstrap::cluster(1)[0].flags(Path::new("data"));
+    let yaml = String::from_iter(
+        flags
+            .iter()
+            .map(|flag| flag[2..].replacen('=', ": ", 1) + "\n"),
+    );
+    let write = |more: &str| fs::write(directory.join("etcd.yml"), yaml.clone() + more).unwrap();
+    write("");
+    let mut member = Process::spawn(etcd(directory).arg("--config-file=etcd.yml"));
+    member.wait_until_ready(TIMEOUT).unwrap();
+    for (edit, status) in [
+        (
+            "max-wals: 9",
+            "changed settings need a restart: max-wals; set by etcd.yml:8; restart etcd",
+        ),
+        ("max-wals: many", "a restart would fail"),
+    ] {
+        write(edit);
+        member.signal(Signal::SIGHUP);
+        member.notification(status, TIMEOUT).unwrap();
+    }
+    write("");
+    member.signal(Signal::SIGHUP);
+    until("the warning ends", || {
+        !member
+            .notification("STATUS=", TIMEOUT)
+            .unwrap()
+            .contains("restart")
+    });
+}
+
+#[test]
+fn all_servers_feed_the_watchdog_behind_a_shell() {
+    let directory = tempfile::tempdir().unwrap();
+    let proxy = |name: &str| {
+        let [listen, member] =
+            ["listen-addr", "endpoints"].map(|flag| format!("--{flag}=127.0.0.1:{}", free_port()));
+        vec![name.to_owned(), "start".to_owned(), listen, member]
+    };
+    for flags in [
+        Bootstrap::cluster(1)[0].flags(Path::new("data")),
+        proxy("gateway"),
+        proxy("grpc-proxy"),
+    ] {
+        let mut command = etcd(directory.path());
+        command
+            .args(flags)
+            .env("WATCHDOG_USEC", "60000000")
+            .env("WATCHDOG_PID", "1");
+        Process::spawn(&mut command)
+            .notification("WATCHDOG=1", TIMEOUT)
+            .unwrap();
+    }
+}
