@@ -17,6 +17,12 @@ pub fn v0_3_0() -> tempfile::TempDir {
     unpack("7f3e35d0")
 }
 
+/// The directory `var` of a host of e03da7d1, as a `standby` of the voter `a`, and later in a
+/// `drill`, in which it wrote the key `/k`. The password of the user `reader` is `secret`.
+pub fn v0_5_0() -> tempfile::TempDir {
+    unpack("e03da7d1")
+}
+
 fn unpack(commit: &str) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let packed = format!(

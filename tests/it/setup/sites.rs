@@ -104,6 +104,24 @@ fn an_interrupted_drill_leaves_production_alone_and_a_mistaken_failover_can_be_u
     put(&a, "undone", &a);
 }
 
+#[test]
+fn a_standby_and_a_drill_of_0_5_0_are_recognized() {
+    let stored = crate::released::v0_5_0();
+    let [standby, drill] = ["standby", "drill"].map(|name| {
+        let host = Host::new("b");
+        fs::remove_dir_all(host.path("var")).unwrap();
+        fs::rename(stored.path().join(name).join("var"), host.path("var")).unwrap();
+        host
+    });
+    standby.rejects("cluster recover", "a standby cannot tell a lost site");
+    drill.rejects("cluster recover --remove-voters a", "in a drill");
+    restart(&drill);
+    let port = drill.client_port;
+    let get = format!("--endpoints 127.0.0.1:{port} --user reader:secret get /k");
+    assert_eq!(drill.etcdctl(&get), "/k\ndrill\n");
+    assert!(std::net::TcpStream::connect(("127.0.0.1", drill.peer_port)).is_err());
+}
+
 /// Through the JSON API, as the application `web`.
 fn post(issuer: &Host, at: &Host, path: &str, body: &Value, token: &str) -> Value {
     let file = |name| issuer.path("etc/etcd/clients/web").join(name);
