@@ -19,10 +19,16 @@ pub trait Environment {
     fn endpoints(&self) -> usize;
     async fn connect(&self, endpoint: usize) -> Result<Rc<dyn Source>, String>;
     /// The file system of the archive, if a member may be using it too.
-    async fn shared_disk(&self) -> Option<DiskCapacity>;
+    async fn shared_disk(&self) -> Option<DiskCapacity> {
+        None
+    }
     fn now(&self) -> Timestamp;
     fn random(&self) -> u64;
-    fn notify(&self, event: ArchiverEvent<'_>);
+    fn notify(&self, event: ArchiverEvent<'_>) {
+        self.tell(event);
+    }
+    /// Implementations for 0.2.0 define this in place of [`Self::notify`].
+    fn tell(&self, _event: ArchiverEvent<'_>) {}
 }
 
 /// One connection to a member. Calls fail once it is lost: after a reconnect, another history may respond.
