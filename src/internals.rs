@@ -45,8 +45,8 @@ pub mod pb {
 }
 pub mod raft {
     pub use etcd_core::raft::{
-        Actions, Config, Core, CoreStatus, Driver, FETCH_BYTES_MAX, Fetch, Proposal, Rejected,
-        Restored, Role, Write, eraftpb,
+        Actions, Config, Core, CoreStatus, CoreStatus as Status, Driver, FETCH_BYTES_MAX, Fetch,
+        Proposal, Rejected, Restored, Role, Write, eraftpb,
     };
 }
 pub mod store {
@@ -59,7 +59,9 @@ pub mod types {
     pub use etcd_base::types::{LeaseId, MemberId};
 }
 pub mod wal {
-    pub use etcd_storage::wal::{Decoded, LogReader, Wal, WalError, decode_segment};
+    pub use etcd_storage::wal::{
+        Decoded, LogReader, LogReader as Reader, Wal, WalError, decode_segment,
+    };
 }
 pub mod watch {
     pub use etcd_core::watch::{Delivery, Events, Hub, Outbox, StreamId};

@@ -17,6 +17,7 @@ pub mod print;
 pub mod progress;
 pub mod prompt;
 pub mod recovery_flags;
+mod released;
 pub mod scratch;
 pub mod signals;
 pub mod version;

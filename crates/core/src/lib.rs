@@ -17,4 +17,5 @@ pub mod mvcc;
 pub mod quota;
 pub mod raft;
 pub mod reaction;
+mod released;
 pub mod watch;

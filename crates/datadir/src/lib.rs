@@ -4,4 +4,5 @@
 
 pub mod migration;
 pub mod pairing;
+mod released;
 pub mod state;

@@ -7,4 +7,5 @@
 pub mod grpc;
 pub mod json_api;
 pub mod listener;
+mod released;
 mod watch_buffers;

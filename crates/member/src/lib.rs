@@ -3,6 +3,9 @@
 //! This crate owns time and concurrency. Decisions about data belong to the core, configuration to the caller.
 
 pub mod node;
+mod released;
 pub mod status;
 #[cfg(any(test, feature = "test-support"))]
 pub mod test_support;
+
+pub use released::{http, json_api, peer, rpc, takeover};

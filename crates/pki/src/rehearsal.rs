@@ -81,7 +81,7 @@ pub fn rehearse(
 }
 
 /// Fails if the certificates of one CA might be accepted in place of the other's.
-fn check_separate(peer: &Authority, client: &Authority) -> Result<(), Error> {
+pub(crate) fn check_separate(peer: &Authority, client: &Authority) -> Result<(), Error> {
     if peer.certifies(client.chain()) || client.certifies(peer.chain()) {
         return Err(Error::invalid(
             "the peer CA and the client CA must be separate, and neither may have signed the other: otherwise an application's \

@@ -6,6 +6,7 @@ pub mod environment;
 pub mod logging;
 pub mod metrics;
 pub mod net;
+mod released;
 pub mod systemd;
 pub mod tls;
 pub mod traces;

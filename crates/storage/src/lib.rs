@@ -5,5 +5,6 @@
 #![forbid(unsafe_code)]
 
 pub mod bbolt;
+mod released;
 pub mod store;
 pub mod wal;

@@ -40,6 +40,9 @@ pub use space::{DiskCapacity, capacity};
 pub use unreadable::{Unreadable, read_around};
 pub use wait::{set_wait_handler, wait_for_disk};
 
+// Earlier releases exported these names.
+pub use owner::{copy_owner_and_mode as resemble, inherit_directory_owner as hand_over_directory};
+
 /// The unit that a disk writes atomically.
 pub const SECTOR_BYTES: u64 = 512;
 

@@ -83,6 +83,9 @@ pub use txn::{is_read_only, is_serializable, nested_outcomes, only_reads};
 pub use view::View;
 pub use work::EAGER_WORK_MAX;
 
+// Earlier releases exported these names.
+pub use {PlannedResponse as Answer, ResponseSummary as About};
+
 use etcd_base::types::Revision;
 use etcd_storage::store::StoreError;
 

@@ -48,6 +48,9 @@ pub use delivery::{Delivery, Events, UnreadPrevious, WatchRejected, complete};
 pub use hub::{Hub, StreamId};
 pub use watcher::Watcher;
 
+// Earlier releases exported these names.
+pub use WatchRejected as WatchRefused;
+
 /// Receives the deliveries for all streams.
 pub trait Outbox {
     /// Queues a delivery; returns `false` if the stream has no room. The hub then sends nothing more to the stream

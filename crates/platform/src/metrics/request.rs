@@ -10,6 +10,8 @@ macro_rules! requests {
         pub enum Request { $($command,)+ $($other),+ }
 
         impl Request {
+            pub const ALL: &[Request] = &[$(Request::$command,)+ $(Request::$other),+];
+
             /// The label value.
             pub fn name(self) -> &'static str {
                 match self {

@@ -30,6 +30,14 @@ pub fn write_offline_snapshot_beside<S: RowSource>(
     write(source, path, Some(Sha256::new()), Some(offline))
 }
 
+/// Writes a snapshot without the [`Offline`] mark, for callers of 0.2.0.
+pub fn write_snapshot_beside<S: RowSource>(
+    source: &S,
+    path: &Path,
+) -> Result<StagedFile, WriteError<S::Error>> {
+    write(source, path, Some(Sha256::new()), None)
+}
+
 fn write<S: RowSource>(
     source: &S,
     path: &Path,

@@ -41,3 +41,7 @@ pub use offline::Offline;
 pub use page::{KEY_BYTES_MAX, has_magic};
 pub use rows::Rows;
 pub use sha256::{SHA256_BYTES, Sha256Mismatch, has_sha256, verify_sha256};
+
+// Earlier releases exported these names.
+pub use atomic_file::write_snapshot_beside;
+pub use etcd_base::disk::{StagedFile as AtomicFile, sync_parent};

@@ -378,6 +378,11 @@ impl Wal {
         self.segments.drain(..keep_from);
     }
 
+    /// The name of [`Self::obsolete`] in 0.2.0.
+    pub fn surplus(&self, segments_max: usize) -> Result<ObsoleteSegments, WalError> {
+        self.obsolete(segments_max)
+    }
+
     /// Released segments, oldest first, without which at most `segments_max` remain or all are needed; 0 keeps all.
     pub fn obsolete(&self, segments_max: usize) -> Result<ObsoleteSegments, WalError> {
         let mut files = Vec::new();

@@ -51,6 +51,9 @@ pub use scrub::{CorruptSegment, LogScrub};
 pub use segment::set_aside;
 pub use tailer::LogTailer;
 
+// Earlier releases exported these names.
+pub use replay::read_until_corruption;
+
 use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::{ClusterId, MemberId, Origin, RestoreId};
 
