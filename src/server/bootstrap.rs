@@ -20,9 +20,9 @@ use etcd_platform::tls;
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a joining member waits for the others.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// What to do if a member without data cannot be replaced.
-const RECOVER: &str = "if the members with data are too few for a quorum, run etcd cluster recover on one of them (or start it \
-                       once with --force-new-cluster), then add this one with etcdctl member add";
+/// What to do about a member without data that the cluster counts on.
+const REPLACE: &str = "mount its data directory; if too few members are left for a quorum, run etcd cluster recover on one \
+                       that has data; otherwise replace it with etcdctl member replace";
 
 /// Why a member cannot start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,8 +53,8 @@ fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> S
         let is_known = joining::reserved_entry(config, members).is_none();
         let replace = joining::admission_instruction(config, members).filter(|_| is_known);
         format!(
-            "this member belongs to a running cluster but has no data: {}, and start it with the settings that the command prints; {RECOVER}",
-            replace.as_deref().unwrap_or("mount its data directory, or replace it with etcdctl member replace")
+            "this member belongs to a running cluster but has no data: {}, and start it with the settings that the command prints",
+            replace.as_deref().unwrap_or(REPLACE)
         )
     });
     failure(format!("member {own} has already been bootstrapped"), fix).changing_members()

@@ -141,24 +141,22 @@ fn after_start(check: &Check, config: &Config) -> (Vec<Problem>, Option<MemberSt
         );
     }
     found.extend(pitfalls::find(config, stored, &check.unread_files));
-    let state = summary
-        .filter(|_| !config.cluster.force_new)
-        .and_then(|stored| {
-            let cluster_id = wal::metadata(&RealDisk, &config.member.wal_dir())
-                .ok()?
-                .cluster_id;
-            let history = match stored.last_entry {
-                // The entries of a bootstrap or a restore have the first term.
-                (_, ..=1) => History::NeverHadLeader,
-                _ => History::HadLeader,
-            };
-            Some(member_state(
-                cluster_id,
-                stored.member_id,
-                stored.membership,
-                history,
-            ))
-        });
+    let state = summary.and_then(|stored| {
+        let cluster_id = wal::metadata(&RealDisk, &config.member.wal_dir())
+            .ok()?
+            .cluster_id;
+        let history = match stored.last_entry {
+            // The entries of a bootstrap or a restore have the first term.
+            (_, ..=1) => History::NeverHadLeader,
+            _ => History::HadLeader,
+        };
+        Some(member_state(
+            cluster_id,
+            stored.member_id,
+            stored.membership,
+            history,
+        ))
+    });
     (found, state)
 }
 
@@ -246,6 +244,7 @@ async fn startup_errors(
 
     let stored_peers = state
         .as_ref()
+        .filter(|_| !config.cluster.force_new)
         .map(|state| peer_urls(state.member_id, &state.membership));
     let mut peers = stored_peers.unwrap_or_default();
     match has_begun {

@@ -18,13 +18,13 @@ use futures_util::future::join_all;
 
 use etcd_base::disk::RealDisk;
 use etcd_config::{Config, Problem};
-use etcd_datadir::migration::may_have_keys;
+use etcd_datadir::migration::may_have_client_data;
 use etcd_platform::net::HttpClient;
 use rules::Situation;
 pub(super) use state::{History, MemberState};
 
 /// The problems, with causes before their consequences. Unless `has_keys` is set, the WAL is read
-/// to find out whether the member has any, if the advice depends on that.
+/// to find out whether clients have written anything, if the advice depends on that.
 pub(super) async fn diagnose(
     config: &Config,
     http: &HttpClient,
@@ -46,7 +46,8 @@ pub(super) async fn diagnose(
         _ if has_keys || !situation.may_need_reset(&peers) => true,
         _ => {
             let wal_dir = config.member.wal_dir();
-            let read = tokio::task::spawn_blocking(move || may_have_keys(&RealDisk, &wal_dir));
+            let read =
+                tokio::task::spawn_blocking(move || may_have_client_data(&RealDisk, &wal_dir));
             read.await.unwrap_or(true)
         }
     };

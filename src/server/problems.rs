@@ -48,9 +48,15 @@ impl Problems {
         });
     }
 
-    /// All problems, in the order of `etcd config check`.
+    /// The problems in the order of `etcd config check`, without risks that an operator may have accepted.
     pub(super) fn current(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.0.borrow().values().flatten().cloned());
+        let risks = [
+            Pitfall::PeerPortOpen,
+            Pitfall::PeerPortUnauthenticated,
+            Pitfall::SystemCasTrusted,
+        ];
+        problems.retain(|problem| !risks.map(ProblemKind::Pitfall).contains(&problem.kind));
         problems.sort_by_key(Problem::rank);
         problems
     }

@@ -31,12 +31,14 @@ impl Reloader {
             None
         });
         if let Some(problem) = &mut pending {
-            problem
-                .fix
-                .get_or_insert_with(|| match config.settings.unit() {
-                    Some(unit) => format!("run `systemctl restart {}`", shell_word(unit)),
-                    None => "restart etcd".to_owned(),
-                });
+            // The check stops a restart that would fail, or leave the keys behind.
+            let unit = config.settings.unit().map(shell_word);
+            let restart = unit.map(|unit| {
+                format!("run `systemctl daemon-reload && etcd config check --unit={unit} && systemctl restart {unit}`")
+            });
+            let restart = restart
+                .unwrap_or_else(|| "run etcd config check with them, and restart etcd".to_owned());
+            problem.fix.get_or_insert(restart);
         }
         self.problems
             .replace(Source::Reload, Vec::from_iter(pending));

@@ -3,6 +3,7 @@
 //! The layers that open files and ports do not know the settings. Their errors contain the path or
 //! the address and the system's reason, which is enough to find the option.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -35,8 +36,8 @@ const TLS_FILE_OPTIONS: [&str; 12] = [
     "peer-client-cert-file",
     "peer-client-key-file",
 ];
-/// The IDs of groups that packages create, such as `ssl-cert`.
-const SYSTEM_GROUPS: std::ops::Range<u32> = 100..1000;
+/// The group that Debian has for services that read private keys.
+const KEY_READERS: &str = "ssl-cert";
 /// How many names of a directory the advice about a missing file lists.
 const LISTED_FILES_MAX: usize = 12;
 
@@ -180,22 +181,32 @@ fn tls_file(config: &Config, text: &str) -> Option<Remedy> {
     let file = Path::new(path(options.first()?));
     let error = |file: &Path| File::open(file).err().map(|error| error.kind());
     let fix = match error(file) {
-        Some(ErrorKind::PermissionDenied) if file.starts_with("/root") || file.starts_with("/home") => {
-            "the member cannot read files in a home directory: copy them to /etc/etcd/pki, and correct the paths".to_owned()
-        }
         // A start stops at the first file, but one command is to repair all of them.
         Some(ErrorKind::PermissionDenied) => {
             let files = given.map(|option| Path::new(path(option)));
-            let mut commands = Vec::new();
-            for command in files.filter(|file| error(file) == Some(ErrorKind::PermissionDenied)).flat_map(grant_reading) {
-                if !commands.contains(&command) {
-                    commands.push(command);
-                }
-            }
-            format!("the user {} may not read it; run `{}`", user(), commands.join(" && "))
+            let denied = files.filter(|file| error(file) == Some(ErrorKind::PermissionDenied));
+            let commands: Option<Vec<_>> = denied.map(grant_reading).collect();
+            let step = commands.map(|commands| {
+                let commands = BTreeSet::from_iter(commands.concat());
+                format!("run `{}`", Vec::from_iter(commands).join(" && "))
+            });
+            let copy = || {
+                format!(
+                    "copy the TLS files to /etc/etcd/pki, with the group {} and the mode 0640, and correct their paths",
+                    group(getegid())
+                )
+            };
+            format!(
+                "the user {} may not read it; {}",
+                user(),
+                step.unwrap_or_else(copy)
+            )
         }
         Some(_) => missing_file(file),
-        None => "correct the path, or replace the file; a certificate and its key must belong together".to_owned(),
+        None => {
+            "correct the path, or replace the file; a certificate and its key must belong together"
+                .to_owned()
+        }
     };
     Some((options, fix))
 }
@@ -219,8 +230,12 @@ fn missing_file(file: &Path) -> String {
     }
 }
 
-/// The commands that let this process's user read a file, without taking access from another service.
-fn grant_reading(file: &Path) -> Vec<String> {
+/// The commands that let this process's user read a file. Returns `None` if that would open a home
+/// directory, or take access from another service.
+fn grant_reading(file: &Path) -> Option<Vec<String>> {
+    if file.starts_with("/root") || file.starts_with("/home") {
+        return None;
+    }
     let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
     let target =
         fs::read_link(&file).map_or(file.clone(), |target| file.with_file_name("").join(target));
@@ -235,12 +250,13 @@ fn grant_reading(file: &Path) -> Vec<String> {
         .chain([(&*file, 'r', 0o040)])
     {
         match path.metadata() {
-            Ok(found) if SYSTEM_GROUPS.contains(&found.gid()) && found.mode() & group_bit != 0 => {
-                commands.push(format!(
-                    "usermod -aG {} {}",
-                    group(Gid::from_raw(found.gid())),
-                    user()
-                ));
+            Ok(found)
+                if ![0, getegid().as_raw()].contains(&found.gid())
+                    && found.mode() & group_bit != 0 =>
+            {
+                let is_for_keys = group(Gid::from_raw(found.gid())) == KEY_READERS;
+                commands
+                    .push(is_for_keys.then(|| format!("usermod -aG {KEY_READERS} {}", user()))?);
                 break;
             }
             _ => commands.push(format!(
@@ -250,7 +266,7 @@ fn grant_reading(file: &Path) -> Vec<String> {
             )),
         }
     }
-    commands
+    Some(commands)
 }
 
 fn directory(config: &Config, text: &str) -> Option<Remedy> {
@@ -270,6 +286,10 @@ fn directory(config: &Config, text: &str) -> Option<Remedy> {
         format!(
             "a member that finds no data starts empty, so check the path and that its disk is mounted; to create the \
              directory, run `install -d -o {user} -g {group} -m 0700 {path}`"
+        )
+    } else if fs::read_dir(&directory).is_err() && option == "data-dir" {
+        format!(
+            "if it is this member's own directory, run `chown {user}:{group} {path} && chmod 0700 {path}; chown -fRH {user}:{group} {path}/member`"
         )
     } else if entries(&directory).all(|path| is_members_file(&path)) {
         format!(

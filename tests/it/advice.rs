@@ -115,7 +115,7 @@ fn a_reload_lists_the_settings_that_need_a_restart() {
     for (edit, status) in [
         (
             "max-wals: 9",
-            "changed settings need a restart: max-wals; set by etcd.yml:8; restart etcd",
+            "changed settings need a restart: max-wals; set by etcd.yml:8; run etcd config check",
         ),
         ("max-wals: many", "a restart would fail"),
     ] {

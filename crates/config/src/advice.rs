@@ -105,7 +105,7 @@ impl Settings {
         let variable = find(option).map(Opt::variable).unwrap_or_default();
         match (&self.get(option).origin, provenance.file_for(&variable)) {
             (Origin::Flag, _) => Place::CommandLine,
-            (_, None) if !provenance.has_variables => Place::CommandLine,
+            (_, None) if provenance.variables.is_empty() => Place::CommandLine,
             (_, file) => Place::Variable(file),
         }
     }

@@ -112,7 +112,7 @@ impl Misconfiguration {
             }) => {
                 let option = OPTIONS.iter().find(|option| option.variable() == *variable);
                 let fix = option.map_or_else(String::new, |option| {
-                    let suggested = suggestion::for_invalid_value(option, value);
+                    let suggested = suggestion::for_invalid_value(option, value, settings);
                     with_example(&expects(option.kind), settings, option.name, suggested)
                 });
                 (Some(settings.provenance.describe(variable)), fix)

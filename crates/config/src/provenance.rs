@@ -16,8 +16,8 @@ pub(crate) struct Provenance {
     lines: BTreeMap<String, (PathBuf, usize)>,
     /// The environment file to which the operator would add a variable.
     edited_file: Option<PathBuf>,
-    /// Whether the environment has any `ETCD_*` variable.
-    pub(crate) has_variables: bool,
+    /// The names of the `ETCD_*` variables in the environment.
+    pub(crate) variables: Vec<String>,
     pub(crate) yaml_file: Option<PathBuf>,
     pub(crate) unit: Option<String>,
     pub(crate) misread_lines: Vec<Problem>,
@@ -25,12 +25,10 @@ pub(crate) struct Provenance {
 
 impl Provenance {
     pub(crate) fn of(sources: &Sources<'_>) -> Self {
+        let names = sources.variables.iter().map(|(name, _)| name.clone());
         let mut provenance = Self {
             edited_file: sources.environment_files.last().cloned(),
-            has_variables: sources
-                .variables
-                .iter()
-                .any(|(name, _)| name.starts_with("ETCD_")),
+            variables: names.filter(|name| name.starts_with("ETCD_")).collect(),
             ..Self::default()
         };
         for path in &sources.environment_files {
@@ -63,6 +61,8 @@ impl Provenance {
     /// The file in which a new value of the variable takes effect.
     pub(crate) fn file_for(&self, variable: &str) -> Option<&Path> {
         let current = self.lines.get(variable).map(|(path, _)| path.as_path());
-        current.or(self.edited_file.as_deref())
+        // A value from elsewhere, such as a wrapper script, may override the files.
+        let is_unset = !self.variables.iter().any(|name| name == variable);
+        current.or(self.edited_file.as_deref().filter(|_| is_unset))
     }
 }

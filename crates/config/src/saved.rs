@@ -13,7 +13,12 @@ use crate::sources::Sources;
 use crate::table::OPTIONS;
 use crate::{process, unit};
 
-pub struct SavedSettings(Result<Settings, Problem>);
+pub struct SavedSettings {
+    settings: Result<Settings, Problem>,
+    /// Whether a wrapper program may add settings.
+    is_wrapped: bool,
+    is_enrolled: bool,
+}
 
 impl SavedSettings {
     /// Reads the files, and blocks meanwhile. The error says which of them cannot be read.
@@ -22,24 +27,31 @@ impl SavedSettings {
             read_file: &read_unless_pipe,
             ..process::sources()
         };
+        let mut is_wrapped = false;
         if let Some(unit) = unit::of_this_member(&sources) {
             if let Some(path) = &unit.secret_file {
                 return Err(format!("the member may not read {}", path.display()));
             }
             sources.variables = unit.environment(&sources)?;
-            if let Some(flags) = unit.flags(&sources.variables) {
-                sources.words = [vec!["etcd".to_owned()], flags].concat();
+            match unit.flags(&sources.variables) {
+                Some(flags) => sources.words = [vec!["etcd".to_owned()], flags].concat(),
+                None => is_wrapped = true,
             }
         }
         let (report, config) = examine(&sources);
         let error = report.problems.into_iter().find(|problem| problem.is_error);
+        let is_enrolled = config.as_ref().is_some_and(|config| config.is_enrolled());
         let settings = config.map_or_else(Settings::defaults, |config| config.settings);
-        Ok(Self(error.map_or(Ok(settings), Err)))
+        Ok(Self {
+            settings: error.map_or(Ok(settings), Err),
+            is_wrapped,
+            is_enrolled,
+        })
     }
 
     /// What has changed since the `earlier` reading. The error says why that is unknown.
     pub fn changes_since(&self, earlier: &Self) -> Result<Option<Problem>, String> {
-        let (before, now) = match (&earlier.0, &self.0) {
+        let (before, now) = match (&earlier.settings, &self.settings) {
             (Ok(before), Ok(now)) => (before, now),
             (Err(_), _) => return Err("not all settings come from files".to_owned()),
             (_, Err(error)) => {
@@ -57,7 +69,12 @@ impl SavedSettings {
         let changed = rows.filter(|(_, (before, now))| {
             before.value != now.value && (before.is_set || now.is_set)
         });
-        let changed = Vec::from_iter(changed.map(|(option, _)| option.name));
+        let mut changed = Vec::from_iter(changed.map(|(option, _)| option.name));
+        // `etcd cluster` updates these while the member runs.
+        changed.retain(|option| !(self.is_enrolled && option.starts_with("initial-cluster")));
+        if changed.is_empty() && self.is_wrapped {
+            return Err("the unit starts etcd through a wrapper program".to_owned());
+        }
         if changed.is_empty() {
             let is_new = |line: &&Problem| {
                 before

@@ -8,7 +8,7 @@ use etcd_base::go::parse_duration;
 use etcd_platform::net::url;
 
 /// What was probably meant by a value that cannot be parsed, such as `100` by `100ms`.
-pub(crate) fn for_invalid_value(option: &Opt, value: &str) -> Option<String> {
+pub(crate) fn for_invalid_value(option: &Opt, value: &str, settings: &Settings) -> Option<String> {
     let value = value
         .split('#')
         .next()?
@@ -19,7 +19,7 @@ pub(crate) fn for_invalid_value(option: &Opt, value: &str) -> Option<String> {
         (Kind::Bool, _, "yes" | "on") => Some("true".to_owned()),
         (Kind::Bool, _, "no" | "off") => Some("false".to_owned()),
         (Kind::Duration, ..) => Some(format!("{value}s")),
-        (Kind::UrlSet, ..) => Some(complete_urls(option, value)),
+        (Kind::UrlSet, ..) => Some(complete_urls(option, value, settings)),
         (_, "heartbeat-interval" | "election-timeout", _) => parse_duration(value)
             .ok()
             .map(|nanos| (nanos / 1_000_000).to_string()),
@@ -35,13 +35,20 @@ pub(crate) fn for_invalid_value(option: &Opt, value: &str) -> Option<String> {
 }
 
 /// Adds a missing scheme or port, and removes blanks and trailing slashes.
-fn complete_urls(option: &Opt, value: &str) -> String {
+fn complete_urls(option: &Opt, value: &str, settings: &Settings) -> String {
+    let tls_options = if option.name.contains("peer") {
+        ["peer-cert-file", "peer-auto-tls", "peer-client-cert-auth"]
+    } else {
+        ["cert-file", "auto-tls", "client-cert-auth"]
+    };
+    let is_plain = tls_options.iter().all(|name| settings.is_default(name));
+    let scheme = if is_plain { "http" } else { "https" };
     let port = option.default.rsplit_once(':').map(|(_, port)| port);
     let urls = value
         .split([',', ';', ' '])
         .filter(|url| !url.is_empty())
         .map(|url| {
-            let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+            let (scheme, rest) = url.split_once("://").unwrap_or((scheme, url));
             let address = rest.trim_end_matches('/');
             match port.filter(|_| !address.contains(':')) {
                 Some(port) => format!("{scheme}://{address}:{port}"),
@@ -102,7 +109,10 @@ mod tests {
             ),
         ] {
             let option = &OPTIONS[position(option).unwrap()];
-            assert_eq!(for_invalid_value(option, value).as_deref(), expected);
+            assert_eq!(
+                for_invalid_value(option, value, &Settings::defaults()).as_deref(),
+                expected
+            );
         }
     }
 }

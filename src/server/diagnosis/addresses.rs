@@ -141,15 +141,13 @@ async fn unserved(
         {
             return None;
         }
-        if is_local(url)
-            && listening
-                .iter()
-                .all(|listener| port(listener) == Some(number))
-        {
+        let is_alike =
+            |listener: &Url| port(listener) == Some(number) && listener.is_tls() == url.is_tls();
+        if is_local(url) && listening.iter().all(is_alike) {
             settings.instruction(listen, &format!("{url},{}", url::join(listening)))
         } else {
             format!(
-                "give --{advertise} and --{listen} the same port, on an address that other hosts can reach"
+                "give --{advertise} and --{listen} the same scheme and port, on an address that other hosts can reach"
             )
         }
     } else if is_local(url)
@@ -157,7 +155,9 @@ async fn unserved(
             .iter()
             .all(|listener| listener.is_tls() != url.is_tls())
     {
-        format!("use the same scheme in --{advertise} and --{listen}")
+        format!(
+            "use the same scheme in --{advertise} and --{listen}, which is https if the member has certificates"
+        )
     } else {
         return None;
     };

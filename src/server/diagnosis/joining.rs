@@ -71,10 +71,12 @@ pub(crate) fn admission_instruction(config: &Config, members: &[Member]) -> Opti
         .find(|member| member.is_published() && !member.is_learner && !is_own(member))?;
     let (endpoint, word) = (shell_word(host.client_urls.first()?), shell_word(name));
     let urls = shell_word(&url::join(&config.cluster.advertise_peer_urls));
+    // The other host may have upstream's etcdctl, which lacks some of these commands.
+    let is_loopback = Url::parse(&host.client_urls[0]).is_ok_and(|url| url.is_loopback());
+    let place = if is_loopback { &host.name } else { "this host" };
     let run = |arguments: String| {
         format!(
-            "on {}, run `ETCDCTL_ENDPOINTS={endpoint} etcdctl member {arguments} --peer-urls={urls}`",
-            host.name
+            "on {place}, run `ETCDCTL_ENDPOINTS={endpoint} etcdctl member {arguments} --peer-urls={urls}`"
         )
     };
     let Some(known) = members.iter().find(is_own) else {
@@ -95,7 +97,8 @@ pub(crate) fn admission_instruction(config: &Config, members: &[Member]) -> Opti
     Some(if known.is_published() {
         format!(
             "{} has already run at {known_urls}; if that is another host, correct --name and the URLs here; if its data \
-             still exists, mount it or correct --data-dir; if its data is lost, then {}",
+             still exists, mount it or correct --data-dir; if too few members are left for a quorum, run etcd cluster \
+             recover on one that has data; otherwise, to replace it {}",
             known.name,
             run(format!("replace {:x} {word}", known.id))
         )

@@ -55,6 +55,9 @@ impl<'a> Situation<'a> {
     }
 
     pub(super) fn members_to_ask(&self) -> Vec<Member> {
+        if self.config.cluster.force_new {
+            return Vec::new();
+        }
         let MemberState {
             membership,
             unconnected,
@@ -123,12 +126,20 @@ impl<'a> Situation<'a> {
             let may_leave = match (is_established, has_keys) {
                 (false, false) => members.len() > 1,
                 (true, true) => false,
-                _ => was_added(members),
+                (true, false) => was_added(members),
+                (false, true) => {
+                    was_added(members)
+                        || members
+                            .iter()
+                            .filter(|member| member.is_published())
+                            .count()
+                            > 1
+                }
             };
             may_leave.then(|| self.join(name, members, has_keys))?
         });
         joined
-            .or_else(|| self.started_alone(has_keys))
+            .or_else(|| self.started_alone(peers, has_keys))
             .or_else(|| self.changed_after_first_start(has_keys))
     }
 
@@ -143,23 +154,31 @@ impl<'a> Situation<'a> {
             }
             _ => self.difference(peer, members),
         };
-        let fix = match entry {
-            Some(_) => {
-                let settings = joining::settings_instruction(self.config, members);
-                let steps = format!("{settings}, and {}", self.reset());
-                if has_keys {
-                    format!(
-                        "this member has keys of its own, which it cannot bring along; only if they are not needed, {steps}"
-                    )
-                } else {
-                    steps
-                }
-            }
+        let mut fix = match entry {
+            Some(_) => format!(
+                "{}, and {}",
+                joining::settings_instruction(self.config, members),
+                self.reset()
+            ),
             None => format!(
                 "{}; {THEN_STATUS}",
                 joining::admission_instruction(self.config, members)?
             ),
         };
+        if has_keys {
+            fix = format!(
+                "clients have written to this member, and two clusters cannot be merged. Only if this member's data is not needed, {fix}"
+            );
+            let grow = self
+                .unknown_members
+                .as_ref()
+                .and_then(|problem| problem.fix.as_ref());
+            fix.extend(
+                grow.map(|grow| {
+                    format!(". Only if the data of {peer} is not needed instead: {grow}")
+                }),
+            );
+        }
         Some(contradiction(
             format!("this member is not in the cluster of {peer}: {reason}"),
             fix,
@@ -167,14 +186,14 @@ impl<'a> Situation<'a> {
     }
 
     /// A member with keys keeps the advice of [`Expected`], which is to add the other members.
-    fn started_alone(&self, has_keys: bool) -> Option<Problem> {
-        let problem = self
-            .unknown_members
-            .clone()
-            .filter(|_| self.is_alone_by_mistake() && !has_keys)?;
+    fn started_alone(&self, peers: &[Peer], has_keys: bool) -> Option<Problem> {
+        let problem = self.unknown_members.clone().filter(|_| {
+            self.is_alone_by_mistake() && self.state.membership.members().count() == 1 && !has_keys
+        })?;
         let fix = format!(
             "the setting applies only at the first start, and this member has no keys. If another of these hosts has \
-             keys, follow its status first. Otherwise {}",
+             keys, follow its status first{}. Otherwise {}",
+            silent_peers_caveat(peers),
             self.reset()
         );
         Some(Problem {
@@ -193,7 +212,8 @@ impl<'a> Situation<'a> {
         if state.history != History::NeverHadLeader || self.config.cluster.join_existing {
             return None;
         }
-        let has_same_urls = self.listed.len() == state.membership.members().count()
+        // A restored cluster may have grown since its settings were written.
+        let has_same_urls = (has_keys || self.listed.len() == state.membership.members().count())
             && self.listed.iter().all(|member| self.is_stored(member));
         let text = if !has_same_urls {
             let stored = initial_cluster(self.config, state.membership.members());
@@ -212,7 +232,7 @@ impl<'a> Situation<'a> {
             return None;
         };
         let fix = if has_keys {
-            "if the setting is right, restore the snapshot again with it, on every member"
+            "if the member uses the right URLs, start the other members; otherwise repeat the restore on every member"
                 .to_owned()
         } else {
             format!(
@@ -346,9 +366,11 @@ impl<'a> Situation<'a> {
 
     fn is_alone_by_mistake(&self) -> bool {
         let membership = &self.state.membership;
-        self.unknown_members.is_some()
-            && membership.members().count() == 1
-            && membership.removed_count() == 0
+        // A learner that was added and has never started changes nothing.
+        let started = membership
+            .members()
+            .filter(|member| !member.is_learner || member.is_published());
+        self.unknown_members.is_some() && started.count() == 1 && membership.removed_count() == 0
     }
 
     fn is_stored(&self, member: &Member) -> bool {
@@ -363,6 +385,19 @@ impl<'a> Situation<'a> {
             History::NeverStarted => "start etcd".to_owned(),
             _ => self.config.reset_instruction(),
         }
+    }
+}
+
+/// Two empty members would found a second cluster with the ID of the one that is down.
+fn silent_peers_caveat(peers: &[Peer]) -> String {
+    let silent = peers
+        .iter()
+        .filter(|peer| !matches!(peer.response, Response::Cluster(..)));
+    match Vec::from_iter(silent.map(|peer| &*peer.member.name)).join(" and ") {
+        names if names.is_empty() => names,
+        names => format!(
+            ". If this cluster has run before, first start {names}, from which there is no response"
+        ),
     }
 }
 

@@ -188,6 +188,8 @@ impl World {
         };
         self.advice.push(format!("n{host}: {problem}"));
         let fix = problem.fix.unwrap();
+        // The keys are needed.
+        let fix = fix.rsplit("is not needed instead").next().unwrap();
         // The other host does show a warning in this model.
         let fix = fix.split("if that shows no warning").next().unwrap();
         for command in fix
@@ -296,7 +298,8 @@ fn following_the_advice_ends_with_one_cluster_that_has_the_keys() {
     let advice = String::from_iter((0..SEEDS).flat_map(repair));
     for reached in [
         "this member has no keys",
-        "To keep the keys and add",
+        "keys and add",
+        "is not needed instead",
         "First the member that was added",
         "--initial-cluster has changed",
         "--initial-cluster-token has changed",

@@ -81,6 +81,7 @@ scenario_mistake_single_members_with_keys() {
     local number
     for number in 2 3; do
         await_advice 1 "member add m$number"
+        ! grep -q "for five seconds" "$work/status" || sleep 5
         take_advice 1
         await_advice $number STATE=existing
         take_advice $number
@@ -182,7 +183,14 @@ scenario_mistake_drop_ins() {
     put kept yes
     assert_eq "$(run m1 journalctl -q -u etcd -t etcd -p warning -o cat)" "" "warnings of a healthy start"
     assert_eq "$(run m1 journalctl -q -t etcd -o cat --output-fields=SYSLOG_FACILITY | sort -u)" 3 facility
-    assign 1 ETCD_LOG_FORMAT=json
+    # The advice of a reload must not leave the keys behind.
+    assign 1 ETCD_DATA_DIR=/var/lib/etcd/typo
+    run m1 systemctl reload etcd
+    await_advice 1 'need a restart'
+    assert_prints m1 'would not have its keys' sh -c "$(cut -d'`' -f2 "$work/status")"
+    assert_value kept yes
+
+    assign 1 ETCD_DATA_DIR=/var/lib/etcd ETCD_LOG_FORMAT=json
     run m1 systemctl restart etcd
     run m1 journalctl -q -t etcd -n 3 -o cat | jq -e .msg >/dev/null
 

@@ -98,7 +98,7 @@ impl Expected {
                 "force-new-cluster",
                 Urgency::Misdirected,
                 "every start with --force-new-cluster removes all other members".to_owned(),
-                "remove --force-new-cluster and restart etcd now, before members are added"
+                "use --force-new-cluster for one start only, after a majority is lost; remove it before members are added"
                     .to_owned(),
             )
         })
@@ -158,6 +158,11 @@ impl Expected {
         }
         let urls_of = |name| self.listed.as_ref()?.urls_of(name).ok().map(url::join);
         let own_urls = urls_of(&self.name)?;
+        let condition = match members.members().count() {
+            1 => "on one host only and once it runs with these settings",
+            // Until then, etcd rejects the addition.
+            _ => "once all members have been connected for five seconds",
+        };
         // A member that was started with the defaults is registered at localhost.
         let update = if members.members().count() == 1 && own.peer_urls.join(",") != own_urls {
             format!(
@@ -169,7 +174,7 @@ impl Expected {
             String::new()
         };
         Some(format!(
-            "To keep the keys and add {name}, once this member runs with these settings, run `{update}{etcdctl} member add \
+            "To keep this member's keys and add {name}, {condition}, run `{update}{etcdctl} member add \
              {} --promote --peer-urls={}`; then start etcd on {name}, and follow its status",
             shell_word(name),
             shell_word(&urls_of(name)?)

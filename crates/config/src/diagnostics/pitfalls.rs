@@ -249,14 +249,20 @@ fn peer_scheme(config: &Config, own: &Member) -> Option<Problem> {
         ),
         if config.is_enrolled() {
             "run etcd cluster repair; if etcd cluster secure was interrupted, repeat it".to_owned()
-        } else if own.peer_urls.join(",") == join(&config.cluster.advertise_peer_urls) {
-            "use the scheme of --initial-advertise-peer-urls in --listen-peer-urls, and restart etcd".to_owned()
+        } else if !listening.iter().any(Url::is_tls)
+            && own.peer_urls.join(",") == join(&config.cluster.advertise_peer_urls)
+        {
+            "write https:// in --listen-peer-urls, and restart etcd".to_owned()
         } else {
             format!(
                 "before the restart, run etcdctl member update {:x} --peer-urls={}; to enable TLS without losing quorum, use etcd \
                  cluster secure",
                 own.id,
-                join(&config.cluster.advertise_peer_urls)
+                if listening.iter().any(Url::is_tls) {
+                    join(&config.cluster.advertise_peer_urls).replace("http:", "https:")
+                } else {
+                    join(&config.cluster.advertise_peer_urls)
+                }
             )
         },
     ))

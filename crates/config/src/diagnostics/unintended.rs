@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use crate::environment::FLAGS;
+use crate::environment::{FLAGS, lookup};
 use crate::environment_file::{self, Assignment, Parsed, Skipped};
 use crate::options::Opt;
 use crate::secrets::concealed_words;
@@ -34,7 +34,7 @@ pub(crate) fn lost_lines(sources: &Sources<'_>) -> Vec<Line> {
             continue;
         };
         match environment_file::parse(&bytes) {
-            Ok(parsed) => lines.extend(lost_in(path, &parsed)),
+            Ok(parsed) => lines.extend(lost_in(path, &parsed, sources)),
             Err(reason) => lines.push(
                 Line::warn(format!("the whole file is ignored: {reason}"))
                     .display("set-by", path.display())
@@ -45,7 +45,7 @@ pub(crate) fn lost_lines(sources: &Sources<'_>) -> Vec<Line> {
     lines
 }
 
-fn lost_in(path: &Path, parsed: &Parsed) -> Vec<Line> {
+fn lost_in(path: &Path, parsed: &Parsed, sources: &Sources<'_>) -> Vec<Line> {
     let line = |number: usize, text: String, fix: String| {
         let line = Line::warn(text).display("set-by", format_args!("{}:{number}", path.display()));
         line.with("fix", fix)
@@ -53,6 +53,11 @@ fn lost_in(path: &Path, parsed: &Parsed) -> Vec<Line> {
     let skipped = parsed.skipped.iter().filter_map(|skipped| {
         let (name, value) = parts(skipped);
         let (variable, shown) = meant(&name, &value)?;
+        // A wrapper script may have read the same file.
+        let current = lookup(&sources.variables, &variable);
+        if !current.is_empty() && (current == value || is_expression(&value)) {
+            return None;
+        }
         let text = format!("{variable} is not set: systemd cannot parse this line");
         Some(line(skipped.line, text, format!("write {shown}")))
     });

@@ -28,5 +28,8 @@ mod write;
 pub use read::{Found, UpstreamMember, lock, read};
 pub use received::member_corrections;
 pub use rejection::Rejection;
-pub use summary::{StoredMember, has_every_entry, may_have_keys, summarize, summarize_database};
+pub use summary::{
+    StoredMember, has_every_entry, may_have_client_data, may_have_keys, summarize,
+    summarize_database,
+};
 pub use write::{ExportError, FIRST_NOTED, NEWEST, OLDEST, stored_membership, write};

@@ -136,6 +136,12 @@ pub fn may_have_keys(disk: &dyn Disk, wal_dir: &Path) -> bool {
     })
 }
 
+/// Like [`may_have_keys`], but users, roles and leases count too.
+pub fn may_have_client_data(disk: &dyn Disk, wal_dir: &Path) -> bool {
+    let log = wal::read(disk, wal_dir, &WalSnapshot::default());
+    !log.is_ok_and(|log| is_whole_history(&log) && log.entries.iter().all(is_housekeeping))
+}
+
 fn is_whole_history(log: &Recovered) -> bool {
     // A restore begins its log with entries that do not lead to its data. That of etcd shows only by a snapshot record in term 1.
     let is_restored = log
