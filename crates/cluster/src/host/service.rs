@@ -75,7 +75,14 @@ impl StartWait {
 
 /// False in a chroot, and while an image is built.
 pub(crate) fn has_systemd(host: &Host) -> bool {
-    host.path("/run/systemd/system").is_dir()
+    // A chroot may have the /run of its host, but systemctl ignores commands there.
+    let is_chroot = || {
+        let detected = std::process::Command::new("systemd-detect-virt")
+            .arg("--chroot")
+            .output();
+        detected.is_ok_and(|it| it.status.success())
+    };
+    host.path("/run/systemd/system").is_dir() && !(host.root.as_os_str() == "/" && is_chroot())
 }
 
 pub(crate) async fn systemctl(arguments: &[&str]) -> Outcome<String> {
