@@ -23,6 +23,7 @@ export MINIO
 SYSCONF_DIR ?= /etc
 LIBEXEC_DIR ?= $(PREFIX)/libexec/etcd
 UNIT_DIR ?= $(PREFIX)/lib/systemd/system
+PRESET_DIR ?= $(PREFIX)/lib/systemd/system-preset
 SYSUSERS_DIR ?= $(PREFIX)/lib/sysusers.d
 TMPFILES_DIR ?= $(PREFIX)/lib/tmpfiles.d
 CATALOG_DIR ?= $(PREFIX)/lib/systemd/catalog
@@ -93,7 +94,7 @@ install:
 		install -D -m 0755 $(ETCD_BINARIES)/$$binary $(DESTDIR)$(PREFIX)/bin/$$binary || exit 1; \
 	done
 	packaging/assets $(or $(ETCD_NATIVE_BINARIES),$(ETCD_BINARIES)) $(ASSETS)
-	install -D -m 0755 -t $(DESTDIR)$(LIBEXEC_DIR) packaging/etcd-backup packaging/etcd-backup-setup
+	install -D -m 0755 -t $(DESTDIR)$(LIBEXEC_DIR) packaging/etcd-backup packaging/etcd-backup-setup packaging/etcd-presets
 	sed -i 's|/usr/bin/|$(PREFIX)/bin/|' $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup-setup
 	install -d $(DESTDIR)$(UNIT_DIR) $(DESTDIR)$(DOC_DIR)
 	for unit in etcd.service etcd@.service etcd.socket etcd-backup.service etcd-backup.timer \
@@ -115,7 +116,8 @@ install:
 	install -D -m 0644 systemd/etcd.tmpfiles $(DESTDIR)$(TMPFILES_DIR)/etcd.conf
 	install -D -m 0644 systemd/etcd.catalog $(DESTDIR)$(CATALOG_DIR)/etcd.catalog
 	install -D -m 0644 systemd/etcd.tmpfiles $(DESTDIR)$(SHARE_DIR)/tmpfiles.conf
-	install -m 0644 systemd/50-hardening.conf $(DESTDIR)$(SHARE_DIR)/
+	install -m 0644 systemd/50-hardening.conf systemd/etcd.preset $(DESTDIR)$(SHARE_DIR)/
+	install -D -m 0644 systemd/etcd.preset $(DESTDIR)$(PRESET_DIR)/98-etcd.preset
 	for sample in config/etcd.conf packaging/backup.conf packaging/gateway.conf packaging/grpc-proxy.conf; do \
 		shared=$(DESTDIR)$(SHARE_DIR)/$${sample##*/}; \
 		settings=$(DESTDIR)$(SYSCONF_DIR)/etcd/$${sample#packaging/}; \
@@ -145,6 +147,7 @@ install:
 			$(SYSCONF_DIR)/etcd/gateway.conf $(SYSCONF_DIR)/etcd/grpc-proxy.conf \
 			-type f -group root -perm 0640 -exec chgrp etcd {} + && \
 		ETCD_BACKUP_SETTINGS=$(SYSCONF_DIR)/etcd/backup.conf $(LIBEXEC_DIR)/etcd-backup-setup protect && \
+		packaging/etcd-presets systemd/etcd.preset $(PRESET_DIR)/98-etcd.preset && \
 		journalctl --update-catalog && \
 		{ [ ! -d /run/systemd/system ] || systemctl daemon-reload; } && \
 		$(LIBEXEC_DIR)/etcd-backup-setup restart; }

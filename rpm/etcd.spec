@@ -77,7 +77,7 @@ make install DESTDIR=%{buildroot} PREFIX=%{_prefix} SYSCONF_DIR=%{_sysconfdir} \
 %{__strip} --strip-debug %{buildroot}%{_bindir}/etcd
 install -D -t %{buildroot}%{_libexecdir}/etcd-tools %{buildroot}%{_bindir}/etcd*
 %{__strip} %{buildroot}%{_libexecdir}/etcd-tools/etcd
-rm %{buildroot}%{_tmpfilesdir}/etcd.conf
+rm %{buildroot}%{_tmpfilesdir}/etcd.conf %{buildroot}%{_presetdir}/98-etcd.preset
 # These are still there when another etcd has replaced the programs, but not yet this package.
 ln %{buildroot}%{_bindir}/etcd %{buildroot}%{_libexecdir}/etcd/
 mv %{buildroot}%{_bindir}/etcdutl %{buildroot}%{_libexecdir}/etcd/
@@ -209,7 +209,7 @@ fi
 
 # Not in %%postun, which is that of the package being replaced, and whose macro would wait for the store.
 %posttrans
-# Again, because the removal of the previous package has taken the tmpfiles.d rules away.
+# Again, because the removal of the previous package has taken the tmpfiles.d rules and the presets away.
 %shared postinst
 restart=
 [ ! -e %{upgrade_drop_in} ] || restart=--restart
@@ -231,6 +231,7 @@ rm -f %{upgrade_drop_in}
 %{_libexecdir}/etcd/etcd
 %{_libexecdir}/etcd/etcd-backup
 %{_libexecdir}/etcd/etcd-backup-setup
+%{_libexecdir}/etcd/etcd-presets
 %{_libexecdir}/etcd/etcdutl
 %{_unitdir}/etcd*
 %{_sysusersdir}/etcd.conf
