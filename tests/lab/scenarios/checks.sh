@@ -5,6 +5,7 @@ require_program() { command -v "$1" >/dev/null || fail "$1 is missing (apt-get i
 
 host_check() {
     dpkg-deb -x "$packages"/etcd-server_*_"$architecture".deb "$work/server"
+    dpkg-deb -x "$packages"/etcd-client_*_"$architecture".deb "$work/server"
     ETCD_BINARIES=$work/server/usr/bin "$repo/packaging/check" 2>&1 | indent
 }
 
