@@ -1,4 +1,4 @@
-//! Which archive `backup list` and `backup verify` read: that of `--from`, or the one that this host writes.
+//! Which archive a command reads: that of `--from`, or the one that this host writes.
 
 use std::io::ErrorKind;
 
@@ -62,6 +62,18 @@ impl BackupLocation {
         Ok(Self {
             location,
             variables,
+        })
+    }
+
+    /// Like [`Self::of`], but `--from` stands alone: scripts rely on that to read an archive with
+    /// other credentials or keys than those in this host's settings.
+    pub(super) fn given_or_configured(invocation: &Invocation) -> Result<Self, String> {
+        if !invocation.flags.is_given("from") {
+            return Self::of(invocation).map_err(|failure| failure.message.unwrap_or_default());
+        }
+        Ok(Self {
+            location: invocation.flags.text("from"),
+            variables: Vec::new(),
         })
     }
 

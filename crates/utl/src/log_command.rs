@@ -11,6 +11,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde_json::json;
 
+use super::backup_location::{BackupLocation, FROM};
 use super::wal_reader::MemberLog;
 use etcd_admin::GlobalFlags;
 use etcd_admin::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
@@ -37,8 +38,8 @@ pub(super) static COMMAND: Command = Command {
     name: "log",
     short: "Prints who changed a key, and when, from an archive or a member's WAL",
     flags: &[
-        recovery_flags::FROM,
-        recovery_flags::TIMELINE.needing(&["from"]),
+        FROM,
+        recovery_flags::TIMELINE.excluding(&["data-dir", "wal-dir"]),
         IDENTITY,
         ALLOW_UNENCRYPTED,
         Flag::text(
@@ -93,9 +94,12 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
         (data_dir, wal_dir) if wal_dir.is_empty() => Some(Path::new(&data_dir).join("member/wal")),
         (_, wal_dir) => Some(PathBuf::from(wal_dir)),
     };
-    if wal_dir.is_some() == flags.is_given("from") {
-        return Err(invocation
-            .misused("specify either an archive with --from, or a member with --data-dir"));
+    let either = "specify either an archive with --from, or a member with --data-dir";
+    let names_source = ["from", "data-dir", "wal-dir"]
+        .iter()
+        .any(|name| flags.is_given(name));
+    if names_source && wal_dir.is_some() == flags.is_given("from") {
+        return Err(invocation.misused(either));
     }
     if wal_dir.is_some()
         && (flags.is_given(IDENTITY.name) || flags.is_given(ALLOW_UNENCRYPTED.name))
@@ -120,7 +124,10 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     let lacking = match wal_dir {
         Some(wal_dir) => history.read_member(&wal_dir).map(|()| None),
         None => {
-            let archive = recovery_flags::open(&invocation, &ReaderKeys::of(&invocation)?).await?;
+            let from = BackupLocation::given_or_configured(&invocation)
+                .map_err(|why| invocation.misused(&format!("{either}: {why}")))?;
+            let keys = ReaderKeys::with_defaults(&invocation, &from.variables)?;
+            let archive = from.open(&keys).await?;
             history
                 .read_archive(&archive, recovery_flags::selector(&invocation))
                 .await

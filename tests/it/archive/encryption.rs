@@ -270,6 +270,61 @@ fn an_unencrypted_archive_stays_unencrypted_and_needs_a_flag() {
 }
 
 #[test]
+fn log_and_restore_find_the_archive_and_its_key_in_the_settings() {
+    if !has_age() {
+        return;
+    }
+    let it = Fixture::new();
+    let (root, archive, identity) = (it.path(""), it.path("archive"), it.path("archive.key"));
+    let [_, recipient] = ["archive.key", "recovery.key"].map(|name| it.add_key(name));
+    let settings = [
+        ("ETCD_BACKUP_TO", &*archive),
+        ("ETCD_BACKUP_IDENTITY_FILE", &identity),
+        ("ETCD_BACKUP_RECIPIENTS", &recipient),
+    ];
+    let archiver = it.start_archiver(&settings);
+    it.put("a");
+    it.put("b");
+    until("the changes in the archive", || {
+        it.restore(&settings, &["--revision=3"]).is_ok()
+    });
+    stop(archiver);
+
+    let host = [("ETCDROOT", &*root)];
+    let on_host = |line: &str| etcdutl(&host, &line.split(' ').collect::<Vec<_>>());
+    assert_fails(on_host("log --key=a"), "has no ETCD_BACKUP_TO");
+    assert_fails(
+        restored(&host, "--revision=2", &[]),
+        "has no ETCD_BACKUP_TO",
+    );
+    fs::create_dir_all(it.path("etc/etcd")).unwrap();
+    let lines = settings.map(|(name, value)| format!("{name}={value}\n"));
+    fs::write(it.path("etc/etcd/backup.conf"), lines.concat()).unwrap();
+    assert_eq!(on_host("log --key=a").unwrap().lines().count(), 1);
+    assert_eq!(restored(&host, "--revision=2", &[]).unwrap().len(), 1);
+
+    // The command that is printed for another member finds them too.
+    let data_dir = it.path("data");
+    let cluster = "--initial-cluster=default=http://localhost:2380,b=http://localhost:2381";
+    let first = format!("snapshot restore --revision=2 --data-dir={data_dir} {cluster}");
+    let printed = on_host(&first).unwrap().replace('\'', "");
+    fs::remove_dir_all(data_dir).unwrap();
+    on_host(printed.split_once("etcdutl ").unwrap().1.trim()).unwrap();
+
+    // A shell variable that is not set does not select the archive.
+    assert_fails(on_host("log --key=a --data-dir="), "specify either");
+    assert_fails(
+        restored(&host, "--name=default", &[]),
+        "exactly one argument",
+    );
+    assert_fails(restored(&host, "--at=", &[]), "--at is empty");
+    assert_fails(
+        restored(&host, "", &["--revision=2"]),
+        "requires an archive",
+    );
+}
+
+#[test]
 fn a_cron_job_reads_the_keys_in_the_settings() {
     if !has_age() {
         return;

@@ -3,6 +3,7 @@
 use super::create::restore;
 use super::options::{DataFormat, RestoreOptions, RestorePoint};
 use super::other_members;
+use crate::backup_location::BackupLocation;
 use crate::bump::{self, Bump};
 use crate::stopped_member::OMIT_DAMAGED;
 use etcd_admin::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
@@ -10,6 +11,13 @@ use etcd_admin::recovery_flags;
 use etcd_base::go::quote;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
+
+const FROM: Flag = Flag {
+    help: "archive location: a directory, s3://bucket/directory, gs://… or az://… (default with \
+           --at, --revision or --index: ETCD_BACKUP_TO, also in /etc/etcd/backup.conf)",
+    ..recovery_flags::FROM
+};
+const TARGETS: &[&str] = &["at", "revision", "index"];
 
 pub(crate) static COMMAND: Command = Command {
     name: "restore",
@@ -37,7 +45,8 @@ pub(crate) static COMMAND: Command = Command {
         Flag::bool(
             "skip-hash-check",
             "accept a snapshot with a missing or wrong checksum, such as a copied database",
-        ),
+        )
+        .excluding(TARGETS),
         Flag::uint(
             "initial-memory-map-size",
             "accepted for compatibility; has no effect",
@@ -61,11 +70,11 @@ pub(crate) static COMMAND: Command = Command {
         )
         .beyond(),
         OMIT_DAMAGED,
-        recovery_flags::FROM.excluding(&["skip-hash-check"]),
+        FROM.excluding(&["skip-hash-check"]),
         recovery_flags::AT,
         recovery_flags::REVISION,
         recovery_flags::INDEX,
-        recovery_flags::TIMELINE.needing(&["from"]),
+        recovery_flags::TIMELINE.needing(&["from", "at", "revision", "index"]),
         recovery_flags::ACCEPT_EARLIER,
         IDENTITY,
         ALLOW_UNENCRYPTED,
@@ -76,12 +85,8 @@ pub(crate) static COMMAND: Command = Command {
 
 async fn run(invocation: &Invocation) -> Result<(), Failure> {
     let bump = Bump::of(invocation)?;
-    let is_archived = invocation.flags.is_given("from");
-    if is_archived {
-        invocation.takes(0..=0, "--from cannot be combined with a snapshot file")?
-    } else {
-        invocation.takes(1..=1, "snapshot restore requires exactly one argument")?
-    }
+    let archive = archive(invocation)?;
+    let is_archived = archive.is_some();
     let flags = &invocation.flags;
     let format = match flags.text("format").as_str() {
         "native" => DataFormat::Native,
@@ -93,10 +98,20 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
             return Err(invocation.misused(&message));
         }
     };
+    let (point, variables) = match archive {
+        Some(BackupLocation {
+            location,
+            variables,
+        }) => {
+            let wanted = recovery_flags::wanted(invocation)?;
+            (RestorePoint::Archive { location, wanted }, variables)
+        }
+        None => (file(invocation)?, Vec::new()),
+    };
     let restored = restore(RestoreOptions {
-        point: point(invocation)?,
-        variables: Vec::new(),
-        keys: ReaderKeys::of(invocation)?,
+        point,
+        keys: ReaderKeys::with_defaults(invocation, &variables)?,
+        variables,
         members: Vec::new(),
         name: flags.text("name"),
         peer_urls: flags.text("initial-advertise-peer-urls"),
@@ -119,14 +134,22 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     Ok(())
 }
 
-fn point(invocation: &Invocation) -> Result<RestorePoint, Failure> {
+/// This host's archive is the default only with a recovery target, so that a forgotten file name
+/// remains an error.
+fn archive(invocation: &Invocation) -> Result<Option<BackupLocation>, Failure> {
     let flags = &invocation.flags;
     if flags.is_given("from") {
-        return Ok(RestorePoint::Archive {
-            wanted: recovery_flags::wanted(invocation)?,
-            location: flags.text("from"),
-        });
+        invocation.takes(0..=0, "--from cannot be combined with a snapshot file")?;
+    } else if !invocation.args.is_empty() || !TARGETS.iter().any(|name| flags.is_given(name)) {
+        invocation.takes(1..=1, "snapshot restore requires exactly one argument")?;
+        return Ok(None);
     }
+    let archive = BackupLocation::given_or_configured(invocation);
+    archive.map(Some).map_err(Failure::args)
+}
+
+fn file(invocation: &Invocation) -> Result<RestorePoint, Failure> {
+    let flags = &invocation.flags;
     let of_archive = ["at", "revision", "index", "accept-earlier"];
     match of_archive.iter().find(|name| flags.is_given(name)) {
         None => Ok(RestorePoint::File(invocation.text(0).into())),

@@ -47,6 +47,8 @@ impl RestorePoint {
 pub(super) fn print(invocation: &Invocation, restored: &RestoreResult) -> Result<(), Failure> {
     let (flags, bump) = (&invocation.flags, restored.revision_bump);
     let mut shared = restored.point.arguments();
+    // With --from, the other hosts would not take the credentials and the key from their settings.
+    shared.retain(|word| flags.is_given("from") || !word.starts_with("--from="));
     if bump > 0 {
         shared.extend([
             format!("--bump-revision={bump}"),

@@ -115,7 +115,7 @@ fn pointless_combinations_get_a_warning() {
         ),
         (
             "etcdutl log --data-dir=d --timeline=t",
-            "--timeline is ignored: it requires --from",
+            "--timeline does not work with --data-dir",
         ),
     ] {
         let (name, args) = line.split_once(' ').unwrap();
