@@ -93,10 +93,7 @@ fn flag_names(flags: &Flags, typed: &str) -> Vec<String> {
     sorted.sort_by_key(|flag| flag.name);
     let mut names = Vec::new();
     for flag in sorted {
-        if flag.hidden
-            || (flag.beyond && typed.len() < 4)
-            || (flags.is_given(flag.name) && flag.kind != FlagKind::List)
-        {
+        if flag.hidden || (flags.is_given(flag.name) && flag.kind != FlagKind::List) {
             continue;
         }
         let short = flag.short.map(|letter| format!("-{letter}"));
@@ -112,13 +109,7 @@ fn words_for(path: &Path, rest: &[Arg], typed: &str) -> (Vec<String>, Directive)
     if !rest.is_empty() || (command.children.is_empty() && command.choices.is_empty()) {
         return (Vec::new(), Directive::Default);
     }
-    // A user who starts typing a word that is not in etcd knows it already.
-    let reader = if typed.is_empty() {
-        HelpReader::Script
-    } else {
-        HelpReader::Person
-    };
-    let children = listed_children(command, reader);
+    let children = listed_children(command, HelpReader::Person);
     let children = children.iter().map(|child| (child.name, child.short));
     let words = children.chain(command.choices.iter().map(|choice| (*choice, "")));
     let words = words.filter(|(name, _)| name.starts_with(typed));
