@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::Arg;
-use etcd_base::go::{parse_bool, parse_csv, parse_duration, parse_int, parse_uint, quote};
+use etcd_base::go::{
+    parse_bool, parse_csv, parse_duration, parse_duration_with_days, parse_int, parse_uint, quote,
+};
 
 pub struct Flag {
     pub name: &'static str,
@@ -145,7 +147,7 @@ impl Flag {
     }
 
     /// Parses a value of this flag.
-    fn read(&self, given: &[u8]) -> Result<FlagValue, String> {
+    fn read(&self, given: &[u8], accepts_days: bool) -> Result<FlagValue, String> {
         let text = String::from_utf8_lossy(given);
         Ok(match self.kind {
             FlagKind::Bool => FlagValue::Bool(parse_bool(&text)?),
@@ -154,12 +156,13 @@ impl Flag {
             FlagKind::List => FlagValue::List(parse_csv(&text)?),
             FlagKind::Int => FlagValue::Int(parse_int(&text, 0)?),
             FlagKind::Uint => FlagValue::Uint(parse_uint(&text, 0)?),
+            FlagKind::Duration if accepts_days => FlagValue::Int(parse_duration_with_days(&text)?),
             FlagKind::Duration => FlagValue::Int(parse_duration(&text)?),
         })
     }
 
     fn default_value(&self) -> FlagValue {
-        let default = self.read(self.default.as_bytes());
+        let default = self.read(self.default.as_bytes(), true);
         default.unwrap_or(match self.kind {
             FlagKind::Bool => FlagValue::Bool(false),
             FlagKind::Uint => FlagValue::Uint(0),
@@ -173,6 +176,8 @@ impl Flag {
 pub struct Flags {
     pub known: Vec<&'static Flag>,
     given: Vec<(&'static Flag, FlagValue)>,
+    /// The names of the flags that etcd lacks because it lacks their command.
+    pub(crate) beyond: Vec<&'static str>,
 }
 
 pub static HELP: Flag = Flag::bool("help", "help for this command").short('h');
@@ -183,6 +188,7 @@ impl Flags {
         Self {
             known: known.into_iter().collect(),
             given: Vec::new(),
+            beyond: Vec::new(),
         }
     }
 
@@ -288,7 +294,8 @@ impl Flags {
 
     /// Sets a flag from the command line or the environment.
     pub fn set(&mut self, flag: &'static Flag, given: &[u8]) -> Result<(), String> {
-        let value = flag.read(given).map_err(|why| {
+        let accepts_days = flag.beyond || self.beyond.contains(&flag.name);
+        let value = flag.read(given, accepts_days).map_err(|why| {
             let name = match flag.short {
                 Some(letter) => format!("-{letter}, --{}", flag.name),
                 None => format!("--{}", flag.name),

@@ -112,11 +112,15 @@ impl Path {
 
     /// All flags of the command.
     pub fn flags(&self) -> Flags {
-        Flags::new(
+        let mut flags = Flags::new(
             self.local_flags()
                 .chain(self.inherited_flags())
                 .chain([&HELP]),
-        )
+        );
+        let commands = self.0.iter().skip_while(|command| !command.beyond);
+        let beyond = commands.flat_map(|command| command.flags.iter().chain(command.persistent));
+        flags.beyond = beyond.map(|flag| flag.name).collect();
+        flags
     }
 
     /// Flags of the command itself, without `--help`.

@@ -73,6 +73,7 @@ pub(super) struct Common {
 pub(super) enum Format {
     Simple,
     Json,
+    Table,
 }
 
 #[derive(Subcommand)]
@@ -417,15 +418,11 @@ pub(super) struct Rotate {
     pub(super) authorities: Authorities,
 }
 
-/// Parses a duration in Go's syntax, or in whole days.
 fn duration(text: &str) -> Result<Duration, String> {
-    let parsed = match text.strip_suffix('d').map(str::parse::<u16>) {
-        Some(Ok(days)) => Some(Duration::from_secs(u64::from(days) * 86_400)),
-        _ => etcd_base::go::parse_duration(text)
-            .ok()
-            .and_then(|it| it.try_into().ok())
-            .map(Duration::from_nanos),
-    };
+    let parsed = etcd_base::go::parse_duration_with_days(text)
+        .ok()
+        .and_then(|it| it.try_into().ok())
+        .map(Duration::from_nanos);
     let valid = parsed.filter(|it| it.as_secs() > 0);
     valid.ok_or_else(|| "expected at least one second, such as 90s, 30m, 24h or 7d".to_owned())
 }

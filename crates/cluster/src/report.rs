@@ -133,7 +133,7 @@ impl Report {
             .err()
             .map(|error| without_secrets(&error.to_string()).into_owned());
         let output = match self.format {
-            Format::Simple => {
+            Format::Simple | Format::Table => {
                 notes
                     .iter()
                     .for_each(|note| say(format_args!("note: {note}")));

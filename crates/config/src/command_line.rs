@@ -56,7 +56,7 @@ pub(super) fn read(words: &[String], settings: &mut Settings) -> Result<Words, S
                 .ok_or_else(|| format!("flag needs an argument: -{name}"))?,
         };
         let so_far = &settings.rows()[at].value;
-        let value = option.kind.parse(text, so_far).map_err(|reason| {
+        let value = option.parse(text, so_far).map_err(|reason| {
             if option.kind.is_bool() {
                 format!(
                     "invalid boolean value {} for -{name}: {reason}",

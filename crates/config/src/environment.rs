@@ -89,7 +89,7 @@ pub(super) fn apply(
             continue;
         };
         used.insert(variable.clone());
-        match option.kind.parse(text, &settings.rows()[at].value) {
+        match option.parse(text, &settings.rows()[at].value) {
             Ok(value) => {
                 settings.set(at, value, Origin::Variable(variable.clone()));
                 let line = Line::info("recognized and used environment variable");

@@ -1,5 +1,7 @@
 //! Definition of an option, and the constructors used in the [option table](super::table).
 
+use etcd_base::go::parse_duration_with_days;
+
 use super::support::Support;
 use super::value::{Kind, Value};
 
@@ -183,6 +185,18 @@ impl Opt {
     /// A value of this option as shown in logs and reports.
     pub fn shown(&self, value: &Value) -> String {
         self.concealed(&value.to_string())
+    }
+
+    /// Parses the text of a flag or variable. A duration that no etcd has may also be in days.
+    pub(super) fn parse(&self, text: &str, so_far: &Value) -> Result<Value, String> {
+        if self.kind == Kind::Duration
+            && self.beyond
+            && !self.support.is_legacy()
+            && let Ok(nanos) = parse_duration_with_days(text)
+        {
+            return Ok(Value::Duration(nanos));
+        }
+        self.kind.parse(text, so_far)
     }
 
     /// The default, parsed.

@@ -16,8 +16,19 @@ const UNITS: [(&str, u64); 8] = [
     ("h", 3_600_000_000_000),
 ];
 
+const DAY: (&str, u64) = ("d", 24 * 3_600_000_000_000);
+
 /// `time.ParseDuration`: nanoseconds, or Go's error text.
 pub fn parse_duration(text: &str) -> Result<i64, String> {
+    parse(text, None)
+}
+
+/// Also accepts `d` for 24 hours. It is for the flags and settings that etcd does not have.
+pub fn parse_duration_with_days(text: &str) -> Result<i64, String> {
+    parse(text, Some(DAY))
+}
+
+fn parse(text: &str, extra_unit: Option<(&str, u64)>) -> Result<i64, String> {
     let invalid = || format!("time: invalid duration {}", quote(text));
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
@@ -42,7 +53,11 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
         if unit.is_empty() {
             return Err(format!("time: missing unit in duration {}", quote(text)));
         }
-        let Some((_, nanos)) = UNITS.iter().find(|(name, _)| *name == unit) else {
+        let Some((_, nanos)) = UNITS
+            .iter()
+            .chain(&extra_unit)
+            .find(|(name, _)| *name == unit)
+        else {
             let (unit, text) = (quote(unit), quote(text));
             return Err(format!("time: unknown unit {unit} in duration {text}"));
         };

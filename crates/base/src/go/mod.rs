@@ -13,7 +13,7 @@ mod quote;
 mod size;
 
 pub use csv::parse_csv;
-pub use duration::{GoDuration, parse_duration};
+pub use duration::{GoDuration, parse_duration, parse_duration_with_days};
 pub use number::{parse_bool, parse_int, parse_uint, push_float};
 pub use quote::{escape, escape_controls, quote, unquote_prefix};
 pub use size::HumanBytes;
