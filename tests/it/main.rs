@@ -11,6 +11,7 @@ mod cluster;
 mod compatibility;
 mod configuration;
 mod console;
+mod conventions;
 mod ctl_input;
 mod diagnostics;
 mod disks;
