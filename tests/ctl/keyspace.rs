@@ -29,6 +29,8 @@ pub fn check(options: &Options) -> Result<String, String> {
     for endpoint in [&member.endpoint, &stub.address] {
         let tree = run(options, endpoint, &["get", "--tree", "--prefix", ""])?;
         ensure(tree.contains("├── app/  3 keys"), || tree.clone())?;
+        let table = run(options, endpoint, &[&TOP[..4], &["table"]].concat())?;
+        ensure(table.contains("app/one/"), || table.clone())?;
         let screen = run(options, endpoint, &TOP)?;
         let screen: Value = serde_json::from_str(&screen).map_err(words)?;
         let expected = [("app/one/", 2), ("app/two/", 1), ("other", 1)];

@@ -4,7 +4,7 @@ use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use tokio::process::Command;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use etcd_admin::global::Spec;
 use etcd_client::Endpoint;
@@ -91,7 +91,7 @@ async fn local_service() -> Option<Finding> {
         let property = |prefix| output.lines().find_map(|line| line.strip_prefix(prefix));
         match (property("ActiveState=")?, property("StatusText=")?) {
             // Each automatic restart clears the status.
-            ("activating", "") => tokio::time::sleep(QUERY_TIMEOUT / 10).await,
+            ("activating", "") | ("deactivating", _) => sleep(QUERY_TIMEOUT / 20).await,
             ("activating" | "failed", status) if !status.is_empty() => break status.to_owned(),
             _ => return None,
         }

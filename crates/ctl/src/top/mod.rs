@@ -32,7 +32,7 @@ pub(super) static COMMAND: Command = Command {
 latency, watchers, and replica lag. Press Ctrl-C to exit.
 
 If the output is not a terminal, or is JSON, it is printed once. Supported output formats are
-simple and json.",
+simple, table (the same as simple) and json.",
     flags: &[
         Flag::duration("interval", "refresh interval").or("2s"),
         Flag::bool(
@@ -88,7 +88,10 @@ impl Printable for Screen {
 }
 
 async fn run(mut invocation: Invocation) -> Result<(), Failure> {
-    let (mut spec, display) = invocation.spec().await?;
+    let (mut spec, mut display) = invocation.spec().await?;
+    if display.format == Format::Table {
+        display.format = Format::Simple;
+    }
     spec.client.logger = Logger::client("client");
     let client = spec.connect().await?;
     let interval = invocation.duration("interval");
