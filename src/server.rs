@@ -220,7 +220,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<bool,
         Ok(()) => {
             serving.serve_clients(config, &node, token_kind, audit.clone());
             // What the member has waited for is no problem any more.
-            problems.replace(problems::Source::Cluster, Vec::new());
+            problems.replace(problems::ProblemSource::Cluster, Vec::new());
             ready.cancel();
             report_ready(&node, &serving, &notifier, problems, config).await;
             supervise(

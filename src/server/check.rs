@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Gid, Group, Uid, User, geteuid, getgrouplist, setgid, setgroups, setuid};
 
-use super::diagnosis::{self, History, MemberState, addresses};
+use super::diagnosis::{self, LeaderHistory, MemberState, addresses};
 use super::peer_check::{PeerCheck, peer_urls};
 use super::running_unit::{RunningUnit, load_problem};
 use super::second_directory::SecondDirectory;
@@ -147,8 +147,8 @@ fn after_start(check: &Check, config: &Config) -> (Vec<Problem>, Option<MemberSt
             .cluster_id;
         let history = match stored.last_entry {
             // The entries of a bootstrap or a restore have the first term.
-            (_, ..=1) => History::NeverHadLeader,
-            _ => History::HadLeader,
+            (_, ..=1) => LeaderHistory::NeverHadLeader,
+            _ => LeaderHistory::HadLeader,
         };
         Some(member_state(
             cluster_id,
@@ -164,7 +164,7 @@ fn member_state(
     cluster_id: ClusterId,
     member_id: MemberId,
     membership: Membership,
-    history: History,
+    history: LeaderHistory,
 ) -> MemberState {
     let ids = membership.members().map(|member| MemberId(member.id));
     MemberState {
@@ -307,7 +307,7 @@ async fn cluster(
         new.cluster_id,
         new.member_id,
         membership,
-        History::NeverStarted,
+        LeaderHistory::NeverStarted,
     )))
 }
 

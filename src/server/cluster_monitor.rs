@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
-use super::diagnosis::{self, History, MemberState, addresses};
-use super::problems::{Problems, Source};
+use super::diagnosis::{self, LeaderHistory, MemberState, addresses};
+use super::problems::{ProblemSource, Problems};
 use etcd_base::types::MemberId;
 use etcd_config::{Config, Problem};
 use etcd_core::membership::Member;
@@ -70,9 +70,9 @@ pub(super) async fn run(
             member_id: identity.member_id,
             // Members publish their client URLs through the leader.
             history: if membership.members().any(Member::is_published) {
-                History::HadLeader
+                LeaderHistory::HadLeader
             } else {
-                History::NeverHadLeader
+                LeaderHistory::NeverHadLeader
             },
             unconnected: absent.map(|(id, _)| *id).collect(),
             membership,
@@ -96,7 +96,7 @@ pub(super) async fn run(
             found.sort_by_key(Problem::rank);
             let is_healthy = found.is_empty() && state.unconnected.is_empty();
             due = (!is_healthy).then(|| Instant::now() + DIAGNOSIS_INTERVAL);
-            problems.replace(Source::Cluster, found);
+            problems.replace(ProblemSource::Cluster, found);
             diagnosed = current;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

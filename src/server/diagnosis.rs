@@ -21,7 +21,7 @@ use etcd_config::{Config, Problem};
 use etcd_datadir::migration::may_have_client_data;
 use etcd_platform::net::HttpClient;
 use rules::Situation;
-pub(super) use state::{History, MemberState};
+pub(super) use state::{LeaderHistory, MemberState};
 
 /// The problems, with causes before their consequences. Unless `has_keys` is set, the WAL is read
 /// to find out whether clients have written anything, if the advice depends on that.
@@ -42,7 +42,7 @@ pub(super) async fn diagnose(
         )
     });
     let has_keys = match state.history {
-        History::NeverStarted => false,
+        LeaderHistory::NeverStarted => false,
         _ if has_keys || !situation.may_need_reset(&peers) => true,
         _ => {
             let wal_dir = config.member.wal_dir();

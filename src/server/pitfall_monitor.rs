@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::cluster_monitor::settled;
 use super::peer_check::{PeerCheck, peer_urls};
-use super::problems::{Problems, Source};
+use super::problems::{ProblemSource, Problems};
 use super::second_directory::SecondDirectory;
 use etcd_config::diagnostics::{Pitfall, ProblemKind, pitfalls};
 use etcd_config::{Config, unread_files_of_this_process};
@@ -79,7 +79,7 @@ pub(super) async fn run(
         let found = found
             .into_iter()
             .map(|problem| config.settings.advise(problem));
-        problems.replace(Source::Pitfalls, found.collect());
+        problems.replace(ProblemSource::Pitfalls, found.collect());
         let checked = Instant::now();
         while checked.elapsed() < interval
             && node.is_auth_enabled() == is_auth_enabled

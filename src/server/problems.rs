@@ -10,18 +10,18 @@ use etcd_platform::logging::{self, Line, message_id};
 
 /// What has found a problem. Each source replaces only its own problems.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Source {
+pub(super) enum ProblemSource {
     Reload,
     Pitfalls,
     Cluster,
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Problems(watch::Sender<BTreeMap<Source, Vec<Problem>>>);
+pub(super) struct Problems(watch::Sender<BTreeMap<ProblemSource, Vec<Problem>>>);
 
 impl Problems {
     /// Logs the problems that are new.
-    pub(super) fn replace(&self, source: Source, found: Vec<Problem>) {
+    pub(super) fn replace(&self, source: ProblemSource, found: Vec<Problem>) {
         self.0.send_modify(|all| {
             let known = all.entry(source).or_default();
             // A text may contain the time or a local port.
@@ -32,13 +32,17 @@ impl Problems {
             };
             for problem in found
                 .iter()
-                .filter(|new| source == Source::Reload || is_new(new))
+                .filter(|new| source == ProblemSource::Reload || is_new(new))
             {
                 let text = problem.text.clone();
                 let line = match source {
-                    Source::Reload => Line::warn(text).message_id(message_id::RESTART_NEEDED),
-                    Source::Cluster => Line::warn(text).message_id(message_id::PROBLEM_FOUND),
-                    Source::Pitfalls => Line::warn("found a configuration problem")
+                    ProblemSource::Reload => {
+                        Line::warn(text).message_id(message_id::RESTART_NEEDED)
+                    }
+                    ProblemSource::Cluster => {
+                        Line::warn(text).message_id(message_id::PROBLEM_FOUND)
+                    }
+                    ProblemSource::Pitfalls => Line::warn("found a configuration problem")
                         .with("problem", text)
                         .message_id(message_id::PROBLEM_FOUND),
                 };

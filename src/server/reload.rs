@@ -1,7 +1,7 @@
 //! `systemctl reload`: reads the TLS files again, and reports the changed settings that it does not apply.
 
 use super::listeners::Serving;
-use super::problems::{Problems, Source};
+use super::problems::{ProblemSource, Problems};
 use etcd_config::{Config, Problem, SavedSettings, shell_word};
 use etcd_platform::systemd::ReloadFiles;
 
@@ -41,7 +41,7 @@ impl Reloader {
             problem.fix.get_or_insert(restart);
         }
         self.problems
-            .replace(Source::Reload, Vec::from_iter(pending));
+            .replace(ProblemSource::Reload, Vec::from_iter(pending));
         if let Some(files) = &self.files {
             files.report(&errors);
         }

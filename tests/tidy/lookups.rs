@@ -43,6 +43,7 @@ const RESOLVING: &[(&str, &[&str])] = &[
         &[
             "crates/cluster/src/host/network.rs",
             "crates/config/src/process.rs",
+            "crates/ctl/src/doctor/silent.rs",
             "crates/platform/src/net/dns.rs",
         ],
     ),

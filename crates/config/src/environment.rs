@@ -12,6 +12,7 @@ use strsim::levenshtein;
 
 use super::legacy;
 use super::settings::{Origin, Settings};
+use super::sources::lookup;
 use super::table::OPTIONS;
 use etcd_base::go::quote;
 use etcd_platform::logging::Line;
@@ -44,14 +45,6 @@ pub(super) enum EnvironmentError {
         value: String,
         reason: String,
     },
-}
-
-/// The value of a variable; empty if unset.
-pub(super) fn lookup<'a>(variables: &'a [(String, String)], name: &str) -> &'a str {
-    variables
-        .iter()
-        .find(|(key, _)| key == name)
-        .map_or("", |(_, value)| value)
 }
 
 /// Sets every option not given as a flag from its variable, and logs which variables were used and which were not.

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use super::environment::{EnvironmentError, FLAGS, lookup};
+use super::environment::{EnvironmentError, FLAGS};
 use super::exit::{Done, EXIT_CONFIG, EXIT_FAILURE};
 use super::file::{FileError, LocatedFileError};
 use super::provenance::Provenance;
 use super::settings::Settings;
-use super::sources::Sources;
+use super::sources::{Sources, lookup};
 use super::suggestion;
 use super::table::OPTIONS;
 use super::validate::ConfigError;

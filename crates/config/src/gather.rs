@@ -7,7 +7,7 @@ use super::model::Config;
 use super::problem::Problem;
 use super::provenance::Provenance;
 use super::settings::Settings;
-use super::sources::Sources;
+use super::sources::{Sources, lookup};
 use super::{environment, file, resolve, table};
 use crate::diagnostics::unintended;
 use etcd_platform::logging::Line;
@@ -109,7 +109,7 @@ fn misread_lines(notes: &[Line]) -> Vec<Problem> {
 /// The path of the configuration file, from flag or variable; empty if there is none.
 pub(super) fn file_path(sources: &Sources<'_>, flags: &Settings) -> String {
     match flags.text("config-file") {
-        "" => environment::lookup(&sources.variables, "ETCD_CONFIG_FILE").to_owned(),
+        "" => lookup(&sources.variables, "ETCD_CONFIG_FILE").to_owned(),
         path => path.to_owned(),
     }
 }

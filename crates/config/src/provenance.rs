@@ -5,10 +5,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::environment::lookup;
 use crate::environment_file;
 use crate::problem::Problem;
-use crate::sources::Sources;
+use crate::sources::{Sources, lookup};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Provenance {

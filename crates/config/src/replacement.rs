@@ -6,14 +6,14 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::environment::{DEFAULT_PREFIX, lookup};
+use super::environment::DEFAULT_PREFIX;
 use super::inspect::examine;
 use super::model::Config;
 use super::options::Opt;
 use super::process;
 use super::service::SETTINGS_FILE;
 use super::settings::Origin;
-use super::sources::Sources;
+use super::sources::{Sources, lookup};
 use super::table::OPTIONS;
 use super::unit::{PACKAGED, Unit};
 use super::value::Kind;

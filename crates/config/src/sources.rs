@@ -18,3 +18,11 @@ pub struct Sources<'a> {
     /// The address of this host on the default route.
     pub default_host: &'a dyn Fn() -> Result<IpAddr, String>,
 }
+
+/// The value of a variable; empty if unset.
+pub(super) fn lookup<'a>(variables: &'a [(String, String)], name: &str) -> &'a str {
+    variables
+        .iter()
+        .find(|(key, _)| key == name)
+        .map_or("", |(_, value)| value)
+}

@@ -383,10 +383,13 @@ impl Surroundings {
             Some(bytes) => Ok(bytes.clone()),
             None => Err(Errno::ENOENT),
         };
+        // `etcd config` runs in a shell, and a member in its unit.
+        let is_member = words.get(1).is_none_or(|word| word != "config");
+        let files = UNIT_FILES.iter().filter(|_| is_member);
         read(&Sources {
             words,
             variables: self.variables.clone(),
-            environment_files: UNIT_FILES.map(PathBuf::from).to_vec(),
+            environment_files: files.map(PathBuf::from).collect(),
             read_file: &|path| {
                 file(path).map_err(|errno| io::Error::from_raw_os_error(errno as i32))
             },

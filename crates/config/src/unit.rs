@@ -13,9 +13,8 @@ mod syntax;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::environment::lookup;
 use super::environment_file;
-use super::sources::Sources;
+use super::sources::{Sources, lookup};
 use syntax::{expand_variables, joined_lines, simple_command, split, split_prefixes, words};
 
 /// Where systemd looks for units; the first file of a name wins.

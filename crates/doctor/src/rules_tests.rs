@@ -341,7 +341,7 @@ fn faults_of_members() {
         });
     });
     seeded(
-        &["quorum-at-risk", "member-unstarted", "even-members"],
+        &["member-unstarted", "quorum-at-risk", "even-members"],
         |facts| {
             facts.members.push(pb::Member {
                 name: String::new(),

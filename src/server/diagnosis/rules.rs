@@ -5,7 +5,7 @@
 
 use super::joining::{self, initial_cluster, name_of};
 use super::peers::{Peer, Response};
-use super::state::{History, MemberState};
+use super::state::{LeaderHistory, MemberState};
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_config::diagnostics::ProblemKind;
 use etcd_config::diagnostics::contradictions::Expected;
@@ -69,7 +69,7 @@ impl<'a> Situation<'a> {
             ..member.clone()
         }));
         // In an established cluster, the list may name addresses that were given up long ago.
-        if self.is_alone_by_mistake() || self.state.history != History::HadLeader {
+        if self.is_alone_by_mistake() || self.state.history != LeaderHistory::HadLeader {
             let listed = self
                 .listed
                 .iter()
@@ -82,7 +82,7 @@ impl<'a> Situation<'a> {
     /// Whether the advice depends on whether the member has keys.
     pub(super) fn may_need_reset(&self, peers: &[Peer]) -> bool {
         self.is_alone_by_mistake()
-            || self.state.history == History::NeverHadLeader
+            || self.state.history == LeaderHistory::NeverHadLeader
             || self.other_clusters(peers).next().is_some()
     }
 
@@ -113,7 +113,7 @@ impl<'a> Situation<'a> {
             return None;
         }
         let is_established =
-            self.state.history == History::HadLeader && !self.is_alone_by_mistake();
+            self.state.history == LeaderHistory::HadLeader && !self.is_alone_by_mistake();
         let mut running = Vec::from_iter(self.other_clusters(peers).filter(|(_, id, members)| {
             members.iter().any(Member::is_published) && !self.bootstraps_into(*id, members)
         }));
@@ -209,7 +209,7 @@ impl<'a> Situation<'a> {
             .iter()
             .find(|member| member.name == self.config.member.name)?;
         let stored_own = state.membership.member(state.member_id)?;
-        if state.history != History::NeverHadLeader || self.config.cluster.join_existing {
+        if state.history != LeaderHistory::NeverHadLeader || self.config.cluster.join_existing {
             return None;
         }
         // A restored cluster may have grown since its settings were written.
@@ -265,7 +265,9 @@ impl<'a> Situation<'a> {
                 self.foreign_peer(text, name, members)
             }
             // The other members of a new cluster are not expected to run yet.
-            Response::Failed(_) if self.state.history == History::NeverStarted => return None,
+            Response::Failed(_) if self.state.history == LeaderHistory::NeverStarted => {
+                return None;
+            }
             _ => peer.connection_problem()?,
         };
         let is_handshake = matches!(&peer.response, Response::Failed(error) if matches!(error.kind, ConnectErrorKind::Tls(_)));
@@ -273,7 +275,7 @@ impl<'a> Situation<'a> {
         let Some(listed) = listed.filter(|_| !is_handshake) else {
             return Some(problem);
         };
-        if !self.is_stored(listed) && self.state.history == History::HadLeader {
+        if !self.is_stored(listed) && self.state.history == LeaderHistory::HadLeader {
             let new_urls = listed.peer_urls.join(",");
             let text = format!(
                 "--initial-cluster has {name}={new_urls}, but applies only at the first start"
@@ -302,7 +304,7 @@ impl<'a> Situation<'a> {
     fn foreign_peer(&self, text: String, name: &str, members: &[Member]) -> Problem {
         let its_status = format!("follow the status of etcd on {name}");
         let (text, fix) = match members {
-            _ if self.state.history == History::HadLeader || self.config.is_enrolled() => {
+            _ if self.state.history == LeaderHistory::HadLeader || self.config.is_enrolled() => {
                 (text, format!("{its_status}, and check that it has its own settings and data directory"))
             }
             [_] => {
@@ -382,7 +384,7 @@ impl<'a> Situation<'a> {
 
     fn reset(&self) -> String {
         match self.state.history {
-            History::NeverStarted => "start etcd".to_owned(),
+            LeaderHistory::NeverStarted => "start etcd".to_owned(),
             _ => self.config.reset_instruction(),
         }
     }

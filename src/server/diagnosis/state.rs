@@ -12,14 +12,14 @@ pub(crate) struct MemberState {
     pub(crate) cluster_id: ClusterId,
     pub(crate) member_id: MemberId,
     pub(crate) membership: Arc<Membership>,
-    pub(crate) history: History,
+    pub(crate) history: LeaderHistory,
     /// The other members, except for those to which this member is connected.
     pub(crate) unconnected: Vec<MemberId>,
 }
 
 /// How far a member has come.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum History {
+pub(crate) enum LeaderHistory {
     NeverStarted,
     NeverHadLeader,
     HadLeader,

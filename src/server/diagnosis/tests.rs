@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 
 use super::peers::{Peer, Response};
 use super::rules::Situation;
-use super::{History, MemberState, joining};
+use super::{LeaderHistory, MemberState, joining};
 use crate::server::bootstrap::tests::config;
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_config::{Config, InitialCluster, Problem};
@@ -163,9 +163,9 @@ impl World {
             member_id: MemberId(own),
             membership: std::sync::Arc::new(members.iter().cloned().collect()),
             history: if members.iter().any(Member::is_published) {
-                History::HadLeader
+                LeaderHistory::HadLeader
             } else {
-                History::NeverHadLeader
+                LeaderHistory::NeverHadLeader
             },
             unconnected: unconnected.map(|member| MemberId(member.id)).collect(),
         };

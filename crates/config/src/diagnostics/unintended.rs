@@ -5,12 +5,12 @@
 
 use std::path::Path;
 
-use crate::environment::{FLAGS, lookup};
+use crate::environment::FLAGS;
 use crate::environment_file::{self, Assignment, Parsed, Skipped};
 use crate::options::Opt;
 use crate::secrets::concealed_words;
 use crate::settings::{Origin, Settings};
-use crate::sources::Sources;
+use crate::sources::{Sources, lookup};
 use crate::table::OPTIONS;
 use crate::value::Value;
 use etcd_base::secrets::without_secrets;

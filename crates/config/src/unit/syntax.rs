@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::environment::lookup;
+use crate::sources::lookup;
 
 /// The lines of a unit file without comments; a backslash at the end joins a line with the next.
 pub(super) fn joined_lines(text: &str) -> Vec<String> {
