@@ -53,7 +53,8 @@ fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> S
         let is_known = joining::reserved_entry(config, members).is_none();
         let replace = joining::admission_instruction(config, members).filter(|_| is_known);
         format!(
-            "this member belongs to a running cluster but has no data: {}, and start it with the settings that the command prints",
+            "this member belongs to a running cluster but has no data. First stop etcd, because it must not restart with \
+             these settings during a repair. Then: {}, and start it with the settings that the command prints",
             replace.as_deref().unwrap_or(REPLACE)
         )
     });
@@ -75,10 +76,15 @@ fn own_entry_fix(config: &Config, cluster: &InitialCluster) -> String {
         .find(|(_, urls)| urls == advertised);
     match (copied_settings(config), by_urls, cluster.urls_of(name)) {
         (Some(fix), ..) => fix,
-        (_, Some((listed, _)), _) => format!(
-            "--initial-cluster has this member's peer URLs under another --name, so {}",
-            settings.instruction("name", listed)
-        ),
+        // Otherwise the URLs may have been copied from that member.
+        (_, Some((listed, _)), own)
+            if own.is_err() || advertised.iter().any(addresses::is_local) =>
+        {
+            format!(
+                "--initial-cluster has this member's peer URLs under another --name; if this host is {listed}, {}; otherwise correct --initial-advertise-peer-urls",
+                settings.instruction("name", listed)
+            )
+        }
         (_, _, Ok(urls)) if settings.is_set("initial-cluster") => format!(
             "if the entry for {name} in --initial-cluster is right, {}; otherwise correct that entry on every member",
             settings.instruction("initial-advertise-peer-urls", &url::join(urls))

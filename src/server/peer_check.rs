@@ -195,7 +195,7 @@ fn failed(url: &Url, error: &io::Error) -> Option<Problem> {
         {
             (
                 format!("the peer {url} rejects this member: {reason}"),
-                "correct this member's peer certificate or TLS settings; the peer's log has the reason",
+                "correct this member's peer certificate or TLS settings, or the CA file of that peer; the peer's log has the reason",
             )
         } else {
             (

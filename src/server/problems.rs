@@ -11,9 +11,9 @@ use etcd_platform::logging::{self, Line, message_id};
 /// What has found a problem. Each source replaces only its own problems.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ProblemSource {
-    Reload,
     Pitfalls,
     Cluster,
+    Reload,
 }
 
 #[derive(Clone, Default)]

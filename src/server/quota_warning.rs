@@ -85,7 +85,7 @@ impl QuotaWarning {
             urgency: Urgency::Filling,
             text: format!(
                 "the database is {percent} % full and has grown since {since}; the largest share is in {prefix} ({live}, \
-                 and {history} of history): see etcdctl usage"
+                 and {history} of history): see etcdctl usage, or raise --quota-backend-bytes"
             ),
         });
     }

@@ -2,7 +2,7 @@
 
 use super::listeners::Serving;
 use super::problems::{ProblemSource, Problems};
-use etcd_config::{Config, Problem, SavedSettings, shell_word};
+use etcd_config::{Config, Problem, SavedSettings};
 use etcd_platform::systemd::ReloadFiles;
 
 pub(super) struct Reloader {
@@ -31,14 +31,12 @@ impl Reloader {
             None
         });
         if let Some(problem) = &mut pending {
-            // The check stops a restart that would fail, or leave the keys behind.
-            let unit = config.settings.unit().map(shell_word);
-            let restart = unit.map(|unit| {
-                format!("run `systemctl daemon-reload && etcd config check --unit={unit} && systemctl restart {unit}`")
+            // A restart may fail, leave the keys behind, or cost the quorum.
+            let check = config.settings.check_instruction();
+            problem.fix = Some(match &problem.fix {
+                Some(fix) => format!("{fix}; then {check}"),
+                None => check,
             });
-            let restart = restart
-                .unwrap_or_else(|| "run etcd config check with them, and restart etcd".to_owned());
-            problem.fix.get_or_insert(restart);
         }
         self.problems
             .replace(ProblemSource::Reload, Vec::from_iter(pending));

@@ -39,6 +39,8 @@ impl SecondDirectory {
                     data_dir.join(name).join("member")
                 }
             })
+            // The setting may name the member directory instead of its parent.
+            .chain(data_dir.ends_with("member").then(|| data_dir.to_owned()))
             .filter_map(|it| it.canonicalize().ok().filter(|it| *it != own))
             .find_map(|it| {
                 Some((

@@ -65,7 +65,7 @@ impl Line {
             }),
             tls,
             problems,
-            misread_lines: config.settings.misread_lines().to_vec(),
+            misread_lines: misread_lines(config),
             catch_up: CatchUp::new(true),
             fsyncs_before: metrics::global().wal_fsync.snapshot(),
         }
@@ -228,13 +228,22 @@ pub(super) async fn keep_waiting(
             catch_up
                 .text(node)
                 .or_else(|| Some("waiting for a leader".to_owned())),
-            summary(&problems.obstacles(), config.settings.misread_lines())
+            summary(&problems.obstacles(), &misread_lines(config))
                 .filter(|_| node.status().leader == 0),
             witness::finding(node).map(|finding| finding.text),
         ];
         notifier.status(&Vec::from_iter(parts.into_iter().flatten()).join("; "));
         let _ = tokio::time::timeout(INTERVAL, replaced).await;
     }
+}
+
+/// The member runs although these lines have no effect, so correcting one may do harm.
+fn misread_lines(config: &Config) -> Vec<Problem> {
+    let mut lines = config.settings.misread_lines().to_vec();
+    for fix in lines.iter_mut().flat_map(|line| &mut line.fix) {
+        *fix = format!("{fix}; then {}", config.settings.check_instruction());
+    }
+    lines
 }
 
 /// The first problem with its fix, and the other ones without. A misread line always has its fix,

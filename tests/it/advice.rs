@@ -156,3 +156,21 @@ fn all_servers_feed_the_watchdog_behind_a_shell() {
             .unwrap();
     }
 }
+
+#[test]
+fn a_data_directory_that_is_one_level_too_deep_is_reported() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, member) = (directory.path(), &Bootstrap::cluster(1)[0]);
+    let start = |data| Process::spawn(etcd(directory).args(member.flags(Path::new(data))));
+    let mut first = start("data");
+    first.wait_until_ready(TIMEOUT).unwrap();
+    let put = isolated_command(Path::new(env!("CARGO_BIN_EXE_etcdctl")), directory)
+        .arg(format!("--endpoints=127.0.0.1:{}", member.client_port))
+        .args(["put", "key", "value"])
+        .output();
+    assert!(put.unwrap().status.success());
+    drop(first);
+    start("data/member")
+        .notification("to serve the second", TIMEOUT)
+        .unwrap();
+}

@@ -36,6 +36,17 @@ impl Settings {
         self.provenance.unit.as_deref()
     }
 
+    /// The advice to check edited settings before they take effect.
+    pub fn check_instruction(&self) -> String {
+        let command = match self.unit() {
+            Some(unit) => format!("`etcd config check --unit={}`", shell_word(unit)),
+            None => "etcd config check".to_owned(),
+        };
+        format!(
+            "run {command}, follow its warnings, and only then restart etcd, one member at a time"
+        )
+    }
+
     /// The lines of the settings that do not do what their author meant.
     pub fn misread_lines(&self) -> &[Problem] {
         &self.provenance.misread_lines
@@ -156,7 +167,9 @@ impl Config {
         } else {
             unit
         };
-        format!("run `systemctl stop {units} && {moves} && systemctl start --no-block {units}`")
+        format!(
+            "run `test ! -e {old} && systemctl stop {units} && {moves} && systemctl start --no-block {units}`"
+        )
     }
 }
 

@@ -61,7 +61,7 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
         if errors.is_empty() {
             resolve::derive_from_flags(&mut settings, notes);
         }
-        notes.extend(unintended::lost_lines(sources));
+        notes.extend(unintended::lost_lines(sources, &settings));
         notes.extend(unintended::odd_values(&settings));
         settings.provenance.misread_lines = misread_lines(notes);
         let failures = errors

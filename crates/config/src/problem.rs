@@ -5,6 +5,8 @@ use std::fmt;
 use etcd_platform::logging::Line;
 use etcd_platform::systemd::Urgency;
 
+pub(crate) const CLOSE_QUOTE: &str = "close the quote";
+
 /// Which check has found a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProblemKind {
@@ -176,8 +178,17 @@ impl Problem {
         line
     }
 
+    /// Its consequences must stay out of the status line: any user can read that, and they may
+    /// quote the rest of the file.
+    pub(crate) fn is_open_quote(&self) -> bool {
+        self.fix.as_deref() == Some(CLOSE_QUOTE)
+    }
+
     /// The status line for a failed start, which a misread line of the settings may explain.
     pub fn with_possible_cause(&self, misread_lines: &[Self]) -> String {
+        if let Some(quote) = misread_lines.iter().find(|line| line.is_open_quote()) {
+            return quote.to_string();
+        }
         match misread_lines.first() {
             Some(line) => format!("{self}. This may be the cause: {line}"),
             None => self.to_string(),

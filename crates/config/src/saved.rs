@@ -39,7 +39,12 @@ impl SavedSettings {
             }
         }
         let (report, config) = examine(&sources);
-        let error = report.problems.into_iter().find(|problem| problem.is_error);
+        let quote = report
+            .problems
+            .iter()
+            .find(|problem| problem.is_open_quote());
+        let error = report.problems.iter().find(|problem| problem.is_error);
+        let error = error.map(|error| quote.unwrap_or(error).clone());
         let is_enrolled = config.as_ref().is_some_and(|config| config.is_enrolled());
         let settings = config.map_or_else(Settings::defaults, |config| config.settings);
         Ok(Self {

@@ -131,7 +131,10 @@ async fn unserved(
     let covering = Vec::from_iter(listening.iter().filter(covers));
     let fix = if covering.is_empty() {
         // A proxy may serve the URL, and the peer port as a client URL has a finding of its own.
-        let is_released = released.iter().any(|address| address.port() == number);
+        let is_released = released.iter().any(|address| {
+            address.port() == number
+                && (address.ip().is_unspecified() || Some(address.ip()) == ip(url))
+        });
         if config
             .listen
             .peer_urls

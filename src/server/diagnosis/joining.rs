@@ -72,7 +72,8 @@ pub(crate) fn admission_instruction(config: &Config, members: &[Member]) -> Opti
     let (endpoint, word) = (shell_word(host.client_urls.first()?), shell_word(name));
     let urls = shell_word(&url::join(&config.cluster.advertise_peer_urls));
     // The other host may have upstream's etcdctl, which lacks some of these commands.
-    let is_loopback = Url::parse(&host.client_urls[0]).is_ok_and(|url| url.is_loopback());
+    let is_loopback = Url::parse(&host.client_urls[0])
+        .is_ok_and(|url| url.is_loopback() || matches!(url.host(), "0.0.0.0" | "::"));
     let place = if is_loopback { &host.name } else { "this host" };
     let run = |arguments: String| {
         format!(
@@ -86,8 +87,9 @@ pub(crate) fn admission_instruction(config: &Config, members: &[Member]) -> Opti
             .find(|member| member.name.is_empty() || member.awaits_promotion);
         return Some(match pending {
             Some(added) => format!(
-                "first the member that was added at {} has to join",
-                added.peer_urls.join(",")
+                "first the member that was added at {} has to join; if that URL is wrong, correct it with etcdctl member update {:x} --peer-urls=URL",
+                added.peer_urls.join(","),
+                added.id
             ),
             None => run(format!("add {word} --promote")),
         });

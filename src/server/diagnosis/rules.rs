@@ -145,6 +145,14 @@ impl<'a> Situation<'a> {
 
     fn join(&self, peer: &str, members: &[Member], has_keys: bool) -> Option<Problem> {
         let entry = joining::reserved_entry(self.config, members);
+        // Only a restore gives keys to a member that has never had a leader.
+        if has_keys && entry.is_none() && self.state.history == LeaderHistory::NeverHadLeader {
+            return Some(contradiction(
+                format!("this member has been restored, but {peer} runs another cluster"),
+                "to restore the whole cluster, stop the other members, and restore the same snapshot with the same token on each; \
+                 to rejoin that cluster instead, run etcdctl member replace there for this member".to_owned(),
+            ));
+        }
         let reason = match entry {
             _ if self.is_alone_by_mistake() => {
                 "it was first started as a single-member cluster".to_owned()
@@ -276,6 +284,10 @@ impl<'a> Situation<'a> {
             return Some(problem);
         };
         if !self.is_stored(listed) && self.state.history == LeaderHistory::HadLeader {
+            // The list of the first start is older than the stored URLs.
+            if self.listed_cluster_id() == self.state.cluster_id {
+                return Some(problem);
+            }
             let new_urls = listed.peer_urls.join(",");
             let text = format!(
                 "--initial-cluster has {name}={new_urls}, but applies only at the first start"
@@ -286,8 +298,8 @@ impl<'a> Situation<'a> {
                 peer.member.id,
                 shell_word(&new_urls)
             );
-            // Otherwise the member has worked at its stored URLs, or the list is the older one.
-            if !peer.member.is_published() && self.listed_cluster_id() != self.state.cluster_id {
+            // Otherwise the member has worked at its stored URLs.
+            if !peer.member.is_published() {
                 return Some(contradiction(
                     format!("{text}, and {}", problem.text),
                     update,
@@ -305,7 +317,7 @@ impl<'a> Situation<'a> {
         let its_status = format!("follow the status of etcd on {name}");
         let (text, fix) = match members {
             _ if self.state.history == LeaderHistory::HadLeader || self.config.is_enrolled() => {
-                (text, format!("{its_status}, and check that it has its own settings and data directory"))
+                (text, format!("{its_status}, and check that it has its own settings and data directory; after a restore, every member needs the same snapshot"))
             }
             [_] => {
                 let admission = joining::admission_instruction(self.config, members);

@@ -136,6 +136,7 @@ scenario_mistake_settings() {
     await_advice 1 "need a restart: ETCD_MAX_WALS; set by ETCD_MAX_WALS ($settings_file:"
     assert_logged d05b3e9176c24a8f9e61a2c4b7f3089d
     take_advice 1
+    restart 1
     assert_repaired
 
     assign 1 ETCD_ELECTION_TIMEOUT=1s
@@ -190,7 +191,20 @@ scenario_mistake_drop_ins() {
     assert_prints m1 'would not have its keys' sh -c "$(cut -d'`' -f2 "$work/status")"
     assert_value kept yes
 
-    assign 1 ETCD_DATA_DIR=/var/lib/etcd ETCD_LOG_FORMAT=json
+    # Nor must the advice about a line that has never applied.
+    assign 1 ETCD_DATA_DIR=/var/lib/etcd ETCD_LOG_FORMAT=json 'export ETCD_DATA_DIR=/var/lib/etcd/typo'
+    run m1 systemctl restart etcd
+    await_advice 1 'write ETCD_DATA_DIR=.*config check.*only then restart'
+
+    # Any user can read the status line.
+    assign 1 'ETCD_SNAPSHOT_COUNT="5000' ETCD_DISCOVERY_PASSWORD=secret
+    local action
+    for action in reload 'restart --no-block'; do
+        sh_in m1 "systemctl $action etcd; sleep 1"
+        await_advice 1 'is not closed'
+        ! grep secret "$work/status" || fail "the status has the password"
+    done
+    sh_in m1 "sed -i '/^export/,\$d' $settings_file"
     run m1 systemctl restart etcd
     run m1 journalctl -q -t etcd -n 3 -o cat | jq -e .msg >/dev/null
 

@@ -153,7 +153,9 @@ impl Expected {
         {
             let urls = added.peer_urls.join(",");
             return Some(format!(
-                "First the member that was added at {urls} has to join: start it, and follow its status"
+                "First the member that was added at {urls} has to join: start it, and follow its status. If that URL is wrong, \
+                 correct it with etcdctl member update {:x} --peer-urls=URL",
+                added.id
             ));
         }
         let urls_of = |name| self.listed.as_ref()?.urls_of(name).ok().map(url::join);

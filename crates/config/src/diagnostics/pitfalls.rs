@@ -90,13 +90,21 @@ fn listener(usage: &'static str, tls: &Tls, urls: &[Url]) -> Option<ServerOption
 }
 
 fn rejected(by: &str, option: &str, file: &Path, reasons: &[String]) -> Option<Problem> {
-    (!reasons.is_empty()).then(|| pitfall(Pitfall::CertificateRejected, format!(
-            "{by} will reject {}: {}",
-            file.display(),
-            reasons.join("; ")
-        ), format!(
-            "replace the certificate of --{option}, or correct the advertised URLs and the CA file"
-        )))
+    let has = |part| reasons.iter().any(|reason| reason.contains(part));
+    let alternative = if has("unknown authority") && option.starts_with("peer-") {
+        ", unless --peer-trusted-ca-file names the wrong CA"
+    } else if has("is valid for") || has("SANs") {
+        ", or correct the advertised URLs"
+    } else {
+        ""
+    };
+    let text = format!(
+        "{by} will reject {}: {}",
+        file.display(),
+        reasons.join("; ")
+    );
+    let fix = format!("replace the certificate of --{option}{alternative}");
+    (!reasons.is_empty()).then(|| pitfall(Pitfall::CertificateRejected, text, fix))
 }
 
 fn client_certificate(config: &Config) -> Vec<Problem> {

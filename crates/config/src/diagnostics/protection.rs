@@ -43,7 +43,7 @@ const PEER: Side = Side {
         "peer-trusted-ca-file",
     ],
     auto_tls: "peer-auto-tls",
-    fix: "write https:// in listen-peer-urls, and change the registered peer URLs with etcdctl member update",
+    fix: "write https:// in listen-peer-urls; if the registered peer URLs have http://, change them with etcdctl member update",
 };
 
 /// A URL that lacks what the options ask for.

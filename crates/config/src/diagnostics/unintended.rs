@@ -8,6 +8,7 @@ use std::path::Path;
 use crate::environment::FLAGS;
 use crate::environment_file::{self, Assignment, Parsed, Skipped};
 use crate::options::Opt;
+use crate::problem::CLOSE_QUOTE;
 use crate::secrets::concealed_words;
 use crate::settings::{Origin, Settings};
 use crate::sources::{Sources, lookup};
@@ -27,14 +28,14 @@ const PREFIXES: [&str; 6] = [
 ];
 
 /// Warnings about lines of the environment files that set nothing.
-pub(crate) fn lost_lines(sources: &Sources<'_>) -> Vec<Line> {
+pub(crate) fn lost_lines(sources: &Sources<'_>, settings: &Settings) -> Vec<Line> {
     let mut lines = Vec::new();
     for path in &sources.environment_files {
         let Ok(bytes) = (sources.read_file)(path) else {
             continue;
         };
         match environment_file::parse(&bytes) {
-            Ok(parsed) => lines.extend(lost_in(path, &parsed, sources)),
+            Ok(parsed) => lines.extend(lost_in(path, &parsed, sources, settings)),
             Err(reason) => lines.push(
                 Line::warn(format!("the whole file is ignored: {reason}"))
                     .display("set-by", path.display())
@@ -45,7 +46,7 @@ pub(crate) fn lost_lines(sources: &Sources<'_>) -> Vec<Line> {
     lines
 }
 
-fn lost_in(path: &Path, parsed: &Parsed, sources: &Sources<'_>) -> Vec<Line> {
+fn lost_in(path: &Path, parsed: &Parsed, sources: &Sources<'_>, settings: &Settings) -> Vec<Line> {
     let line = |number: usize, text: String, fix: String| {
         let line = Line::warn(text).display("set-by", format_args!("{}:{number}", path.display()));
         line.with("fix", fix)
@@ -64,6 +65,13 @@ fn lost_in(path: &Path, parsed: &Parsed, sources: &Sources<'_>) -> Vec<Line> {
     let misnamed = parsed.assignments.iter().filter_map(|assignment| {
         let Assignment { name, value, .. } = assignment;
         let (variable, shown) = meant(name, value).filter(|(variable, _)| variable != name)?;
+        // The unit may pass a variable of its own to a flag.
+        if OPTIONS
+            .iter()
+            .any(|option| option.variable() == variable && settings.is_explicit(option.name))
+        {
+            return None;
+        }
         let text = format!("{variable} is not set: etcd does not know {name}");
         Some(line(assignment.line, text, format!("write {shown}")))
     });
@@ -76,7 +84,7 @@ fn lost_in(path: &Path, parsed: &Parsed, sources: &Sources<'_>) -> Vec<Line> {
             "the quote in the value of {} is not closed: the value includes the rest of the file",
             assignment.name
         );
-        line(assignment.line, text, "close the quote".to_owned())
+        line(assignment.line, text, CLOSE_QUOTE.to_owned())
     });
     let commented = parsed
         .assignments
@@ -98,9 +106,8 @@ fn lost_in(path: &Path, parsed: &Parsed, sources: &Sources<'_>) -> Vec<Line> {
             "this comment ends in a backslash: before systemd 254, it continues on the next line";
         line(*number, text.to_owned(), "remove the backslash".to_owned())
     });
-    skipped
+    open.chain(skipped)
         .chain(misnamed)
-        .chain(open)
         .chain(commented)
         .chain(comments)
         .collect()

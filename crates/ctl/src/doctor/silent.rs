@@ -13,6 +13,8 @@ use etcd_doctor::{EndpointFacts, Finding, Severity};
 use etcd_platform::net::{HttpClient, HttpOptions};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a service that is being restarted may take to report its status.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Puts the causes that it finds before the other findings.
@@ -36,7 +38,10 @@ pub(super) async fn explain(spec: &Spec, endpoints: &[EndpointFacts], findings: 
     if silent.any(|facts| is_of_local_service(&facts.endpoint)) {
         findings.splice(
             0..0,
-            timeout(QUERY_TIMEOUT, local_service()).await.ok().flatten(),
+            timeout(RESTART_TIMEOUT, local_service())
+                .await
+                .ok()
+                .flatten(),
         );
     }
 }
@@ -84,12 +89,21 @@ fn is_of_local_service(endpoint: &str) -> bool {
 /// The diagnosis of a member that has not started is only in the status line of its unit.
 async fn local_service() -> Option<Finding> {
     let mut command = Command::new("systemctl");
-    command.args(["show", "--property=ActiveState,StatusText", "etcd.service"]);
+    command.args([
+        "show",
+        "--property=ActiveState,Job,StatusText",
+        "etcd.service",
+    ]);
     let status = loop {
         let output = command.kill_on_drop(true).output().await.ok()?;
         let output = String::from_utf8_lossy(&output.stdout);
         let property = |prefix| output.lines().find_map(|line| line.strip_prefix(prefix));
-        match (property("ActiveState=")?, property("StatusText=")?) {
+        let state = match property("ActiveState=")? {
+            // A start waits for the units that it needs.
+            "inactive" if property("Job=").is_some_and(|job| !job.is_empty()) => "activating",
+            state => state,
+        };
+        match (state, property("StatusText=")?) {
             // Each automatic restart clears the status.
             ("activating", "") | ("deactivating", _) => sleep(QUERY_TIMEOUT / 20).await,
             ("activating" | "failed", status) if !status.is_empty() => break status.to_owned(),

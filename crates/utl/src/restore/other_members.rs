@@ -1,6 +1,7 @@
 //! The commands with which the other members of a cluster restore exactly what the first one did.
 
 use super::options::{RestorePoint, RestoreResult};
+use crate::backup_location::LOCATION_VARIABLE;
 use etcd_admin::archive_keys::{IDENTITY, identity_argument};
 use etcd_admin::print::say;
 use etcd_archive::Target;
@@ -48,7 +49,8 @@ pub(super) fn print(invocation: &Invocation, restored: &RestoreResult) -> Result
     let (flags, bump) = (&invocation.flags, restored.revision_bump);
     let mut shared = restored.point.arguments();
     // With --from, the other hosts would not take the credentials and the key from their settings.
-    shared.retain(|word| flags.is_given("from") || !word.starts_with("--from="));
+    let is_given = flags.is_given("from") || std::env::var_os(LOCATION_VARIABLE).is_some();
+    shared.retain(|word| is_given || !word.starts_with("--from="));
     if bump > 0 {
         shared.extend([
             format!("--bump-revision={bump}"),
