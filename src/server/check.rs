@@ -272,8 +272,14 @@ async fn startup_errors(
         .await;
     // After an error, these would be its consequences.
     if found.is_empty() && !of_peers.iter().any(|problem| problem.is_error) {
-        of_peers
-            .extend(addresses::problems(&config, &port_check::released(&config, running)).await);
+        of_peers.extend(
+            addresses::problems(
+                &config,
+                state.as_ref(),
+                &port_check::released(&config, running),
+            )
+            .await,
+        );
         if let Some(state) = &state {
             of_peers.extend(diagnosis::diagnose(&config, &http, state, false).await);
         }

@@ -82,7 +82,7 @@ pub(super) async fn run(
             let mut found = if identity.cluster_id.is_drill() {
                 Vec::new()
             } else {
-                addresses::problems(&config, &[]).await
+                addresses::problems(&config, Some(&state), &[]).await
             };
             found.extend(diagnosis::diagnose(&config, &http, &state, has_keys).await);
             if found.is_empty() {

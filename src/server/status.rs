@@ -249,6 +249,9 @@ fn misread_lines(config: &Config) -> Vec<Problem> {
 /// The first problem with its fix, and the other ones without. A misread line always has its fix,
 /// because it may be the cause of the rest.
 fn summary(problems: &[Problem], misread_lines: &[Problem]) -> Option<String> {
+    if let Some(quote) = misread_lines.iter().find(|line| line.is_open_quote()) {
+        return Some(quote.to_string());
+    }
     let with_fix = problems.first().into_iter().chain(misread_lines.first());
     let mut parts = Vec::from_iter(with_fix.map(Problem::to_string));
     parts.extend(problems.iter().skip(1).map(|problem| problem.text.clone()));

@@ -81,11 +81,13 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Parsed, Unreadable> {
                 return Err(Unreadable::Line(line));
             }
             if is_name(&name) {
+                // The quote of a later line may have closed it.
+                let is_open = end == End::OpenQuote || value.contains("\nETCD_");
                 parsed.assignments.push(Assignment {
                     name,
                     value,
                     line,
-                    is_open: end == End::OpenQuote,
+                    is_open,
                     has_comment: end == End::Comment,
                 });
                 continue;

@@ -180,8 +180,10 @@ impl Problem {
 
     /// Its consequences must stay out of the status line: any user can read that, and they may
     /// quote the rest of the file.
-    pub(crate) fn is_open_quote(&self) -> bool {
-        self.fix.as_deref() == Some(CLOSE_QUOTE)
+    pub fn is_open_quote(&self) -> bool {
+        self.fix
+            .as_ref()
+            .is_some_and(|fix| fix.contains(CLOSE_QUOTE))
     }
 
     /// The status line for a failed start, which a misread line of the settings may explain.

@@ -18,6 +18,8 @@ pub struct SavedSettings {
     /// Whether a wrapper program may add settings.
     is_wrapped: bool,
     is_enrolled: bool,
+    /// They include edits that have no effect.
+    warnings: Vec<Problem>,
 }
 
 impl SavedSettings {
@@ -51,6 +53,7 @@ impl SavedSettings {
             settings: error.map_or(Ok(settings), Err),
             is_wrapped,
             is_enrolled,
+            warnings: report.problems,
         })
     }
 
@@ -81,13 +84,8 @@ impl SavedSettings {
             return Err("the unit starts etcd through a wrapper program".to_owned());
         }
         if changed.is_empty() {
-            let is_new = |line: &&Problem| {
-                before
-                    .misread_lines()
-                    .iter()
-                    .all(|old| old.text != line.text)
-            };
-            return Ok(now.misread_lines().iter().find(is_new).cloned());
+            let is_new = |new: &&Problem| earlier.warnings.iter().all(|old| old.text != new.text);
+            return Ok(self.warnings.iter().find(is_new).cloned());
         }
         let names = Vec::from_iter(changed.iter().map(|option| now.spelling(option)));
         let places = Vec::from_iter(changed.iter().filter_map(|option| now.set_by(option)));

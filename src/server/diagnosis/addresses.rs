@@ -3,13 +3,15 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::peers::DIAGNOSIS_TIMEOUT;
+use super::state::MemberState;
 use etcd_config::diagnostics::ProblemKind;
 use etcd_config::{Config, InitialCluster, Problem};
 use etcd_platform::net::{Url, dial, url};
 
+const PEER_OPTIONS: [&str; 2] = ["initial-advertise-peer-urls", "listen-peer-urls"];
 /// Each option that advertises URLs, with the option that has to serve them.
 const URL_OPTIONS: [[&str; 2]; 2] = [
-    ["initial-advertise-peer-urls", "listen-peer-urls"],
+    PEER_OPTIONS,
     ["advertise-client-urls", "listen-client-urls"],
 ];
 
@@ -91,7 +93,11 @@ pub(crate) fn copied_settings(config: &Config) -> Option<Problem> {
 }
 
 /// `released` has the addresses of a running member that will stop before these settings apply.
-pub(crate) async fn problems(config: &Config, released: &[SocketAddr]) -> Vec<Problem> {
+pub(crate) async fn problems(
+    config: &Config,
+    state: Option<&MemberState>,
+    released: &[SocketAddr],
+) -> Vec<Problem> {
     // In a container, the advertised ports are often mapped to others.
     if config.settings.unit().is_none() {
         return Vec::new();
@@ -106,11 +112,22 @@ pub(crate) async fn problems(config: &Config, released: &[SocketAddr]) -> Vec<Pr
             .urls(advertise)
             .iter()
             .filter(|_| config.settings.is_set(advertise))
+            .filter(|url| {
+                advertise != PEER_OPTIONS[0] || state.is_none_or(|state| is_dialed(state, url))
+            })
         {
             problems.extend(Box::pin(unserved(config, url, options, released)).await);
         }
     }
     problems
+}
+
+/// Whether other members connect to this peer URL. If none does, its port is safer closed.
+fn is_dialed(state: &MemberState, url: &Url) -> bool {
+    let own = state.membership.member(state.member_id);
+    own.is_none_or(|own| {
+        own.peer_urls.contains(&url.to_string()) && state.membership.members().count() > 1
+    })
 }
 
 async fn unserved(
@@ -139,6 +156,7 @@ async fn unserved(
             .listen
             .peer_urls
             .iter()
+            .chain(&config.listen.client_http_urls)
             .any(|listener| covers(&listener))
             || !is_released && !is_refused(url).await
         {

@@ -245,3 +245,12 @@ assert_survives() {
     assert_eq "$(sh_in m1 'systemctl reload etcd 2>/dev/null && echo 0 || echo 1')" "$1" "exit status of a reload"
     assert_eq "$(property ActiveState) $(property InvocationID)" "active $invocation" "the service"
 }
+
+scenario_unused_peer_url_is_no_mistake() {
+    install_and_start
+    sh_in m1 'systemctl stop etcd; rm -r /var/lib/etcd/member'
+    assign 1 "ETCD_INITIAL_ADVERTISE_PEER_URLS=http://$network.11:2380"
+    run m1 systemctl start etcd
+    assert_prints m1 'warnings: 0' etcd config check --unit
+    assert_no_warnings 1
+}

@@ -232,7 +232,7 @@ impl Expected {
                 "this cluster was bootstrapped without a token, not with --initial-cluster-token={}",
                 self.token
             ), format!(
-                "to bootstrap a new cluster, stop etcd on all members, move {} away and start it; otherwise remove the setting",
+                "remove the setting, which has no effect; only for a new cluster without the keys, stop etcd on all members, move {} away and start it",
                 self.member_dir
             )))
     }

@@ -81,7 +81,7 @@ fn lost_in(path: &Path, parsed: &Parsed, sources: &Sources<'_>, settings: &Setti
         .filter(|assignment| assignment.is_open);
     let open = open.map(|assignment| {
         let text = format!(
-            "the quote in the value of {} is not closed: the value includes the rest of the file",
+            "the quote in the value of {} is not closed: the value includes the following lines",
             assignment.name
         );
         line(assignment.line, text, CLOSE_QUOTE.to_owned())

@@ -12,9 +12,7 @@ use etcd_config::{ServiceConfig, host_root};
 use etcd_doctor::{EndpointFacts, Finding, Severity};
 use etcd_platform::net::{HttpClient, HttpOptions};
 
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a service that is being restarted may take to report its status.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Puts the causes that it finds before the other findings.
@@ -38,10 +36,7 @@ pub(super) async fn explain(spec: &Spec, endpoints: &[EndpointFacts], findings: 
     if silent.any(|facts| is_of_local_service(&facts.endpoint)) {
         findings.splice(
             0..0,
-            timeout(RESTART_TIMEOUT, local_service())
-                .await
-                .ok()
-                .flatten(),
+            timeout(QUERY_TIMEOUT, local_service()).await.ok().flatten(),
         );
     }
 }
@@ -52,6 +47,8 @@ async fn is_peer_port(spec: &Spec, endpoint: &str) -> Option<bool> {
     let url = endpoint.url(tls.is_some()).ok()?;
     let http = HttpClient::new(HttpOptions {
         tls,
+        dial_timeout: QUERY_TIMEOUT,
+        pause_max: QUERY_TIMEOUT,
         ..HttpOptions::default()
     });
     let response = timeout(
@@ -105,7 +102,7 @@ async fn local_service() -> Option<Finding> {
         };
         match (state, property("StatusText=")?) {
             // Each automatic restart clears the status.
-            ("activating", "") | ("deactivating", _) => sleep(QUERY_TIMEOUT / 20).await,
+            ("activating", "") | ("deactivating", _) => sleep(QUERY_TIMEOUT / 50).await,
             ("activating" | "failed", status) if !status.is_empty() => break status.to_owned(),
             _ => return None,
         }
