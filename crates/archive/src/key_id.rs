@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use sha2::{Digest, Sha256};
+use aws_lc_rs::digest::{SHA256, digest};
 
 /// With more, the longest names would exceed 255 bytes.
 pub(crate) const RECOVERY_KEYS_MAX: usize = 3;
@@ -13,7 +13,7 @@ pub struct KeyId(u32);
 
 impl KeyId {
     pub(crate) fn of(public_key: &str) -> Self {
-        let hash = Sha256::digest(public_key);
+        let hash = digest(&SHA256, public_key.as_bytes()).as_ref().to_vec();
         Self(u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]))
     }
 

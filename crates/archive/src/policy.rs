@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sha2::{Digest, Sha256};
+use aws_lc_rs::digest::{SHA256, digest};
 
 use super::catalog::Catalog;
 use super::name::{Name, TimelineId};
@@ -24,7 +24,7 @@ pub struct RetentionSettings {
 }
 
 fn short_hash(bytes: &[u8]) -> String {
-    let hash = Sha256::digest(bytes);
+    let hash = digest(&SHA256, bytes).as_ref().to_vec();
     format!(
         "{:08x}",
         u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])

@@ -7,7 +7,7 @@
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
-use sha2::{Digest, Sha256};
+use aws_lc_rs::digest::{self, SHA256};
 
 use etcd_base::types::{BoxError, RestoreId, Revision};
 use etcd_storage::bbolt::{File, RowSource};
@@ -71,8 +71,9 @@ fn identity(
     thread::scope(|scope| {
         let (parts, received) = sync_channel::<Vec<u8>>(PARTS_MAX);
         let hash = move || {
-            let hash = received.into_iter();
-            hash.fold(Sha256::new(), Sha256::chain_update).finalize()
+            let mut hash = digest::Context::new(&SHA256);
+            received.iter().for_each(|part| hash.update(&part));
+            hash.finish()
         };
         let hashing = thread::Builder::new().spawn_scoped(scope, hash)?;
         let mut data = Data {
@@ -93,7 +94,7 @@ fn identity(
         drop(data);
         let digest = hashing.join().map_err(|_| "the data cannot be hashed")?;
         let mut id = [0; 8];
-        id.copy_from_slice(&digest[..8]);
+        id.copy_from_slice(&digest.as_ref()[..8]);
         // 0 means that there was no restore.
         Ok(RestoreId(u64::from_be_bytes(id).max(1)))
     })

@@ -205,9 +205,7 @@ fn a_snapshot_with_any_byte_changed_is_rejected() {
     write_file(&edited, &path).unwrap();
     let mut content = fs::read(&path).unwrap();
     content.truncate(8192);
-    content.extend(<[u8; 32]>::from(<sha2::Sha256 as sha2::Digest>::digest(
-        &content,
-    )));
+    content.extend(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &content).as_ref());
     fs::write(&path, &content).unwrap();
     restore::check_sha256(&path, false, &Shown::nothing()).unwrap();
     let file = fs::OpenOptions::new().write(true).open(&path).unwrap();

@@ -590,7 +590,7 @@ fn a_range_stream_has_its_header_in_the_last_message() {
 
 #[test]
 fn a_snapshot_ends_with_its_checksum() {
-    use sha2::{Digest, Sha256};
+    use aws_lc_rs::digest::{SHA256, digest};
     run(async |world| {
         world.put("k", vec![7; 9_000]).await;
         let path = "/etcdserverpb.Maintenance/Snapshot";
@@ -603,7 +603,7 @@ fn a_snapshot_ends_with_its_checksum() {
             .iter()
             .flat_map(|piece| piece.blob.to_vec())
             .collect();
-        assert_eq!(checksum, Sha256::digest(&file)[..]);
+        assert_eq!(checksum, digest(&SHA256, &file).as_ref());
         assert_eq!(
             pieces[0].remaining_bytes as usize,
             file.len() - pieces[0].blob.len()

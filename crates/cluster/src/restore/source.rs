@@ -4,9 +4,9 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::digest::{self, SHA256};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use sha2::{Digest, Sha256};
 
 use crate::arguments::Restore;
 use crate::backup::ARCHIVER;
@@ -465,16 +465,23 @@ pub(crate) fn message(failure: Failure) -> String {
     failure.message.unwrap_or_default()
 }
 
+fn sha256_of(path: &str) -> std::io::Result<String> {
+    let mut file = std::fs::File::open(path)?;
+    let (mut hash, mut buffer) = (digest::Context::new(&SHA256), vec![0; 256 << 10]);
+    loop {
+        match std::io::Read::read(&mut file, &mut buffer)? {
+            0 => return Ok(hex::encode(hash.finish())),
+            bytes => hash.update(&buffer[..bytes]),
+        }
+    }
+}
+
 /// The SHA-256 of the snapshot file, which must be that of the first member's.
 fn checksum(options: &Restore) -> Outcome<Option<String>> {
     let Some(path) = &options.snapshot else {
         return Ok(None);
     };
-    let mut hasher = Sha256::new();
-    let hashed =
-        std::fs::File::open(path).and_then(|mut file| std::io::copy(&mut file, &mut hasher));
-    hashed.map_err(|error| format!("read {path}: {error}"))?;
-    let found = hex::encode(hasher.finalize());
+    let found = sha256_of(path).map_err(|error| format!("read {path}: {error}"))?;
     match &options.sha256 {
         Some(expected) if !expected.eq_ignore_ascii_case(&found) => {
             Err(format!("{path} is not the snapshot that the first member has restored (its SHA-256 is {found}): copy it again").into())

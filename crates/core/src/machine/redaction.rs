@@ -3,8 +3,8 @@
 //! These are the token of a login, and passwords in clear text, which upstream etcd leaves in some entries. Password hashes are part
 //! of the state.
 
+use aws_lc_rs::digest::{self, SHA256};
 use prost::Message;
-use sha2::{Digest, Sha256};
 
 use super::{Command, Request};
 use etcd_base::pb::archivepb::{FollowResponse, Redaction};
@@ -16,12 +16,13 @@ const FIELDS_WITH_SECRETS: [u64; 3] = [1012, 1100, 1103];
 
 /// The digest of an entry, chained to the digest `before` it.
 pub fn entry_digest(before: u64, entry: &Entry) -> u64 {
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&SHA256);
     for number in [before, entry.index, entry.term, entry.entry_type() as u64] {
-        hash.update(number.to_be_bytes());
+        hash.update(&number.to_be_bytes());
     }
+    hash.update(&entry.data);
     let mut first = [0; 8];
-    first.copy_from_slice(&hash.chain_update(&entry.data).finalize()[..8]);
+    first.copy_from_slice(&hash.finish().as_ref()[..8]);
     u64::from_be_bytes(first)
 }
 

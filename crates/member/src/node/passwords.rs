@@ -12,12 +12,12 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use hashbrown::HashMap;
 use nix::time::{ClockId, clock_gettime};
 use parking_lot::Mutex;
 use rand::Rng;
-use sha2::{Digest, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::node::error::NodeError;
@@ -126,13 +126,10 @@ impl Passwords {
         hash: &Bytes,
         password: String,
     ) -> Result<bool, NodeError> {
-        let proof: [u8; 32] = Sha256::new()
-            .chain_update(self.key)
-            .chain_update((hash.len() as u64).to_be_bytes())
-            .chain_update(hash)
-            .chain_update(&password)
-            .finalize()
-            .into();
+        let length = (hash.len() as u64).to_be_bytes();
+        let input = [&self.key[..], &length, hash, password.as_bytes()].concat();
+        let mut proof = [0; 32];
+        proof.copy_from_slice(digest::digest(&SHA256, &input).as_ref());
         let is_remembered = || self.remembered.lock().get(user) == Some(&proof);
         if is_remembered() {
             return Ok(true);

@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::ptr::NonNull;
 use std::sync::{Arc, LazyLock};
 
+use ::aws_lc_rs::digest::{self, SHA256, SHA384, SHA512};
 use aws_lc_sys as aws_lc;
 use rustls::crypto::{CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms, aws_lc_rs};
 use rustls::pki_types::{
@@ -16,7 +17,6 @@ use rustls::pki_types::{
 };
 use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
-use sha2::{Digest, Sha256, Sha384, Sha512};
 
 use super::der::{contents, elements};
 use super::ecdsa::P224_SIGNATURES;
@@ -72,17 +72,17 @@ static METHODS: [RsaAlgorithm; 6] = {
         let (digest, nid, hash): (fn(&[u8]) -> Vec<u8>, _, unsafe extern "C" fn() -> _) = match bits
         {
             256 => (
-                |bytes| Sha256::digest(bytes).to_vec(),
+                |bytes| digest::digest(&SHA256, bytes).as_ref().to_vec(),
                 aws_lc::NID_sha256,
                 aws_lc::EVP_sha256,
             ),
             384 => (
-                |bytes| Sha384::digest(bytes).to_vec(),
+                |bytes| digest::digest(&SHA384, bytes).as_ref().to_vec(),
                 aws_lc::NID_sha384,
                 aws_lc::EVP_sha384,
             ),
             _ => (
-                |bytes| Sha512::digest(bytes).to_vec(),
+                |bytes| digest::digest(&SHA512, bytes).as_ref().to_vec(),
                 aws_lc::NID_sha512,
                 aws_lc::EVP_sha512,
             ),

@@ -4,7 +4,7 @@ use std::fs::File as OsFile;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-use sha2::{Digest, Sha256};
+use aws_lc_rs::digest::{self, SHA256};
 
 use super::{Layout, Offline, RowSource, WriteError};
 use etcd_base::disk::{Access, Disk, RealDisk, StagedFile, follow_links, open_file};
@@ -27,7 +27,12 @@ pub fn write_offline_snapshot_beside<S: RowSource>(
     path: &Path,
     offline: Offline,
 ) -> Result<StagedFile, WriteError<S::Error>> {
-    write(source, path, Some(Sha256::new()), Some(offline))
+    write(
+        source,
+        path,
+        Some(digest::Context::new(&SHA256)),
+        Some(offline),
+    )
 }
 
 /// Writes a snapshot without the [`Offline`] mark, for callers of 0.2.0.
@@ -35,13 +40,13 @@ pub fn write_snapshot_beside<S: RowSource>(
     source: &S,
     path: &Path,
 ) -> Result<StagedFile, WriteError<S::Error>> {
-    write(source, path, Some(Sha256::new()), None)
+    write(source, path, Some(digest::Context::new(&SHA256)), None)
 }
 
 fn write<S: RowSource>(
     source: &S,
     path: &Path,
-    digest: Option<Sha256>,
+    digest: Option<digest::Context>,
     offline: Option<Offline>,
 ) -> Result<StagedFile, WriteError<S::Error>> {
     let beside = StagedFile::new(path, ".tmp");
@@ -53,7 +58,7 @@ fn write<S: RowSource>(
 struct Hashed {
     file: OsFile,
     crc: u32,
-    digest: Option<Sha256>,
+    digest: Option<digest::Context>,
 }
 
 impl Write for Hashed {
@@ -74,7 +79,7 @@ impl Write for Hashed {
 fn write_new<S: RowSource>(
     source: &S,
     path: &Path,
-    digest: Option<Sha256>,
+    digest: Option<digest::Context>,
     offline: Option<Offline>,
 ) -> Result<(), WriteError<S::Error>> {
     let named = |error: io::Error| WriteError::File {
@@ -98,7 +103,7 @@ fn write_new<S: RowSource>(
     out.flush().map_err(named)?;
     let hashed = out.get_mut();
     if let Some(digest) = hashed.digest.take() {
-        hashed.write_all(&digest.finalize()).map_err(named)?;
+        hashed.write_all(digest.finish().as_ref()).map_err(named)?;
     }
     hashed.file.sync_all().map_err(named)?;
     read_back(path, hashed.crc).map_err(named)

@@ -1,6 +1,6 @@
 //! The SHA-256 that follows the pages of a snapshot.
 
-use sha2::{Digest, Sha256};
+use aws_lc_rs::digest::{self, SHA256};
 
 use etcd_base::disk::SECTOR_BYTES;
 
@@ -37,7 +37,7 @@ pub fn verify_sha256<E: From<Sha256Mismatch>>(
     read: impl Fn(&mut [u8], u64) -> Result<usize, E>,
 ) -> Result<(), E> {
     let pages_bytes = file_bytes - SHA256_BYTES as u64;
-    let mut digest = Sha256::new();
+    let mut digest = digest::Context::new(&SHA256);
     let mut buffer = vec![0; READ_BYTES];
     let mut offset = 0;
     while offset < pages_bytes {
@@ -51,7 +51,8 @@ pub fn verify_sha256<E: From<Sha256Mismatch>>(
     }
     let mut expected = [0; SHA256_BYTES];
     read(&mut expected, pages_bytes)?;
-    let actual: [u8; SHA256_BYTES] = digest.finalize().into();
+    let mut actual = [0; SHA256_BYTES];
+    actual.copy_from_slice(digest.finish().as_ref());
     if actual == expected {
         Ok(())
     } else {

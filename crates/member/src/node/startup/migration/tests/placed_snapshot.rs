@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use sha2::{Digest, Sha256};
+use aws_lc_rs::digest::{SHA256, digest};
 
 use super::{member_settings, unpack};
 use etcd_base::disk::RealDisk;
@@ -62,7 +62,7 @@ fn a_snapshot_that_may_be_uncommitted_or_predate_a_restore_is_rejected() {
     }
 
     let mut content = fs::read(&member.database).unwrap();
-    let checksum = Sha256::digest(&content);
+    let checksum = digest(&SHA256, &content).as_ref().to_vec();
     content.extend_from_slice(&checksum);
     fs::write(&member.database, content).unwrap();
     read(&committed).check_snapshot(false).unwrap();
