@@ -591,14 +591,7 @@ impl Core {
         if self.node.log_mut().take_entries_wanted() {
             output.fetches = self.fetches();
         }
-        let node = &mut self.node;
-        let applied = node.applied();
-        // A single member has no followers.
-        let log_bytes_max = match node.members().len() {
-            0 | 1 => 0,
-            _ => self.config.log_bytes_max,
-        };
-        node.log_mut().trim(applied, log_bytes_max);
+        self.evict_entries();
         output.lines = self.lines.take();
         self.assert_invariants(&output);
         output

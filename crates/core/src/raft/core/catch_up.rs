@@ -28,8 +28,25 @@ const SILENT_ELECTIONS_MAX: usize = 2;
 const STALLED_ELECTIONS_MAX: usize = 300;
 /// The log that is kept for a member is at most this multiple of the database, or `lag_bytes_max`.
 const LAG_DATABASES_MAX: u64 = 4;
+/// Applied entries that every member keeps in memory, so that it need not read the WAL if it becomes the leader.
+const RECENT_LOG_BYTES: u64 = 1 << 20;
 
 impl Core {
+    /// Drops applied entries from memory, unless a follower may need them.
+    pub(super) fn evict_entries(&mut self) {
+        let (node, applied) = (&self.node, self.node.applied());
+        let is_follower = |id| node.role() == Role::Leader && id != node.id() && !is_witness(id);
+        let followers = node.members().filter(|(id, _)| is_follower(*id));
+        let replicated = followers.fold(applied, |index, (_, it)| index.min(it.matched));
+        let bytes_max = match node.members().len() {
+            0 | 1 => 0,
+            _ => self.config.log_bytes_max,
+        };
+        let log = self.node.log_mut();
+        log.trim(replicated, bytes_max.min(RECENT_LOG_BYTES));
+        log.trim(applied, bytes_max);
+    }
+
     /// Reports whether a snapshot message to this member was delivered.
     pub fn report_snapshot(&mut self, id: u64, is_delivered: bool) {
         if is_planted(Fault::LoseSnapshotReport) {

@@ -337,3 +337,13 @@ fn a_downgrade_drops_the_entry_with_the_former_version() {
         assert_eq!(leader.core.node.log().first_index(), first_index);
     }
 }
+
+#[test]
+fn applied_entries_stay_in_memory_only_while_a_follower_lacks_them() {
+    let mut leader = Leader::new(0);
+    leader.write(8);
+    assert!(leader.core.node.log().bytes() >= 8 * MIB);
+    leader.respond(2, MsgAppendResponse, leader.core.last_index());
+    leader.pass(1, &[2, 3]);
+    assert!(leader.core.node.log().bytes() <= RECENT_LOG_BYTES);
+}
