@@ -209,7 +209,7 @@ pub fn serve<R, F>(
                     // Before the first request there is nothing to finish.
                     () = shutdown.stopping() => None,
                     // Boxed, so that the state of the handshake does not stay in the task.
-                    opened = Box::pin(open((stream, remote), silence_max, plain, tls.as_deref(), pki_agent.as_deref(), &rejections)) => opened,
+                    opened = Box::pin(open((stream, remote), silence_max, plain, tls.as_ref(), pki_agent.as_deref(), &rejections)) => opened,
                 };
                 let Some((opened, remote)) = opened else { return };
                 let revoked = match (&opened.io, &tls) {
@@ -346,7 +346,7 @@ async fn open(
     (mut stream, remote): (Stream, RemoteEnd),
     silence_max: Option<Duration>,
     plain: bool,
-    tls: Option<&tls::Server>,
+    tls: Option<&Arc<tls::Server>>,
     pki_agent: Option<&Path>,
     rejections: &Rejections,
 ) -> Option<(Opened, RemoteEnd)> {
@@ -404,7 +404,7 @@ async fn open(
 async fn handshake(
     socket: Socket,
     mut remote: RemoteEnd,
-    tls: &tls::Server,
+    tls: &Arc<tls::Server>,
     rejections: &Rejections,
 ) -> Option<(TlsStream<Socket>, RemoteEnd)> {
     let mut server_name = String::new();
@@ -417,7 +417,7 @@ async fn handshake(
             .unwrap_or_default()
             .clone_into(&mut server_name);
         // Loaded as late as possible, so that recently changed files are used.
-        let stream = start.into_stream(tls.config()).await?;
+        let stream = start.into_stream(tls.config_async().await).await?;
         let certificates = stream.get_ref().1.peer_certificates();
         if let Some(certificate) = certificates.and_then(|all| all.first())
             && let Some(address) = address.filter(|_| tls.verifies_client_address())

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use rustls::ClientConfig;
@@ -47,6 +47,8 @@ pub struct Client {
     options: ClientOptions,
     environment: Environment,
     files: Watched,
+    /// For the thread that checks the files.
+    this: Weak<Self>,
     current: ArcSwap<Loaded>,
 }
 
@@ -74,7 +76,8 @@ impl Client {
         }
         let files = Watched::new(paths);
         let (loaded, _) = Loaded::read(&options, &environment, None)?;
-        Ok(Arc::new(Self {
+        Ok(Arc::new_cyclic(|this| Self {
+            this: this.clone(),
             options,
             environment,
             files,
@@ -111,7 +114,12 @@ impl Client {
         stream: S,
         protocol: &str,
     ) -> io::Result<TlsStream<S>> {
-        let (written, mut config) = (self.server_name(host), self.config());
+        if let Some(client) = self.this.upgrade() {
+            self.files
+                .check_in_background(move || drop(client.config()))
+                .await;
+        }
+        let (written, mut config) = (self.server_name(host), self.current.load().config.clone());
         // rustls drops a final dot, and rejects names that Go accepts, such as `node.1`. Those are not sent to the server.
         let name = ServerName::try_from(written.to_owned());
         if name.is_err() || written.ends_with('.') {

@@ -4,8 +4,9 @@ use std::collections::HashSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
@@ -19,8 +20,8 @@ use super::defect::{Cause, FileError, Input, PemDefect};
 use super::{TlsError, pem};
 use crate::environment::Environment;
 
-/// How long a handshake waits for another thread's reload. The wait blocks a runtime thread, and a file system can hang.
-pub(super) const RELOAD_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a handshake waits for a check of the files, because a file system can hang.
+pub(super) const RELOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Identifies a version of a file. Includes the change time, because copying can preserve the modification time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +39,9 @@ pub(super) struct Watched {
     paths: Vec<PathBuf>,
     /// Stamps as of the last attempt to read them.
     seen: Mutex<Vec<Option<Stamp>>>,
-    /// The reload in progress has exceeded its timeout, so nobody else waits for it.
+    /// When the last background check began. Locked until it ends.
+    checked: Arc<tokio::sync::Mutex<Instant>>,
+    /// The background check has exceeded its timeout, so nobody else waits for it.
     is_stalled: AtomicBool,
 }
 
@@ -49,22 +52,43 @@ impl Watched {
         Self {
             paths,
             seen,
+            checked: Arc::new(Instant::now().into()),
             is_stalled: AtomicBool::default(),
         }
     }
 
-    /// Reloads the files if one has changed since the last attempt. Waits for a reload in progress, because the caller's peer
-    /// may already reject the previous certificate.
-    pub(super) fn check(&self, read: impl FnOnce()) {
-        let seen = if self.is_stalled.load(Ordering::Relaxed) {
-            self.seen.try_lock()
-        } else {
-            self.seen.try_lock_for(RELOAD_TIMEOUT)
-        };
-        self.is_stalled.store(seen.is_none(), Ordering::Relaxed);
-        let Some(mut seen) = seen else {
+    /// Waits for a check that begins after this call, because the caller's peer may already reject
+    /// the previous certificate. Concurrent callers share one `check`, which runs on another thread.
+    pub(super) async fn check_in_background(&self, check: impl FnOnce() + Send + 'static) {
+        let is_hanging =
+            self.is_stalled.load(Ordering::Relaxed) && self.checked.try_lock().is_err();
+        if self.paths.is_empty() || is_hanging {
             return;
+        }
+        self.is_stalled.store(false, Ordering::Relaxed);
+        let called = Instant::now();
+        let checking = async {
+            let mut checked = self.checked.clone().lock_owned().await;
+            if *checked <= called {
+                let check = move || {
+                    *checked = Instant::now();
+                    check();
+                };
+                // Fails only while the runtime shuts down.
+                let _ = tokio::task::spawn_blocking(check).await;
+            }
         };
+        if tokio::time::timeout(RELOAD_TIMEOUT, checking)
+            .await
+            .is_err()
+        {
+            self.is_stalled.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Reloads the files if one has changed since the last attempt.
+    pub(super) fn check(&self, read: impl FnOnce()) {
+        let mut seen = self.seen.lock();
         let now = stamps(&self.paths);
         if *seen != now {
             *seen = now;

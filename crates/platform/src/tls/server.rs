@@ -128,6 +128,13 @@ impl Server {
         self.current.load().config.clone()
     }
 
+    /// Like [`Self::config`], but a slow file system does not block the runtime.
+    pub async fn config_async(self: &Arc<Self>) -> Arc<ServerConfig> {
+        let server = self.clone();
+        self.files.check_in_background(move || server.check()).await;
+        self.current.load().config.clone()
+    }
+
     /// Reloads the files if one has changed since the last attempt.
     pub fn check(&self) {
         self.files.check(|| {
@@ -247,10 +254,15 @@ impl Server {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         for poll in 0_u64.. {
             ticks.tick().await;
-            if self.needs_retry.load(Ordering::Relaxed) {
-                let _ = self.files.read_again(|| self.read_again(true));
-            }
-            self.check();
+            let server = self.clone();
+            let check = move || {
+                if server.needs_retry.load(Ordering::Relaxed) {
+                    let _ = server.files.read_again(|| server.read_again(true));
+                }
+                server.check();
+            };
+            // Fails only while the runtime shuts down.
+            let _ = tokio::task::spawn_blocking(check).await;
             if poll % EXPIRY_CHECK_POLLS == 0 {
                 self.warn_of_expiry(jiff::Timestamp::now().as_second());
             }

@@ -1,56 +1,51 @@
-//! Handshakes that begin while another thread reloads the files.
+//! Handshakes that begin while another thread checks the files.
 
-use std::fs;
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
-use std::thread;
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::Instant;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use tokio::sync::oneshot;
 
 use crate::tls::files::{RELOAD_TIMEOUT, Watched};
 
-/// Changes the file, and calls `beside` while another thread is in `reload`.
-fn during(files: &Watched, path: &Path, reload: impl FnOnce() + Send, beside: impl FnOnce()) {
-    let longer = fs::read_to_string(path).unwrap_or_default() + "x";
-    fs::write(path, longer).unwrap();
-    let (begin, begun) = mpsc::channel();
-    thread::scope(|scope| {
-        scope.spawn(move || {
-            files.check(|| {
-                begin.send(()).unwrap();
-                reload();
-            });
-        });
-        begun.recv().unwrap();
-        beside();
-    });
+#[tokio::test]
+async fn handshakes_share_a_check_that_begins_after_them() {
+    let files = Watched::new(vec!["server.crt".into()]);
+    let ((begin, begun), (resume, resumed)) = (oneshot::channel(), mpsc::channel::<()>());
+    let start = Instant::now();
+    let mut first = pin!(files.check_in_background(move || {
+        begin.send(()).unwrap();
+        resumed.recv().unwrap_err();
+    }));
+    assert!(first.as_mut().now_or_never().is_none());
+    begun.await.unwrap();
+
+    let checks = Arc::new(AtomicUsize::new(0));
+    let mut others = pin!(join_all((0..20).map(|_| {
+        let checks = checks.clone();
+        files.check_in_background(move || _ = checks.fetch_add(1, Ordering::Relaxed))
+    })));
+    assert!(others.as_mut().now_or_never().is_none());
+    drop(resume);
+    others.await;
+    assert!(checks.load(Ordering::Relaxed) == 1 || start.elapsed() >= RELOAD_TIMEOUT);
 }
 
-#[test]
-fn a_handshake_waits_for_a_reload_unless_that_has_timed_out() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("server.crt");
-    let files = Watched::new(vec![path.clone()]);
-    let check = || files.check(|| panic!("the files are reloaded twice"));
-    // The second round shows that handshakes wait again after a timeout.
-    for _ in 0..2 {
-        let is_reloaded = AtomicBool::new(false);
-        let slow = || {
-            thread::sleep(RELOAD_TIMEOUT / 5);
-            is_reloaded.store(true, Ordering::Relaxed);
-        };
-        during(&files, &path, slow, || {
-            let start = Instant::now();
-            check();
-            assert!(is_reloaded.load(Ordering::Relaxed) || start.elapsed() >= RELOAD_TIMEOUT);
-        });
+#[tokio::test]
+async fn no_handshake_waits_for_a_check_that_has_timed_out() {
+    let files = Watched::new(vec!["server.crt".into()]);
+    let (resume, resumed) = mpsc::channel::<()>();
+    files.check_in_background(move || _ = resumed.recv()).await;
+    assert!(files.check_in_background(|| ()).now_or_never().is_some());
 
-        let (resume, resumed) = mpsc::channel::<()>();
-        let hanging = move || assert!(resumed.recv().is_err());
-        during(&files, &path, hanging, || {
-            let (start, _resume) = (Instant::now(), resume);
-            (0..100).for_each(|_| check());
-            assert!(start.elapsed() < RELOAD_TIMEOUT * 50);
-        });
+    drop(resume);
+    let (start, (check, checked)) = (Instant::now(), mpsc::channel());
+    while checked.try_recv().is_err() {
+        assert!(start.elapsed() < 60 * RELOAD_TIMEOUT, "no further check");
+        let check = check.clone();
+        files.check_in_background(move || _ = check.send(())).await;
     }
 }
