@@ -7,14 +7,18 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 /// A revision for up to this many streams wakes them at once, ahead of any larger fan-out.
 pub const IMMEDIATE_STREAMS_MAX: usize = 32;
-/// Streams woken at a time, per worker thread.
+/// Minimum number of streams woken at a time, per worker thread.
 const BATCH_STREAMS: usize = 16;
+/// A batch has a stream for each such period that other tasks have run since the previous batch.
+const TIME_PER_STREAM: Duration = Duration::from_micros(50);
 
 #[derive(Default)]
 pub struct FanOut {
@@ -47,9 +51,10 @@ impl FanOut {
 
     async fn run(self: Arc<Self>) {
         let (runtime, mut batch) = (Handle::current().metrics(), Vec::new());
+        let mut waited = Duration::ZERO;
         loop {
-            // Grows with the other ready tasks, so that deliveries keep their share of a saturated runtime.
-            let count = BATCH_STREAMS * runtime.num_workers() + runtime.global_queue_depth() / 4;
+            let owed = waited.div_duration_f32(TIME_PER_STREAM) as usize;
+            let count = owed.max(BATCH_STREAMS) * runtime.num_workers();
             match &mut *self.waiting.lock() {
                 Some(waiting) if !waiting.is_empty() => {
                     batch.extend(waiting.drain(..count.min(waiting.len())))
@@ -60,7 +65,9 @@ impl FanOut {
             // A task that wakes itself goes to the end of the run queue, behind this batch. `yield_now` only waits for the sockets.
             poll_fn(|context| Poll::Ready(context.waker().wake_by_ref())).await;
             futures_util::pending!();
+            let began = Instant::now();
             tokio::task::yield_now().await;
+            waited = began.elapsed();
         }
     }
 }
@@ -71,7 +78,18 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
+    async fn long_tasks_are_followed_by_large_batches() {
+        let fan_out = Arc::new(FanOut::default());
+        fan_out.attach_runtime();
+        fan_out.wake_in_turn(vec![Waker::noop().clone(); 3000]);
+        for _ in 0..10 {
+            tokio::time::advance(Duration::from_millis(50)).await;
+        }
+        assert!(fan_out.waiting.lock().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_busy_task_and_a_fan_out_take_turns() {
         const STREAMS: usize = 2000;
         let (fan_out, served) = (Arc::new(FanOut::default()), Arc::new(AtomicUsize::new(0)));

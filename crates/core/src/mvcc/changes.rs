@@ -48,12 +48,24 @@ impl View {
         from: i64,
         changes_max: usize,
     ) -> Result<Changes, MvccError> {
+        self.changes_within(range, from, changes_max, u64::MAX)
+    }
+
+    /// Like [`Self::changes`], but reads no further main revision once the records have reached `bytes_max`.
+    pub(crate) fn changes_within(
+        &self,
+        range: &KeyRange<'_>,
+        from: i64,
+        changes_max: usize,
+        bytes_max: u64,
+    ) -> Result<Changes, MvccError> {
+        let bytes_max = bytes_max.min(self.limits().changes_bytes_max);
         if from < self.compact_revision {
             return Err(MvccError::Compacted);
         }
         match self.indexed_revisions(range, from) {
-            Some(revisions) => self.read_index(revisions, from, changes_max.max(1)),
-            None => self.read_rows(range, from, changes_max.max(1)),
+            Some(revisions) => self.read_index(revisions, from, changes_max.max(1), bytes_max),
+            None => self.read_rows(range, from, changes_max.max(1), bytes_max),
         }
     }
 
@@ -89,12 +101,10 @@ impl View {
         mut revisions: Vec<(Revision, bool, KeyRef<'_>, u32)>,
         from: i64,
         changes_max: usize,
+        bytes_max: u64,
     ) -> Result<Changes, MvccError> {
         revisions.sort_unstable_by_key(|one| one.0);
-        let count = fitting(
-            revisions.iter().map(|one| one.3),
-            self.limits().changes_bytes_max,
-        );
+        let count = fitting(revisions.iter().map(|one| one.3), bytes_max);
         let next = cut(&mut revisions, changes_max.min(count), |one| one.0.main);
         let rows = revisions.into_iter().map(|(revision, tombstone, key, _)| {
             (
@@ -122,6 +132,7 @@ impl View {
         range: &KeyRange<'_>,
         from: i64,
         rows_max: usize,
+        bytes_max: u64,
     ) -> Result<Changes, MvccError> {
         let rows = self.values.rows(from, self.revision + 1, rows_max)?;
         let next = match rows.last() {
@@ -130,10 +141,7 @@ impl View {
         };
         let matching = rows.into_iter().filter(|row| range.contains(&row.key));
         let mut matching: Vec<_> = matching.map(|row| (row, false)).collect();
-        let count = fitting(
-            matching.iter().map(|(row, _)| row.record_bytes),
-            self.limits().changes_bytes_max,
-        );
+        let count = fitting(matching.iter().map(|(row, _)| row.record_bytes), bytes_max);
         let next = cut(&mut matching, count, |(row, _)| row.revision.main).unwrap_or(next);
         let (changes, corrupt) = self.with_records(matching, from)?;
         if self.values.pruned_revision() > from {

@@ -27,6 +27,8 @@ const STEP_BYTES_MAX: usize = 1 << 20;
 /// While more streams are catching up, steps shrink in proportion, by at most this divisor: each stream holds a step or two.
 const FULL_STEP_STREAMS_MAX: usize = 32;
 const STEP_DIVISOR_MAX: usize = 64;
+/// Whatever the others do, a step may be this fraction of the history that its stream has taken. A stalled stream takes none.
+const EARNED_STEP_PART: usize = 32;
 /// Maximum number of watchers examined, and of events delivered, per step.
 const STEP_WATCHERS_MAX: usize = 4096;
 const STEP_EVENTS_MAX: usize = 64 * 1024;
@@ -47,7 +49,7 @@ pub struct HistoryRead {
     from: i64,
     /// The hub's revision. A view may be newer, but the hub receives those changes live.
     up_to: i64,
-    divisor: usize,
+    bytes_max: usize,
 }
 
 /// A [`HistoryRead`] that has run.
@@ -75,14 +77,16 @@ impl HistoryRead {
             to: self.from,
         };
         let mut bytes = 0;
-        let (limits, bytes_max) = (view.limits(), STEP_BYTES_MAX / self.divisor);
+        let (limits, bytes_max) = (view.limits(), self.bytes_max);
+        let divisor = STEP_BYTES_MAX / bytes_max;
         for _ in 0..limits.catch_up_reads_max {
-            let read = match view.changes(
+            let read = match view.changes_within(
                 &self.range.keys(),
                 chunk.to,
                 limits
                     .catch_up_rows_max
-                    .div_ceil(self.divisor.div_ceil(limits.catch_up_reads_max)),
+                    .div_ceil(divisor.div_ceil(limits.catch_up_reads_max)),
+                (bytes_max - bytes) as u64,
             ) {
                 // Reported by the next step, after all earlier changes have been delivered.
                 Err(MvccError::Store(StoreError::DamagedRecord { .. })) if chunk.to > self.from => {
@@ -101,17 +105,11 @@ impl HistoryRead {
                 break;
             }
         }
-        let mut bytes = 0;
-        let filling = chunk.changes.iter().find(|change| {
-            bytes += change.record.len();
-            bytes >= bytes_max
-        });
-        let last = filling.map_or(self.up_to, |it| it.row.revision.main.min(self.up_to));
         let count = chunk
             .changes
-            .partition_point(|it| it.row.revision.main <= last);
+            .partition_point(|it| it.row.revision.main <= self.up_to);
         chunk.changes.truncate(count);
-        chunk.to = chunk.to.min(last + 1);
+        chunk.to = chunk.to.min(self.up_to + 1);
         Ok(chunk)
     }
 }
@@ -138,14 +136,15 @@ impl Hub {
         }
         let (from, leader) = stream.next_unsynced(self.revision)?;
         stream.reading = true;
+        let divisor = (self.ready.len() + self.backlogged.len()) / FULL_STEP_STREAMS_MAX;
+        let share = STEP_BYTES_MAX / divisor.clamp(1, STEP_DIVISOR_MAX);
         Some(HistoryRead {
             stream: leading,
             leader,
             range: self.watchers[leader as usize].range.clone(),
             from,
             up_to: self.revision,
-            divisor: ((self.ready.len() + self.backlogged.len()) / FULL_STEP_STREAMS_MAX)
-                .clamp(1, STEP_DIVISOR_MAX),
+            bytes_max: (stream.history_bytes / EARNED_STEP_PART).clamp(share, STEP_BYTES_MAX),
         })
     }
 
@@ -200,9 +199,17 @@ impl Hub {
         }
         let mut rejected = self.deliver(chunk.to - 1, Origin::History, true, outbox);
         rejected.sort_unstable();
+        if rejected.binary_search(&read.leader).is_err() {
+            let bytes = chunk.changes.iter().map(|change| change.record.len());
+            self.streams[read.stream as usize].history_bytes += bytes.sum::<usize>();
+        }
         for (next, watcher) in chosen {
             if rejected.binary_search(&watcher).is_err() {
                 self.advance_watcher(watcher, next, chunk.to);
+                let stream = &mut self.streams[self.watchers[watcher as usize].stream as usize];
+                if stream.unsynced.is_empty() {
+                    stream.history_bytes = 0;
+                }
             }
         }
         self.streams[read.stream as usize].cursor = (chunk.to, read.leader);

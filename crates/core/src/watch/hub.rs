@@ -74,6 +74,8 @@ pub(super) struct Stream {
     /// The hub's revision at the start of the current round. Watchers that fall behind later wait for the next round;
     /// otherwise those that keep falling behind would be the only ones served.
     pub(super) round: i64,
+    /// Size of the history that it has taken since all its watchers last caught up.
+    pub(super) history_bytes: usize,
     /// Number of watchers whose start revision is in the future.
     future: usize,
     pub(super) room: Room,

@@ -589,10 +589,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stalled_watch_among_many_buffers_little_and_resumes() {
+    async fn a_stalled_watch_buffers_little_and_resumes() {
         let (mut near, far) = tokio::io::duplex(1024);
-        let mut others = LimitedBody::new(Full::new(Bytes::from(vec![0; 65 << 20])), true);
-        let _unsent = others.frame().await;
         let produced = Arc::new(AtomicU64::new(0));
         let counter = produced.clone();
         tokio::spawn(async move {

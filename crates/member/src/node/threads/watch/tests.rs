@@ -421,3 +421,20 @@ fn many_streams_catch_up_in_small_steps() {
         matches!([next(), next()], [_, Poll::Ready(Some(it))] if (1..=5).contains(&it.events()))
     );
 }
+
+#[test]
+fn a_stream_that_reads_gets_large_steps_beside_stalled_ones() {
+    let mut world = World::new(0);
+    (0..1000).for_each(|_| world.write(0..1, Some(5_000)));
+    (0..2100).for_each(|_| world.connect(Pace::Stalled, Some(0), 2));
+    let mut largest = 0;
+    loop {
+        while matches!(world.stage.step().unwrap(), Next::Now) {}
+        let stream = &mut world.clients[2099].stream;
+        match stream.poll_next(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Some(delivery)) => largest = largest.max(delivery.events()),
+            _ => break,
+        }
+    }
+    assert!(largest > 20, "{largest}");
+}
