@@ -11,15 +11,13 @@
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
-
 use super::MvccError;
 use super::leaf::Found;
 use super::range::KeyRange;
 use super::read::batches;
 use super::record::tombstone;
 use super::view::View;
-use etcd_storage::store::RevisionRow;
+use etcd_storage::store::{Lookup, RevisionRow};
 
 /// Number of rows read at a time.
 pub(super) const ROWS: usize = 1024;
@@ -191,18 +189,25 @@ impl View {
     ) -> Result<(), MvccError> {
         let puts = rows.iter().filter(|row| !row.tombstone);
         let revisions: Vec<_> = puts.map(|row| row.revision).collect();
-        let mut records = self.values.records(&revisions, false)?.into_iter();
-        for row in rows {
-            let main = row.revision.main;
-            visit(main, &row.revision.to_key());
-            let record: Bytes = if row.tombstone {
+        let mut rows = rows.iter();
+        // Visits the tombstones before the next put, and that put with its record.
+        let mut advance = |record: &[u8]| {
+            for row in &mut rows {
+                let main = row.revision.main;
+                visit(main, &row.revision.to_key());
+                if !row.tombstone {
+                    return visit(main, record);
+                }
                 visit(main, b"t");
-                tombstone(&row.key)
-            } else {
-                records.next().flatten().ok_or(MvccError::Stale)?
-            };
-            visit(main, &record);
+                visit(main, &tombstone(&row.key));
+            }
+        };
+        let mut lookup = Lookup::UNCACHED;
+        if self.values.visit(&revisions, &mut lookup, &mut advance)? < revisions.len() {
+            return Err(MvccError::Stale);
         }
+        // Only tombstones are left.
+        advance(&[]);
         Ok(())
     }
 }

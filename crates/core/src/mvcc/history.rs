@@ -104,10 +104,14 @@ impl Block {
 
     /// The rows of a tag up to a main revision.
     fn rows_of(&self, tag: u32, at: i64) -> impl Iterator<Item = Row> + '_ {
-        let before = |row: &Row| (row.tag(), Reverse(row.main())) < (tag, Reverse(at));
-        let first = self.rows.partition_point(before);
-        let rows = self.rows[first..].iter().copied();
+        let rows = self.rows[self.position(tag, at)..].iter().copied();
         rows.take_while(move |row| row.tag() == tag)
+    }
+
+    /// Where the rows of a tag up to a main revision begin.
+    fn position(&self, tag: u32, at: i64) -> usize {
+        let before = |row: &Row| (row.tag(), Reverse(row.main())) < (tag, Reverse(at));
+        self.rows.partition_point(before)
     }
 }
 
@@ -222,6 +226,25 @@ impl History {
     /// A key's latest row up to a main revision.
     pub(super) fn find(&self, tag: u32, at: i64) -> Option<Row> {
         self.visit(tag, at, ControlFlow::Break).break_value()
+    }
+
+    /// The number of a key's rows above a main revision.
+    pub(super) fn count_after(&self, tag: u32, at: i64) -> usize {
+        let mut count = 0;
+        for row in self.recent.iter().rev().filter(|row| row.tag() == tag) {
+            if row.main() <= at {
+                return count;
+            }
+            count += 1;
+        }
+        for block in self.blocks() {
+            let end = block.position(tag, at);
+            count += end - block.position(tag, i64::MAX);
+            if block.rows.get(end).is_some_and(|row| row.tag() == tag) {
+                break;
+            }
+        }
+        count
     }
 
     /// Splits off the rows of some tags (in ascending order). The chain is shared.

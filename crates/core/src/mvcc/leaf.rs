@@ -159,8 +159,25 @@ pub(super) struct Found<'a> {
     pub(super) key: KeyRef<'a>,
     pub(super) revision: Revision,
     pub(super) record_bytes: u32,
-    /// Its metadata; `None` for an older revision, which has it only in its record.
+    /// Its metadata; `None` for an older revision.
     pub(super) head: Option<Head>,
+    latest: &'a Entry,
+    history: &'a History,
+}
+
+impl Found<'_> {
+    /// The create revision and the version; `None` if the key has been deleted since.
+    pub(super) fn creation_and_version(&self) -> Option<(i64, i64)> {
+        let (latest, main) = (self.latest, self.revision.main);
+        if latest.is_tombstone() || latest.create_revision > main && self.head.is_none() {
+            return None;
+        }
+        let later_puts = match self.head {
+            Some(_) => 0,
+            None => 1 + self.history.count_after(latest.tag(), main) as i64,
+        };
+        Some((latest.create_revision, latest.version - later_puts))
+    }
 }
 
 /// See the module documentation.
@@ -235,6 +252,8 @@ impl Leaf {
             revision,
             record_bytes,
             head,
+            latest: entry,
+            history: &self.history,
         })
     }
 

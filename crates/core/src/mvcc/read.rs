@@ -1,7 +1,7 @@
 //! Reads from the index and the records it refers to, at any revision not yet compacted.
 //!
-//! A range is read in two phases. *Picking* selects, filters and orders the pairs from the index, and reads records only
-//! for what that lacks: the metadata of older revisions, and values to sort by. The records of the picked pairs are read
+//! A range is read in two phases. *Picking* selects, filters and orders the pairs from the index, and reads the database only
+//! for what that lacks: the metadata of deleted keys, and values to sort by. The records of the picked pairs are read
 //! afterwards, in batches. The size of a response is thus known before its values are read.
 //!
 //! Views and writes share this code. A write also sees its own changes, whose records are nowhere else yet.
@@ -181,8 +181,8 @@ impl<'a> StateReader<'a> {
         })
     }
 
-    /// Finds the pairs of a range request. Uses only the index, except for what it lacks: the metadata of older
-    /// revisions, and values to sort by.
+    /// Finds the pairs of a range request. Uses only the index, except for what it lacks: the metadata of deleted
+    /// keys, and values to sort by.
     pub(super) fn pick(&self, request: &RangeRequest, at: i64) -> Result<Picked, MvccError> {
         let range = KeyRange::new(&request.key, &request.range_end);
         if range.is_point() && !request.count_only && !request.keys_only && !has_filters(request) {
@@ -322,12 +322,14 @@ impl<'a> StateReader<'a> {
         let mut items = Vec::new();
         let (mut place, mut bytes) = (0, 0);
         self.walk(range, at, (skip, take), |found| {
+            let metadata = found.creation_and_version();
+            let (create_revision, version) = metadata.unwrap_or_default();
             items.push(Item {
                 stored: StoredPair::new(&found),
                 key: found.key,
-                create_revision: found.head.map_or(0, |head| head.create_revision),
-                version: found.head.map_or(0, |head| head.version),
-                lacks_metadata: found.head.is_none(),
+                create_revision,
+                version,
+                lacks_metadata: metadata.is_none(),
                 place,
                 rank: 0,
                 value: Bytes::new(),
@@ -345,17 +347,16 @@ impl<'a> StateReader<'a> {
 
     /// Adds metadata that the index lacks.
     fn number(&self, items: &mut [Item<'_>], at: i64) -> Result<(), MvccError> {
-        let lacks_metadata = items.iter().filter(|item| item.lacks_metadata);
-        let revisions: Vec<_> = lacks_metadata.map(|item| item.stored.revision()).collect();
-        if revisions.is_empty() {
-            return Ok(());
-        }
-        let records = self.records(&revisions, at)?;
-        let lacks_metadata = items.iter_mut().filter(|item| item.lacks_metadata);
-        for (item, record) in lacks_metadata.zip(records) {
-            let fields = fields(item.stored.revision(), &record)?;
-            item.create_revision = fields.create_revision;
-            item.version = fields.version;
+        for item in items.iter_mut().filter(|item| item.lacks_metadata) {
+            let revision = item.stored.revision();
+            (item.create_revision, item.version) = match self.values.row(revision)? {
+                Some(row) => (row.create_revision, row.version),
+                // A compaction retains only the records for reads that it has overtaken.
+                None => {
+                    let fields = fields(revision, &self.record(revision, at)?)?;
+                    (fields.create_revision, fields.version)
+                }
+            };
         }
         Ok(())
     }
@@ -518,7 +519,10 @@ impl Order {
     }
 
     fn compare(&self, a: &Item<'_>, b: &Item<'_>) -> Ordering {
-        let values = if self.descend {
+        let values = if self.target != SortTarget::Value {
+            // Comparing empty slices takes a hundred nanoseconds on some processors.
+            Ordering::Equal
+        } else if self.descend {
             b.value.cmp(&a.value)
         } else {
             a.value.cmp(&b.value)

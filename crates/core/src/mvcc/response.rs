@@ -278,6 +278,7 @@ impl PlannedResponse {
         in_memory: bool,
         out: &mut Vec<u8>,
     ) -> Result<bool, MvccError> {
+        let bytes_before = out.len();
         while let Some(part) = self.parts.get_mut(self.next.0) {
             out.append(&mut part.fields);
             while let Some(rest) = part
@@ -285,17 +286,18 @@ impl PlannedResponse {
                 .get(self.next.1..)
                 .filter(|rest| !rest.is_empty())
             {
-                if out.len() >= bytes_max {
-                    return Ok(false);
-                }
+                // Stopping before the limit saves growing the buffer, which would copy it.
                 let mut bytes = out.len();
                 let fits = |pair: &&StoredPair| {
-                    let fits = bytes < bytes_max;
-                    bytes += pair.record_bytes as usize;
-                    fits
+                    let is_first = bytes == bytes_before && bytes < bytes_max;
+                    bytes += field_bytes(part.field, pair.record_bytes as usize);
+                    is_first || bytes <= bytes_max
                 };
                 let some = rest.iter().take(part.batch_records).take_while(fits);
                 let revisions: Vec<Revision> = some.map(|pair| pair.revision()).collect();
+                if revisions.is_empty() {
+                    return Ok(false);
+                }
                 let lookup = self.lookup.get_or_insert_with(|| values.lookup());
                 lookup.only_memory = in_memory;
                 let mut sizes = rest.iter().map(|pair| pair.record_bytes as usize);

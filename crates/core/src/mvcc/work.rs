@@ -15,6 +15,8 @@ use etcd_base::pb::inspectpb::Usage;
 
 /// Reading or writing this many bytes takes about as long as visiting a key.
 const BYTES_PER_KEY: u64 = 512;
+/// Reading a row takes about as long as visiting this many keys.
+const ROW_WORK: u64 = 4;
 /// The memory of a pair that is being sorted, or of one without its value, assuming an ordinary key.
 const ITEM_BYTES: u64 = 192;
 /// The cost of the ranges that the apply thread reads for the response to one write.
@@ -63,10 +65,10 @@ impl StateReader<'_> {
             SortTarget::Value => bytes_work(usage.live_bytes + usage.history_bytes),
             _ => 0,
         };
-        // Only its record has the create revision and the version of an older pair.
+        // Only its row has the create revision and the version of a key that has been deleted since.
         let numbers = match past {
             Some(_) if request.keys_only || needs_numbers(request) => {
-                bytes_work(record_bytes(&usage) * picked.min(counted))
+                ROW_WORK * picked.min(counted)
             }
             _ => 0,
         };

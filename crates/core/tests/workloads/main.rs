@@ -3,6 +3,7 @@
 mod generator;
 mod member;
 mod model;
+mod read_cost;
 mod run;
 mod watchers;
 

@@ -33,6 +33,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -64,6 +65,9 @@ const HEAD_BLOCKS_AT: usize = 16;
 const HEAD_CONTENT_AT: usize = 24;
 /// Maximum number of redb's bytes in a copy. redb uses 320.
 const HEAD_CONTENT_BYTES: usize = 480;
+
+/// redb's header.
+pub(super) type Header = [u8; HEAD_CONTENT_BYTES];
 
 /// Whether the first block of a file has the magic number in either copy of the head.
 pub(super) fn has_head(block: &[u8; BLOCK_BYTES]) -> bool {
@@ -150,7 +154,7 @@ fn timed<R>(nanoseconds: &AtomicU64, with: impl FnOnce() -> R) -> R {
 /// The file as seen by redb, without checksums.
 pub(super) struct BlockFile {
     pub(super) file: Arc<dyn DiskFile>,
-    head: Mutex<Head>,
+    head: RwLock<Head>,
     groups: RwLock<Vec<Arc<Mutex<Group>>>>,
     /// The groups whose checksums have changed since they were last written.
     dirty_groups: Mutex<BTreeSet<usize>>,
@@ -179,7 +183,7 @@ struct Head {
     sequence: u64,
     /// Minimum number of data blocks in the file.
     blocks: u64,
-    content: [u8; HEAD_CONTENT_BYTES],
+    content: Header,
 }
 
 /// Checksums of the blocks in a group, once they are needed; 0 for blocks never written.
@@ -218,7 +222,7 @@ impl BlockFile {
         }
         let this = Self {
             file: file.into(),
-            head: Mutex::new(head),
+            head: RwLock::new(head),
             groups: RwLock::default(),
             dirty_groups: Mutex::default(),
             buffered: RwLock::default(),
@@ -255,6 +259,28 @@ impl BlockFile {
     /// Whether all further reads fail.
     pub(super) fn is_detached(&self) -> Arc<AtomicBool> {
         self.is_detached.clone()
+    }
+
+    /// redb's header; `None` while it is being written, which may take long on a busy disk.
+    pub(super) fn header(&self) -> Option<Header> {
+        Some(self.head.try_read()?.content)
+    }
+
+    /// Reads committed data blocks from number `first` on; `None` unless all match their checksums.
+    pub(super) fn read_intact(&self, first: u64, out: &mut [u8]) -> Option<()> {
+        for run in runs((1 + first) * BLOCK_BYTES as u64, out.len()).ok()? {
+            let part = &mut out[run.buffer_offset..][..run.blocks * BLOCK_BYTES];
+            self.read_run(first, &run, part).ok()?;
+            self.check_run(&run, part).ok()?;
+        }
+        Some(())
+    }
+
+    /// Starts reading data blocks into the page cache.
+    pub(super) fn prefetch(&self, blocks: &Range<u64>) {
+        let start = block_offset(blocks.start);
+        let bytes = block_offset(blocks.end - 1) - start;
+        self.file.prefetch(start, bytes as usize + BLOCK_BYTES);
     }
 
     fn resize_groups(&self, blocks: u64) {
@@ -305,11 +331,7 @@ impl BlockFile {
             CachedRead::Miss => {
                 let ahead = self.readahead.missed(page);
                 wait_for_disk(|| {
-                    for blocks in &ahead {
-                        let start = block_offset(blocks.start);
-                        let bytes = block_offset(blocks.end - 1) - start;
-                        self.file.prefetch(start, bytes as usize + BLOCK_BYTES);
-                    }
+                    ahead.iter().for_each(|blocks| self.prefetch(blocks));
                     // The checksums may be cold too. An error is reported when they are compared.
                     let _ = self.with_group(run.group, |_| ());
                     read_whole(&*self.file, part, run.file_offset)
@@ -321,7 +343,7 @@ impl BlockFile {
     fn write_head(&self, content: &[u8]) -> io::Result<()> {
         self.is_committing.store(true, Ordering::Relaxed);
         self.write_rest()?;
-        let mut head = self.head.lock();
+        let mut head = self.head.write();
         let position = head.content.get_mut(..content.len());
         position
             .ok_or_else(|| unaligned(0, content.len()))?
@@ -337,7 +359,7 @@ impl BlockFile {
 
     /// Updates the head before the file shrinks to this many blocks.
     fn shrink_head(&self, blocks: u64) -> io::Result<()> {
-        let mut head = self.head.lock();
+        let mut head = self.head.write();
         if blocks >= head.blocks {
             return Ok(());
         }
@@ -373,9 +395,10 @@ impl BlockFile {
     }
 
     fn check_run(&self, run: &Run, data: &[u8]) -> io::Result<()> {
+        let expected =
+            self.with_group(run.group, |sums| sums[run.first..][..run.blocks].to_vec())?;
         for (index, block) in data.chunks(BLOCK_BYTES).enumerate() {
-            let expected = self.with_group(run.group, |sums| sums[run.first + index])?;
-            let reason = match expected {
+            let reason = match expected[index] {
                 0 => "this block was never written",
                 sum if sum != block_sum(run.number(index), block) => "this block is corrupted",
                 _ => continue,
@@ -429,7 +452,7 @@ impl StorageBackend for BlockFile {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         if offset < BLOCK_BYTES as u64 {
-            let head = self.head.lock();
+            let head = self.head.read();
             let content = head
                 .content
                 .get(offset as usize..offset as usize + out.len());
@@ -606,7 +629,7 @@ fn read_whole(file: &dyn DiskFile, out: &mut [u8], offset: u64) -> io::Result<()
 }
 
 /// redb's header.
-pub(super) fn read_header(file: &dyn DiskFile) -> io::Result<[u8; HEAD_CONTENT_BYTES]> {
+pub(super) fn read_header(file: &dyn DiskFile) -> io::Result<Header> {
     let mut block = [0; BLOCK_BYTES];
     read_whole(file, &mut block, 0)?;
     Ok(Head::decode(&block)?.content)

@@ -170,9 +170,15 @@ impl<'a> Transaction<'a> {
         let mut bytes = 0;
         self.database.check(|| {
             bytes += self.correct_record_count(removed)?;
-            for table in [ROWS, RECORDS] {
+            // Passing over a large record costs the read of a page.
+            let record_bytes = self.content_bytes / self.txn.open_table(ROWS)?.len()?.max(1);
+            let records_per_page = (BLOCK_BYTES as u64 / record_bytes.max(1)) as i64;
+            for (table, distance) in [
+                (ROWS, NEAR_REVISIONS),
+                (RECORDS, records_per_page.clamp(1, NEAR_REVISIONS)),
+            ] {
                 let mut table = self.txn.open_table(table)?;
-                for run in removed.chunk_by(is_near) {
+                for run in removed.chunk_by(|one, next| is_near(one, next, distance)) {
                     bytes += remove_run(&mut table, run)?;
                 }
             }
@@ -311,11 +317,11 @@ impl Appender<'_> {
 }
 
 /// Whether there are probably few revisions between two. A high sub revision is the sign of large transactions.
-fn is_near(one: &Revision, next: &Revision) -> bool {
+fn is_near(one: &Revision, next: &Revision, distance: i64) -> bool {
     match next.main - one.main {
-        0 => next.sub - one.sub <= NEAR_REVISIONS,
+        0 => next.sub - one.sub <= distance,
         1 if next.sub == 0 => true,
-        mains => mains <= NEAR_REVISIONS && one.sub.max(next.sub) < NEAR_REVISIONS,
+        mains => mains <= distance && one.sub.max(next.sub) < distance,
     }
 }
 

@@ -6,19 +6,21 @@
 //! The first failure is kept and returned by every later call, because memory and disk may differ after it. A corrupt
 //! record is not such a failure.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
-use redb::{ReadTransaction, ReadableDatabase, WriteTransaction};
+use redb::{ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 
 use super::blocks::{BlockFile, Traffic};
 use super::last_commit::require_one_commit;
 use super::paths::DatabasePaths;
 use super::read_back::ReadBack;
 use super::readahead::Readahead;
+use super::record_tree::RecordTree;
 use super::schema::{
     ABOUT, ABOUT_CONTENT_BYTES, ABOUT_FORMAT, ABOUT_RESTORE, BUCKETS, FORMAT, RECORDS, ROWS,
 };
@@ -37,6 +39,7 @@ pub(super) struct Database {
     is_draft: Arc<AtomicBool>,
     is_detached: Arc<AtomicBool>,
     traffic: Arc<Traffic>,
+    pub(super) records: RecordTree,
     pub(super) readahead: Arc<Readahead>,
     pub(super) read_back: Arc<ReadBack>,
     pub(super) steps: StepSizes,
@@ -148,16 +151,19 @@ impl Database {
         let (traffic, is_draft) = (file.traffic(), file.is_draft());
         let (is_detached, readahead) = (file.is_detached(), file.readahead.clone());
         let read_back = file.read_back.clone();
+        let file = Arc::new(file);
+        let records = RecordTree::new(&file, cache_bytes);
         let mut builder = redb::Builder::new();
         builder.set_cache_size(cache_bytes);
         builder.set_check_integrity_on_open(opening == Opening::Verifying);
-        let redb = builder.create_with_backend(file);
+        let redb = builder.create_with_backend(SharedFile(file));
         let redb = redb.map_err(|error| StoreError::redb(&path, error.into()))?;
         Ok(Self {
             redb: Some(redb).into(),
             is_draft,
             is_detached,
             traffic,
+            records,
             readahead,
             read_back,
             path,
@@ -304,6 +310,32 @@ impl Drop for Database {
         if let (Err(error), true) = (self.close(), is_sound) {
             tracing::warn!(%error, "failed to close the database; its last checkpoint is durable");
         }
+    }
+}
+
+/// redb's reference to the file, which [`RecordTree`] reads too.
+#[derive(Debug)]
+struct SharedFile(Arc<BlockFile>);
+
+impl StorageBackend for SharedFile {
+    fn len(&self) -> io::Result<u64> {
+        self.0.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write(offset, data)
     }
 }
 

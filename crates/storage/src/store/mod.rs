@@ -9,7 +9,7 @@
 //!
 //! # Reading order
 //! - [`Store`] writes and is used by one thread at a time; [`Reader`] reads from any thread and never waits for the
-//!   writer.
+//!   writer. `record_tree` finds its records without redb.
 //! - `schema`: the tables. `checkpoint`: writes a checkpoint in one transaction. `blocks`: the checksummed file
 //!   underneath redb. `readahead`: what it does when the page cache misses.
 //! - [`Frozen`]: the complete state as of one checkpoint, for hashes and snapshots.
@@ -48,6 +48,8 @@ mod peek;
 mod read_back;
 mod readahead;
 mod reader;
+mod record_cache;
+mod record_tree;
 mod rescue;
 mod revisions;
 mod salvage;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use twox_hash::XxHash3_128;
 
 use super::StoreError;
-use super::blocks::{logical_blocks, read_header, read_unverified};
+use super::blocks::{Header, logical_blocks, read_header, read_unverified};
 use super::branch::{BRANCH, REGION_BITS, blocks_of};
 use super::page_layout::{LEAF, extents, leaf_content, page_header, u32_at};
 use etcd_base::disk::{BLOCK_BYTES, DiskFile};
@@ -63,6 +63,25 @@ pub(super) struct Commit {
     id: u64,
 }
 
+impl Commit {
+    pub(super) fn of(header: &Header) -> Option<Self> {
+        // Commits have two phases, so the primary slot is always complete.
+        let slot = &header[64 + 128 * usize::from(header[9] & 1)..];
+        let tree = |has_root: u8, at: usize| {
+            Some(Tree {
+                root: root(slot, at).filter(|_| has_root != 0),
+                length: u64_at(slot, at + 24)?,
+                widths: (None, None),
+            })
+        };
+        Some(Self {
+            data: tree(slot[1], 8)?,
+            system: tree(slot[2], 40)?,
+            id: u64_at(slot, 104)?,
+        })
+    }
+}
+
 /// A database file. The pages that are read must not change meanwhile.
 pub(super) struct Pages {
     file: Arc<dyn DiskFile>,
@@ -93,23 +112,7 @@ impl Pages {
             Err(StoreError::Damaged { .. }) => return Ok(None),
             header => header?,
         };
-        // Commits have two phases, so the primary slot is always complete.
-        let slot = &header[64 + 128 * usize::from(header[9] & 1)..];
-        let tree = |has_root: u8, at: usize| {
-            Some(Tree {
-                root: root(slot, at).filter(|_| has_root != 0),
-                length: u64_at(slot, at + 24)?,
-                widths: (None, None),
-            })
-        };
-        let commit = || {
-            Some(Commit {
-                data: tree(slot[1], 8)?,
-                system: tree(slot[2], 40)?,
-                id: u64_at(slot, 104)?,
-            })
-        };
-        Ok(commit())
+        Ok(Commit::of(&header))
     }
 
     /// The content of blocks that are in use, and whether they match their block checksums.
@@ -368,15 +371,22 @@ pub(super) fn parse(page: &Bytes, (key_width, value_width): Widths) -> Option<(N
             Some((Node::Leaf(keys.into_iter().zip(values).collect()), end))
         }
         BRANCH if count > 0 => {
-            let (numbers_at, ends_at) = (8 + 16 * (count + 1), 8 + 24 * (count + 1));
+            let ends_at = 8 + 24 * (count + 1);
             let (keys, end) = parts(key_width, ends_at, ends_at + ends_bytes(key_width))?;
-            let child =
-                |at: usize| page_at(page, numbers_at + 8 * at, Some(u128_at(page, 8 + 16 * at)?));
-            let children = (0..=count).map(child).collect::<Option<_>>()?;
+            let children = (0..=count)
+                .map(|at| child(page, at))
+                .collect::<Option<_>>()?;
             Some((Node::Branch(children, keys), end))
         }
         _ => None,
     }
+}
+
+/// A child of a branch. The header is followed by the checksums of all children, then by their page numbers.
+pub(super) fn child(branch: &[u8], at: usize) -> Option<Page> {
+    let (_, keys) = page_header(branch)?;
+    let checksum = u128_at(branch, 8 + 16 * at)?;
+    page_at(branch, 8 + 16 * (keys + 1) + 8 * at, Some(checksum))
 }
 
 fn root(bytes: &[u8], at: usize) -> Option<Page> {

@@ -7,7 +7,7 @@ use redb::{ReadTransaction, TableDefinition};
 
 use super::database::{CurrentDatabase, Database};
 use super::revisions::{RevisionTable, corrupt_record, recover, row_of, scan_rows};
-use super::schema::{RECORDS, ROWS, RevisionKey, StoredKey, decode_record, revision_key};
+use super::schema::{RECORDS, ROWS, StoredKey, decode_record, revision_key};
 use super::{RevisionRow, RevisionSource, RowRef, StoreError};
 use etcd_base::types::Revision;
 
@@ -58,14 +58,14 @@ impl Reader {
         failure.or_else(|| self.shared.check().err())
     }
 
-    /// Like [`missing`], but a removed record may still be retained.
-    fn missing(
+    /// Looks for a record through redb: in the transaction's checkpoint, and then in retained ones.
+    fn search(
         &self,
         database: &Database,
         txn: &ReadTransaction,
         revision: Revision,
     ) -> Result<Option<Bytes>, StoreError> {
-        if let Some(record) = missing(database, txn, revision)? {
+        if let Some(record) = recovered_record(database, txn, revision)? {
             return Ok(Some(record));
         }
         let retained: Vec<_> = self
@@ -76,11 +76,7 @@ impl Reader {
             .filter_map(Weak::upgrade)
             .collect();
         for earlier in retained {
-            let (database, txn) = (&*earlier.database, &earlier.txn);
-            let stored = stored_record(database, &open(database, txn, RECORDS)?, revision)?;
-            if let Some(record) =
-                stored.map_or_else(|| missing(database, txn, revision), |it| Ok(Some(it)))?
-            {
+            if let Some(record) = recovered_record(&earlier.database, &earlier.txn, revision)? {
                 return Ok(Some(record));
             }
         }
@@ -97,50 +93,53 @@ impl Reader {
     }
 }
 
-/// Records are read sequentially if they are at most this many main revisions apart.
-const NEARBY_MAINS: i64 = 4;
-/// Minimum number of nearby records for a sequential read; fewer are looked up individually.
-const NEARBY_RECORDS_MIN: usize = 8;
-/// Maximum number of records skipped per wanted record before switching to lookups, since a main revision may have many
-/// records.
-const PASSED_MAX: usize = 8;
-
 impl RevisionSource for Reader {
     fn record(&self, revision: Revision) -> Result<Option<Bytes>, StoreError> {
-        self.with(|database| {
-            database.readahead.looking_up(1);
-            let txn = database.begin_read()?;
-            let stored = stored_record(database, &open(database, &txn, RECORDS)?, revision)?;
-            stored.map_or_else(
-                || self.missing(database, &txn, revision),
-                |record| Ok(Some(record)),
-            )
-        })
+        let mut found = None;
+        self.visit(&[revision], &mut |record| {
+            found = record.map(Bytes::copy_from_slice)
+        })?;
+        Ok(found)
     }
 
     fn records(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, StoreError> {
+        // In the order of the table, no leaf is read twice.
+        let mut order = Vec::from_iter(0..revisions.len());
+        order.sort_unstable_by_key(|&at| revisions[at]);
+        let sorted = Vec::from_iter(order.iter().map(|&at| revisions[at]));
+        let (mut records, mut done) = (vec![None; revisions.len()], 0);
+        self.visit(&sorted, &mut |record| {
+            records[order[done]] = record.map(Bytes::copy_from_slice);
+            done += 1;
+        })?;
+        Ok(records)
+    }
+
+    fn visit(
+        &self,
+        revisions: &[Revision],
+        show: &mut dyn FnMut(Option<&[u8]>),
+    ) -> Result<(), StoreError> {
         self.with(|database| {
             database.readahead.looking_up(revisions.len());
             let txn = database.begin_read()?;
-            let table = open(database, &txn, RECORDS)?;
-            let mut records = vec![None; revisions.len()];
-            let mut order: Vec<usize> = (0..revisions.len()).collect();
-            order.sort_unstable_by_key(|&at| revisions[at]);
-            let nearby = |&one: &usize, &next: &usize| {
-                revisions[next].main - revisions[one].main <= NEARBY_MAINS
-            };
-            for wanted in order.chunk_by(nearby) {
-                let read = records_nearby(database, &table, revisions, wanted, &mut records)?;
-                for &at in &wanted[read..] {
-                    records[at] = stored_record(database, &table, revisions[at])?;
+            database.records.read(&txn, revisions, |revision, record| {
+                match record {
+                    Some(record) => show(Some(record)),
+                    None => show(self.search(database, &txn, revision)?.as_deref()),
                 }
-            }
-            for (record, &revision) in records.iter_mut().zip(revisions) {
-                if record.is_none() {
-                    *record = self.missing(database, &txn, revision)?;
-                }
-            }
-            Ok(records)
+                Ok(())
+            })
+        })
+    }
+
+    fn row(&self, revision: Revision) -> Result<Option<RevisionRow>, StoreError> {
+        self.with(|database| {
+            let rows = open(database, &database.begin_read()?, ROWS)?;
+            let stored = database.check(|| Ok(rows.get(&revision_key(revision))?))?;
+            stored
+                .map(|it| Ok(row_of(database, revision, it.value())?.to_row()))
+                .transpose()
         })
     }
 
@@ -187,41 +186,6 @@ pub(super) fn open(
     database.check(|| Ok(txn.open_table(table)?))
 }
 
-/// Reads nearby records in order; returns how many of `wanted` were handled.
-fn records_nearby(
-    database: &Database,
-    table: &RevisionTable,
-    revisions: &[Revision],
-    wanted: &[usize],
-    records: &mut [Option<Bytes>],
-) -> Result<usize, StoreError> {
-    if wanted.len() < NEARBY_RECORDS_MIN {
-        return Ok(0);
-    }
-    let from = revision_key(revisions[wanted[0]]);
-    let mut stored = database.check(|| Ok(table.range::<&RevisionKey>(&from..)?))?;
-    let mut next = database.check(|| Ok(stored.next().transpose()?))?;
-    let mut passed = 0;
-    for (done, &at) in wanted.iter().enumerate() {
-        let key = revision_key(revisions[at]);
-        while let Some((of, _)) = &next
-            && *of.value() < key
-        {
-            passed += 1;
-            if passed > PASSED_MAX * wanted.len() {
-                return Ok(done);
-            }
-            next = database.check(|| Ok(stored.next().transpose()?))?;
-        }
-        if let Some((of, stored)) = &next
-            && *of.value() == key
-        {
-            records[at] = verified(revisions[at], stored.value());
-        }
-    }
-    Ok(wanted.len())
-}
-
 /// The record of a revision; `None` unless there is one with a correct checksum.
 pub(super) fn stored_record(
     database: &Database,
@@ -238,12 +202,15 @@ fn verified(revision: Revision, stored: &[u8]) -> Option<Bytes> {
     decode_record(&revision_key(revision), stored).map(Bytes::copy_from_slice)
 }
 
-/// Handles a missing record: if its row is missing too, it was removed by compaction.
-fn missing(
+/// The record of a revision, which is recovered if it is corrupt. `None` if compaction has removed it with its row.
+fn recovered_record(
     database: &Database,
     txn: &ReadTransaction,
     revision: Revision,
 ) -> Result<Option<Bytes>, StoreError> {
+    if let Some(record) = stored_record(database, &open(database, txn, RECORDS)?, revision)? {
+        return Ok(Some(record));
+    }
     let rows = open(database, txn, ROWS)?;
     let Some(row) = database.check(|| Ok(rows.get(&revision_key(revision))?))? else {
         return Ok(None);

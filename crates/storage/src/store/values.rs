@@ -1,8 +1,6 @@
 //! Looks up records by revision: in changes not yet checkpointed, then in a bounded cache, then in the database.
 //!
-//! A revision's record never changes, so the cache needs no invalidation, except that compaction removes records. The cache
-//! is sharded, and evicts in order of arrival, with a second chance for records that were read. One read may fill only a
-//! part of it.
+//! A revision's record never changes, so the cache needs no invalidation, except that compaction removes records.
 //!
 //! Invariants:
 //! - Recent changes have one batch per main revision, without gaps.
@@ -10,27 +8,18 @@
 //! - The database's rows are complete above the pruned revision. A scan checks that afterwards.
 
 use std::collections::VecDeque;
-use std::hash::BuildHasher as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
-use hashbrown::{DefaultHashBuilder, HashTable};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 
+use super::record_cache::RecordCache;
 use super::{Change, RevisionRow, StoreError};
 use etcd_base::types::Revision;
 
-/// Number of cache shards; readers of different revisions rarely use the same one.
-const SHARDS: usize = 16;
-/// Memory overhead of a cached record: queue slot, index entry, allocation header.
-const CACHED_RECORD_OVERHEAD_BYTES: usize = 96;
 /// Maximum number of records looked up while holding the lock; limits how long a large read delays writes.
 const LOOKUP_RECORDS: usize = 128;
-/// Number of records read from the source at once; limits the memory used by a large read.
-const READ_RECORDS: usize = 256;
-/// A single read may fill this fraction of the cache; more would only displace what others read.
-const KEPT_PART: usize = 4;
 
 /// Where records that are no longer in memory are read from.
 pub trait RevisionSource: Send + Sync {
@@ -39,6 +28,22 @@ pub trait RevisionSource: Send + Sync {
     /// The records of several revisions, in the given order.
     fn records(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, StoreError> {
         revisions.iter().map(|&one| self.record(one)).collect()
+    }
+    /// Like [`Self::records`], but lends each record to `show`, which saves a copy.
+    fn visit(
+        &self,
+        revisions: &[Revision],
+        show: &mut dyn FnMut(Option<&[u8]>),
+    ) -> Result<(), StoreError> {
+        for record in self.records(revisions)? {
+            show(record.as_deref());
+        }
+        Ok(())
+    }
+    /// The row of a revision; `None` if compaction has removed it.
+    fn row(&self, revision: Revision) -> Result<Option<RevisionRow>, StoreError> {
+        let rows = self.rows(revision.main, revision.main + 1, 1)?;
+        Ok(rows.into_iter().find(|row| row.revision == revision))
     }
     /// Rows with `from <= revision.main < to` in order. Returns at most `limit_rows`, but only complete main revisions,
     /// and at least one.
@@ -54,9 +59,8 @@ pub trait RevisionSource: Send + Sync {
 /// The apply thread adds records, the checkpoint thread advances the durable revision, and any thread can read.
 pub struct Values {
     recent: RwLock<Recent>,
-    shards: [Mutex<Shard>; SHARDS],
+    cache: RecordCache,
     source: Option<Arc<dyn RevisionSource>>,
-    shard_bytes_max: AtomicUsize,
     /// Compaction may have removed rows at or below this main revision.
     pruned_revision: AtomicI64,
 }
@@ -66,8 +70,8 @@ pub struct Values {
 pub struct Lookup {
     /// Skip records that are not in memory.
     pub only_memory: bool,
-    /// How much more of the cache this read may fill.
-    kept_bytes_left: usize,
+    /// How much more of the cache this read may displace; `None` if it adds nothing.
+    kept_bytes_left: Option<usize>,
 }
 
 /// Changes since the last durable checkpoint: one batch per main revision, without gaps.
@@ -78,31 +82,6 @@ struct Recent {
     batches: VecDeque<Arc<[Change]>>,
 }
 
-/// Records are stored in the queue, and the table only has their positions: half of a hash table is empty, so a table
-/// of records would be larger than the queue.
-#[derive(Default)]
-struct Shard {
-    /// Eviction order. Records read since they were queued get a second round.
-    queue: VecDeque<Cached>,
-    /// Position of the first record in the queue. Positions wrap around.
-    first_place: u32,
-    places: HashTable<u32>,
-    hash_builder: DefaultHashBuilder,
-    bytes: usize,
-}
-
-struct Cached {
-    revision: Revision,
-    /// Empty if the record has been removed.
-    record: Bytes,
-    read: AtomicBool,
-}
-
-/// Cache space used by a record.
-fn cost_bytes(record: &Bytes) -> usize {
-    record.len() + CACHED_RECORD_OVERHEAD_BYTES
-}
-
 impl Values {
     /// Creates the store on top of `source`, whose last main revision is `durable_revision`. Without a source,
     /// everything stays in memory, for tests and simulations.
@@ -111,21 +90,27 @@ impl Values {
         durable_revision: i64,
         cache_bytes_max: usize,
     ) -> Arc<Self> {
+        let cache = RecordCache::default();
+        cache.raise_base_size(cache_bytes_max);
         Arc::new(Self {
             recent: RwLock::new(Recent {
                 base: durable_revision + 1,
                 batches: VecDeque::new(),
             }),
-            shards: Default::default(),
+            cache,
             source,
-            shard_bytes_max: AtomicUsize::new(cache_bytes_max / SHARDS),
             pruned_revision: AtomicI64::new(-1),
         })
     }
 
-    /// Raises the size of the cache.
+    /// Raises the base size of the cache.
     pub fn grow_cache(&self, bytes_max: usize) {
-        (self.shard_bytes_max).fetch_max(bytes_max / SHARDS, Ordering::Relaxed);
+        self.cache.raise_base_size(bytes_max);
+    }
+
+    /// Lets the misses of clients enlarge the cache up to this size.
+    pub fn allow_cache_growth(&self, bytes_max: usize) {
+        self.cache.allow_growth(bytes_max);
     }
 
     /// Whether reading a record that is not in memory is likely to wait for the disk. Threads that serve many callers avoid that.
@@ -163,7 +148,7 @@ impl Values {
         };
         for change in batches.iter().flat_map(|batch| batch.iter()) {
             if !change.row.tombstone {
-                self.cache(change.row.revision, &change.record);
+                self.cache.written(change.row.revision, &change.record);
             }
         }
     }
@@ -178,7 +163,8 @@ impl Values {
         };
         let record = source.record(revision)?;
         if let Some(record) = &record {
-            self.cache(revision, record);
+            self.cache
+                .missed(revision, record, &mut self.cache.kept_bytes_max());
         }
         Ok(record)
     }
@@ -190,37 +176,17 @@ impl Values {
         revisions: &[Revision],
         keep: bool,
     ) -> Result<Vec<Option<Bytes>>, StoreError> {
-        let mut kept_bytes_left = if keep { self.kept_bytes_max() } else { 0 };
-        self.records_kept(revisions, &mut kept_bytes_left)
-    }
-
-    fn records_kept(
-        &self,
-        revisions: &[Revision],
-        kept_bytes_left: &mut usize,
-    ) -> Result<Vec<Option<Bytes>>, StoreError> {
-        let mut records = Vec::with_capacity(revisions.len());
-        let mut missing = Vec::new();
-        for some in revisions.chunks(LOOKUP_RECORDS) {
-            let recent = self.recent.read();
-            records.extend(some.iter().map(|&one| recent.get(one).cloned()));
-        }
-        for (at, record) in records.iter_mut().enumerate() {
-            if record.is_none() {
-                *record = self.cached(revisions[at]);
-                if record.is_none() {
-                    missing.push(at);
-                }
-            }
-        }
+        let mut kept_bytes_left = self.cache.kept_bytes_max();
+        let mut records = self.in_memory(revisions);
+        let missing = Vec::from_iter((0..records.len()).filter(|&at| records[at].is_none()));
         let Some(source) = self.source.as_ref().filter(|_| !missing.is_empty()) else {
             return Ok(records);
         };
         let wanted: Vec<_> = missing.iter().map(|&at| revisions[at]).collect();
         for (&at, record) in missing.iter().zip(source.records(&wanted)?) {
-            if let Some(record) = record.as_ref().filter(|_| *kept_bytes_left > 0) {
-                *kept_bytes_left = kept_bytes_left.saturating_sub(cost_bytes(record));
-                self.cache(revisions[at], record);
+            if let Some(record) = record.as_ref().filter(|_| keep) {
+                self.cache
+                    .missed(revisions[at], record, &mut kept_bytes_left);
             }
             records[at] = record;
         }
@@ -231,7 +197,7 @@ impl Values {
     pub fn lookup(&self) -> Lookup {
         Lookup {
             only_memory: false,
-            kept_bytes_left: self.kept_bytes_max(),
+            kept_bytes_left: Some(self.cache.kept_bytes_max()),
         }
     }
 
@@ -244,43 +210,60 @@ impl Values {
         lookup: &mut Lookup,
         mut show: impl FnMut(&[u8]),
     ) -> Result<usize, StoreError> {
-        let mut seen = 0;
-        while seen < revisions.len() {
-            let rest = &revisions[seen..];
-            let shown = self.visit_in_memory(rest, &mut show);
-            seen += shown;
-            if shown > 0 {
-                continue;
+        let in_memory = self.in_memory(revisions);
+        // Shows the records in memory from a position on, and returns the position after them.
+        let show_from = |at: usize, show: &mut dyn FnMut(&[u8])| {
+            let records = in_memory[at..].iter().map_while(Option::as_deref);
+            at + records.inspect(|record| show(record)).count()
+        };
+        let mut seen = show_from(0, &mut show);
+        let is_needed = seen < revisions.len() && !lookup.only_memory;
+        let Some(source) = self.source.as_ref().filter(|_| is_needed) else {
+            return Ok(seen);
+        };
+        let missing = revisions
+            .iter()
+            .zip(&in_memory)
+            .filter(|(_, it)| it.is_none());
+        let missing = Vec::from_iter(missing.map(|(revision, _)| *revision));
+        let mut has_gap = false;
+        source.visit(&missing, &mut |record| {
+            let Some(record) = record.filter(|_| !has_gap) else {
+                has_gap = true;
+                return;
+            };
+            if let Some(bytes_left) = &mut lookup.kept_bytes_left {
+                self.cache.missed(revisions[seen], record, bytes_left);
             }
-            if lookup.only_memory {
-                break;
-            }
-            let some = &rest[..rest.len().min(READ_RECORDS)];
-            for record in self.records_kept(some, &mut lookup.kept_bytes_left)? {
-                let Some(record) = record else {
-                    return Ok(seen);
-                };
-                show(&record);
-                seen += 1;
-            }
-        }
+            show(record);
+            seen = show_from(seen + 1, &mut show);
+        })?;
         Ok(seen)
     }
 
-    /// Handles the first records as long as they are in memory; returns their number, which may be 0.
-    fn visit_in_memory(&self, revisions: &[Revision], show: &mut impl FnMut(&[u8])) -> usize {
-        let revisions = &revisions[..revisions.len().min(LOOKUP_RECORDS)];
-        // One lock at a time, and none while the records are copied, so that the writer does not wait for a range.
-        let recent = self.recent.read();
-        let found = Vec::from_iter(revisions.iter().map(|&one| recent.get(one).cloned()));
-        drop(recent);
-        for (at, record) in found.into_iter().enumerate() {
-            match record.or_else(|| self.cached(revisions[at])) {
-                Some(record) => show(&record),
-                None => return at,
+    /// For each revision, its record if that is in memory.
+    fn in_memory(&self, revisions: &[Revision]) -> Vec<Option<Bytes>> {
+        let mut records = Vec::with_capacity(revisions.len());
+        // One lock at a time, so that the writer does not wait for a range.
+        for some in revisions.chunks(LOOKUP_RECORDS) {
+            let recent = self.recent.read();
+            records.extend(some.iter().map(|&one| recent.record(one)));
+        }
+        for (record, &revision) in records.iter_mut().zip(revisions) {
+            if record.is_none() {
+                *record = self.cache.get(revision);
             }
         }
-        revisions.len()
+        records
+    }
+
+    /// The row of a revision; `None` if it never existed or compaction has removed it.
+    pub fn row(&self, revision: Revision) -> Result<Option<RevisionRow>, StoreError> {
+        let recent = self.recent.read().get(revision).map(|it| it.row.clone());
+        match (recent, &self.source) {
+            (None, Some(source)) => source.row(revision),
+            (recent, _) => Ok(recent),
+        }
     }
 
     /// Records that compaction up to `revision` starts to remove rows and records.
@@ -324,7 +307,7 @@ impl Values {
     /// Drops removed revisions from the cache; the next checkpoint removes them from the source.
     pub fn forget(&self, removed: &[Revision]) {
         for revision in removed {
-            self.shard(*revision).lock().forget(*revision);
+            self.cache.forget(*revision);
         }
     }
 
@@ -337,60 +320,33 @@ impl Values {
                 assert_eq!(change.row.revision, Revision::new(main, sub));
             }
         }
-        for (number, shard) in self.shards.iter().enumerate() {
-            let shard = shard.lock();
-            let (mut bytes, mut indexed) = (0, 0);
-            for (at, cached) in shard.queue.iter().enumerate() {
-                assert_eq!(shard_of(cached.revision), number);
-                let is_indexed = shard.find(cached.revision) == Some(at);
-                assert!(is_indexed || cached.record.is_empty());
-                indexed += usize::from(is_indexed);
-                bytes += cost_bytes(&cached.record);
-            }
-            assert_eq!((shard.bytes, shard.places.len()), (bytes, indexed));
-            assert!(bytes <= self.shard_bytes_max());
-        }
-    }
-
-    fn kept_bytes_max(&self) -> usize {
-        self.shard_bytes_max() * SHARDS / KEPT_PART
-    }
-
-    fn shard_bytes_max(&self) -> usize {
-        self.shard_bytes_max.load(Ordering::Relaxed)
-    }
-
-    fn shard(&self, revision: Revision) -> &Mutex<Shard> {
-        &self.shards[shard_of(revision)]
+        self.cache.check_invariants();
     }
 
     /// A record, if it is in memory.
     pub fn remembered(&self, revision: Revision) -> Option<Bytes> {
-        let recent = self.recent.read().get(revision).cloned();
-        recent.or_else(|| self.cached(revision))
-    }
-
-    fn cached(&self, revision: Revision) -> Option<Bytes> {
-        self.shard(revision).lock().get(revision).cloned()
-    }
-
-    fn cache(&self, revision: Revision, record: &Bytes) {
-        self.shard(revision)
-            .lock()
-            .insert(revision, record.clone(), self.shard_bytes_max());
+        let recent = self.recent.read().record(revision);
+        recent.or_else(|| self.cache.get(revision))
     }
 }
 
-fn shard_of(revision: Revision) -> usize {
-    (revision.main as usize).wrapping_add(revision.sub as usize) % SHARDS
+impl Lookup {
+    /// For a scan of everything, which must not displace what others read.
+    pub const UNCACHED: Self = Self {
+        only_memory: false,
+        kept_bytes_left: None,
+    };
 }
 
 impl Recent {
-    fn get(&self, revision: Revision) -> Option<&Bytes> {
+    fn record(&self, revision: Revision) -> Option<Bytes> {
+        Some(self.get(revision)?.record.clone())
+    }
+
+    fn get(&self, revision: Revision) -> Option<&Change> {
         let main = usize::try_from(revision.main - self.base).ok()?;
         let batch = self.batches.get(main)?;
-        let change = batch.get(usize::try_from(revision.sub).ok()?)?;
-        Some(&change.record)
+        batch.get(usize::try_from(revision.sub).ok()?)
     }
 
     fn rows(&self, from: i64, to: i64, limit_rows: usize) -> (i64, Vec<RevisionRow>) {
@@ -407,85 +363,9 @@ impl Recent {
     }
 }
 
-impl Shard {
-    fn get(&self, revision: Revision) -> Option<&Bytes> {
-        let cached = &self.queue[self.find(revision)?];
-        cached.read.store(true, Ordering::Relaxed);
-        Some(&cached.record)
-    }
-
-    fn insert(&mut self, revision: Revision, record: Bytes, bytes_max: usize) {
-        let cached = Cached {
-            revision,
-            record,
-            read: AtomicBool::new(false),
-        };
-        if cost_bytes(&cached.record) > bytes_max || self.find(revision).is_some() {
-            return;
-        }
-        self.bytes += cost_bytes(&cached.record);
-        self.push(cached);
-        while self.bytes > bytes_max {
-            let Some(oldest) = self.pop() else {
-                break;
-            };
-            if oldest.read.swap(false, Ordering::Relaxed) {
-                self.push(oldest);
-            } else {
-                self.bytes -= cost_bytes(&oldest.record);
-            }
-        }
-    }
-
-    /// Its slot remains, and is counted, until it is due for eviction.
-    fn forget(&mut self, revision: Revision) {
-        let Some(at) = self.find(revision) else {
-            return;
-        };
-        let position = self.first_place.wrapping_add(at as u32);
-        self.forget_place(revision, position);
-        let cached = &mut self.queue[at];
-        self.bytes -= cached.record.len();
-        cached.record = Bytes::new();
-        *cached.read.get_mut() = false;
-    }
-
-    /// The position of a revision in the queue.
-    fn find(&self, revision: Revision) -> Option<usize> {
-        let at = |position: u32| position.wrapping_sub(self.first_place) as usize;
-        let hash = self.hash_builder.hash_one(revision);
-        let is_it = |&position: &u32| self.queue[at(position)].revision == revision;
-        self.places.find(hash, is_it).map(|&position| at(position))
-    }
-
-    fn push(&mut self, cached: Cached) {
-        let (first, hash_builder) = (self.first_place, &self.hash_builder);
-        let position = first.wrapping_add(self.queue.len() as u32);
-        let hash = hash_builder.hash_one(cached.revision);
-        self.queue.push_back(cached);
-        let queue = &self.queue;
-        self.places.insert_unique(hash, position, |&position| {
-            hash_builder.hash_one(queue[position.wrapping_sub(first) as usize].revision)
-        });
-    }
-
-    fn pop(&mut self) -> Option<Cached> {
-        let oldest = self.queue.pop_front()?;
-        self.forget_place(oldest.revision, self.first_place);
-        self.first_place = self.first_place.wrapping_add(1);
-        Some(oldest)
-    }
-
-    fn forget_place(&mut self, revision: Revision, position: u32) {
-        let hash = self.hash_builder.hash_one(revision);
-        if let Ok(found) = self.places.find_entry(hash, |&other| other == position) {
-            found.remove();
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::record_cache::{CACHED_RECORD_OVERHEAD_BYTES, KEPT_PART};
     use super::*;
 
     struct Disk;
@@ -563,9 +443,9 @@ mod tests {
                 Some(b"disk 2")
             ]
         );
-        assert!(values.cached(wanted[3]).is_some(), "kept");
+        assert!(values.cache.get(wanted[3]).is_some(), "kept");
         values.records(&[Revision::new(1, 0)], false).unwrap();
-        assert!(values.cached(Revision::new(1, 0)).is_none(), "not kept");
+        assert!(values.cache.get(Revision::new(1, 0)).is_none(), "not kept");
     }
 
     #[test]
@@ -637,7 +517,7 @@ mod tests {
             let cached = |revisions: &[Revision]| {
                 let found = revisions
                     .iter()
-                    .filter(|&&one| values.cached(one).is_some());
+                    .filter(|&&one| values.cache.get(one).is_some());
                 found.count()
             };
             let few = revisions(0..((1 << 19) / cost) as i64);
@@ -650,8 +530,9 @@ mod tests {
             for some in many.chunks(1000) {
                 values.visit(some, &mut lookup, |_| shown += 1).unwrap();
             }
-            assert_eq!((shown, cached(&few)), (10_000, few.len()));
-            assert_eq!(cached(&many), (1_usize << 20).div_ceil(KEPT_PART * cost));
+            let displaced = (1_usize << 20).div_ceil(KEPT_PART * cost);
+            assert_eq!((shown, cached(&few)), (10_000, few.len() - displaced));
+            assert!(cached(&many) > displaced);
         }
     }
 
@@ -670,51 +551,5 @@ mod tests {
         assert_eq!(mains(5, 6, 100), [5]);
         assert_eq!(mains(6, 100, 100), [6]);
         assert_eq!(mains(5, 7, 1), [5]);
-    }
-
-    #[test]
-    fn the_cache_keeps_within_its_bytes_and_prefers_what_was_read() {
-        let mut shard = Shard::default();
-        let bytes_max = 3 * (CACHED_RECORD_OVERHEAD_BYTES + 10);
-        for main in 0..3 {
-            shard.insert(Revision::new(main, 0), Bytes::from(vec![0; 10]), bytes_max);
-        }
-        assert!(shard.get(Revision::new(0, 0)).is_some());
-        shard.insert(Revision::new(3, 0), Bytes::from(vec![0; 10]), bytes_max);
-        assert!(shard.bytes <= bytes_max);
-        assert!(shard.find(Revision::new(0, 0)).is_some());
-        assert!(shard.find(Revision::new(1, 0)).is_none());
-    }
-
-    #[test]
-    fn a_removed_record_is_gone_and_its_slot_is_evicted_in_order() {
-        let mut shard = Shard {
-            first_place: u32::MAX - 1,
-            ..Shard::default()
-        };
-        let bytes_max = 3 * (CACHED_RECORD_OVERHEAD_BYTES + 10);
-        let revision = |main| Revision::new(main, 0);
-        let record = |main: i64| Bytes::from(vec![main as u8; 10]);
-        for main in 0..3 {
-            shard.insert(revision(main), record(main), bytes_max);
-        }
-        assert!(shard.get(revision(1)).is_some());
-        shard.forget(revision(1));
-        assert_eq!(shard.get(revision(1)), None);
-        // The same revision is in a second slot: evicting the first must not remove it.
-        shard.insert(revision(1), record(1), bytes_max);
-        shard.insert(revision(3), record(3), bytes_max);
-        assert_eq!(shard.get(revision(0)), None);
-        for main in 1..4 {
-            assert_eq!(shard.get(revision(main)), Some(&record(main)), "{main}");
-        }
-        assert_eq!(shard.queue.len(), shard.places.len());
-        for main in 1..4 {
-            shard.forget(revision(main));
-        }
-        for main in 4..40 {
-            shard.insert(revision(main), record(main), bytes_max);
-        }
-        assert_eq!((shard.queue.len(), shard.bytes), (3, bytes_max));
     }
 }

@@ -50,7 +50,9 @@ const REMOVALS_MIN: u64 = 8;
 const SWEEP_STEP: Duration = Duration::from_millis(50);
 /// Interval for looking whether readers have ended.
 const READERS_INTERVAL: Duration = Duration::from_millis(100);
-/// The record cache grows to this fraction of the database.
+/// The size to which the misses of clients can make the record cache grow.
+const GROWN_CACHE_BYTES_MAX: u64 = 64 << 20;
+/// The base size of the record cache is at least this fraction of the database.
 const VALUE_CACHE_PART: u64 = 256;
 
 pub(crate) struct CheckpointStage {
@@ -412,6 +414,8 @@ impl CheckpointStage {
             .rescale(self.file.bytes, budget_bytes);
         let cache_bytes = (size.in_use_bytes / VALUE_CACHE_PART).min(budget_bytes / 4);
         self.shared.values.grow_cache(cache_bytes as usize);
+        let grown_bytes = GROWN_CACHE_BYTES_MAX.min(budget_bytes / 4);
+        self.shared.values.allow_cache_growth(grown_bytes as usize);
     }
 
     fn defragment_step(&mut self) -> Result<(), StoreError> {

@@ -1,0 +1,221 @@
+//! Reads records from the file without redb (ADR 63).
+//!
+//! For each page that it has not cached, redb allocates, zeroes and evicts a buffer, and takes over
+//! a hundred locks. Here, only branches are cached. Leaves pass through one buffer, and adjacent
+//! ones are read together.
+//!
+//! This module only finds intact records: their blocks and they themselves match their checksums.
+//! It draws no conclusion from anything else. The caller then asks redb, whose read reports and
+//! salvages corruption.
+
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use redb::{ReadTransaction, TableHandle};
+
+use super::blocks::BlockFile;
+use super::branch::BRANCH;
+use super::page_layout::{LEAF, page_header, u32_at};
+use super::pages::{Commit, Node, Page, catalog, child, parse};
+use super::schema::{RECORDS, REVISION_KEY_BYTES, RevisionKey, decode_record, revision_key};
+use etcd_base::disk::BLOCK_BYTES;
+use etcd_base::types::Revision;
+
+/// Adjacent leaves are read together up to this size, which stays in the CPU's cache.
+const RUN_BLOCKS_MAX: u64 = 32;
+/// Up to half of a page is padding. In a larger page, skipping that is worth a second read.
+const WHOLE_PAGE_BLOCKS_MAX: u64 = 4;
+/// A tree of this height would be larger than any disk.
+const HEIGHT_MAX: usize = 16;
+
+pub(super) struct RecordTree {
+    /// redb owns the file, so that closing the database releases its lock.
+    file: Weak<BlockFile>,
+    /// The last root that was looked up, with the checksum of the catalog that names it.
+    root: Mutex<Option<(u128, Root)>>,
+    /// Branches by their checksums, so a commit invalidates none.
+    branches: Mutex<HashMap<u128, Bytes>>,
+    branches_max: usize,
+}
+
+#[derive(Clone, Copy)]
+struct Root {
+    page: Page,
+    /// The number of branches above each leaf.
+    height: usize,
+}
+
+impl RecordTree {
+    pub(super) fn new(file: &Arc<BlockFile>, cache_bytes: usize) -> Self {
+        Self {
+            file: Arc::downgrade(file),
+            root: Mutex::default(),
+            branches: Mutex::default(),
+            branches_max: cache_bytes / BLOCK_BYTES,
+        }
+    }
+
+    /// Calls `visit` with each revision in the given order, and with its record if that was found.
+    ///
+    /// The records are those of the transaction's commit or a later one. redb reuses no page of
+    /// these commits while the transaction exists.
+    pub(super) fn read<E>(
+        &self,
+        _pin: &ReadTransaction,
+        revisions: &[Revision],
+        mut visit: impl FnMut(Revision, Option<&[u8]>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let file = self.file.upgrade();
+        let leaves = file.as_ref().and_then(|file| self.leaves(file, revisions));
+        let Some((file, leaves)) = file.zip(leaves) else {
+            return revisions.iter().try_for_each(|it| visit(*it, None));
+        };
+        if leaves.len() > 1 && file.readahead.is_cold() {
+            runs(&leaves).for_each(|(blocks, _)| file.prefetch(&blocks));
+        }
+        let (mut revisions, mut buffer) = (revisions.iter(), Vec::new());
+        for (blocks, leaves) in runs(&leaves) {
+            let content = read_leaves(&file, &blocks, is_large(&leaves[0]), &mut buffer);
+            for (leaf, &revision) in leaves.iter().zip(&mut revisions) {
+                let start = bytes_of(&(blocks.start..leaf.start));
+                let record = content.and_then(|it| record_in(it.get(start..)?, revision));
+                visit(revision, record)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The blocks of the leaf in which each revision belongs.
+    fn leaves(&self, file: &BlockFile, revisions: &[Revision]) -> Option<Vec<Range<u64>>> {
+        let root = self.root(file)?;
+        // The branches above the previous leaf, with their first blocks.
+        let mut path = vec![(u64::MAX, Bytes::new()); root.height];
+        let leaf = |revision: &Revision| {
+            let (key, mut page) = (revision_key(*revision), root.page);
+            for (first, branch) in &mut path {
+                if *first != page.first {
+                    (*first, *branch) = (page.first, self.branch(file, page)?);
+                }
+                page = child_for(branch, &key)?;
+            }
+            Some(page.first..page.first + page.blocks)
+        };
+        revisions.iter().map(leaf).collect()
+    }
+
+    fn root(&self, file: &BlockFile) -> Option<Root> {
+        let tables = Commit::of(&file.header()?)?.data;
+        let checksum = tables.root?.checksum?;
+        if let Some((_, root)) = self.root.lock().filter(|(of, _)| *of == checksum) {
+            return Some(root);
+        }
+        // The four tables fit in one leaf.
+        let (Node::Leaf(pairs), _) = parse(&read_page(file, tables.root?)?, tables.widths)? else {
+            return None;
+        };
+        let page = catalog(pairs)?.get(RECORDS.name().as_bytes())?.root?;
+        let mut leftmost = page;
+        for height in 0..HEIGHT_MAX {
+            let mut start = [0; BLOCK_BYTES];
+            file.read_intact(leftmost.first, &mut start)?;
+            if start[0] == LEAF {
+                let root = Root { page, height };
+                *self.root.lock() = Some((checksum, root));
+                return Some(root);
+            }
+            leftmost = child(&start, 0)?;
+        }
+        None
+    }
+
+    fn branch(&self, file: &BlockFile, page: Page) -> Option<Bytes> {
+        let checksum = page.checksum?;
+        if let Some(branch) = self.branches.lock().get(&checksum) {
+            return Some(branch.clone());
+        }
+        let branch = read_page(file, page)?;
+        let mut branches = self.branches.lock();
+        if branches.len() >= self.branches_max {
+            // Checksums are random, so this evicts a random quarter.
+            branches.retain(|other, _| (other ^ checksum).rotate_right(checksum as u32) & 3 != 0);
+        }
+        branches.insert(checksum, branch.clone());
+        Some(branch)
+    }
+}
+
+fn bytes_of(blocks: &Range<u64>) -> usize {
+    (blocks.end - blocks.start) as usize * BLOCK_BYTES
+}
+
+fn is_large(page: &Range<u64>) -> bool {
+    page.end - page.start > WHOLE_PAGE_BLOCKS_MAX
+}
+
+/// Splits a list of leaves into the parts that one read covers, and returns the blocks of each.
+fn runs(leaves: &[Range<u64>]) -> impl Iterator<Item = (Range<u64>, &[Range<u64>])> {
+    let continues = |leaf: &Range<u64>, next: &Range<u64>| {
+        let is_adjacent = leaf.end == next.start && !next.start.is_multiple_of(RUN_BLOCKS_MAX);
+        leaf == next || is_adjacent && !is_large(leaf) && !is_large(next)
+    };
+    let runs = leaves.chunk_by(continues);
+    runs.map(|run| (run[0].start..run[run.len() - 1].end, run))
+}
+
+/// Reads a branch or the catalog, which are never large.
+fn read_page(file: &BlockFile, page: Page) -> Option<Bytes> {
+    let blocks = Some(page.first..page.first + page.blocks).filter(|it| !is_large(it))?;
+    let mut content = vec![0; bytes_of(&blocks)];
+    file.read_intact(page.first, &mut content)?;
+    Some(content.into())
+}
+
+/// Reads adjacent small leaves, or one large leaf without its padding.
+fn read_leaves<'a>(
+    file: &BlockFile,
+    blocks: &Range<u64>,
+    is_large: bool,
+    buffer: &'a mut Vec<u8>,
+) -> Option<&'a [u8]> {
+    let mut bytes = bytes_of(blocks);
+    if is_large {
+        let mut start = [0; BLOCK_BYTES];
+        file.read_intact(blocks.start, &mut start)?;
+        let (_, count) = page_header(&start)?;
+        bytes = bytes.min(u32_at(&start, 4 * count)?.next_multiple_of(BLOCK_BYTES));
+    }
+    buffer.resize(buffer.len().max(bytes), 0);
+    file.read_intact(blocks.start, &mut buffer[..bytes])?;
+    Some(&buffer[..bytes])
+}
+
+/// The position of the first key that is not below `key`, among the `count` keys from `start` on.
+fn search(page: &[u8], start: usize, count: usize, key: &RevisionKey) -> Option<usize> {
+    let keys = page.get(start..)?.as_chunks().0.get(..count)?;
+    Some(keys.partition_point(|it| u128::from_be_bytes(*it) < u128::from_be_bytes(*key)))
+}
+
+fn child_for(branch: &[u8], key: &RevisionKey) -> Option<Page> {
+    let (_, count) = page_header(branch).filter(|(kind, _)| *kind == BRANCH)?;
+    // The keys follow the header, and a checksum and a page number for each child.
+    child(branch, search(branch, 8 + 24 * (count + 1), count, key)?)
+}
+
+fn record_in(leaf: &[u8], revision: Revision) -> Option<&[u8]> {
+    let (_, count) = page_header(leaf).filter(|(kind, _)| *kind == LEAF)?;
+    // The header is followed by the end of each value, the keys, and the values.
+    let key_start = |at: usize| 4 + 4 * count + at * REVISION_KEY_BYTES;
+    let value_end = |at: usize| u32_at(leaf, 4 + 4 * at);
+    let key = revision_key(revision);
+    let at = search(leaf, key_start(0), count, &key)?;
+    if at == count || leaf[key_start(at)..key_start(at + 1)] != key {
+        return None;
+    }
+    let start = at
+        .checked_sub(1)
+        .map_or(Some(key_start(count)), value_end)?;
+    decode_record(&key, leaf.get(start..value_end(at)?)?)
+}
