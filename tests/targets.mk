@@ -1,7 +1,7 @@
 ### Long tests and benchmarks; see tests/README.md
 
 LONG_TARGETS += samples witness-model sim failovers workloads archive-sim operator x509 crash syscalls power-cuts bit-flips watch lock doctor \
-	load soak fleet chaos chaos-control clients suites robustness fuzz bench agents cloud diff compat compat-record lab-test lab-matrix \
+	load soak fleet chaos chaos-control clients suites robustness fuzz bench agents cloud sweep diff compat compat-record lab-test lab-matrix \
 	interface-record lab-vm lab-installers lab-podman lab-soak
 
 ETCD ?=
@@ -226,13 +226,23 @@ fuzz: deps
 	done
 
 ## bench      compare with ETCD=path and ETCDCTL=path on this disk, or only measure ours; clusters with MEMBERS=3
-bench: deps cloud agents
+bench: deps cloud agents sweep
 	$(BUILD_RELEASE)
 	$(BUILD_RELEASE) --features=bench etcd-bench
 	$(RELEASE)/etcd-bench compare --ours $(RELEASE)/etcd $(if $(ETCD),--etcd $(ETCD)) --members $(MEMBERS)
 	$(RELEASE)/etcd-bench client --ours $(RELEASE)/etcdctl --server $(or $(ETCD),$(RELEASE)/etcd) \
 		$(if $(ETCDCTL),--etcdctl $(ETCDCTL))
 	$(RELEASE)/etcd-bench proxy --ours $(RELEASE)/etcd --server $(RELEASE)/etcd $(if $(ETCD),--etcd $(ETCD))
+
+## sweep      the part of bench with 30 short workloads; SCALE=10 adds ten times the data; SCENARIO=pattern, ROUNDS=number,
+##            CHART=file.svg
+sweep: deps
+	@packaging/deps load
+	$(if $(PROGRAMS),,$(BUILD_RELEASE) etcd)
+	mkdir -p $(or $(CARGO_TARGET_DIR),target)
+	go -C tests/sweep run . -dir $(abspath $(or $(CARGO_TARGET_DIR),target)) -scale $(or $(SCALE),1) -rounds $(or $(ROUNDS),1) \
+		$(if $(filter sweep,$(MAKECMDGOALS)),$(if $(SCENARIO),-only '$(SCENARIO)')) $(if $(CHART),-chart $(abspath $(CHART))) \
+		ours=$(abspath $(or $(PROGRAMS),$(RELEASE)))/etcd $(if $(ETCD),etcd=$(abspath $(ETCD)))
 
 ## agents     the part of bench with $(AGENTS) clients, each with a connection, a lease and a watch; SCENARIO=Cluster, Proxy,
 ##            Passwords or JSON; half of them freeze for FREEZE=duration
