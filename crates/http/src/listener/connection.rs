@@ -322,7 +322,7 @@ mod tests {
     use std::cell::Cell;
     use std::task::Waker;
 
-    use http_body_util::{BodyExt, Empty, Full};
+    use http_body_util::Empty;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
