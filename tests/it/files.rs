@@ -161,8 +161,10 @@ fn files_of_any_editor_are_read_or_diagnosed() {
 
     let mut wrong = Vec::new();
     for (name, script, named) in KINDS {
-        let clean = run(script, name);
         let text = fs::read_to_string(directory.join(name)).expect("file");
+        // The output may name the file.
+        fs::write(directory.join("variant"), &text).expect("file");
+        let clean = run(script, "variant");
         if !clean.status.success() {
             wrong.push(format!("{name}: {clean:?}"));
         }

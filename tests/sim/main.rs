@@ -290,7 +290,8 @@ fn pair_scenarios(seed: u64) -> [Trial; 6] {
 /// A seed reaches this path, and it passes like those before it.
 fn reaches((path, first): (&'static str, u64)) -> Trial {
     Trial::test(format!("reaches_{path}"), move || {
-        for seed in first..first + SEARCH_SEEDS_MAX {
+        // Every sixteenth seed has the same kind of disks.
+        for seed in (0..SEARCH_SEEDS_MAX).map(|step| first + 16 * step) {
             let summary =
                 run(seed, (None, None), false, false).map_err(|it| format!("seed {seed}: {it}"))?;
             if summary.paths.contains_key(path) {

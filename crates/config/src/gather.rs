@@ -63,9 +63,7 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
         }
         notes.extend(unintended::lost_lines(sources, &settings));
         notes.extend(unintended::odd_values(&settings));
-        notes
-            .iter_mut()
-            .for_each(|note| protect_data(note, &settings));
+        notes.iter_mut().for_each(protect_data);
         settings.provenance.misread_lines = misread_lines(notes);
         let failures = errors
             .into_iter()
@@ -89,9 +87,7 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
     let failures = match read_file_into(sources, Path::new(&path), &mut settings, notes) {
         Ok(()) => {
             notes.extend(unintended::odd_values(&settings));
-            notes
-                .iter_mut()
-                .for_each(|note| protect_data(note, &settings));
+            notes.iter_mut().for_each(protect_data);
             settings.provenance.misread_lines = misread_lines(notes);
             Vec::new()
         }
@@ -105,21 +101,20 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
 }
 
 /// A member that has run with a misread directory would start empty in the corrected one.
-fn protect_data(note: &mut Line, settings: &Settings) {
+fn protect_data(note: &mut Line) {
     let text = note.to_string().to_lowercase().replace('_', "-");
-    let names_directory = text.contains("data-dir") || text.contains("wal-dir");
-    let fix = note.fields.iter().position(|(name, _)| name == "fix");
-    if let Some(at) = fix.filter(|_| names_directory) {
-        let directory = match settings.text("data-dir") {
-            "" => "the default directory".to_owned(),
-            path => format!("{path:?}"),
-        };
-        let fix = format!(
-            "a member that has run with this line would start empty after a correction, so first stop etcd and move \
-             any data that it has (the data directory is now {directory}); then {}",
-            note.fields[at].1
-        );
-        note.fields[at].1 = fix.into();
+    let files = if text.contains("data-dir") {
+        "its directory named member"
+    } else if text.contains("wal-dir") {
+        "its *.wal files"
+    } else {
+        return;
+    };
+    if let Some((_, fix)) = note.fields.iter_mut().find(|(name, _)| name == "fix") {
+        *fix = format!(
+            "if the member has run with this line, it would not find its data after a correction, so first stop etcd and \
+             move {files} into the intended directory (the log of its start has the present path); then {fix}"
+        ).into();
     }
 }
 

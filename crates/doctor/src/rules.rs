@@ -696,7 +696,7 @@ fn members(facts: &Facts, collector: &mut FindingCollector) {
                 format!("it was added ({urls}) but never started"),
                 format!("start it, or run `etcdctl member remove {id:x}`"),
             );
-        } else if member.client_ur_ls.is_empty() && !facts.is_up(id) {
+        } else if member.client_ur_ls.is_empty() && !member.is_learner && !facts.is_up(id) {
             collector.warning(
                 "member-unstarted",
                 format!(

@@ -1,8 +1,9 @@
-//! Limits what the transport buffers for a watch stream, by the rate at which its client reads (ADR 60).
+//! Limits what the transport buffers for all watch streams together (ADR 60).
 //!
-//! In a stream's queue an event is shared with the other streams. In the transport it is a copy, so
-//! thousands of stalled streams must hold little there. A busy stream needs a large buffer to get
-//! its share of a connection. The rates of all streams cannot exceed the member's throughput.
+//! In a stream's queue an event is shared with the other streams. In the transport it is a copy, and hyper's limit is per stream.
+//!
+//! A small buffer is refilled as fast as its client reads, unless large responses on the same
+//! connection fill the socket first. Such a connection therefore has an allowance of its own.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,14 +13,49 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use http_body::{Body, Frame, SizeHint};
-use tokio::time::Instant;
 
-/// What any stream may buffer.
+/// While the transport holds more than this for the watch streams of the process, each gets only a small buffer.
+const ALL_BUFFERS_BYTES: usize = 64 << 20;
 const SMALL_BUFFER_BYTES: usize = 8 << 10;
-/// It may also buffer this fraction of what it has recently sent.
-const EARNED_BUFFER_PART: usize = 8;
+/// What the watch streams of a connection may buffer regardless, while it also sends large responses.
+const CONTENDED_BUFFERS_BYTES: usize = 1 << 20;
+/// A JSON message of any size is one piece. It counts as at most this, so that one client cannot use up all buffers.
+const COUNTED_BYTES_MAX: usize = 256 << 10;
 /// h2's memory for a queued frame.
 const FRAME_OVERHEAD_BYTES: usize = 320;
+
+static ALL_UNSENT_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+tokio::task_local! {
+    static BYTES_PER_STREAM: usize;
+}
+
+/// How much the stream that is being polled may buffer, and the size of its pieces.
+pub(crate) fn bytes_per_stream() -> usize {
+    BYTES_PER_STREAM
+        .try_with(|bytes| *bytes)
+        .unwrap_or(usize::MAX)
+}
+
+/// What the streams of one connection have in the transport.
+#[derive(Default)]
+pub(crate) struct ConnectionBuffers {
+    watch_bytes: AtomicUsize,
+    /// Each large response holds a reference until it is sent.
+    large_responses: Arc<()>,
+}
+
+impl ConnectionBuffers {
+    fn bytes_per_stream(&self) -> usize {
+        let has_allowance = Arc::strong_count(&self.large_responses) > 1
+            && self.watch_bytes.load(Ordering::Relaxed) < CONTENDED_BUFFERS_BYTES;
+        if has_allowance || ALL_UNSENT_BYTES.load(Ordering::Relaxed) <= ALL_BUFFERS_BYTES {
+            usize::MAX
+        } else {
+            SMALL_BUFFER_BYTES
+        }
+    }
+}
 
 pub(crate) fn is_watch(path: &str) -> bool {
     ["/etcdserverpb.Watch/Watch", "/v3/watch", "/v3beta/watch"].contains(&path)
@@ -29,72 +65,70 @@ pin_project_lite::pin_project! {
     pub(crate) struct LimitedBody<B> {
         #[pin]
         body: B,
-        watch: Option<(Arc<Unsent>, RecentBytes)>,
+        connection: Arc<ConnectionBuffers>,
+        // Only a watch has it.
+        unsent: Option<Arc<Unsent>>,
+        large_response: Option<Arc<()>>,
     }
 }
 
-/// A sum that is halved every second.
-struct RecentBytes {
-    bytes: usize,
-    halved: Instant,
-}
-
-impl RecentBytes {
-    fn new() -> Self {
-        Self {
-            bytes: 0,
-            halved: Instant::now(),
-        }
-    }
-
-    fn get(&mut self) -> usize {
-        let seconds = self.halved.elapsed().as_secs();
-        if seconds > 0 {
-            self.bytes = self.bytes.unbounded_shr(seconds as u32);
-            self.halved = Instant::now();
-        }
-        self.bytes
-    }
-}
-
-#[derive(Default)]
 struct Unsent {
     bytes: AtomicUsize,
     waker: AtomicWaker,
+    connection: Arc<ConnectionBuffers>,
 }
 
-/// Data that counts until the transport drops it. A copy, because its source may be part of a larger buffer.
-struct Piece(Box<[u8]>, Arc<Unsent>);
-
-impl Piece {
-    fn counted(data: &[u8], unsent: &Arc<Unsent>) -> Bytes {
-        unsent
-            .bytes
-            .fetch_add(data.len() + FRAME_OVERHEAD_BYTES, Ordering::AcqRel);
-        Bytes::from_owner(Self(data.into(), unsent.clone()))
+impl Unsent {
+    fn sums(&self) -> [&AtomicUsize; 3] {
+        [&self.bytes, &self.connection.watch_bytes, &ALL_UNSENT_BYTES]
     }
 }
 
-impl AsRef<[u8]> for Piece {
+/// Data with a guard that lives until the transport drops the data.
+struct Piece<D, G>(D, G);
+
+impl<D: AsRef<[u8]>, G> AsRef<[u8]> for Piece<D, G> {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        self.0.as_ref()
     }
 }
 
-impl Drop for Piece {
+/// Bytes that count as unsent while this exists.
+struct Counted(usize, Arc<Unsent>);
+
+/// Returns a copy, because the source may be part of a larger buffer.
+fn counted(data: &[u8], unsent: &Arc<Unsent>) -> Bytes {
+    let bytes = data.len().min(COUNTED_BYTES_MAX) + FRAME_OVERHEAD_BYTES;
+    for sum in unsent.sums() {
+        sum.fetch_add(bytes, Ordering::AcqRel);
+    }
+    Bytes::from_owner(Piece(
+        Box::<[u8]>::from(data),
+        Counted(bytes, unsent.clone()),
+    ))
+}
+
+impl Drop for Counted {
     fn drop(&mut self) {
-        self.1
-            .bytes
-            .fetch_sub(self.0.len() + FRAME_OVERHEAD_BYTES, Ordering::AcqRel);
+        for sum in self.1.sums() {
+            sum.fetch_sub(self.0, Ordering::AcqRel);
+        }
         self.1.waker.wake();
     }
 }
 
 impl<B> LimitedBody<B> {
-    pub(crate) fn new(body: B, is_watch: bool) -> Self {
+    pub(crate) fn new(body: B, is_watch: bool, connection: Arc<ConnectionBuffers>) -> Self {
+        let unsent = || Unsent {
+            bytes: AtomicUsize::new(0),
+            waker: AtomicWaker::new(),
+            connection: connection.clone(),
+        };
         Self {
             body,
-            watch: is_watch.then(|| (Arc::default(), RecentBytes::new())),
+            unsent: is_watch.then(unsent).map(Arc::new),
+            connection,
+            large_response: None,
         }
     }
 }
@@ -108,10 +142,22 @@ impl<B: Body<Data = Bytes>> Body for LimitedBody<B> {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let this = self.project();
-        let Some((unsent, recent)) = this.watch else {
-            return this.body.poll_frame(context);
+        let Some(unsent) = this.unsent else {
+            let mark = |data: Bytes| {
+                if data.len() <= SMALL_BUFFER_BYTES {
+                    return data;
+                }
+                let guard = this
+                    .large_response
+                    .get_or_insert_with(|| this.connection.large_responses.clone());
+                Bytes::from_owner(Piece(data, guard.clone()))
+            };
+            return this
+                .body
+                .poll_frame(context)
+                .map_ok(|frame| frame.map_data(mark));
         };
-        let bytes_max = SMALL_BUFFER_BYTES + recent.get() / EARNED_BUFFER_PART;
+        let bytes_max = this.connection.bytes_per_stream();
         let is_full = || unsent.bytes.load(Ordering::Acquire) >= bytes_max;
         if is_full() {
             unsent.waker.register(context.waker());
@@ -119,12 +165,9 @@ impl<B: Body<Data = Bytes>> Body for LimitedBody<B> {
                 return Poll::Pending;
             }
         }
-        this.body.poll_frame(context).map_ok(|frame| {
-            frame.map_data(|data| {
-                recent.bytes += data.len();
-                Piece::counted(&data, unsent)
-            })
-        })
+        BYTES_PER_STREAM
+            .sync_scope(bytes_max, || this.body.poll_frame(context))
+            .map_ok(|frame| frame.map_data(|data| counted(&data, unsent)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -137,30 +180,41 @@ impl<B: Body<Data = Bytes>> Body for LimitedBody<B> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::convert::Infallible;
-    use std::time::Duration;
 
     use futures_util::{FutureExt, stream};
     use http_body_util::{BodyExt, Full, StreamBody};
 
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn a_buffer_follows_the_rate_of_its_own_client() {
-        let mut stalled = LimitedBody::new(Full::new(Bytes::from(vec![0; 65 << 20])), true);
-        let _unsent = stalled.frame().await;
+    fn unsent(bytes: usize, is_watch: bool, connection: Arc<ConnectionBuffers>) -> impl Sized {
+        let mut body =
+            LimitedBody::new(Full::new(Bytes::from(vec![0; bytes])), is_watch, connection);
+        body.frame().now_or_never().unwrap()
+    }
+
+    /// Uses up the buffers of the process while it exists.
+    pub(crate) fn stalled_crowd() -> impl Sized {
+        let streams = 0..ALL_BUFFERS_BYTES / COUNTED_BYTES_MAX;
+        Vec::from_iter(streams.map(|_| unsent(COUNTED_BYTES_MAX, true, Arc::default())))
+    }
+
+    #[test]
+    fn a_watch_keeps_its_buffer_beside_the_large_responses_of_its_connection() {
+        let (_crowd, connection) = (stalled_crowd(), Arc::<ConnectionBuffers>::default());
         let event = || Ok::<_, Infallible>(Frame::data(Bytes::from_static(&[0; 1024])));
-        let mut body = LimitedBody::new(StreamBody::new(stream::repeat_with(event)), true);
+        let mut watch = LimitedBody::new(
+            StreamBody::new(stream::repeat_with(event)),
+            true,
+            connection.clone(),
+        );
         let mut buffered_kib =
-            || Vec::from_iter(std::iter::from_fn(|| body.frame().now_or_never())).len();
+            || Vec::from_iter(std::iter::from_fn(|| watch.frame().now_or_never())).len();
         assert!(buffered_kib() <= 8);
-        for _ in 0..60 {
-            buffered_kib();
-            tokio::time::advance(Duration::from_millis(30)).await;
-        }
-        assert!(buffered_kib() >= 256);
-        tokio::time::advance(Duration::from_secs(100)).await;
+        let list = unsent(100_000, false, connection);
+        assert!((256..=1024).contains(&buffered_kib()));
+        drop(list);
         assert!(buffered_kib() <= 8);
     }
 }

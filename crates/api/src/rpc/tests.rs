@@ -736,7 +736,7 @@ fn a_long_response_is_built_incrementally_and_survives_compaction() {
         for _ in 0..2 {
             first.extend(body.frame().await.unwrap().unwrap().into_data().unwrap());
         }
-        assert!((100_000..120_000).contains(&first.len()), "{}", first.len());
+        assert!((80_000..=100_000).contains(&first.len()), "{}", first.len());
 
         let mut revision = 0;
         for number in 10..80 {

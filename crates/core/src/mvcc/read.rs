@@ -347,11 +347,14 @@ impl<'a> StateReader<'a> {
 
     /// Adds metadata that the index lacks.
     fn number(&self, items: &mut [Item<'_>], at: i64) -> Result<(), MvccError> {
-        for item in items.iter_mut().filter(|item| item.lacks_metadata) {
+        let mut items = Vec::from_iter(items.iter_mut().filter(|item| item.lacks_metadata));
+        items.sort_unstable_by_key(|item| item.stored.revision());
+        let revisions = Vec::from_iter(items.iter().map(|item| item.stored.revision()));
+        for (item, row) in items.into_iter().zip(self.values.durable_rows(&revisions)?) {
             let revision = item.stored.revision();
-            (item.create_revision, item.version) = match self.values.row(revision)? {
+            (item.create_revision, item.version) = match row {
                 Some(row) => (row.create_revision, row.version),
-                // A compaction retains only the records for reads that it has overtaken.
+                // The record is still in memory, or a compaction has retained it for this read.
                 None => {
                     let fields = fields(revision, &self.record(revision, at)?)?;
                     (fields.create_revision, fields.version)

@@ -605,7 +605,10 @@ fn large_values_are_read_one_at_a_time_unless_the_response_has_them() {
             ..Default::default()
         };
         assert_eq!(view.reader().range(&request).unwrap().kvs.len(), 4);
-        check(target.as_str_name());
+        match target {
+            SortTarget::Value => check("sort"),
+            _ => assert_eq!(*disk.1.lock(), 0),
+        }
     }
 }
 

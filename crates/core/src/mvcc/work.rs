@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_past_read_is_expensive_after_its_large_values_were_overwritten() {
+    fn a_past_read_of_keys_is_expensive_only_if_it_sorts_by_large_values() {
         let keys: Vec<_> = (0..300).map(|number| format!("k{number:04}")).collect();
         let size = |at| {
             if (100..200).contains(&at) {
@@ -318,6 +318,11 @@ mod tests {
         for key in &keys[100..200] {
             super::super::usage::tests::put(&mut mvcc, key, 1);
         }
+        assert!(mvcc.view().range_work(&request) <= 300 * (2 + ROW_WORK));
+        let request = RangeRequest {
+            sort_target: SortTarget::Value.into(),
+            ..request
+        };
         assert!(mvcc.view().range_work(&request) > 4 * EAGER_WORK_MAX);
     }
 

@@ -43,20 +43,20 @@ fn fill(member: &mut Member, random: &mut StdRng, value_bytes: usize, puts: usiz
 #[test]
 fn a_read_costs_what_it_returns() {
     let mut shapes = BTreeSet::new();
-    for seed in 0..9 {
+    for seed in 0..12 {
         let mut random = StdRng::seed_from_u64(seed as u64);
-        let value_bytes = [1000, 5000, 17_000][seed % 3];
+        let value_bytes = [20, 1000, 5000, 17_000][seed % 4];
         let mut member = Member::new(0, StoreLimits::PRODUCTION);
         let revisions = fill(
             &mut member,
             &mut random,
             value_bytes,
-            [1, 10, 128][seed / 3],
+            [1, 10, 128][seed / 4],
         );
         let member = member.restarted();
         let view = member.mvcc.view();
-        // The branches are read once.
-        let mut allowance = 32 * BLOCK_BYTES;
+        // Branches, rows and the leaves of small records are read once.
+        let mut allowance = 40 * BLOCK_BYTES;
         for _ in 0..40 {
             let first = random.random_range(0..KEYS);
             let request = RangeRequest {
@@ -89,6 +89,7 @@ fn a_read_costs_what_it_returns() {
                 }
             };
             let read = bytes_read() - before;
+            let values = if value_bytes < 1000 { 0 } else { values };
             // The first block of a large page is read twice.
             let blocks = value_bytes.div_ceil(BLOCK_BYTES) + usize::from(value_bytes > 16 << 10);
             let excess = read.saturating_sub(values * blocks * BLOCK_BYTES);

@@ -18,11 +18,12 @@ use tonic::Status;
 
 use super::frames::FRAME_HEAD_BYTES;
 use super::status::add_status;
+use crate::watch_buffers::bytes_per_stream;
 use etcd_accounting::Meter;
 use etcd_platform::metrics::GrpcMethod;
 
-/// Size at which the messages of a stream are sent even if more are ready. Each stalled stream holds a piece.
-const PIECE_BYTES: usize = 8 * 1024;
+/// Size at which the messages of a stream are sent even if more are ready.
+const PIECE_BYTES: usize = 32 * 1024;
 
 /// Maximum size of a message, as in etcd.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
@@ -99,7 +100,7 @@ impl Outgoing {
 
     /// Whether messages should be sent, or no more can be added.
     pub fn is_full(&self) -> bool {
-        self.bytes.len() >= PIECE_BYTES
+        self.bytes.len() >= PIECE_BYTES.min(bytes_per_stream())
             || self.too_large.is_some()
             || self.is_ending && self.missing_bytes == 0
     }
@@ -177,7 +178,7 @@ impl Outgoing {
     /// Begins a large message of a stream, to which [`Self::append`] adds `length` bytes in this and further polls. Returns false if the
     /// message must be written at once. Until it is complete, its source is polled even after it has ended the call.
     pub fn begin(&mut self, length: usize) -> bool {
-        let is_begun = length > PIECE_BYTES
+        let is_begun = length > PIECE_BYTES.min(bytes_per_stream())
             && !self.gzip
             && length <= MESSAGE_BYTES_MAX
             && self.may_send(length);
@@ -191,7 +192,7 @@ impl Outgoing {
 
     /// Continues the message with the start of `bytes`. Returns how many it has taken, which is all of a short slice.
     pub fn append(&mut self, bytes: &[u8]) -> usize {
-        let length = bytes.len().min(PIECE_BYTES);
+        let length = bytes.len().min(2 * PIECE_BYTES).min(bytes_per_stream());
         self.bytes.put_slice(&bytes[..length]);
         self.missing_bytes -= length;
         length

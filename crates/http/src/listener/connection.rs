@@ -28,7 +28,7 @@ use super::request_body::IncomingBody;
 use super::sanitize::Sanitized;
 use super::shutdown::Shutdown;
 use super::socket::writes_to;
-use crate::watch_buffers::{LimitedBody, is_watch};
+use crate::watch_buffers::{ConnectionBuffers, LimitedBody, is_watch};
 use etcd_accounting::{Connection, cancellable};
 use etcd_base::types::BoxError;
 use etcd_platform::net::http2::{Keepalive, KeepaliveIo};
@@ -192,11 +192,13 @@ pub async fn run_http2<S, H, F, B>(
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
     let calls = Calls::default();
+    let buffers = Arc::<ConnectionBuffers>::default();
     let service = service_fn(|request: Request<hyper::body::Incoming>| {
         #[cfg(feature = "failpoints")]
         etcd_base::failpoint::show_authority(request.uri());
         let is_within_limit = request.headers().keys_len() <= HEADER_NAMES_MAX;
         remote.eviction.note_request();
+        let buffers = buffers.clone();
         let is_watch = is_watch(request.uri().path());
         let (request, unread) = IncomingBody::of_http2(request);
         let (call, response) = (calls.clone(), is_within_limit.then(|| handler(request)));
@@ -210,7 +212,7 @@ pub async fn run_http2<S, H, F, B>(
                 draining.await;
             }
             call.end();
-            Ok(response.map(|body| LimitedBody::new(body, is_watch)))
+            Ok(response.map(|body| LimitedBody::new(body, is_watch, buffers)))
         }
     });
     let address = remote.address();
@@ -589,8 +591,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stalled_watch_buffers_little_and_resumes() {
+    async fn a_stalled_watch_among_many_buffers_little_and_resumes() {
         let (mut near, far) = tokio::io::duplex(1024);
+        let _crowd = crate::watch_buffers::tests::stalled_crowd();
         let produced = Arc::new(AtomicU64::new(0));
         let counter = produced.clone();
         tokio::spawn(async move {

@@ -76,7 +76,7 @@ pub struct Settings {
     pub compaction_batch_revisions: usize,
     /// Interval at which the leader records the remaining time of long leases; `None`: never.
     pub lease_checkpoint_interval: Option<Duration>,
-    /// Maximum size of the record cache.
+    /// Base size of the record cache. With 0, reads do not enlarge it.
     pub value_cache_bytes_max: usize,
     /// Maximum size of the database's page cache.
     pub page_cache_bytes_max: usize,

@@ -133,13 +133,16 @@ impl RevisionSource for Reader {
         })
     }
 
-    fn row(&self, revision: Revision) -> Result<Option<RevisionRow>, StoreError> {
+    fn rows_at(&self, revisions: &[Revision]) -> Result<Vec<Option<RevisionRow>>, StoreError> {
         self.with(|database| {
             let rows = open(database, &database.begin_read()?, ROWS)?;
-            let stored = database.check(|| Ok(rows.get(&revision_key(revision))?))?;
-            stored
-                .map(|it| Ok(row_of(database, revision, it.value())?.to_row()))
-                .transpose()
+            let row = |&revision: &Revision| {
+                let stored = database.check(|| Ok(rows.get(&revision_key(revision))?))?;
+                stored
+                    .map(|it| Ok(row_of(database, revision, it.value())?.to_row()))
+                    .transpose()
+            };
+            revisions.iter().map(row).collect()
         })
     }
 

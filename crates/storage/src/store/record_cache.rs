@@ -18,6 +18,8 @@ use etcd_base::types::Revision;
 const SHARDS: usize = 16;
 /// Memory overhead of a cached record: queue slot, index entry, allocation header.
 pub(super) const CACHED_RECORD_OVERHEAD_BYTES: usize = 96;
+/// A shard keeps this many unused slots, so that a few large records do not cause reallocations.
+const SPARE_SLOTS_MAX: usize = 16;
 /// A single read may displace this fraction of the base size, which leaves the rest to other reads.
 pub(super) const KEPT_PART: usize = 16;
 
@@ -89,6 +91,7 @@ impl RecordCache {
         shard.growth_bytes = shard.growth_bytes.saturating_sub(cost_bytes(record));
         let bytes_max = self.base_bytes() + shard.growth_bytes;
         shard.insert(revision, record.clone(), bytes_max);
+        shard.release_spare_slots();
     }
 
     /// Offers a record that a client has missed. It is added if there is room, or else at the
@@ -167,6 +170,16 @@ impl Shard {
             } else {
                 self.bytes -= cost_bytes(&oldest.record);
             }
+        }
+    }
+
+    fn release_spare_slots(&mut self) {
+        if self.queue.capacity() > 4 * self.queue.len() + SPARE_SLOTS_MAX {
+            self.queue.shrink_to_fit();
+            self.places.shrink_to_fit(|position| {
+                let at = position.wrapping_sub(self.first_place) as usize;
+                self.hash_builder.hash_one(self.queue[at].revision)
+            });
         }
     }
 

@@ -1,8 +1,8 @@
 //! Reads records from the file without redb (ADR 63).
 //!
 //! For each page that it has not cached, redb allocates, zeroes and evicts a buffer, and takes over
-//! a hundred locks. Here, only branches are cached. Leaves pass through one buffer, and adjacent
-//! ones are read together.
+//! a hundred locks. Here, only branches and leaves with many records are cached. Other leaves pass
+//! through one buffer, and adjacent ones are read together.
 //!
 //! This module only finds intact records: their blocks and they themselves match their checksums.
 //! It draws no conclusion from anything else. The caller then asks redb, whose read reports and
@@ -28,6 +28,8 @@ use etcd_base::types::Revision;
 const RUN_BLOCKS_MAX: u64 = 32;
 /// Up to half of a page is padding. In a larger page, skipping that is worth a second read.
 const WHOLE_PAGE_BLOCKS_MAX: u64 = 4;
+/// A leaf with this many records is cached, because a read of one would mostly be for the others.
+const CACHED_LEAF_RECORDS_MIN: usize = 4;
 /// A tree of this height would be larger than any disk.
 const HEIGHT_MAX: usize = 16;
 
@@ -36,9 +38,39 @@ pub(super) struct RecordTree {
     file: Weak<BlockFile>,
     /// The last root that was looked up, with the checksum of the catalog that names it.
     root: Mutex<Option<(u128, Root)>>,
-    /// Branches by their checksums, so a commit invalidates none.
-    branches: Mutex<HashMap<u128, Bytes>>,
-    branches_max: usize,
+    branches: PageCache,
+    leaves: PageCache,
+}
+
+/// Pages by their checksums, so a commit invalidates none.
+struct PageCache {
+    pages: Mutex<HashMap<u128, Bytes>>,
+    pages_max: usize,
+}
+
+impl PageCache {
+    fn new(bytes_max: usize) -> Self {
+        Self {
+            pages: Mutex::default(),
+            pages_max: bytes_max / BLOCK_BYTES,
+        }
+    }
+
+    fn get(&self, page: Page) -> Option<Bytes> {
+        self.pages.lock().get(&page.checksum?).cloned()
+    }
+
+    fn insert(&self, page: Page, content: Bytes) {
+        let Some(checksum) = page.checksum else {
+            return;
+        };
+        let mut pages = self.pages.lock();
+        if pages.len() >= self.pages_max {
+            // Checksums are random, so this evicts a random quarter.
+            pages.retain(|other, _| (other ^ checksum).rotate_right(checksum as u32) & 3 != 0);
+        }
+        pages.insert(checksum, content);
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -53,8 +85,8 @@ impl RecordTree {
         Self {
             file: Arc::downgrade(file),
             root: Mutex::default(),
-            branches: Mutex::default(),
-            branches_max: cache_bytes / BLOCK_BYTES,
+            branches: PageCache::new(cache_bytes),
+            leaves: PageCache::new(cache_bytes),
         }
     }
 
@@ -69,7 +101,7 @@ impl RecordTree {
         mut visit: impl FnMut(Revision, Option<&[u8]>) -> Result<(), E>,
     ) -> Result<(), E> {
         let file = self.file.upgrade();
-        let leaves = file.as_ref().and_then(|file| self.leaves(file, revisions));
+        let leaves = file.as_ref().and_then(|file| self.locate(file, revisions));
         let Some((file, leaves)) = file.zip(leaves) else {
             return revisions.iter().try_for_each(|it| visit(*it, None));
         };
@@ -78,9 +110,18 @@ impl RecordTree {
         }
         let (mut revisions, mut buffer) = (revisions.iter(), Vec::new());
         for (blocks, leaves) in runs(&leaves) {
-            let content = read_leaves(&file, &blocks, is_large(&leaves[0]), &mut buffer);
+            let single = (bytes_of(&blocks) == BLOCK_BYTES).then_some(leaves[0]);
+            let cached = single.and_then(|leaf| self.leaves.get(leaf));
+            let content = cached.as_deref().or_else(|| {
+                let content = read_leaves(&file, &blocks, is_large(&leaves[0]), &mut buffer)?;
+                let (_, records) = page_header(content)?;
+                if let Some(leaf) = single.filter(|_| records >= CACHED_LEAF_RECORDS_MIN) {
+                    self.leaves.insert(leaf, Bytes::copy_from_slice(content));
+                }
+                Some(content)
+            });
             for (leaf, &revision) in leaves.iter().zip(&mut revisions) {
-                let start = bytes_of(&(blocks.start..leaf.start));
+                let start = bytes_of(&(blocks.start..leaf.first));
                 let record = content.and_then(|it| record_in(it.get(start..)?, revision));
                 visit(revision, record)?;
             }
@@ -88,8 +129,8 @@ impl RecordTree {
         Ok(())
     }
 
-    /// The blocks of the leaf in which each revision belongs.
-    fn leaves(&self, file: &BlockFile, revisions: &[Revision]) -> Option<Vec<Range<u64>>> {
+    /// The leaf in which each revision belongs.
+    fn locate(&self, file: &BlockFile, revisions: &[Revision]) -> Option<Vec<Page>> {
         let root = self.root(file)?;
         // The branches above the previous leaf, with their first blocks.
         let mut path = vec![(u64::MAX, Bytes::new()); root.height];
@@ -101,7 +142,7 @@ impl RecordTree {
                 }
                 page = child_for(branch, &key)?;
             }
-            Some(page.first..page.first + page.blocks)
+            Some(page)
         };
         revisions.iter().map(leaf).collect()
     }
@@ -132,18 +173,9 @@ impl RecordTree {
     }
 
     fn branch(&self, file: &BlockFile, page: Page) -> Option<Bytes> {
-        let checksum = page.checksum?;
-        if let Some(branch) = self.branches.lock().get(&checksum) {
-            return Some(branch.clone());
-        }
-        let branch = read_page(file, page)?;
-        let mut branches = self.branches.lock();
-        if branches.len() >= self.branches_max {
-            // Checksums are random, so this evicts a random quarter.
-            branches.retain(|other, _| (other ^ checksum).rotate_right(checksum as u32) & 3 != 0);
-        }
-        branches.insert(checksum, branch.clone());
-        Some(branch)
+        self.branches
+            .get(page)
+            .or_else(|| read_page(file, page).inspect(|it| self.branches.insert(page, it.clone())))
     }
 }
 
@@ -151,23 +183,24 @@ fn bytes_of(blocks: &Range<u64>) -> usize {
     (blocks.end - blocks.start) as usize * BLOCK_BYTES
 }
 
-fn is_large(page: &Range<u64>) -> bool {
-    page.end - page.start > WHOLE_PAGE_BLOCKS_MAX
+fn is_large(page: &Page) -> bool {
+    page.blocks > WHOLE_PAGE_BLOCKS_MAX
 }
 
 /// Splits a list of leaves into the parts that one read covers, and returns the blocks of each.
-fn runs(leaves: &[Range<u64>]) -> impl Iterator<Item = (Range<u64>, &[Range<u64>])> {
-    let continues = |leaf: &Range<u64>, next: &Range<u64>| {
-        let is_adjacent = leaf.end == next.start && !next.start.is_multiple_of(RUN_BLOCKS_MAX);
-        leaf == next || is_adjacent && !is_large(leaf) && !is_large(next)
+fn runs(leaves: &[Page]) -> impl Iterator<Item = (Range<u64>, &[Page])> {
+    let end = |page: &Page| page.first + page.blocks;
+    let continues = move |leaf: &Page, next: &Page| {
+        let is_adjacent = end(leaf) == next.first && !next.first.is_multiple_of(RUN_BLOCKS_MAX);
+        leaf.first == next.first || is_adjacent && !is_large(leaf) && !is_large(next)
     };
     let runs = leaves.chunk_by(continues);
-    runs.map(|run| (run[0].start..run[run.len() - 1].end, run))
+    runs.map(move |run| (run[0].first..end(&run[run.len() - 1]), run))
 }
 
 /// Reads a branch or the catalog, which are never large.
 fn read_page(file: &BlockFile, page: Page) -> Option<Bytes> {
-    let blocks = Some(page.first..page.first + page.blocks).filter(|it| !is_large(it))?;
+    let blocks = Some(page.first..page.first + page.blocks).filter(|_| !is_large(&page))?;
     let mut content = vec![0; bytes_of(&blocks)];
     file.read_intact(page.first, &mut content)?;
     Some(content.into())

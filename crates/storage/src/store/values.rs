@@ -40,10 +40,13 @@ pub trait RevisionSource: Send + Sync {
         }
         Ok(())
     }
-    /// The row of a revision; `None` if compaction has removed it.
-    fn row(&self, revision: Revision) -> Result<Option<RevisionRow>, StoreError> {
-        let rows = self.rows(revision.main, revision.main + 1, 1)?;
-        Ok(rows.into_iter().find(|row| row.revision == revision))
+    /// The rows of several revisions, in the given order; `None` if compaction has removed one.
+    fn rows_at(&self, revisions: &[Revision]) -> Result<Vec<Option<RevisionRow>>, StoreError> {
+        let row = |revision: &Revision| {
+            let rows = self.rows(revision.main, revision.main + 1, 1)?;
+            Ok(rows.into_iter().find(|row| row.revision == *revision))
+        };
+        revisions.iter().map(row).collect()
     }
     /// Rows with `from <= revision.main < to` in order. Returns at most `limit_rows`, but only complete main revisions,
     /// and at least one.
@@ -257,12 +260,14 @@ impl Values {
         records
     }
 
-    /// The row of a revision; `None` if it never existed or compaction has removed it.
-    pub fn row(&self, revision: Revision) -> Result<Option<RevisionRow>, StoreError> {
-        let recent = self.recent.read().get(revision).map(|it| it.row.clone());
-        match (recent, &self.source) {
-            (None, Some(source)) => source.row(revision),
-            (recent, _) => Ok(recent),
+    /// The rows of several revisions, in the given order; `None` for those that are not in the database.
+    pub fn durable_rows(
+        &self,
+        revisions: &[Revision],
+    ) -> Result<Vec<Option<RevisionRow>>, StoreError> {
+        match self.source.as_ref().filter(|_| !revisions.is_empty()) {
+            Some(source) => source.rows_at(revisions),
+            None => Ok(vec![None; revisions.len()]),
         }
     }
 
@@ -340,13 +345,10 @@ impl Lookup {
 
 impl Recent {
     fn record(&self, revision: Revision) -> Option<Bytes> {
-        Some(self.get(revision)?.record.clone())
-    }
-
-    fn get(&self, revision: Revision) -> Option<&Change> {
         let main = usize::try_from(revision.main - self.base).ok()?;
         let batch = self.batches.get(main)?;
-        batch.get(usize::try_from(revision.sub).ok()?)
+        let change = batch.get(usize::try_from(revision.sub).ok()?)?;
+        Some(change.record.clone())
     }
 
     fn rows(&self, from: i64, to: i64, limit_rows: usize) -> (i64, Vec<RevisionRow>) {

@@ -28,7 +28,7 @@ use super::connection::RemoteEnd;
 use super::rejections::log_http1_error;
 use super::request_body::{DRAIN_TIME_MAX, IncomingBody};
 use super::shutdown::Shutdown;
-use crate::watch_buffers::{LimitedBody, is_watch};
+use crate::watch_buffers::{ConnectionBuffers, LimitedBody, is_watch};
 use etcd_base::types::BoxError;
 use head_timer::HeadTimer;
 use shared_io::SharedIo;
@@ -119,6 +119,7 @@ pub async fn run_http1<S, H, F, B>(
     let upgrade_handler = UpgradeHandler::default();
     let ends_at_eof = AtomicBool::new(false);
     let is_call_pending = &AtomicBool::new(false);
+    let buffers = Arc::<ConnectionBuffers>::default();
     let service = service_fn(|mut request: Request<hyper::body::Incoming>| {
         remote.eviction.note_request();
         if request.headers().contains_key(UPGRADE) {
@@ -126,6 +127,7 @@ pub async fn run_http1<S, H, F, B>(
         }
         ends_at_eof.store(is_cancelled_by_eof(request.uri().path()), Ordering::Relaxed);
         is_call_pending.store(request.uri().path().starts_with("/v3"), Ordering::Relaxed);
+        let buffers = buffers.clone();
         let is_watch = is_watch(request.uri().path());
         let has_body = !http_body::Body::is_end_stream(request.body());
         let response = handler(request.map(IncomingBody::of_http1));
@@ -136,7 +138,7 @@ pub async fn run_http1<S, H, F, B>(
             if has_body && !(is_call && response.status().is_success()) {
                 yield_once().await;
             }
-            Ok::<_, Infallible>(response.map(|body| LimitedBody::new(body, is_watch)))
+            Ok::<_, Infallible>(response.map(|body| LimitedBody::new(body, is_watch, buffers)))
         }
     });
     let mut builder = http1::Builder::new();

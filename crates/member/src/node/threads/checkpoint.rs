@@ -415,7 +415,9 @@ impl CheckpointStage {
         let cache_bytes = (size.in_use_bytes / VALUE_CACHE_PART).min(budget_bytes / 4);
         self.shared.values.grow_cache(cache_bytes as usize);
         let grown_bytes = GROWN_CACHE_BYTES_MAX.min(budget_bytes / 4);
-        self.shared.values.allow_cache_growth(grown_bytes as usize);
+        if self.shared.settings.value_cache_bytes_max > 0 {
+            self.shared.values.allow_cache_growth(grown_bytes as usize);
+        }
     }
 
     fn defragment_step(&mut self) -> Result<(), StoreError> {
