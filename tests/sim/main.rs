@@ -55,19 +55,19 @@ use world::{Summary, World};
 const SMOKE_SEEDS: u64 = 40;
 /// Rare paths that the smoke set must reach, each with the seed at which its search starts.
 const PATHS: &[(&str, u64)] = &[
-    ("torn_large_record", 174),
-    ("retired_segment", 607),
+    ("torn_large_record", 206),
+    ("retired_segment", 1039),
     ("compaction_on_full_disk", 90),
     ("deletion_on_full_disk", 42),
     ("revocation_on_full_disk", 506),
     ("shortened_wal", 58),
-    ("stop_for_space", 58),
+    ("stop_for_space", 154),
     ("wait_after_no_space", 186),
     ("writes_on_full_disk", 26),
     ("backpressure", 1),
     ("compaction_with_lost_records", 411),
     ("header_of_earlier_file", 411),
-    ("unreadable_at_start", 103),
+    ("unreadable_at_start", 119),
     ("unreadable_block_rewritten", 87),
     ("unreadable_segment_found", 239),
     ("member_change_during_stop", 5),

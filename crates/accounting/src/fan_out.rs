@@ -18,7 +18,8 @@ pub const IMMEDIATE_STREAMS_MAX: usize = 32;
 /// Minimum number of streams woken at a time, per worker thread.
 const BATCH_STREAMS: usize = 16;
 /// A batch has a stream for each such period that other tasks have run since the previous batch.
-const TIME_PER_STREAM: Duration = Duration::from_micros(50);
+/// A delivery takes about this long, so both get half of a saturated runtime.
+const TIME_PER_STREAM: Duration = Duration::from_micros(15);
 
 #[derive(Default)]
 pub struct FanOut {

@@ -102,10 +102,21 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
 
 /// A member that has run with a misread directory would start empty in the corrected one.
 fn protect_data(note: &mut Line) {
-    let text = note.to_string().to_lowercase().replace('_', "-");
-    let files = if text.contains("data-dir") {
+    // A value may mention another variable.
+    let problem = Problem::of_line(note);
+    let subjects = [problem.text, problem.fix.unwrap_or_default()];
+    let names = |option| {
+        subjects.iter().any(|text| {
+            let before_value = text.split([':', '=']).next().unwrap_or_default();
+            before_value
+                .to_lowercase()
+                .replace('_', "-")
+                .contains(option)
+        })
+    };
+    let files = if names("data-dir") {
         "its directory named member"
-    } else if text.contains("wal-dir") {
+    } else if names("wal-dir") {
         "its *.wal files"
     } else {
         return;

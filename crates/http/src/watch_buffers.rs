@@ -19,8 +19,11 @@ const ALL_BUFFERS_BYTES: usize = 64 << 20;
 const SMALL_BUFFER_BYTES: usize = 8 << 10;
 /// What the watch streams of a connection may buffer regardless, while it also sends large responses.
 const CONTENDED_BUFFERS_BYTES: usize = 1 << 20;
-/// A JSON message of any size is one piece. It counts as at most this, so that one client cannot use up all buffers.
-const COUNTED_BYTES_MAX: usize = 256 << 10;
+/// The total at which these allowances end too. The small buffers of 10,000 stalled streams stay below it.
+const ALL_CONTENDED_BYTES: usize = 320 << 20;
+/// The full buffer of a stream. A JSON message of any size is one piece, and counts as at most this, so that one client cannot
+/// use up all buffers.
+const FULL_BUFFER_BYTES: usize = 256 << 10;
 /// h2's memory for a queued frame.
 const FRAME_OVERHEAD_BYTES: usize = 320;
 
@@ -49,8 +52,13 @@ impl ConnectionBuffers {
     fn bytes_per_stream(&self) -> usize {
         let has_allowance = Arc::strong_count(&self.large_responses) > 1
             && self.watch_bytes.load(Ordering::Relaxed) < CONTENDED_BUFFERS_BYTES;
-        if has_allowance || ALL_UNSENT_BYTES.load(Ordering::Relaxed) <= ALL_BUFFERS_BYTES {
-            usize::MAX
+        let all_bytes_max = if has_allowance {
+            ALL_CONTENDED_BYTES
+        } else {
+            ALL_BUFFERS_BYTES
+        };
+        if ALL_UNSENT_BYTES.load(Ordering::Relaxed) <= all_bytes_max {
+            FULL_BUFFER_BYTES
         } else {
             SMALL_BUFFER_BYTES
         }
@@ -98,7 +106,7 @@ struct Counted(usize, Arc<Unsent>);
 
 /// Returns a copy, because the source may be part of a larger buffer.
 fn counted(data: &[u8], unsent: &Arc<Unsent>) -> Bytes {
-    let bytes = data.len().min(COUNTED_BYTES_MAX) + FRAME_OVERHEAD_BYTES;
+    let bytes = data.len().min(FULL_BUFFER_BYTES) + FRAME_OVERHEAD_BYTES;
     for sum in unsent.sums() {
         sum.fetch_add(bytes, Ordering::AcqRel);
     }
@@ -196,8 +204,8 @@ pub(crate) mod tests {
 
     /// Uses up the buffers of the process while it exists.
     pub(crate) fn stalled_crowd() -> impl Sized {
-        let streams = 0..ALL_BUFFERS_BYTES / COUNTED_BYTES_MAX;
-        Vec::from_iter(streams.map(|_| unsent(COUNTED_BYTES_MAX, true, Arc::default())))
+        let streams = 0..ALL_BUFFERS_BYTES / FULL_BUFFER_BYTES;
+        Vec::from_iter(streams.map(|_| unsent(FULL_BUFFER_BYTES, true, Arc::default())))
     }
 
     #[test]
@@ -213,7 +221,7 @@ pub(crate) mod tests {
             || Vec::from_iter(std::iter::from_fn(|| watch.frame().now_or_never())).len();
         assert!(buffered_kib() <= 8);
         let list = unsent(100_000, false, connection);
-        assert!((256..=1024).contains(&buffered_kib()));
+        assert!((190..=256).contains(&buffered_kib()));
         drop(list);
         assert!(buffered_kib() <= 8);
     }

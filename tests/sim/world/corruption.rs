@@ -138,7 +138,7 @@ impl World {
         if deletes {
             return self.delete(id, &[path]);
         }
-        if is_of_other_file && content.len() >= SECTOR && self.random.one_in(4) {
+        if is_of_other_file && content.len() >= SECTOR && !self.random.one_in(4) {
             member
                 .disk
                 .put(&path, &[&earlier[..SECTOR], &content[SECTOR..]].concat())

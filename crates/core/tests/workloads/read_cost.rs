@@ -55,7 +55,7 @@ fn a_read_costs_what_it_returns() {
         );
         let member = member.restarted();
         let view = member.mvcc.view();
-        // Branches, rows and the leaves of small records are read once.
+        // Branches and rows are read once.
         let mut allowance = 40 * BLOCK_BYTES;
         for _ in 0..40 {
             let first = random.random_range(0..KEYS);
@@ -89,12 +89,14 @@ fn a_read_costs_what_it_returns() {
                 }
             };
             let read = bytes_read() - before;
-            let values = if value_bytes < 1000 { 0 } else { values };
+            // All small records together fill about 20 leaves, which may be cached.
+            let is_small = value_bytes < 1000;
+            let values = if is_small { values.min(22) } else { values };
             // The first block of a large page is read twice.
             let blocks = value_bytes.div_ceil(BLOCK_BYTES) + usize::from(value_bytes > 16 << 10);
             let excess = read.saturating_sub(values * blocks * BLOCK_BYTES);
             assert!(
-                read >= values * value_bytes && excess <= allowance,
+                (is_small || read >= values * value_bytes) && excess <= allowance,
                 "seed {seed}, path {path}: {values} values took {read} bytes for {request:?}"
             );
             allowance -= excess;

@@ -105,11 +105,13 @@ impl RecordTree {
         let Some((file, leaves)) = file.zip(leaves) else {
             return revisions.iter().try_for_each(|it| visit(*it, None));
         };
+        // In any other order, leaves come up repeatedly, and should be found in the cache.
+        let is_scan = revisions.is_sorted();
         if leaves.len() > 1 && file.readahead.is_cold() {
-            runs(&leaves).for_each(|(blocks, _)| file.prefetch(&blocks));
+            runs(&leaves, is_scan).for_each(|(blocks, _)| file.prefetch(&blocks));
         }
         let (mut revisions, mut buffer) = (revisions.iter(), Vec::new());
-        for (blocks, leaves) in runs(&leaves) {
+        for (blocks, leaves) in runs(&leaves, is_scan) {
             let single = (bytes_of(&blocks) == BLOCK_BYTES).then_some(leaves[0]);
             let cached = single.and_then(|leaf| self.leaves.get(leaf));
             let content = cached.as_deref().or_else(|| {
@@ -188,11 +190,11 @@ fn is_large(page: &Page) -> bool {
 }
 
 /// Splits a list of leaves into the parts that one read covers, and returns the blocks of each.
-fn runs(leaves: &[Page]) -> impl Iterator<Item = (Range<u64>, &[Page])> {
+fn runs(leaves: &[Page], is_scan: bool) -> impl Iterator<Item = (Range<u64>, &[Page])> {
     let end = |page: &Page| page.first + page.blocks;
     let continues = move |leaf: &Page, next: &Page| {
         let is_adjacent = end(leaf) == next.first && !next.first.is_multiple_of(RUN_BLOCKS_MAX);
-        leaf.first == next.first || is_adjacent && !is_large(leaf) && !is_large(next)
+        leaf.first == next.first || is_scan && is_adjacent && !is_large(leaf) && !is_large(next)
     };
     let runs = leaves.chunk_by(continues);
     runs.map(move |run| (run[0].first..end(&run[run.len() - 1]), run))

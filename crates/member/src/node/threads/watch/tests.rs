@@ -429,12 +429,13 @@ fn a_stream_that_reads_gets_large_steps_beside_stalled_ones() {
     (0..1000).for_each(|_| world.write(0..1, Some(5_000)));
     (0..2100).for_each(|_| world.connect(Pace::Stalled, Some(0), 2));
     let mut largest = 0;
-    loop {
+    for _ in 0..1000 {
         while matches!(world.stage.step().unwrap(), Next::Now) {}
         let stream = &mut world.clients[2099].stream;
-        match stream.poll_next(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(Some(delivery)) => largest = largest.max(delivery.events()),
-            _ => break,
+        if let Poll::Ready(Some(delivery)) =
+            stream.poll_next(&mut Context::from_waker(Waker::noop()))
+        {
+            largest = largest.max(delivery.events());
         }
     }
     assert!(largest > 20, "{largest}");
