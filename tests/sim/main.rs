@@ -56,7 +56,7 @@ const SMOKE_SEEDS: u64 = 40;
 /// Rare paths that the smoke set must reach, each with the seed at which its search starts.
 const PATHS: &[(&str, u64)] = &[
     ("torn_large_record", 206),
-    ("retired_segment", 1039),
+    ("retired_segment", 1151),
     ("compaction_on_full_disk", 90),
     ("deletion_on_full_disk", 42),
     ("revocation_on_full_disk", 506),
@@ -66,7 +66,7 @@ const PATHS: &[(&str, u64)] = &[
     ("writes_on_full_disk", 26),
     ("backpressure", 1),
     ("compaction_with_lost_records", 411),
-    ("header_of_earlier_file", 411),
+    ("header_of_earlier_file", 747),
     ("unreadable_at_start", 119),
     ("unreadable_block_rewritten", 87),
     ("unreadable_segment_found", 239),

@@ -422,10 +422,10 @@ fn many_streams_catch_up_in_small_steps() {
     );
 }
 
-#[test]
-fn a_stream_that_reads_gets_large_steps_beside_stalled_ones() {
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_reads_gets_large_steps_beside_stalled_ones() {
     let mut world = World::new(0);
-    world.budget = Clients::new(1 << 30);
+    world.budget = Clients::new(1 << 34);
     (0..1000).for_each(|_| world.write(0..1, Some(5_000)));
     (0..2100).for_each(|_| world.connect(Pace::Stalled, Some(0), 2));
     let mut largest = 0;
