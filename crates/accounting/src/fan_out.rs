@@ -5,21 +5,42 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::task::{Poll, Waker};
-use std::time::Duration;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::time::Instant;
 
 /// A revision for up to this many streams wakes them at once, ahead of any larger fan-out.
 pub const IMMEDIATE_STREAMS_MAX: usize = 32;
 /// Minimum number of streams woken at a time, per worker thread.
 const BATCH_STREAMS: usize = 16;
-/// A batch has a stream for each such period that other tasks have run since the previous batch.
+/// A batch has a stream for each such period that other calls have run since the previous batch.
 /// A delivery takes about this long, so both get half of a saturated runtime.
-const TIME_PER_STREAM: Duration = Duration::from_micros(15);
+const NANOS_PER_STREAM: u64 = 15_000;
+
+/// The number of fan-outs in progress, and how long other calls have run during any.
+static FAN_OUTS: AtomicUsize = AtomicUsize::new(0);
+static COMPETING_NANOS: AtomicU64 = AtomicU64::new(0);
+
+/// Does work that is no delivery of events, and credits its time to the fan-outs that wait for it.
+pub fn competing<T>(work: impl FnOnce() -> T) -> T {
+    if FAN_OUTS.load(Relaxed) == 0 {
+        return work();
+    }
+    let began = Instant::now();
+    let result = work();
+    COMPETING_NANOS.fetch_add(began.elapsed().as_nanos() as u64, Relaxed);
+    result
+}
+
+/// Like [`competing`], for each poll of a future.
+pub fn competing_polls<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
+    poll_fn(move |context| competing(|| future.as_mut().poll(context)))
+}
 
 #[derive(Default)]
 pub struct FanOut {
@@ -52,45 +73,34 @@ impl FanOut {
 
     async fn run(self: Arc<Self>) {
         let (runtime, mut batch) = (Handle::current().metrics(), Vec::new());
-        let mut waited = Duration::ZERO;
+        FAN_OUTS.fetch_add(1, Relaxed);
+        let mut credited = COMPETING_NANOS.load(Relaxed);
         loop {
-            let owed = waited.div_duration_f32(TIME_PER_STREAM) as usize;
-            let count = owed.max(BATCH_STREAMS) * runtime.num_workers();
+            // Grows with the other ready tasks, so that deliveries keep their share of a saturated runtime.
+            let count = BATCH_STREAMS * runtime.num_workers() + runtime.global_queue_depth() / 4;
+            let before = std::mem::replace(&mut credited, COMPETING_NANOS.load(Relaxed));
+            let count = count.max(((credited - before) / NANOS_PER_STREAM) as usize);
             match &mut *self.waiting.lock() {
                 Some(waiting) if !waiting.is_empty() => {
                     batch.extend(waiting.drain(..count.min(waiting.len())))
                 }
-                done => return *done = None,
+                done => break *done = None,
             }
             batch.drain(..).for_each(Waker::wake);
             // A task that wakes itself goes to the end of the run queue, behind this batch. `yield_now` only waits for the sockets.
             poll_fn(|context| Poll::Ready(context.waker().wake_by_ref())).await;
             futures_util::pending!();
-            let began = Instant::now();
             tokio::task::yield_now().await;
-            waited = began.elapsed();
         }
+        FAN_OUTS.fetch_sub(1, Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn long_tasks_are_followed_by_large_batches() {
-        let fan_out = Arc::new(FanOut::default());
-        fan_out.attach_runtime();
-        fan_out.wake_in_turn(vec![Waker::noop().clone(); 3000]);
-        for _ in 0..10 {
-            tokio::time::advance(Duration::from_millis(50)).await;
-        }
-        assert!(fan_out.waiting.lock().is_none());
-    }
-
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn a_busy_task_and_a_fan_out_take_turns() {
         const STREAMS: usize = 2000;
         let (fan_out, served) = (Arc::new(FanOut::default()), Arc::new(AtomicUsize::new(0)));
@@ -120,5 +130,13 @@ mod tests {
             }
             assert_eq!(served.load(Relaxed), round * STREAMS);
         }
+
+        // Long calls are followed by large batches.
+        fan_out.wake_in_turn(vec![Waker::noop().clone(); STREAMS]);
+        for _ in 0..10 {
+            competing(|| std::thread::sleep(std::time::Duration::from_millis(20)));
+            tokio::spawn(tokio::task::yield_now()).await.unwrap();
+        }
+        assert!(fan_out.waiting.lock().is_none());
     }
 }

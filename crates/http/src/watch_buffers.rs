@@ -160,9 +160,7 @@ impl<B: Body<Data = Bytes>> Body for LimitedBody<B> {
                     .get_or_insert_with(|| this.connection.large_responses.clone());
                 Bytes::from_owner(Piece(data, guard.clone()))
             };
-            return this
-                .body
-                .poll_frame(context)
+            return etcd_accounting::competing(|| this.body.poll_frame(context))
                 .map_ok(|frame| frame.map_data(mark));
         };
         let bytes_max = this.connection.bytes_per_stream();

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,7 +27,7 @@ use super::san::verify_client_address;
 use super::shutdown::Shutdown;
 use super::sniff::{Protocol, sniff};
 use super::socket::Socket;
-use etcd_accounting::cancellable;
+use etcd_accounting::{cancellable, competing_polls};
 use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics;
 use etcd_platform::net::Stream;
@@ -427,7 +428,7 @@ async fn handshake(
         }
         Ok::<_, io::Error>(stream)
     };
-    let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, shaking).await;
+    let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, competing_polls(pin!(shaking))).await;
     match result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         Ok(stream) => {
             remote.secure = true;

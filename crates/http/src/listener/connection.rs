@@ -29,7 +29,7 @@ use super::sanitize::Sanitized;
 use super::shutdown::Shutdown;
 use super::socket::writes_to;
 use crate::watch_buffers::{ConnectionBuffers, LimitedBody, is_watch};
-use etcd_accounting::{Connection, cancellable};
+use etcd_accounting::{Connection, cancellable, competing_polls};
 use etcd_base::types::BoxError;
 use etcd_platform::net::http2::{Keepalive, KeepaliveIo};
 use etcd_platform::net::{Stream, address_text};
@@ -207,7 +207,7 @@ pub async fn run_http2<S, H, F, B>(
                 // Resets the stream, which is logged.
                 return Err(h2::Error::from(h2::Reason::PROTOCOL_ERROR));
             };
-            let response = response.await;
+            let response = competing_polls(pin!(response)).await;
             if let Some(draining) = unread.drain() {
                 draining.await;
             }

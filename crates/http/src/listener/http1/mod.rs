@@ -29,6 +29,7 @@ use super::rejections::log_http1_error;
 use super::request_body::{DRAIN_TIME_MAX, IncomingBody};
 use super::shutdown::Shutdown;
 use crate::watch_buffers::{ConnectionBuffers, LimitedBody, is_watch};
+use etcd_accounting::competing_polls;
 use etcd_base::types::BoxError;
 use head_timer::HeadTimer;
 use shared_io::SharedIo;
@@ -132,7 +133,7 @@ pub async fn run_http1<S, H, F, B>(
         let has_body = !http_body::Body::is_end_stream(request.body());
         let response = handler(request.map(IncomingBody::of_http1));
         async move {
-            let response = response.await;
+            let response = competing_polls(pin!(response)).await;
             let is_call = is_call_pending.swap(false, Ordering::Relaxed);
             // hyper closes the connection after an unread body. It says so only if it notices before it gets the response.
             if has_body && !(is_call && response.status().is_success()) {

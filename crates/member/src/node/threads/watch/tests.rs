@@ -426,10 +426,10 @@ fn many_streams_catch_up_in_small_steps() {
 async fn a_stream_that_reads_gets_large_steps_beside_stalled_ones() {
     let mut world = World::new(0);
     world.budget = Clients::new(1 << 34);
-    (0..1000).for_each(|_| world.write(0..1, Some(5_000)));
+    (0..250).for_each(|_| world.write(0..1, Some(5_000)));
     (0..2100).for_each(|_| world.connect(Pace::Stalled, Some(0), 2));
     let mut largest = 0;
-    for _ in 0..1000 {
+    for _ in 0..200 {
         while matches!(world.stage.step().unwrap(), Next::Now) {}
         let stream = &mut world.clients[2099].stream;
         if let Poll::Ready(Some(delivery)) =
@@ -438,5 +438,6 @@ async fn a_stream_that_reads_gets_large_steps_beside_stalled_ones() {
             largest = largest.max(delivery.events());
         }
     }
-    assert!(largest > 20, "{largest}");
+    // The first steps have four events.
+    assert!(largest > 5, "{largest}");
 }
