@@ -9,8 +9,9 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::task::{Poll, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use nix::time::ClockId;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -19,8 +20,10 @@ pub const IMMEDIATE_STREAMS_MAX: usize = 32;
 /// Minimum number of streams woken at a time, per worker thread.
 const BATCH_STREAMS: usize = 16;
 /// A batch has a stream for each such period that other calls have run since the previous batch.
-/// A delivery takes about this long, so both get half of a saturated runtime.
-const NANOS_PER_STREAM: u64 = 15_000;
+/// A small delivery takes about this long, so both get half of a saturated runtime.
+const NANOS_PER_STREAM: u64 = 10_000;
+/// Shorter work earns no credit, because the length of the run queue already accounts for it.
+const LONG_WORK: Duration = Duration::from_micros(300);
 
 /// The number of fan-outs in progress, and how long other calls have run during any.
 static FAN_OUTS: AtomicUsize = AtomicUsize::new(0);
@@ -31,9 +34,18 @@ pub fn competing<T>(work: impl FnOnce() -> T) -> T {
     if FAN_OUTS.load(Relaxed) == 0 {
         return work();
     }
-    let began = Instant::now();
+    // A thread that the kernel preempts has taken no time from the deliveries.
+    let cpu_time = || {
+        ClockId::CLOCK_THREAD_CPUTIME_ID
+            .now()
+            .map_or(Duration::ZERO, Duration::from)
+    };
+    let (began, cpu_before) = (Instant::now(), cpu_time());
     let result = work();
-    COMPETING_NANOS.fetch_add(began.elapsed().as_nanos() as u64, Relaxed);
+    if began.elapsed() >= LONG_WORK {
+        let credit = (cpu_time().saturating_sub(cpu_before)).saturating_sub(LONG_WORK);
+        COMPETING_NANOS.fetch_add(credit.as_nanos() as u64, Relaxed);
+    }
     result
 }
 
@@ -131,12 +143,20 @@ mod tests {
             assert_eq!(served.load(Relaxed), round * STREAMS);
         }
 
-        // Long calls are followed by large batches.
+        // Long calls are followed by large batches, unless their thread has only waited.
+        let wait = || std::thread::sleep(Duration::from_millis(20));
+        let compute = || {
+            let now = || Duration::from(ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap());
+            let end = now() + Duration::from_millis(20);
+            while now() < end {}
+        };
         fan_out.wake_in_turn(vec![Waker::noop().clone(); STREAMS]);
-        for _ in 0..10 {
-            competing(|| std::thread::sleep(std::time::Duration::from_millis(20)));
-            tokio::spawn(tokio::task::yield_now()).await.unwrap();
+        for (work, is_finished) in [(wait as fn(), false), (compute, true)] {
+            for _ in 0..10 {
+                competing(work);
+                tokio::spawn(tokio::task::yield_now()).await.unwrap();
+            }
+            assert_eq!(fan_out.waiting.lock().is_none(), is_finished);
         }
-        assert!(fan_out.waiting.lock().is_none());
     }
 }
