@@ -36,6 +36,11 @@ BuildRequires:  make
 BuildRequires:  systemd-rpm-macros
 %endif
 Requires:       systemd >= 247
+# For the scriptlets, and for the scripts of the units.
+%global script_tools coreutils diffutils findutils grep sed util-linux
+Requires:       %{script_tools}
+Requires(pre):  %{script_tools} systemd
+Requires(postun): %{script_tools}
 Recommends:     ca-certificates
 Provides:       etcdctl = %{version}-%{release}
 Provides:       etcdutl = %{version}-%{release}

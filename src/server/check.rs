@@ -18,7 +18,9 @@ use super::diagnosis::{self, LeaderHistory, MemberState, addresses};
 use super::peer_check::{PeerCheck, peer_urls};
 use super::running_unit::{RunningUnit, load_problem};
 use super::second_directory::SecondDirectory;
-use super::{Stop, bootstrap, hardened_check, listeners, memory, old_peers, port_check, settings};
+use super::{
+    Stop, bootstrap, hardened_check, listeners, memory, move_check, old_peers, port_check, settings,
+};
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
 use etcd_base::types::{ClusterId, MemberId};
@@ -33,6 +35,12 @@ use etcd_storage::{store, wal};
 
 /// Checks a configuration on this host and reports what it has found.
 pub(super) fn run(mut check: Check) -> Done {
+    if let (Some(replaced), Some(unit), Some(config)) =
+        (&check.replaced_unit, &check.unit, &check.config)
+    {
+        let found = replacement_problems(&check, replaced, unit, config);
+        return check.done(found);
+    }
     let mut found = Vec::from_iter(check.unit.as_ref().and_then(load_problem));
     // The settings of a unit that does not load mean nothing.
     let is_loadable = !found.iter().any(|it| it.is_error);
@@ -52,6 +60,49 @@ pub(super) fn run(mut check: Check) -> Done {
         found.extend(find_problems(&check, config));
     }
     check.done(found)
+}
+
+/// The checks of `--packaged`. The running member has shown that its settings and its data work.
+fn replacement_problems(
+    check: &Check,
+    replaced: &str,
+    unit: &Unit,
+    config: &Config,
+) -> Vec<Problem> {
+    let mut found = move_check::differences(replaced, unit, config);
+    if !found.is_empty() {
+        return found;
+    }
+    let running = RunningUnit::named(replaced.trim_end_matches(".service"));
+    if let Some(directory) = &unit.working_directory {
+        let _ = std::env::set_current_dir(directory);
+    }
+    if let Err(problem) = become_user(unit) {
+        return vec![problem];
+    }
+    found = move_check::access_problems(config, &unit.user);
+    let log = open_log(config, logging::probe);
+    let mut results = in_sandbox(unit, config);
+    results.extend([
+        settings::check_persistence(unit, config),
+        log.map_err(|error| Stop::Failure(config::log_rejected(&config.settings, error).status)),
+        check_audit(check, config),
+        TokenKind::from_option(&config.auth_token)
+            .map(drop)
+            .map_err(Stop::from),
+    ]);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let ports = match runtime {
+        Ok(runtime) => runtime.block_on(async {
+            port_check::errors(config, &running, unit.can_bind_privileged_ports())
+        }),
+        Err(error) => vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
+    };
+    let errors = results.into_iter().filter_map(Result::err).chain(ports);
+    found.extend(errors.map(|stop| stop.into_problem(config)));
+    found
 }
 
 /// Opens the log's outputs with `open`. Those of the old option `log-output` fall back to the default.
@@ -85,6 +136,11 @@ fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
         if let Some(directory) = &unit.working_directory {
             // Relative paths are rare, and the directory may not exist yet.
             let _ = std::env::set_current_dir(directory);
+        }
+        if let Some(new) = &check.new_data_dir
+            && let Some(problem) = move_check::data_dir_problem(unit, &config, new)
+        {
+            return vec![problem];
         }
     }
     let ((after_start, state), host) = (after_start(check, &config), config.clone());

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::diagnosis::{self, LeaderHistory, MemberState, addresses};
+use super::drills;
 use super::problems::{ProblemSource, Problems};
 use etcd_base::types::MemberId;
 use etcd_config::{Config, Problem};
@@ -65,7 +66,7 @@ pub(super) async fn run(
         let absent = last_connected
             .iter()
             .filter(|(_, time)| time.elapsed() >= ABSENCE_GRACE);
-        let state = MemberState {
+        let mut state = MemberState {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
             // Members publish their client URLs through the leader.
@@ -79,6 +80,7 @@ pub(super) async fn run(
         };
         let current = Some((state.clone(), has_keys, ready.is_cancelled()));
         if diagnosed != current || due.is_some_and(|due| due <= began) {
+            let drills = drills::diagnose(&config, &mut state).await;
             let mut found = if identity.cluster_id.is_drill() {
                 Vec::new()
             } else {
@@ -93,6 +95,7 @@ pub(super) async fn run(
                         .filter_map(|id| rejected_by(&node, *id)),
                 );
             }
+            found.extend(drills);
             found.sort_by_key(Problem::rank);
             let is_healthy = found.is_empty() && state.unconnected.is_empty();
             due = (!is_healthy).then(|| Instant::now() + DIAGNOSIS_INTERVAL);

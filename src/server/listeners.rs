@@ -75,6 +75,10 @@ impl Listeners {
         let peer = if wal::metadata(&RealDisk, &config.member.wal_dir())
             .is_ok_and(|it| it.cluster_id.is_drill())
         {
+            if config.cluster.is_read_replica {
+                let text = "this read replica is in a drill, so its readers would get the drill's data: run etcd cluster end-drill";
+                return Err(Stop::Configuration(text.to_owned()));
+            }
             tracing::warn!("this member runs a drill, so its peer port stays closed");
             Vec::new()
         } else {

@@ -16,6 +16,7 @@ use etcd_config::{Problem, Unit};
 /// Empty if the unit is stopped, or systemd does not run.
 #[derive(Default)]
 pub(super) struct RunningUnit {
+    pub(super) pid: i32,
     /// The inodes of the main process's sockets.
     pub(super) sockets: Vec<u64>,
     /// The user of the main process, if its descriptors are hidden from this one.
@@ -33,11 +34,12 @@ pub(super) struct RunningUnit {
 
 impl RunningUnit {
     pub(super) fn of(unit: &Unit) -> Self {
-        let service = format!("{}.service", unit.stem);
-        let (triggers, socket) = (
-            show(&service, "TriggeredBy"),
-            format!("{}.socket", unit.stem),
-        );
+        Self::named(&unit.stem)
+    }
+
+    pub(super) fn named(stem: &str) -> Self {
+        let service = format!("{stem}.service");
+        let (triggers, socket) = (show(&service, "TriggeredBy"), format!("{stem}.socket"));
         let triggers: BTreeSet<_> = triggers
             .split_whitespace()
             .chain([socket.as_str()])
@@ -49,6 +51,7 @@ impl RunningUnit {
         let Ok(Ok(process)) = show(&service, "MainPID").parse().map(Process::new) else {
             return running;
         };
+        running.pid = process.pid;
         running.root = format!("/proc/{}/root", process.pid).into();
         running.working_directory = process.cwd().unwrap_or_default();
         let descriptors: Vec<_> = process.fd().into_iter().flatten().flatten().collect();

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use etcd_base::disk::{DiskCapacity, capacity};
+use etcd_base::disk::{DiskCapacity, capacity, unreserved_capacity};
 use etcd_config::{ServiceConfig, host_root};
 
 /// Subvolumes and datasets of one pool are different devices with about the same free space.
@@ -22,8 +22,13 @@ static DIRECTORIES: LazyLock<Option<[PathBuf; 2]>> = LazyLock::new(|| {
     Some([visible(member.member_dir())?, visible(member.wal_dir())?])
 });
 
-/// The file system of a directory, unless the member is known to use others. Blocks.
+/// The file system of a directory as the member sees it, unless the member is known to use others. Blocks.
 pub fn shared_disk(directory: &Path) -> Option<DiskCapacity> {
+    let is_of_root = |path: &PathBuf| path.metadata().is_ok_and(|found| found.uid() == 0);
+    let capacity = match &*DIRECTORIES {
+        Some(directories) if directories.iter().all(is_of_root) => capacity,
+        _ => unreserved_capacity,
+    };
     let disk = capacity(directory).ok().filter(|it| it.total_bytes > 0)?;
     let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
     let is_apart = |other: &PathBuf| {

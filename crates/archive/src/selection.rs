@@ -61,6 +61,9 @@ impl Catalog {
     pub(super) fn select(&self, wanted: &RecoveryOptions) -> Result<Vec<&Timeline>, RecoveryError> {
         let mut timelines = self.selected(wanted.selector.as_deref())?;
         timelines.retain(|timeline| timeline.ends().is_some());
+        // 0.5.0 has archived drills.
+        timelines
+            .retain(|timeline| wanted.selector.is_some() || !timeline.id.cluster_id.is_drill());
         self.require_one_cluster(&timelines)?;
         let mut candidates = candidates(&timelines, wanted.target);
         if candidates.is_empty() || wanted.accepts_earlier && !has_base(&candidates, wanted.target)

@@ -125,6 +125,8 @@ pub(super) enum ClusterCommand {
     OkToStop,
     /// After the permanent loss of quorum, continue with this member alone, and print a join token
     Recover(Recover),
+    /// End a drill, and continue as the standby that this host was before
+    EndDrill,
     /// Repair this host's settings, certificates, address or corrupt data, from its data and the other members
     Repair(Repair),
     /// Replace this member's data with a recovery point of an archive, or with a snapshot

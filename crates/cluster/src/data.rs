@@ -131,6 +131,26 @@ pub(super) fn move_data(from: &Path, to: &Path) -> Outcome {
     Ok(())
 }
 
+/// Moves one of the member's [`directories`] away.
+pub(super) fn vacate(config: &Config, directory: &Path, aside: &Path) -> Outcome {
+    let access = FileAccess::of(directory)?;
+    move_data(directory, aside)?;
+    // The service may not be allowed to create a dedicated WAL directory.
+    if directory != config.member.member_dir() {
+        files::create_directory(directory, access)?;
+    }
+    Ok(())
+}
+
+/// Moves data to a directory that has been vacated.
+pub(super) fn replace(data: &Path, target: &Path, operation: &str) -> Outcome {
+    // A member that was started without data, as by a reboot, has left files.
+    if has_files(target) && !is_mount_point(target) {
+        files::rename(target, &aside(target, &suffix(operation)))?;
+    }
+    move_data(data, target)
+}
+
 /// A suffix such as `.before-join-20261226T101530Z`.
 pub(super) fn suffix(operation: &str) -> String {
     format!(
@@ -203,16 +223,8 @@ impl<'a> Steps<'a> {
                 if !has_files(&directory) {
                     return Ok(());
                 }
-                host.step(what, async {
-                    let access = FileAccess::of(&directory)?;
-                    move_data(&directory, &aside)?;
-                    // The service may not be allowed to create a dedicated WAL directory.
-                    if directory != config.member.member_dir() {
-                        files::create_directory(&directory, access)?;
-                    }
-                    Ok(())
-                })
-                .await
+                host.step(what, async { vacate(config, &directory, &aside) })
+                    .await
             });
         }
     }

@@ -35,7 +35,7 @@ use host::{Host, Outcome};
 use membership::{init, invite, join, leave, repair, stop_check, witness};
 pub use package::run_previous_program;
 use plan::execute;
-use restore::recover;
+use restore::{drill, recover};
 
 pub fn is_command(word: &str) -> bool {
     matches!(word, "cluster" | "cert" | "package")
@@ -93,6 +93,7 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
             ClusterCommand::Status => Box::pin(status::run(host)),
             ClusterCommand::OkToStop => Box::pin(stop_check::run(host)),
             ClusterCommand::Recover(options) => execute(host, recover::plan(host, options)),
+            ClusterCommand::EndDrill => execute(host, drill::plan_end(host)),
             ClusterCommand::Repair(options) => execute(host, repair::plan(host, options)),
             ClusterCommand::Restore(options) => execute(host, restore::plan(host, options)),
             ClusterCommand::RotateBackupKey { backup_recipient } => {

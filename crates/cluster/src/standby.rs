@@ -7,16 +7,19 @@ use super::arguments::{CertCommand, ClusterCommand, Command, Recover};
 use super::host::{Host, Outcome};
 use super::peers::PeerPorts;
 use crate::backup::revisions;
+use crate::host::network::is_loopback;
 use etcd_archive::{at_millisecond, local};
-use etcd_config::Config;
+use etcd_base::secrets::without_secrets;
+use etcd_config::{Config, shell_word};
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::ClusterMember;
 
 /// The journal entries of a host that has joined with `--learner`, and of one whose data is that of a drill.
 pub(super) const STANDBY: &str = "standby";
 pub(super) const DRILL: &str = "drill";
-const END_DRILL: &str =
-    "run etcd cluster leave --force, then etcd cluster join TOKEN --learner --replace NAME";
+/// The journal entry of an unfinished `recover`, which may be the start of a drill.
+pub(super) const RECOVERY: &str = "recover";
+const END_DRILL: &str = "run etcd cluster end-drill";
 
 /// Also true of a read replica. Without data, a promotion is unknown.
 pub(super) fn is_standby(
@@ -40,6 +43,7 @@ pub(super) fn check_drill(host: &Host, command: &Command) -> Outcome {
             command,
             ClusterCommand::Leave { force: true }
                 | ClusterCommand::OkToStop
+                | ClusterCommand::EndDrill
                 | ClusterCommand::Recover(Recover { drill: true, .. })
         ),
         Command::Cert { command, .. } => matches!(command, CertCommand::List),
@@ -49,13 +53,34 @@ pub(super) fn check_drill(host: &Host, command: &Command) -> Outcome {
     if is_harmless || !is_in_drill(host).unwrap_or(false) {
         return Ok(());
     }
-    Err(format!("this host is in a drill. To end it, {END_DRILL}. If production has been lost meanwhile, see /usr/share/doc/etcd-server/sites.md").into())
+    Err(format!("this host is in a drill. To end it, {END_DRILL}. That also works if production has been lost, and you can fail over afterwards").into())
 }
 
 pub(super) fn conclude_drill(host: &Host) {
     host.report.line(format_args!(
         "This is a drill, and production has no standby now. To end it, {END_DRILL}."
     ));
+}
+
+/// Says what a standby loses if it ends a drill by leaving, and joins again.
+pub(super) fn warn_of_leaving(host: &Host) -> Outcome {
+    if !is_in_drill(host)? {
+        return Ok(());
+    }
+    let mut options = String::new();
+    if let Ok(Some(state)) = host.store.load()
+        && let Ok(own) = state.own()
+    {
+        let names = own.details.names.iter().filter(|name| !is_loopback(name));
+        options.extend(names.map(|name| format!(" --san {name}")));
+    }
+    if let Ok(Some(location)) = host.backup_location() {
+        options += &format!(" --backup-to {}", shell_word(&without_secrets(&location)));
+    }
+    Ok(host.report.warn(format!(
+        "unlike etcd cluster end-drill, leaving drops the standby's ID, the names in its certificates and its backups. \
+         Join again with etcd cluster join TOKEN --learner --replace NAME{options}"
+    )))
 }
 
 /// `limit`: the lowest `ETCD_MAX_LEARNERS` that is known. `others`: the members that stay.
@@ -121,6 +146,10 @@ pub(super) async fn check_recovery(
             Ok(())
         };
     }
+    if options.drill && config.cluster.is_read_replica {
+        return Err("this member is a read replica, whose readers would get the drill's data. Run the drill on another standby, or \
+                    point the readers at other members and remove ETCD_READ_REPLICA from this one's settings".into());
+    }
     let time = stored
         .last_request_milliseconds
         .map_or("unknown".to_owned(), |it| {
@@ -136,7 +165,7 @@ pub(super) async fn check_recovery(
         host.report.field("last_revision", revision);
     }
     let drill =
-        "it gets a new cluster ID, its backups are disabled, and the voters are not affected"
+        "in a drill, this member gets a new cluster ID and its backups are disabled. The voters are not affected"
             .to_owned();
     let failover = format!("later writes are lost, and {list} exit when they reach this member");
     if options.drill || options.remove_voters.is_some() {

@@ -139,7 +139,7 @@ fn table<const N: usize>(
 fn problems(facts: &Facts, has_witness: bool) -> Vec<Finding> {
     let mut findings = doctor::diagnose(facts);
     // No client port was contacted.
-    findings.retain(|it| it.code != "advertised-unreachable");
+    findings.retain(|it| !matches!(it.code, "advertised-unreachable" | "only-learners"));
     findings.retain(|it| it.severity != Severity::Notice || it.code == "archiver-own-retention");
     if has_witness && facts.tolerated_failures().is_some() {
         findings.retain(|it| it.code != "quorum-lost");

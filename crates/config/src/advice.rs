@@ -61,6 +61,11 @@ impl Settings {
         }
     }
 
+    /// The file of `--config-file` or `ETCD_CONFIG_FILE`.
+    pub fn yaml_file(&self) -> Option<&Path> {
+        self.provenance.yaml_file.as_deref()
+    }
+
     /// The advice to give an option a value, such as ``set `ETCD_NAME=n1` in /etc/default/etcd``.
     pub fn instruction(&self, option: &'static str, value: &str) -> String {
         let (name, word) = (self.spelling(option), shell_word(value));

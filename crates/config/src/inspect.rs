@@ -32,7 +32,7 @@ pub(super) fn discovery<'a>(sources: &Sources<'a>) -> Result<(Sources<'a>, Strin
     let words = sources.words.iter().skip(1);
     let command = DiscoveryCommand::try_parse_from(words).map_err(|error| not_run(&error))?;
     let DiscoveryTask::Check(input) = command.task;
-    let given = MemberSources::read(sources, &input, false);
+    let given = MemberSources::read(sources, &input, Unit::load);
     let given = given.map_err(|reason| Done::failed(EXIT_FAILURE, reason))?;
     let warnings = given.warnings();
     Ok((given.sources, warnings))
@@ -66,10 +66,24 @@ pub(super) fn run(sources: &Sources<'_>) -> Inspected {
         Err(error) => return Inspected::Done(not_run(&error)),
     };
     Inspected::Done(match command.task {
-        Task::Check { hardened, input } => {
-            match MemberSources::read(sources, &input.member, hardened) {
+        Task::Check {
+            hardened,
+            packaged,
+            new_data_dir,
+            input,
+        } => {
+            let load: UnitLoader = match (hardened, packaged) {
+                (true, _) => Unit::load_hardened,
+                (_, true) => Unit::load_replacement,
+                _ => Unit::load,
+            };
+            match MemberSources::read(sources, &input.member, load) {
                 Ok(given) => {
-                    return Inspected::Check(Box::new(Check::of(given, input.write_out, hardened)));
+                    return Inspected::Check(Box::new(Check {
+                        replaced_unit: input.member.unit.filter(|_| packaged),
+                        new_data_dir,
+                        ..Check::of(given, input.write_out, hardened)
+                    }));
                 }
                 Err(reason) => Done::failed(EXIT_FAILURE, reason),
             }
@@ -113,6 +127,10 @@ pub struct Check {
     pub is_data_dir_known: bool,
     /// Whether the unit includes the hardening drop-in because of `--hardened`.
     pub is_hardened: bool,
+    /// With `--packaged`: the running unit that `unit` would replace.
+    pub replaced_unit: Option<String>,
+    /// The directory of `--new-data-dir`.
+    pub new_data_dir: Option<PathBuf>,
     report: Report,
     form: Form,
 }
@@ -165,6 +183,8 @@ impl Check {
         Self {
             is_data_dir_known,
             is_hardened,
+            replaced_unit: None,
+            new_data_dir: None,
             config,
             unit: given.unit,
             unread_files: given.unread_files,
@@ -178,6 +198,12 @@ impl Check {
         self.report.problems.extend(found);
         if self.report.verdict.is_none() {
             self.report.problems.sort_by_key(Problem::rank);
+        }
+        if self.replaced_unit.is_some() || self.new_data_dir.is_some() {
+            self.report.verdict = Some(match self.report.exit_code() {
+                0 => "the move can continue",
+                _ => "the move must not continue",
+            });
         }
         let stdout = match self.form {
             Form::Simple => self.report.problems_text(),
@@ -193,7 +219,7 @@ impl Check {
 
 /// Reads the configuration `input` describes and prints what `print` makes of it.
 fn examined(sources: &Sources<'_>, input: &Input, print: impl Fn(&Report) -> String) -> Done {
-    let given = match MemberSources::read(sources, &input.member, false) {
+    let given = match MemberSources::read(sources, &input.member, Unit::load) {
         Ok(given) => given,
         Err(reason) => return Done::failed(EXIT_FAILURE, reason),
     };
@@ -206,6 +232,8 @@ fn examined(sources: &Sources<'_>, input: &Input, print: impl Fn(&Report) -> Str
     }
 }
 
+type UnitLoader = fn(&str, &Sources<'_>) -> Result<Unit, String>;
+
 /// What a member would read.
 struct MemberSources<'a> {
     sources: Sources<'a>,
@@ -214,7 +242,7 @@ struct MemberSources<'a> {
 }
 
 impl<'a> MemberSources<'a> {
-    fn read(sources: &Sources<'a>, input: &MemberInput, is_hardened: bool) -> Result<Self, String> {
+    fn read(sources: &Sources<'a>, input: &MemberInput, load: UnitLoader) -> Result<Self, String> {
         let mut given = Self {
             sources: Sources {
                 words: vec!["etcd".to_owned()],
@@ -227,11 +255,6 @@ impl<'a> MemberSources<'a> {
         };
         let of = &mut given.sources;
         if let Some(name) = &input.unit {
-            let load = if is_hardened {
-                Unit::load_hardened
-            } else {
-                Unit::load
-            };
             let unit = load(name, sources)?;
             unit.require_whole()?;
             of.variables = unit.environment(sources)?;

@@ -143,6 +143,24 @@ impl Installation {
         })
     }
 
+    /// The configuration with which a running process was started. A YAML file is read as it is now.
+    pub fn config_of_process(&self, pid: i32) -> Result<Config, String> {
+        let entry = |name| format!("/proc/{pid}/{name}");
+        let failed = |error| format!("cannot read the settings of process {pid}: {error}");
+        let read = |name| -> Result<Vec<String>, String> {
+            let bytes = std::fs::read(entry(name)).map_err(failed)?;
+            Ok(String::from_utf8_lossy(&bytes)
+                .split_terminator('\0')
+                .map(str::to_owned)
+                .collect())
+        };
+        let (flags, environment) = (read("cmdline")?.into_iter().skip(1), read("environ")?);
+        let variables = environment.iter().filter_map(|pair| pair.split_once('='));
+        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let directory = std::fs::read_link(entry("cwd")).map_err(failed)?;
+        self.config(flags.collect(), variables.collect(), &directory)
+    }
+
     /// The configuration of a process with these arguments, environment and working directory.
     pub fn config(
         &self,

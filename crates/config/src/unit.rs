@@ -208,6 +208,42 @@ impl Unit {
         Ok(unit)
     }
 
+    /// The packaged unit as it will be once the files of `replaced` have left `/etc/systemd/system`.
+    pub(super) fn load_replacement(replaced: &str, sources: &Sources<'_>) -> Result<Self, String> {
+        let removed = format!(
+            "/etc/systemd/system/{}.service",
+            replaced.trim_end_matches(".service")
+        );
+        if (sources.read_file)(Path::new(&removed)).is_err() {
+            return Err(format!(
+                "cannot read {removed}: pass the name of your own unit, which must be in that directory"
+            ));
+        }
+        let read_file = |path: &Path| {
+            if path.to_string_lossy().starts_with(&removed) {
+                return Err(ErrorKind::NotFound.into());
+            }
+            (sources.read_file)(path)
+        };
+        let sources = Sources {
+            words: Vec::new(),
+            variables: Vec::new(),
+            environment_files: Vec::new(),
+            read_file: &read_file,
+            ..*sources
+        };
+        let unit = Self::load("etcd", &sources)?;
+        if unit.is_masked
+            || unit
+                .paths
+                .first()
+                .is_none_or(|path| !path.ends_with("etcd.service"))
+        {
+            return Err("there is no packaged etcd.service: install the package, or run systemctl unmask etcd".to_owned());
+        }
+        Ok(unit)
+    }
+
     /// Adds the settings of a file. An empty value removes earlier ones of a list.
     fn read(&mut self, text: &str, names: &Names) {
         let mut section = String::new();

@@ -234,9 +234,13 @@ async fn spool(path: &Path, is_durable: bool) -> Result<Spool, Failure> {
     let path = path.to_owned();
     let free_bytes = move || {
         let disk = capacity(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        Ok(disk.free_bytes.saturating_sub(
-            etcd_admin::member_disk::shared_disk(&path).map_or(0, etcd_archive::headroom_bytes),
-        ))
+        Ok(
+            etcd_admin::member_disk::shared_disk(&path).map_or(disk.free_bytes, |shared| {
+                shared
+                    .free_bytes
+                    .saturating_sub(etcd_archive::headroom_bytes(shared))
+            }),
+        )
     };
     Ok(Spool {
         storage,

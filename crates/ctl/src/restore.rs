@@ -13,6 +13,7 @@
 
 mod apply;
 mod cluster;
+mod kubernetes;
 mod options;
 mod plan;
 mod quotas;
@@ -48,7 +49,7 @@ confirmed. Keys that change in the meantime are reported, not overwritten. An in
 can be run again.",
     examples: "  etcdctl restore --prefix /app/ --at \"2026-12-23 10:15:30\"
   etcdctl restore --prefix /app/ --revision 4711 --from s3://backups/etcd --yes
-  etcdctl restore --exact-key /registry/namespaces/a --prefix /registry/secrets/a/ --snapshot etcd.db",
+  etcdctl restore --kubernetes-namespace team3 --snapshot etcd.db",
     flags: options::FLAGS,
     beyond: true,
     run: Some(|invocation| Box::pin(run(invocation))),
@@ -77,7 +78,13 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let planning = async {
         let source = RestoreSource::open(&invocation, &options, &cluster).await?;
         let _shown = progress::spinner("comparing");
-        let plan = plan::compare(&source, &cluster, &options.selection, options.policy).await?;
+        let selection = match (&options.namespace, &options.selection[..]) {
+            (Some(namespace), [registry]) => {
+                kubernetes::select(&source, registry, namespace).await?
+            }
+            (_, selection) => selection.to_vec(),
+        };
+        let plan = plan::compare(&source, &cluster, &selection, options.policy).await?;
         Ok((source.describe(), plan))
     };
     let planned = interrupted.run_until_cancelled(Box::pin(planning)).await;

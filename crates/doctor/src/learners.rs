@@ -1,9 +1,52 @@
 //! What the voters report about learners.
 
-use super::facts::Facts;
+use std::collections::BTreeSet;
+
+use super::facts::{EndpointFacts, Facts};
 use super::finding::{Finding, Severity};
+use etcd_base::types::ClusterId;
+
+const IN_DRILL: &str = "it is in a drill";
 
 impl Facts {
+    /// Forgets what the endpoints of drills have reported, if production has responded too.
+    pub fn exclude_drills(&mut self) {
+        if self
+            .endpoints
+            .iter()
+            .any(|endpoint| is_drill(endpoint) == Some(false))
+        {
+            for drill in self
+                .endpoints
+                .iter_mut()
+                .filter(|endpoint| is_drill(endpoint) == Some(true))
+            {
+                *drill = EndpointFacts {
+                    endpoint: drill.endpoint.clone(),
+                    advertised_by: drill.member_id(),
+                    error: Some(IN_DRILL.to_owned()),
+                    ..EndpointFacts::default()
+                };
+            }
+        }
+    }
+
+    /// The members that are in a drill, according to themselves or to a voter.
+    pub(crate) fn drills(&self) -> BTreeSet<u64> {
+        let mut ids = BTreeSet::new();
+        for endpoint in &self.endpoints {
+            let labels = endpoint
+                .metrics
+                .iter()
+                .flat_map(|page| page.active_labels("etcd_server_drill", "member"));
+            ids.extend(labels.flat_map(|label| u64::from_str_radix(&label, 16)));
+            if is_drill(endpoint) == Some(true) || endpoint.error.as_deref() == Some(IN_DRILL) {
+                ids.extend(endpoint.member_id().or(endpoint.advertised_by));
+            }
+        }
+        ids
+    }
+
     /// How far a learner is behind, in revisions and seconds. The leader is preferred, or else the most advanced voter.
     pub fn learner_lag(&self, id: u64) -> Option<(u64, u64)> {
         let label = format!("{id:x}");
@@ -30,9 +73,13 @@ impl Facts {
     }
 }
 
+fn is_drill(endpoint: &EndpointFacts) -> Option<bool> {
+    Some(ClusterId(endpoint.status.as_ref()?.header?.cluster_id).is_drill())
+}
+
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let pages = facts.member_metrics().into_iter();
-    let ids = std::collections::BTreeSet::from_iter(
+    let ids = BTreeSet::from_iter(
         pages.flat_map(|(_, it)| it.active_labels("etcd_server_learner_hash_mismatch", "member")),
     );
     ids.into_iter()

@@ -46,7 +46,23 @@ const READ_SECONDS_MAX: f64 = 0.100;
 /// All findings, most severe first, except that a cause precedes its consequence.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut collector = FindingCollector::default();
+    let drills = facts.drills();
+    for id in &drills {
+        collector.subject = member_name(facts, *id);
+        collector.warning(
+            "drill",
+            "this standby is in a drill, and receives no writes from production",
+            "to end the drill, run `etcd cluster end-drill` on its host",
+        );
+    }
     for (index, endpoint) in facts.endpoints.iter().enumerate() {
+        if endpoint.status.is_none()
+            && endpoint
+                .advertised_by
+                .is_some_and(|id| drills.contains(&id))
+        {
+            continue;
+        }
         collector.subject.clone_from(&endpoint.endpoint);
         connection(facts, endpoint, &mut collector);
         if let Some(id) = endpoint.member_id() {
@@ -149,7 +165,7 @@ fn only_learners(facts: &Facts, collector: &mut FindingCollector) {
         collector.warning(
             "only-learners",
             "only learners have responded, so leader, quorum and members were not examined",
-            "add a voting member to --endpoints",
+            "add a voting member to --endpoints. If all voters are lost, see \"Failover\" in /usr/share/doc/etcd-server/sites.md",
         );
     }
 }
@@ -629,12 +645,18 @@ fn quorum(facts: &Facts, collector: &mut FindingCollector) {
     }
     collector.subject = "the cluster".to_owned();
     if spare.is_none() {
+        let mut learners = facts.members.iter().filter(|member| member.is_learner);
+        let (section, guide) = if up == 0 && learners.any(|learner| !learner.awaits_promotion) {
+            ("Failover", "sites.md")
+        } else {
+            ("Recovering from quorum loss", "clusters.md")
+        };
         // A member that continues without the others forms a second cluster if they still run.
         collector.critical(
             "quorum-lost",
             format!("only {up} of {all} voting members respond; {majority} are required"),
-            "start the others, and check that the members reach each other's peer URLs. Only if their machines are \
-             permanently lost: see \"Recovering from quorum loss\" in /usr/share/doc/etcd-server/clusters.md",
+            format!("start the others, and check that the members reach each other's peer URLs. Only if their machines are \
+             permanently lost: see \"{section}\" in /usr/share/doc/etcd-server/{guide}"),
         );
     } else if spare == Some(0) && up < all {
         collector.warning(

@@ -513,6 +513,7 @@ fn faults_that_members_report() {
         let text = format!("etcd_server_configuration_problems{{code=\"{code}\"}} 1");
         with(code, &text);
     }
+    with("drill", r#"etcd_server_drill{member="4"} 1"#);
     with(
         "learner-corrupt",
         r#"etcd_server_learner_hash_mismatch{member="4"} 1"#,

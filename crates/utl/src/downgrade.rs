@@ -1,8 +1,9 @@
 //! `migrate --to`: converts this server's data for upstream etcd.
 
+use etcd_base::disk::RealDisk;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
-use etcd_datadir::migration::{NEWEST, OLDEST, write};
+use etcd_datadir::migration::{ExportError, Found, NEWEST, OLDEST, read, write};
 use etcd_platform::logging::Line;
 
 use super::etcd_version::parse;
@@ -18,7 +19,21 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Failure> {
         return Err(Failure::args(reason));
     };
     let (member_dir, wal_dir) = directories(invocation);
-    let written = write(&member_dir, &wal_dir, &target).map_err(Failure::error)?;
+    let is_readable = || match read(&RealDisk, &member_dir, &wal_dir) {
+        Ok(Found::Member(member)) => {
+            parse(&format!("{}.0", member.version)).is_ok_and(|version| version <= target)
+        }
+        found => matches!(found, Ok(Found::Unused(_))),
+    };
+    let written = match write(&member_dir, &wal_dir, &target) {
+        // The server has refused the data, or a rollback is repeated.
+        Err(ExportError::MigratedAlready) if is_readable() => {
+            return Ok(log(Line::info(
+                "the directory is already in the format of upstream etcd, so there is nothing to convert",
+            )));
+        }
+        written => written.map_err(Failure::error)?,
+    };
     if let Some(version) = written.cluster_version {
         log(Line::warn(
             "the cluster has a newer version: migrate all of its members before starting any of them",

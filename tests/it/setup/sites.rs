@@ -88,11 +88,36 @@ fn an_interrupted_drill_leaves_production_alone_and_a_mistaken_failover_can_be_u
     assert_eq!(production(), before);
     assert!(std::net::TcpStream::connect(("127.0.0.1", b.peer_port)).is_err());
     assert!(!a.etcdctl("doctor").contains("different-clusters"));
+    for host in [&a, &b] {
+        assert!(host.etcdctl("doctor").contains("etcd cluster end-drill"));
+        until("the status names the drill", || {
+            text(&host.run("cluster status")).contains("etcd cluster end-drill")
+        });
+    }
+    let archive = format!("snapshot archive --once {}", b.path("archive").display());
+    assert!(b.etcdctl(&archive).contains("in a drill"));
+    fs::create_dir(b.path("snapshots")).unwrap();
+    let mut backup = b.command(
+        env!("CARGO_BIN_EXE_etcdutl"),
+        &format!("backup run {}", b.path("snapshots").display()),
+    );
+    let backup = backup
+        .env("ETCDCTL_COMMAND", env!("CARGO_BIN_EXE_etcdctl"))
+        .output()
+        .unwrap();
+    assert!(
+        !backup.status.success() && text(&backup).contains("in a drill"),
+        "{backup:?}"
+    );
     a.systemctl("stop etcd.service");
     a.rejects("cert issue other --admin --timeout 1s", "gave up waiting");
     restart(&a);
 
-    b.etcd("cluster leave --force");
+    assert!(
+        b.etcd("cluster leave --force")["notes"]
+            .to_string()
+            .contains("--learner --replace")
+    );
     b.etcd(&format!("{join} --replace b"));
     put(&a, "last", &b);
     a.power_off();
@@ -102,6 +127,58 @@ fn an_interrupted_drill_leaves_production_alone_and_a_mistaken_failover_can_be_u
     b.power_off();
     restart(&a);
     put(&a, "undone", &a);
+}
+
+#[test]
+fn the_end_of_a_drill_restores_the_standby_wherever_the_start_was_interrupted() {
+    let wal = tempfile::tempdir().unwrap();
+    let (a, b, _) = sites(&format!("ETCD_WAL_DIR={}/wal", wal.path().display()));
+    b.systemctl("enable etcd-backup.timer");
+    let standby = || {
+        let units = [
+            "etcd.service",
+            "etcd.socket",
+            "etcd-pki.service",
+            "etcd-backup.timer",
+        ];
+        let units =
+            units.map(|unit| b.systemctl(&format!("show --value --property UnitFileState {unit}")));
+        (b.settings(), units, a.etcdctl("member list"))
+    };
+    let before = standby();
+    for (round, step) in ["disable", "change", "wal to", "member to", "restored data"]
+        .into_iter()
+        .enumerate()
+    {
+        assert!(
+            b.killed_after("cluster recover --drill", |done| done.contains(step))
+                .is_none(),
+            "{step}"
+        );
+        b.etcd("cluster end-drill");
+        assert_eq!(standby(), before, "{step}");
+        put(&a, &round.to_string(), &b);
+    }
+
+    b.etcd("cluster recover --drill");
+    put(&b, "drill", &b);
+    a.power_off();
+    let aside = b
+        .data_directories()
+        .into_iter()
+        .find(|name| name.contains("before-recover"))
+        .unwrap();
+    let aside = b.path("var/lib/etcd").join(aside);
+    fs::rename(&aside, b.path("elsewhere")).unwrap();
+    b.rejects("cluster end-drill", "put it back");
+    fs::rename(b.path("elsewhere"), aside).unwrap();
+    b.converges("cluster end-drill --timeout 10s");
+    let recovered = b.etcd("cluster recover --remove-voters a");
+    assert_eq!(
+        recovered["client_url"],
+        format!("https://127.0.0.1:{}", b.client_port)
+    );
+    assert_eq!(b.etcdctl("get /k --print-value-only"), "4\n");
 }
 
 #[test]
@@ -120,6 +197,22 @@ fn a_standby_and_a_drill_of_0_5_0_are_recognized() {
     let get = format!("--endpoints 127.0.0.1:{port} --user reader:secret get /k");
     assert_eq!(drill.etcdctl(&get), "/k\ndrill\n");
     assert!(std::net::TcpStream::connect(("127.0.0.1", drill.peer_port)).is_err());
+
+    let aside = drill
+        .data_directories()
+        .into_iter()
+        .find(|name| name.contains("before-recover"))
+        .unwrap();
+    let [aside, copy] =
+        [&*aside, "member.before-recover-copy"].map(|name| drill.path("var/lib/etcd").join(name));
+    crate::restore::run(
+        "cp",
+        &["-a", aside.to_str().unwrap(), copy.to_str().unwrap()],
+    );
+    drill.rejects("cluster end-drill", "several directories");
+    fs::remove_dir_all(copy).unwrap();
+    drill.etcd("cluster end-drill --timeout 4s");
+    drill.rejects("cluster recover", "a standby cannot tell a lost site");
 }
 
 /// Through the JSON API, as the application `web`.
@@ -152,6 +245,7 @@ fn post(issuer: &Host, at: &Host, path: &str, body: &Value, token: &str) -> Valu
 fn a_read_replica_reads_like_a_voter_and_raises_no_alarm() {
     let (a, b, _) = sites("ETCD_READ_REPLICA=true\nETCD_QUOTA_BACKEND_BYTES=1");
     put(&a, "1", &b);
+    b.rejects("cluster recover --drill", "is a read replica");
     a.etcd("cert issue web --prefix / --for json");
     let password = fs::read_to_string(a.path("etc/etcd/clients/web/password")).unwrap();
     let login = post(

@@ -30,7 +30,7 @@ Release: 1
 Summary: The libraries and programs of this machine
 License: none
 AutoReq: no
-Provides: systemd, rtld(GNU_HASH)
+Provides: systemd, coreutils, diffutils, findutils, grep, sed, util-linux, rtld(GNU_HASH)
 %description
 %install
 cp --parents -L /bin/sh /lib64/ld-linux-x86-64.so.2 /lib/x86_64-linux-gnu/lib[cm].so.6 /lib/x86_64-linux-gnu/libgcc_s.so.1 \

@@ -36,7 +36,7 @@ pub use replace::{StagedFile, replace_file, sync_parent};
 pub use reserve::{RESERVE_FILE, ReserveDisk};
 pub use scratch::ScratchDisk;
 pub use simulated::{Fault, SimulatedDisk};
-pub use space::{DiskCapacity, capacity};
+pub use space::{DiskCapacity, capacity, unreserved_capacity};
 pub use unreadable::{Unreadable, read_around};
 pub use wait::{set_wait_handler, wait_for_disk};
 

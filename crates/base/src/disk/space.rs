@@ -24,11 +24,20 @@ pub struct DiskCapacity {
 }
 
 /// Measures the file system of a path.
+pub fn capacity(path: &Path) -> io::Result<DiskCapacity> {
+    measure(path, may_use_reserved_blocks)
+}
+
+/// Like [`capacity`], without the blocks that are reserved for root.
+pub fn unreserved_capacity(path: &Path) -> io::Result<DiskCapacity> {
+    measure(path, |_| false)
+}
+
 #[allow(
     clippy::useless_conversion,
     reason = "the types depend on the architecture"
 )]
-pub fn capacity(path: &Path) -> io::Result<DiskCapacity> {
+fn measure(path: &Path, may_use_reserved_blocks: fn(&Path) -> bool) -> io::Result<DiskCapacity> {
     let stat = statvfs(path)?;
     let (available, free) = (
         u64::from(stat.blocks_available()),

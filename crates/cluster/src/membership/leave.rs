@@ -2,12 +2,12 @@
 
 use crate::api::{Api, label};
 use crate::backup::{ARCHIVER, TIMER};
-use crate::data;
 use crate::host::network::authority_of;
 use crate::host::service::{self, AGENT, MEMBER};
 use crate::host::settings::{Changes, METRICS, membership_settings, unset};
 use crate::host::{Host, Outcome};
 use crate::plan::{Plan, Steps};
+use crate::{data, standby};
 use etcd_config::Config;
 use etcd_pki::{ClusterMember, Error, PkiState, files, synchronize};
 use etcd_platform::net::Url;
@@ -55,6 +55,7 @@ pub(crate) async fn plan(host: &Host, force: bool) -> Outcome<LeavePlan> {
         changes.extend(unset(&["ETCD_NAME"]));
     }
     let departure = if force {
+        standby::warn_of_leaving(host)?;
         host.report.note(match original {
             Some(address) => format!("the cluster was not contacted, and the member at {address} is not affected"),
             None => "the cluster was not contacted. If it still lists this member, use etcd cluster join TOKEN --replace NAME, or etcdctl member remove there".to_owned(),

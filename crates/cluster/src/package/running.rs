@@ -1,7 +1,6 @@
 //! The members that run on this host. Their processes, not their units' files, tell which data they serve.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -47,20 +46,7 @@ impl MainProcess {
     }
 
     pub(super) fn config(&self, host: &Host) -> Outcome<Config> {
-        let text = |it: OsString| it.to_string_lossy().into_owned();
-        let variables = self
-            .0
-            .environ()?
-            .into_iter()
-            .map(|(name, value)| (text(name), text(value)));
-        // procfs drops empty arguments.
-        let words = std::fs::read_to_string(self.entry("cmdline"))?;
-        let flags = words
-            .split_terminator('\0')
-            .skip(1)
-            .map(str::to_owned)
-            .collect();
-        Ok(Installation::current(&host.root).config(flags, variables.collect(), &self.0.cwd()?)?)
+        Ok(Installation::current(&host.root).config_of_process(self.0.pid)?)
     }
 
     /// Fails if its open database or WAL is not that of `config`, as after an edit that no restart has followed.

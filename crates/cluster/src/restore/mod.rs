@@ -4,6 +4,7 @@
 //! comes changes no data, unless it has `--again`. [`decide`] has the rules.
 
 mod decision;
+pub(crate) mod drill;
 mod fence;
 mod members;
 mod new_data;
@@ -413,7 +414,7 @@ impl Plan for Restoration {
                 let (mut stage, mut rollback) = (Steps::new(host), Steps::new(host));
                 stage.then(async move {
                     // Both commands stage their data in the same place.
-                    host.clear_journal(recover::JOURNAL)?;
+                    host.clear_journal(standby::RECOVERY)?;
                     host.clear_journal(PREPARED)?;
                     advance(Phase::Begun).await
                 });

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use super::drill::{self, SavedStandby};
 use super::fence::{Fence, plan_fence};
 use super::staging::{clear, discard, is_staged, staging};
 use crate::api::{self, label};
@@ -14,10 +15,11 @@ use crate::backup::{ARCHIVER, TIMER};
 use crate::host::network::reach;
 use crate::host::restore_journal;
 use crate::host::service::{self, AGENT, MEMBER};
-use crate::host::settings::initial_cluster;
+use crate::host::settings::{initial_cluster, url_list};
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
 use crate::plan::{Plan, Steps};
+use crate::standby::RECOVERY;
 use crate::{data, standby};
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_config::Config;
@@ -26,7 +28,6 @@ use etcd_datadir::migration::StoredMember;
 use etcd_pki::{ClusterMember, random_hex};
 use etcd_utl::Recovery;
 
-pub(crate) const JOURNAL: &str = "recover";
 /// How long the others must stay unreachable. Longer than systemd takes to restart a member.
 const OBSERVATION: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -63,6 +64,8 @@ pub(crate) struct RecoverPlan {
     progress: Option<Progress>,
     /// `None`: an interrupted run has created the new data.
     copy: Option<DataCopy>,
+    /// What the end of a drill puts back.
+    standby: Option<SavedStandby>,
 }
 
 struct DataCopy {
@@ -79,6 +82,7 @@ pub(crate) async fn plan(host: &Host, options: Recover) -> Outcome<RecoverPlan> 
     host.begin()?;
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
+    drill::reject_ending(host)?;
     let is_managed = host.store.load()?.is_some();
     let mut stored = data::salvaged(&config);
     if let Ok(Some(stored)) = &mut stored {
@@ -92,7 +96,7 @@ pub(crate) async fn plan(host: &Host, options: Recover) -> Outcome<RecoverPlan> 
         Phase::Staged => is_staged && !has_data,
         Phase::Vacated => !has_others && (is_staged || has_data),
     };
-    let (progress, copy) = match host.read_journal::<Progress>(JOURNAL)? {
+    let (progress, copy) = match host.read_journal::<Progress>(RECOVERY)? {
         Some(progress) if is_resumable(&progress) => (Some(progress), None),
         earlier => {
             let stored = stored?.ok_or("this host's member has no data: recover on another one, or run etcd cluster restore")?;
@@ -111,7 +115,13 @@ pub(crate) async fn plan(host: &Host, options: Recover) -> Outcome<RecoverPlan> 
     if is_drill != options.drill {
         return Err("this member is no learner any more, so it cannot begin a drill: repeat the command that has recovered it".into());
     }
+    let standby = if is_drill {
+        SavedStandby::for_start(host, &config).await?
+    } else {
+        None
+    };
     Ok(RecoverPlan {
+        standby,
         config,
         is_managed,
         is_drill,
@@ -150,7 +160,7 @@ impl Plan for RecoverPlan {
             stage.then(async move {
                 // Both commands stage their data in the same place.
                 restore_journal::abandon(host)?;
-                host.write_journal(JOURNAL, progress)
+                host.write_journal(RECOVERY, progress)
             });
             stage.stop_member();
             let what = format!(
@@ -168,7 +178,12 @@ impl Plan for RecoverPlan {
             steps.stop_member();
         }
         if self.is_drill {
-            steps.then(async { host.write_journal(standby::DRILL, &()) });
+            steps.then(async {
+                self.standby
+                    .iter()
+                    .try_for_each(|standby| standby.save(host))?;
+                host.write_journal(standby::DRILL, &())
+            });
             for unit in [TIMER, AGENT] {
                 steps.set_enabled(unit, false);
             }
@@ -179,12 +194,15 @@ impl Plan for RecoverPlan {
         let cluster = initial_cluster([(&*config.member.name, &progress.peer_urls[..])]);
         steps.record_membership(&progress.peer_urls, &cluster);
         if progress.phase != Phase::Vacated {
-            steps.set_aside(config, "recover");
+            match &self.standby {
+                Some(standby) => standby.set_aside(config, steps),
+                None => steps.set_aside(config, "recover"),
+            }
             let vacated = Progress {
                 phase: Phase::Vacated,
                 ..progress.clone()
             };
-            steps.then(async move { host.write_journal(JOURNAL, &vacated) });
+            steps.then(async move { host.write_journal(RECOVERY, &vacated) });
         }
         steps.then(async { restore_journal::forget_command(host) });
         steps.install(config, self.copy.is_some());
@@ -195,7 +213,7 @@ impl Plan for RecoverPlan {
         steps.wait_for(MEMBER);
         if self.is_drill {
             steps.conclude(async { Ok(standby::conclude_drill(host)) });
-            return Ok(steps.then(async { host.clear_journal(JOURNAL) }));
+            return Ok(steps.then(async { host.clear_journal(RECOVERY) }));
         }
         steps.then(async { host.clear_journal(standby::STANDBY) });
         steps.resume(&progress.units);
@@ -203,6 +221,7 @@ impl Plan for RecoverPlan {
             "writes that had not reached this member are lost, so the revision is raised and watchers reload. The old members must never \
              run with their data again, or they form a second cluster: run etcd cluster leave --force on any that returns",
         );
+        steps.then(async { describe_endpoint(host, config) });
         if self.is_managed {
             steps.offer_token("join", progress.lost.len())?;
         } else {
@@ -212,9 +231,31 @@ impl Plan for RecoverPlan {
                     .line("Add members with etcdctl member add --promote."))
             });
         }
-        steps.then(async { host.clear_journal(JOURNAL) });
+        steps.then(async { host.clear_journal(RECOVERY) });
         Ok(())
     }
+}
+
+/// Clients may only know the members that are lost.
+fn describe_endpoint(host: &Host, config: &Config) -> Outcome {
+    let urls = url_list(
+        config
+            .cluster
+            .advertise_client_urls
+            .iter()
+            .map(ToString::to_string),
+    );
+    host.report.line(format_args!(
+        "The cluster now serves clients at {urls}.\nPoint your clients' DNS name at this host, or change their endpoints. Their credentials stay valid."
+    ));
+    if let Some(state) = host.store.load()? {
+        let names = Vec::from_iter(state.own()?.details.names.iter().cloned());
+        host.report.line(format_args!(
+            "The member's certificate is for {}. To add a name, run etcd cluster init --san NAME.",
+            names.join(", ")
+        ));
+    }
+    Ok(host.report.field("client_url", urls))
 }
 
 fn has_uncommitted_removal(stored: &StoredMember) -> bool {
@@ -390,7 +431,7 @@ impl DataCopy {
             last_entry: stored.last_entry,
             ..progress.clone()
         };
-        host.write_journal(JOURNAL, &staged)
+        host.write_journal(RECOVERY, &staged)
     }
 }
 

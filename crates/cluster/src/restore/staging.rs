@@ -52,13 +52,10 @@ impl<'a> Steps<'a> {
         for ((_, data), target) in staging(config).into_iter().zip(data::directories(config)) {
             if is_pending || data.exists() {
                 let what = format!("move the restored data to {}", target.display());
-                self.change(what, async move {
-                    // A member that was started without data, as by a reboot, has left files.
-                    if data::has_files(&target) && !data::is_mount_point(&target) {
-                        files::rename(&target, &data::aside(&target, &data::suffix("restore")))?;
-                    }
-                    data::move_data(&data, &target)
-                });
+                self.change(
+                    what,
+                    async move { data::replace(&data, &target, "restore") },
+                );
             }
         }
         self.then(async { discard(config) });

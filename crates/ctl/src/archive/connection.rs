@@ -21,6 +21,7 @@ use etcd_base::pb::archivepb::{
 };
 use etcd_base::pb::etcdserverpb::{HashKvRequest, RangeRequest, StatusRequest};
 use etcd_base::pb::inspectpb::BackupsRequest;
+use etcd_base::types::ClusterId;
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Deadline, Error};
 
@@ -113,7 +114,14 @@ impl Source for MemberConnection {
             }) => self.barrier_by_reads().await,
             response => response,
         };
-        response.map_err(|error| self.failed(error))
+        let response = response.map_err(|error| self.failed(error))?;
+        if response
+            .header
+            .is_some_and(|header| ClusterId(header.cluster_id).is_drill())
+        {
+            return Err(self.failed("this member is in a drill, whose data must not be archived: run etcd cluster end-drill on its host"));
+        }
+        Ok(response)
     }
 
     async fn follow(&self, first_index: u64) -> Result<Entries, FollowError> {

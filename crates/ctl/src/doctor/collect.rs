@@ -8,7 +8,6 @@ use futures_util::future::join_all;
 use etcd_admin::global::Spec;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::{BackupsRequest, SpaceRequest};
-use etcd_base::types::ClusterId;
 use etcd_cli::exit::Failure;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, Endpoint, Error, probe};
 use etcd_doctor::prometheus::{Metrics, page};
@@ -55,12 +54,6 @@ pub(crate) async fn collect(spec: &Spec, timeout: Duration) -> Result<Facts, Fai
     }
     let unnamed = ask_all(spec, &unnamed(&facts), false, timeout).await;
     facts.endpoints.extend(unnamed);
-    // A learner in a drill is absent from this cluster.
-    let is_drill =
-        |it: &EndpointFacts| Some(ClusterId(it.status.as_ref()?.header?.cluster_id).is_drill());
-    if facts.endpoints.iter().any(|it| is_drill(it) == Some(false)) {
-        facts.endpoints.retain(|it| is_drill(it) != Some(true));
-    }
     for endpoint in &mut facts.endpoints {
         let own = authority(&endpoint.endpoint);
         let is_own = |url: &String| authority(url) == own;
@@ -68,6 +61,7 @@ pub(crate) async fn collect(spec: &Spec, timeout: Duration) -> Result<Facts, Fai
         let found = members.find(|member| member.client_ur_ls.iter().any(is_own));
         endpoint.advertised_by = found.map(|member| member.id);
     }
+    facts.exclude_drills();
     Ok(facts)
 }
 

@@ -13,10 +13,16 @@ use etcd_base::go::quote;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
 
+const NAMESPACE: &str = "kubernetes-namespace";
+/// The default of kube-apiserver's `--etcd-prefix`.
+const REGISTRY: &str = "/registry/";
+
 pub(super) const FLAGS: &[Flag] = &[
     Flag::text("prefix", "restore the keys with this prefix; may be repeated"),
     // `--key` is the global flag for the client certificate's key.
     Flag::text("exact-key", "restore this key only; may be repeated"),
+    Flag::text(NAMESPACE, "restore this Kubernetes namespace with its objects, except events")
+        .excluding(&["prefix", "exact-key", "delete-newer"]),
     AT,
     REVISION,
     FROM,
@@ -47,6 +53,8 @@ pub(super) enum PastState {
 
 pub(super) struct RestoreOptions {
     pub(super) selection: Vec<Selector>,
+    /// Narrows the selection, once the source is open.
+    pub(super) namespace: Option<String>,
     pub(super) wanted: PastState,
     pub(super) policy: RestorePolicy,
     /// Whether the user has agreed to leave out keys whose lease is gone.
@@ -62,7 +70,7 @@ impl RestoreOptions {
             "restore takes no arguments: select keys with --prefix or --exact-key",
         )?;
         let flags = &invocation.flags;
-        for name in [AT.name, FROM.name, TIMELINE.name, "snapshot"] {
+        for name in [AT.name, FROM.name, TIMELINE.name, "snapshot", NAMESPACE] {
             if flags.is_given(name) && flags.bytes(name).is_empty() {
                 return Err(empty(name));
             }
@@ -76,6 +84,7 @@ impl RestoreOptions {
         }
         Ok(Self {
             selection: selection(invocation)?,
+            namespace: flags.is_given(NAMESPACE).then(|| flags.text(NAMESPACE)),
             wanted: wanted(invocation)?,
             policy: RestorePolicy {
                 deletes_newer: flags.bool("delete-newer"),
@@ -107,6 +116,15 @@ fn selection(invocation: &Invocation) -> Result<Vec<Selector>, Failure> {
         let (flag, others) = rest.split_at(words.min(rest.len()));
         flags.parse(flag).map_err(Failure::args)?;
         rest = others;
+        if flags.is_given(NAMESPACE) {
+            if !selectors.is_empty() {
+                return Err(Failure::args("restore one Kubernetes namespace at a time"));
+            }
+            selectors.push(Selector {
+                key: REGISTRY.into(),
+                is_prefix: true,
+            });
+        }
         for (name, is_prefix) in [("prefix", true), ("exact-key", false)] {
             match flags.bytes(name) {
                 _ if !flags.is_given(name) => {}

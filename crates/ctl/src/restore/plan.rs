@@ -195,7 +195,7 @@ fn difference(
 }
 
 /// The keys of a selector in order.
-struct Pager<'a, R> {
+pub(super) struct Pager<'a, R> {
     keys: &'a R,
     page: VecDeque<KeyValueFields>,
     /// The request for the next page, if there is one.
@@ -215,6 +215,21 @@ impl<'a, R: Readable> Pager<'a, R> {
             page: VecDeque::new(),
             next: Some(first),
         }
+    }
+
+    /// Reads no values.
+    pub(super) fn of_keys(keys: &'a R, selector: &Selector) -> Self {
+        let mut pager = Self::new(keys, selector);
+        pager.next = pager.next.map(|first| RangeRequest {
+            keys_only: true,
+            ..first
+        });
+        pager
+    }
+
+    pub(super) async fn next_key(&mut self) -> Result<Option<Bytes>, Error> {
+        self.peek().await?;
+        Ok(self.page.pop_front().map(|found| found.key))
     }
 
     async fn peek(&mut self) -> Result<Option<&KeyValueFields>, Error> {

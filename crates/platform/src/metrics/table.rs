@@ -217,6 +217,7 @@ families! {
     superseded_certificates: Labelled<Gauge> = Labelled::new(&["certain", "name", "serial"], Gauge::new), "etcd_tls_superseded_certificate_in_use", "1 for each reissued certificate that a client is connected with, or has presented within 25 hours. It is not certain if the client may have the new one by now.";
     configuration_problems: Labelled<Gauge> = Labelled::new(&["code"], Gauge::new), "etcd_server_configuration_problems", "1 for each kind of problem that etcd config check would report.";
     second_data_directory: Labelled<Gauge> = Labelled::new(&["contents", "path"], Gauge::new), "etcd_server_second_data_directory", "1 if the host has another member directory, which may hold the real data.";
+    drill: Labelled<Gauge> = Labelled::new(&["member"], Gauge::new), "etcd_server_drill", "1 if this member, or a standby of its cluster, is in a drill.";
     learner_connected: Labelled<Gauge> = Labelled::new(&["member"], Gauge::new), "etcd_server_learner_connected", "Whether this voter is connected to a learner that is not awaiting promotion.";
     learner_lag_revisions: Labelled<Gauge> = Labelled::new(&["member"], Gauge::new), "etcd_server_learner_lag_revisions", "Revisions of this voter that a learner is not known to have; absent until it has responded.";
     learner_lag_seconds: Labelled<Gauge> = Labelled::new(&["member"], Gauge::new), "etcd_server_learner_lag_seconds", "Age of the oldest of those revisions.";

@@ -24,6 +24,7 @@ use etcd_admin::scratch::{private_scratch, remove_on_signal};
 use etcd_archive::{Encryption, IdentityFile, KeySet, Keyring, require_headroom};
 use etcd_base::disk::parent_of;
 use etcd_base::go::path_error;
+use etcd_base::types::ClusterId;
 use etcd_cli::exit::Failure;
 use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_platform::systemd::Notifier;
@@ -35,6 +36,7 @@ const TIMER_STAMP: &str = "/var/lib/systemd/timers/stamp-etcd-backup.timer";
 /// Without a quorum, `etcdctl role list` waits for ever.
 const ROLE_LIST_MAX: Duration = Duration::from_secs(10);
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
 const PLAIN: &str = ".db";
 const ENCRYPTED: &str = ".db.age";
 
@@ -347,7 +349,6 @@ fn etcdctl(settings: &BackupSettings, subcommand: [&str; 2]) -> Command {
 
 /// From the first endpoint that delivers a snapshot.
 fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
-    const ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
     let list = settings.variable(ENDPOINTS);
     let endpoints = match &list {
         // An empty item would mean the default endpoint, which may be another cluster.
@@ -365,12 +366,33 @@ fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
             .spawn();
         let child = child.map_err(|error| settings.cannot_run_etcdctl(&error))?;
         if wait_with_headroom(child, parent_of(to))?.success() {
-            return Ok(());
+            if !is_drill(settings, endpoint) {
+                return Ok(());
+            }
+            eprint(
+                "etcd-backup: this member is in a drill, whose data must not be backed up: run etcd cluster end-drill on its host",
+            );
         }
     }
     Err(Failure::error(
         "etcdctl snapshot save failed (see its message above; endpoints and certificates are set in /etc/etcd/backup.conf)",
     ))
+}
+
+/// A snapshot file does not name its cluster. A member that does not say may be production without a quorum.
+fn is_drill(settings: &BackupSettings, endpoint: Option<&str>) -> bool {
+    let output = etcdctl(settings, ["endpoint", "status"])
+        .envs(endpoint.map(|endpoint| (ENDPOINTS, endpoint)))
+        .env("ETCDCTL_WRITE_OUT", "json")
+        .env_remove("ETCDCTL_HEX")
+        .stdout(Stdio::piped())
+        .output();
+    let statuses = output
+        .ok()
+        .and_then(|output| serde_json::from_slice::<serde_json::Value>(&output.stdout).ok());
+    let cluster_id =
+        statuses.and_then(|statuses| statuses[0]["Status"]["header"]["cluster_id"].as_u64());
+    cluster_id.is_some_and(|id| ClusterId(id).is_drill())
 }
 
 /// Kills a download that takes the member's last free space.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use etcd_admin::member_disk::shared_disk;
 use etcd_base::disk::capacity;
 use jiff::Timestamp;
 
@@ -84,7 +85,7 @@ fn expectations(settings: &BackupSettings) -> Option<[String; 2]> {
 
 fn free_bytes(path: &Path) -> Result<u64, String> {
     let disk = capacity(path).map_err(|error| path_error("statfs", path, &error))?;
-    Ok(disk.free_bytes)
+    Ok(shared_disk(path).unwrap_or(disk).free_bytes)
 }
 
 /// Fails once less than `floor` bytes are free.

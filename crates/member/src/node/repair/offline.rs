@@ -591,7 +591,8 @@ impl Repairer {
         }
     }
 
-    /// The peer URLs of the other members, from whatever is still readable.
+    /// The peer URLs of the other members, from whatever is still readable. Learners come last,
+    /// because they may be in another site, and no alarm reports their corruption.
     fn others(&self) -> Vec<String> {
         let (disk, settings) = (&*self.disk, &self.settings);
         let mut members = snap_file::newest_members(disk, &settings.member_dir.join("snap"));
@@ -620,10 +621,11 @@ impl Repairer {
             .iter()
             .filter(|it| Some(it.id) != own && !etcd_witness::is_witness(it.id));
         let urls: BTreeSet<_> = others
-            .flat_map(|it| &it.peer_urls)
-            .chain(configured)
+            .flat_map(|member| member.peer_urls.iter().map(|url| (member.is_learner, url)))
+            .chain(configured.map(|url| (false, url)))
             .collect();
         urls.into_iter()
+            .map(|(_, url)| url)
             .filter(|url| !settings.peer_urls.contains(url))
             .cloned()
             .collect()

@@ -20,6 +20,7 @@ use crate::node::repair::state::Repairs;
 use crate::node::settings::{AutoRepair, Identity, Settings};
 use crate::node::threads::apply::status::ApplyStatus;
 use etcd_base::types::Revision;
+use etcd_core::membership::Member;
 use etcd_platform::net::{HttpClient, HttpOptions};
 use etcd_storage::store::{CorruptionHandler, RevisionRow, is_record_of, shown_key};
 
@@ -81,7 +82,7 @@ impl CorruptionHandler for ValueFetcher {
     fn fetch(&self, row: &RevisionRow) -> Option<Bytes> {
         let membership = self.published.upgrade()?.load().membership.clone();
         let others = membership.members().filter(|member| member.id != self.own);
-        let others: Vec<_> = others.map(|member| member.peer_urls.clone()).collect();
+        let others: Vec<_> = others.cloned().collect();
         let (class, timeout) = match Handle::try_current() {
             Ok(_) => (0, RUNTIME_TIMEOUT),
             Err(_) if IS_APPLYING.get() => (1, TIMEOUT),
@@ -118,27 +119,40 @@ impl CorruptionHandler for ValueFetcher {
 /// The record, if all members that have one agree on it.
 async fn ask(
     client: &RepairClient,
-    others: &[Vec<String>],
+    others: &[Member],
     row: &RevisionRow,
     timeout: Duration,
 ) -> Result<Option<Bytes>, Unreachable> {
     let Revision { main, sub } = row.revision;
     let path = format!("{RECORD}{main}/{sub}");
-    let asked = others
-        .iter()
-        .map(|urls| client.ask(urls, &path, Bytes::new()));
+    let asked = others.iter().map(async |member| {
+        (
+            member.is_learner,
+            client.ask(&member.peer_urls, &path, Bytes::new()).await,
+        )
+    });
     let mut asked: FuturesUnordered<_> = asked.collect();
     let mut deadline = tokio::time::Instant::now() + timeout;
-    let (mut copies, mut is_served) = (Vec::new(), false);
-    while let Ok(Some(response)) = timeout_at(deadline, asked.next()).await {
+    let (mut of_voters, mut of_learners, mut is_served) = (Vec::new(), Vec::new(), false);
+    while let Ok(Some((is_learner, response))) = timeout_at(deadline, asked.next()).await {
         let Ok(response) = response else { continue };
         is_served |= response.status() != StatusCode::NOT_FOUND;
         let is_ok = response.status() == StatusCode::OK;
         if let Some(copy) = verified(response.into_body()).filter(|_| is_ok) {
-            copies.push(copy);
-            deadline = deadline.min(tokio::time::Instant::now() + OTHERS_TIMEOUT);
+            if is_learner {
+                of_learners.push(copy);
+            } else {
+                of_voters.push(copy);
+                deadline = deadline.min(tokio::time::Instant::now() + OTHERS_TIMEOUT);
+            }
         }
     }
+    // No alarm reports a learner whose data differs.
+    let copies = if of_voters.is_empty() {
+        of_learners
+    } else {
+        of_voters
+    };
     let Some(copy) = copies.first() else {
         return if is_served && asked.is_empty() {
             Ok(None)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::node::handle::NodeHandle;
+use crate::node::witness::conditions::NOT_ATOMIC;
 
 /// How often the leader tries to add the witness of its settings.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -22,6 +23,11 @@ pub(crate) async fn run(node: NodeHandle, url: String) {
             && membership.voters().count() > 1
             && let Err(error) = node.add_witness(&url).await
         {
+            // The other member's result arrives as text.
+            if error.to_string().contains(NOT_ATOMIC) {
+                tracing::error!(%error, "cannot add the witness of ETCD_WITNESS, and will not try again");
+                return std::future::pending().await;
+            }
             tracing::warn!(%error, "cannot add the witness of ETCD_WITNESS");
             tokio::time::sleep(RETRY).await;
         }

@@ -309,6 +309,11 @@ impl RaftStage {
                 .leader_commit_index
                 .store(message.commit, Ordering::Relaxed);
         }
+        // etcd answers the reads of anyone with its cluster ID, even after a restore that has dropped this learner.
+        // Only heartbeats show that the leader's index is one of this log.
+        if message.msg_type == MessageType::MsgReadIndexResp as i32 && self.is_cut_off() {
+            return Ok(());
+        }
         let is_leading = [
             MessageType::MsgAppend as i32,
             MessageType::MsgHeartbeat as i32,

@@ -21,7 +21,7 @@ use etcd_witness::{StoreRequest, VoteRejected, witness_id};
 
 /// Where the peer port accepts a [`WitnessCommand`]. The response is its result, or the text of an error.
 pub const WITNESS_PATH: &str = "/members/witness";
-/// For the tests of a store, which take about twenty requests.
+/// For the tests of a store, which race writes for several seconds.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const RELEASE_POLL: Duration = Duration::from_millis(5);
 

@@ -1,10 +1,20 @@
 //! Tests whether a store honours write conditions. Some accept and ignore them.
 
-use futures_util::future::try_join_all;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
 
 use super::location::Location;
+use super::store::ObjectVersion;
 
 const CONCURRENT_WRITES: usize = 4;
+/// A store that is not atomic passes single rounds by chance, above all while connections are still being opened.
+const ROUNDS_MAX: usize = 30;
+/// No further round begins after this time, because a store may allow one write per second.
+const RACE_DURATION_MAX: Duration = Duration::from_secs(8);
+/// Part of the error, and the content of the test object, once two writes have replaced one version.
+pub(crate) const NOT_ATOMIC: &str = "its conditional writes are not atomic";
 
 /// Overwrites the object of [`verify`], as a failover would the `record`.
 pub(super) async fn overwrite(location: &Location, name: &str, record: &str) -> Result<(), String> {
@@ -36,32 +46,139 @@ pub(super) async fn verify(location: &Location, name: &str) -> Result<(), String
         return Err(unfit("ignores the condition that an object does not exist"));
     }
     let found = location.get(name).await?;
-    let (_, version) =
+    let (content, mut version) =
         found.ok_or_else(|| unfit("does not return an object that was just written"))?;
-    let writes = (0..CONCURRENT_WRITES).map(async |_| {
-        let content = unique();
-        let written = location
-            .put(name, content.clone(), Some(version.clone()))
-            .await?;
-        Ok::<_, String>(written.map(|_| content))
-    });
-    let mut accepted: Vec<_> = try_join_all(writes).await?.into_iter().flatten().collect();
-    // Concurrent writes may all be rejected. One more also tests an outdated version.
-    let content = unique();
-    accepted.extend(
-        location
-            .put(name, content.clone(), Some(version))
-            .await?
-            .map(|_| content),
-    );
-    let [winner] = &accepted[..] else {
-        return Err(unfit(&format!(
-            "accepts {} writes that replace the same version",
-            accepted.len()
-        )));
+    let not_atomic = || {
+        format!(
+            "{}: the store has accepted several writes that replace the same version, so it cannot be a witness: {NOT_ATOMIC}. \
+             Use another store. To test this one again after an upgrade, use another prefix",
+            location.url
+        )
     };
-    match location.get(name).await? {
-        Some((content, _)) if content == winner => Ok(()),
-        _ => Err(unfit("returns outdated content")),
+    if content == NOT_ATOMIC {
+        return Err(not_atomic());
+    }
+    let began = Instant::now();
+    for round in 0..ROUNDS_MAX {
+        let mut results =
+            join_all((0..CONCURRENT_WRITES).map(|_| replace(location, name, &version))).await;
+        if round == 0 {
+            // Concurrent writes may all be rejected. One more also tests an outdated version.
+            results.push(replace(location, name, &version).await);
+        }
+        let winners = Vec::from_iter(results.iter().flatten().flatten().cloned());
+        if winners.len() > 1 {
+            if let Err(error) = record_failure(location, name).await {
+                tracing::warn!(error, "cannot record the failed test in the store");
+            }
+            return Err(not_atomic());
+        }
+        let (content, current) = location
+            .get(name)
+            .await?
+            .ok_or_else(|| unfit("loses objects"))?;
+        // The later rounds may run into a rate limit, which says nothing about the conditions.
+        if round == 0 {
+            results
+                .into_iter()
+                .try_for_each(|result| result.map(drop))?;
+            if winners.is_empty() {
+                return Err(unfit("accepts 0 writes that replace the same version"));
+            }
+        }
+        if winners.iter().any(|winner| content != winner) {
+            return Err(unfit("returns outdated content"));
+        }
+        version = current;
+        if began.elapsed() >= RACE_DURATION_MAX {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the new content if the store accepts it.
+async fn replace(
+    location: &Location,
+    name: &str,
+    version: &ObjectVersion,
+) -> Result<Option<String>, String> {
+    let content = unique();
+    let written = location
+        .put(name, content.clone(), Some(version.clone()))
+        .await?;
+    Ok(written.map(|_| content))
+}
+
+/// Keeps a later test from passing by chance, also after a restart or under another leader.
+async fn record_failure(location: &Location, name: &str) -> Result<(), String> {
+    let version = location.get(name).await?.map(|(_, version)| version);
+    let written = location.put(name, NOT_ATOMIC, version).await?;
+    written
+        .map(drop)
+        .ok_or_else(|| "the write was rejected".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::node::WitnessStore;
+
+    /// Has one object, and accepts a second write that replaces the version `lapse`.
+    struct RacyStore {
+        versions: Mutex<Vec<Bytes>>,
+        lapse: usize,
+    }
+
+    #[async_trait::async_trait]
+    impl WitnessStore for RacyStore {
+        async fn get(&self, _: &str, _: &str) -> Result<Option<(Bytes, ObjectVersion)>, String> {
+            let versions = self.versions.lock();
+            Ok(versions
+                .last()
+                .map(|content| (content.clone(), [Some(versions.len().to_string()), None])))
+        }
+
+        async fn put(
+            &self,
+            _: &str,
+            _: &str,
+            content: Bytes,
+            replaced: Option<ObjectVersion>,
+        ) -> Result<Option<ObjectVersion>, String> {
+            let mut versions = self.versions.lock();
+            let replaced = replaced.map_or(0, |[version, _]| version.unwrap().parse().unwrap());
+            let is_accepted = replaced == versions.len()
+                || replaced == self.lapse && replaced + 1 == versions.len();
+            versions.extend(is_accepted.then_some(content));
+            Ok(is_accepted.then(|| [Some(versions.len().to_string()), None]))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_lapse_in_any_round_fails_this_test_and_the_next() {
+        for lapse in (1..=ROUNDS_MAX).chain([usize::MAX]) {
+            let store = RacyStore {
+                versions: Mutex::default(),
+                lapse,
+            };
+            let location = Location {
+                store: Some(Arc::new(store)),
+                url: String::new(),
+                timeout: Duration::ZERO,
+            };
+            for _ in 0..2 {
+                let error = verify(&location, "test").await.err();
+                assert_eq!(
+                    error.map(|error| error.contains(NOT_ATOMIC)),
+                    (lapse <= ROUNDS_MAX).then_some(true)
+                );
+            }
+        }
     }
 }

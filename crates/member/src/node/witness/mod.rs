@@ -2,7 +2,7 @@
 
 mod changes;
 mod claim;
-mod conditions;
+pub(super) mod conditions;
 pub(super) mod health;
 mod location;
 mod object;
