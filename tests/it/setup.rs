@@ -1,6 +1,7 @@
 //! `etcd cluster` and `etcd cert` on simulated hosts. Commands are killed after each of their steps; `tests/lab` runs them
 //! under systemd.
 
+mod automation;
 mod day_two;
 mod host;
 mod keys;

@@ -276,8 +276,8 @@ impl<'a> Api<'a> {
         .await
     }
 
-    /// Without a password, the user can only authenticate with a certificate.
-    pub(super) async fn add_user(&self, name: &str, password: Option<&str>) -> Outcome {
+    /// Without a password, the user can only authenticate with a certificate. Returns false if the user exists.
+    pub(super) async fn add_user(&self, name: &str, password: Option<&str>) -> Outcome<bool> {
         self.call("for a quorum", async |client| {
             let request = pb::AuthUserAddRequest {
                 name: name.to_owned(),
@@ -291,7 +291,7 @@ impl<'a> Api<'a> {
                 "etcdserver: user name already exists",
                 client.user_add(request, deadline()).await,
             )
-            .map(drop)
+            .map(|added| added.is_some())
         })
         .await
     }

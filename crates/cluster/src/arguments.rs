@@ -39,13 +39,19 @@ pub(super) enum Command {
 }
 
 impl Command {
+    pub(super) fn restarts_now(&self) -> bool {
+        matches!(self, Self::Cluster { command: ClusterCommand::Init(Init { restart, .. })
+            | ClusterCommand::Join(Join { restart, .. })
+            | ClusterCommand::Repair(Repair { restart, .. }), .. } if restart.restart_now)
+    }
+
     /// Whether it may change the cluster in the name of this host. `repair` looks for clones itself.
     pub(super) fn acts_as_member(&self) -> bool {
         use ClusterCommand::{Leave, OkToStop, Repair, Status};
         match self {
             Self::Cluster { command, .. } => !matches!(
                 command,
-                Status | OkToStop | Repair(_) | Leave { force: true }
+                Status { .. } | OkToStop | Repair(_) | Leave { force: true }
             ),
             Self::Package { .. } => false,
             Self::Cert { command, .. } => {
@@ -120,7 +126,11 @@ pub(super) enum ClusterCommand {
         force: bool,
     },
     /// Show the health of all hosts, and how many failures the cluster tolerates
-    Status,
+    Status {
+        /// Describe this host for scripts: its state, its cluster, and whether a restart is pending. Also succeeds without a member
+        #[arg(long)]
+        local: bool,
+    },
     /// Wait until the cluster can spare this member, taking turns with other hosts; clusters that can spare none never wait
     OkToStop,
     /// After the permanent loss of quorum, continue with this member alone, and print a join token
@@ -173,6 +183,13 @@ pub(super) enum CertCommand {
     Agent,
 }
 
+#[derive(Args)]
+pub(super) struct RestartOption {
+    /// If the member needs a restart, do not wait until the cluster can spare it
+    #[arg(long)]
+    restart_now: bool,
+}
+
 /// How a new member is known to others.
 #[derive(Args)]
 pub(super) struct Identity {
@@ -223,12 +240,17 @@ pub(super) struct Init {
     /// Encrypt the archive, with this public age key as a recovery key; can be repeated
     #[arg(long, value_name = "KEY", requires = "backup_to")]
     pub(super) backup_recipient: Vec<String>,
-    /// Serve /metrics and health checks on all members: a port, ADDRESS:PORT or a URL; plaintext unless https://
+    /// Serve /metrics and health checks at a port, ADDRESS:PORT or URL, in plaintext unless it has https://. Hosts that join later do the same
     #[arg(long, value_name = "ADDRESS", value_parser = metrics_url)]
     pub(super) metrics: Option<String>,
-    /// Compact history older than this on all members, such as 8h or 7d
+    /// Compact history older than this, such as 8h or 7d. Hosts that join later do the same
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(super) history_retention: Option<Duration>,
+    /// Found a new cluster although members of another one are calling this host
+    #[arg(long)]
+    pub(super) new_cluster: bool,
+    #[command(flatten)]
+    restart: RestartOption,
     #[command(flatten)]
     pub(super) authorities: Authorities,
 }
@@ -248,6 +270,8 @@ pub(super) struct Join {
     /// Also run an archiver on this host; see etcd cluster init
     #[arg(long, value_name = "LOCATION")]
     pub(super) backup_to: Option<String>,
+    #[command(flatten)]
+    restart: RestartOption,
 }
 
 #[derive(Args)]
@@ -274,6 +298,8 @@ pub(super) struct Repair {
     /// Rejoin under a new ID in any case: for a member whose data is lost, rolled back or inconsistent
     #[arg(long)]
     pub(super) replace: bool,
+    #[command(flatten)]
+    restart: RestartOption,
 }
 
 #[derive(Args)]

@@ -14,6 +14,7 @@ mod cert;
 mod clone_detection;
 mod data;
 mod host;
+mod local_status;
 mod membership;
 mod package;
 mod peers;
@@ -70,7 +71,8 @@ pub fn main() -> ExitCode {
         write_out,
         timeout,
     } = *common;
-    let host = Host::new(report::Report::new(write_out, dry_run), timeout);
+    let mut host = Host::new(report::Report::new(write_out, dry_run), timeout);
+    host.restarts_now = command.restarts_now();
     let outcome = runtime.block_on(async {
         standby::check_drill(&host, &command)?;
         if command.acts_as_member() {
@@ -90,7 +92,8 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
             ClusterCommand::Join(options) => execute(host, join::plan(host, options)),
             ClusterCommand::Invite(options) => execute(host, invite::plan(host, options)),
             ClusterCommand::Leave { force } => execute(host, leave::plan(host, force)),
-            ClusterCommand::Status => Box::pin(status::run(host)),
+            ClusterCommand::Status { local: true } => Box::pin(local_status::run(host)),
+            ClusterCommand::Status { local: false } => Box::pin(status::run(host)),
             ClusterCommand::OkToStop => Box::pin(stop_check::run(host)),
             ClusterCommand::Recover(options) => execute(host, recover::plan(host, options)),
             ClusterCommand::EndDrill => execute(host, drill::plan_end(host)),

@@ -43,6 +43,7 @@ pub(super) fn check_drill(host: &Host, command: &Command) -> Outcome {
             command,
             ClusterCommand::Leave { force: true }
                 | ClusterCommand::OkToStop
+                | ClusterCommand::Status { local: true }
                 | ClusterCommand::EndDrill
                 | ClusterCommand::Recover(Recover { drill: true, .. })
         ),

@@ -244,7 +244,18 @@ async fn grant(
         None => {
             host.step(format!("create the user {name}"), async {
                 let password = has_password.then(|| password(output, false)).transpose()?;
-                api.add_user(name, password.as_deref()).await
+                if api.add_user(name, password.as_deref()).await? || !has_password {
+                    return Ok(());
+                }
+                // Another host has been faster, and may have chosen another password.
+                if !api.is_auth_enabled().await? {
+                    return Err(format!(
+                        "another host has just created it: copy the password from there to {}",
+                        output.path(PASSWORD)
+                    )
+                    .into());
+                }
+                check_password(host, api, output, options).await
             })
             .await?;
         }

@@ -29,6 +29,8 @@ pub(super) struct Host {
     pub(super) root: PathBuf,
     pub(super) store: PkiStore,
     pub(super) report: Report,
+    /// `--restart-now`
+    pub(super) restarts_now: bool,
     timeout: Option<Duration>,
     lock: OnceCell<File>,
 }
@@ -41,6 +43,7 @@ impl Host {
             root,
             report,
             timeout,
+            restarts_now: false,
             lock: OnceCell::new(),
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::callers;
 use crate::api::{Api, deadline};
 use crate::arguments::Init;
 use crate::backup::ARCHIVER;
@@ -130,6 +131,12 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
         && !host.is_encryption_required().await?
         && (needs_key || !is_configured || !is_serving || !host.has_earlier_archiver().await?);
     let is_alone = stored.is_none_or(|stored| stored.membership.members().count() <= 1);
+    if state.is_none() && !options.new_cluster {
+        Box::pin(callers::reject(host, &config, &details, replaces_member)).await?;
+    }
+    if !is_alone && !changes.is_empty() {
+        host.report.note("--metrics and --history-retention change only this member: repeat this command on each of the others");
+    }
     // A repetition must not replace a token that has expired or was revoked.
     let has_invited = state
         .as_ref()
@@ -166,6 +173,9 @@ impl Plan for InitPlan {
         steps.run_agent();
         if self.replaces_member {
             steps.set_aside_unused(&self.config, "init");
+        }
+        if host.edit_settings(&self.changes)?.summary().is_some() || host.needs_restart()? {
+            steps.await_turn();
         }
         let is_changed = steps.reconfigure(self.changes.clone(), self.is_serving)?;
         let expected = self.lacks_auth.then(|| ENABLE_AUTH.to_owned());

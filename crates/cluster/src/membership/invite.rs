@@ -149,6 +149,9 @@ impl Steps<'_> {
         });
         self.conclude(async move {
             match host.open_token()? {
+                Some(_) if host.is_dry_run() => {
+                    Ok(host.report.line("A real run would print a join token."))
+                }
                 Some(id) => host.print_token(verb, &id),
                 None if uses > 0 => Ok(()),
                 None => Ok(host.report.line("To add a host, run: etcd cluster invite")),

@@ -25,7 +25,7 @@ use etcd_datadir::migration::StoredMember;
 use etcd_pki::{ClusterMember, Error, HostDetails, HostKey, Token};
 
 /// The journal entry with the inherited settings.
-const JOURNAL: &str = "join";
+pub(crate) const JOURNAL: &str = "join";
 
 pub(crate) struct JoinPlan {
     config: Config,
@@ -241,6 +241,7 @@ impl Plan for JoinPlan {
             // Its settings have been overwritten.
             steps.configure(settings(host, config, details, &self.members, &[])?, true)?;
         }
+        steps.await_turn_if_outdated();
         steps.start_member();
         if self.is_standby {
             steps.then(catch_up(host, config, details, true));

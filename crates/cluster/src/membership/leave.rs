@@ -103,6 +103,9 @@ impl Plan for LeavePlan {
         steps.set_aside(&self.config, "leave");
         steps.configure(self.changes.clone(), false)?;
         steps.then(async { host.clear_journal("") });
+        if matches!(self.departure, Departure::Forced) {
+            steps.then(async { host.write_journal(super::callers::LEFT, &()) });
+        }
         steps.forget_cluster_key()?;
         if pki.exists() && matches!(self.departure, Departure::Forced) {
             // These may be the only copies of the CA keys.

@@ -1,5 +1,6 @@
 //! The commands that add, remove, repair or stop a member.
 
+mod callers;
 pub(crate) mod init;
 pub(crate) mod invite;
 pub(crate) mod join;

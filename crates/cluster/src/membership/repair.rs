@@ -152,6 +152,7 @@ async fn plan_data(host: &Host, config: &Config, replace: bool) -> Outcome<Optio
 impl Plan for DataRepair {
     fn list<'a>(&'a self, _: &'a Host, steps: &mut Steps<'a>) -> Outcome {
         let (member_dir, replace) = (&self.member_dir, self.replace);
+        steps.await_turn();
         steps.stop_member();
         let step = if replace {
             "have the next start set the data aside, and rejoin under a new ID"

@@ -154,6 +154,7 @@ impl HostRepair {
         steps.change_pki(what, |state| state.describe(|it| it.clone_from(details)));
         steps.run_agent();
         steps.append(data);
+        steps.await_turn_if_outdated();
         steps.start_member();
         let urls = [peer_url(details)];
         if !self.member.peer_urls.contains(&urls[0]) {

@@ -12,6 +12,7 @@ use crate::data;
 use crate::host::service;
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
+use crate::plan::Steps;
 use etcd_config::Config;
 use etcd_core::membership::Member;
 use etcd_doctor::prometheus::Metrics;
@@ -30,6 +31,43 @@ pub(crate) async fn run(host: &Host) -> Outcome {
     Ok(host
         .report
         .line(Box::pin(wait_for_turn(host, service::MEMBER, &config)).await?))
+}
+
+impl Steps<'_> {
+    /// Waits until the cluster can spare this host's member, if that serves clients.
+    pub(crate) fn await_turn(&mut self) {
+        self.then(await_turn_to_restart(self.host));
+    }
+
+    /// Like [`Self::await_turn`], if an earlier step or run has changed the member's settings.
+    pub(crate) fn await_turn_if_outdated(&mut self) {
+        let host = self.host;
+        self.then(async {
+            if host.needs_restart()? {
+                await_turn_to_restart(host).await?;
+            }
+            Ok(())
+        });
+    }
+}
+
+async fn await_turn_to_restart(host: &Host) -> Outcome {
+    if host.restarts_now || !service::is_ready(service::MEMBER).await? {
+        return Ok(());
+    }
+    let config = host.service_config()?.config;
+    // A member whose data or credentials are unreadable needs its repair in any case.
+    let (Ok(Some(stored)), Ok(peers)) = (data::stored(&config), PeerPorts::new(host, &config))
+    else {
+        return Ok(());
+    };
+    // No member that serves means no quorum to lose, or a host that is cut off.
+    let probes = join_all(stored.membership.voters().map(|voter| peers.probe(voter))).await;
+    if probes.iter().any(Result::is_ok) {
+        let waited = Box::pin(wait_for_turn(host, service::MEMBER, &config)).await;
+        waited.map_err(|error| format!("the member was not restarted: {error}. Repeat this command later, or pass --restart-now"))?;
+    }
+    Ok(())
 }
 
 fn unknown(error: impl std::fmt::Display) -> String {

@@ -11,6 +11,7 @@ mod running;
 use crate::arguments::PackageCommand;
 use crate::host::{Host, Outcome};
 pub use former::run_previous_program;
+pub(crate) use running::{has_other_etcd, is_restart_pending};
 
 pub(crate) async fn run(host: &Host, command: PackageCommand) -> Outcome {
     match command {

@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use etcd_base::disk::RealDisk;
 use etcd_config::Config;
 use etcd_config::replacement::{Installation, Service};
+use etcd_config::table::OPTIONS;
 use etcd_storage::store::{database_path, locate};
 use procfs::process::{FDTarget, Process};
 
 use super::former::{self, PROGRAM, STATE};
-use crate::host::service::{has_systemd, property, systemctl};
+use crate::host::service::{MEMBER, has_systemd, property, systemctl};
 use crate::host::{Host, Outcome};
 
 pub(super) const INSTANCES: &str = "etcd@*.service";
@@ -71,6 +72,58 @@ impl MainProcess {
         }
         Ok(())
     }
+}
+
+/// Whether `etcd.service` runs with another program, or with other settings, than its next start would use.
+pub(crate) async fn is_restart_pending(host: &Host, next: &Config) -> Outcome<bool> {
+    let Some(process) = MainProcess::of(host, MEMBER).await? else {
+        return Ok(false);
+    };
+    let current = process.config(host)?;
+    let rows = current.settings.rows().iter().zip(next.settings.rows());
+    // `etcd cluster` updates the settings of the first start while the member runs.
+    let mut rows = OPTIONS
+        .iter()
+        .zip(rows)
+        .filter(|(option, _)| !option.name.starts_with("initial-cluster"));
+    Ok(!process.is_current(host)
+        || host.needs_restart()?
+        || rows.any(|(_, (old, new))| old.value != new.value))
+}
+
+/// Whether the host has the unit, the process or the data of an etcd other than the packaged member.
+pub(crate) async fn has_other_etcd(host: &Host) -> Outcome<bool> {
+    let own = MainProcess::of(host, MEMBER)
+        .await?
+        .map(|process| process.0.pid);
+    let is_other_member = |process: &Process| {
+        let is_wal = |target| matches!(target, FDTarget::Path(path) if path.extension().is_some_and(|end| end == "wal"));
+        Some(process.pid) != own
+            && process.stat().is_ok_and(|stat| stat.comm == "etcd")
+            && process
+                .fd()
+                .into_iter()
+                .flatten()
+                .flatten()
+                .any(|descriptor| is_wal(descriptor.target))
+    };
+    let mut nested = host
+        .path("/var/lib/etcd")
+        .read_dir()
+        .into_iter()
+        .flatten()
+        .flatten();
+    Ok(Installation::current(&host.root).is_upstream()
+        || former::has_own_unit(host)
+        || ["/etc/kubernetes/manifests/etcd.yaml", "/usr/local/bin/etcd"]
+            .map(|path| host.path(path))
+            .iter()
+            .any(|path| path.exists() && !is_same_file(path, &host.path(PROGRAM)))
+        || nested.any(|entry| entry.path().join("member").exists())
+        || has_systemd(host)
+            && procfs::process::all_processes()?
+                .flatten()
+                .any(|process| is_other_member(&process)))
 }
 
 fn is_same_file(a: &Path, b: &Path) -> bool {

@@ -1,0 +1,100 @@
+//! The commands as provisioning repeats them.
+
+use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
+use std::time::Duration;
+
+use super::host::{Host, text};
+use super::{INIT, token};
+
+fn state(host: &Host) -> String {
+    host.etcd("cluster status --local")["state"]
+        .as_str()
+        .unwrap()
+        .to_owned()
+}
+
+#[test]
+fn repeated_commands_neither_found_a_second_cluster_nor_cost_the_quorum() {
+    let [a, b, c] = [Host::installed("a"), Host::new("b"), Host::new("c")];
+    let fresh_settings = a.settings();
+    assert_eq!([state(&a), state(&b)], ["fresh", "fresh"]);
+    a.killed_after(INIT, |_| true);
+    assert_eq!(state(&a), "initializing");
+    let token = token(&a.etcd(INIT));
+    assert!(!text(&a.run("cluster init --dry-run")).contains(&token));
+    b.killed_after(&format!("cluster join {token}"), |step| {
+        step.contains("as a learner")
+    });
+    assert_eq!(state(&b), "joining");
+    for host in [&b, &c] {
+        host.etcd(&format!("cluster join {token}"));
+    }
+    let status = c.etcd("cluster status --local");
+    assert_eq!(
+        status["cluster_id"],
+        a.etcd("cluster status --local")["cluster_id"]
+    );
+    assert_eq!(
+        (&status["state"], &status["healthy"]),
+        (&"member".into(), &true.into())
+    );
+
+    let issued = [&a, &b, &c].map(|host| {
+        host.command(
+            env!("CARGO_BIN_EXE_etcd"),
+            "cert issue web --for json --prefix /",
+        )
+        .spawn()
+        .unwrap()
+    });
+    let succeeded = issued.map(|mut command| command.wait().unwrap().success());
+    assert_eq!(
+        succeeded
+            .iter()
+            .filter(|has_succeeded| **has_succeeded)
+            .count(),
+        1
+    );
+
+    a.power_off();
+    etcd_harness::until("a new leader", || {
+        b.etcd("cluster status --local")["healthy"] == true
+    });
+    b.rejects(
+        "cluster init --history-retention 8h --timeout 2s",
+        "--restart-now",
+    );
+    let forced = b.etcd("cluster init --history-retention 8h --restart-now");
+    assert!(forced["notes"].to_string().contains("only this member"));
+
+    fs::remove_dir_all(a.path("var/lib/etcd/member")).unwrap();
+    assert_eq!(state(&a), "data-lost");
+    for directory in ["etc/etcd/pki/cluster", "var/lib/etcd-cluster"] {
+        fs::remove_dir_all(a.path(directory)).unwrap();
+    }
+    assert_eq!(state(&a), "misconfigured");
+    fs::write(a.path("etc/etcd/config/etcd.conf"), fresh_settings).unwrap();
+    a.rejects(INIT, "--replace a");
+    a.etcd(&format!("{INIT} --new-cluster --dry-run"));
+    a.etcd("cluster leave --force");
+    a.etcd(&format!("{INIT} --dry-run"));
+}
+
+#[test]
+fn health_checks_of_the_peer_port_do_not_stop_init() {
+    let host = Host::new("a");
+    let mut init = host
+        .command(env!("CARGO_BIN_EXE_etcd"), &format!("{INIT} --dry-run"))
+        .spawn()
+        .unwrap();
+    let mut checks = 0;
+    while init.try_wait().unwrap().is_none() {
+        if let Ok(mut stream) = TcpStream::connect(("127.0.0.1", host.peer_port)) {
+            checks += usize::from(stream.write_all(b"GET /version HTTP/1.0\r\n\r\n").is_ok());
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    assert!(init.wait().unwrap().success() && checks > 0);
+}
