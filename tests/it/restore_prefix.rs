@@ -289,3 +289,29 @@ fn a_restore_whose_result_fits_its_quota_finishes() {
         "{keys}"
     );
 }
+
+#[test]
+fn a_kubernetes_namespace_is_restored_without_its_neighbours() {
+    let member = Member::start(&[]);
+    for key in [
+        "namespaces/a",
+        "namespaces/ab",
+        "pods/a/1",
+        "pods/a/2",
+        "pods/ab/1",
+        "events/a/1",
+    ] {
+        ok(&member, &format!("put /registry/{key} 1"));
+    }
+    let restore = format!(
+        "restore --yes --revision {} --kubernetes-namespace",
+        revision(&member)
+    );
+    ok(&member, "del --prefix /");
+    fails(&member, &format!("{restore} typo"), "has no namespace");
+    ok(&member, &format!("{restore} a"));
+    assert_eq!(
+        ok(&member, "get --prefix /"),
+        "/registry/namespaces/a\n1\n/registry/pods/a/1\n1\n/registry/pods/a/2\n1\n"
+    );
+}

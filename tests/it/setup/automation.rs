@@ -22,7 +22,7 @@ fn repeated_commands_neither_found_a_second_cluster_nor_cost_the_quorum() {
     assert_eq!([state(&a), state(&b)], ["fresh", "fresh"]);
     a.killed_after(INIT, |_| true);
     assert_eq!(state(&a), "initializing");
-    let token = token(&a.etcd(INIT));
+    let token = token(&a.etcd(INIT)).to_owned();
     assert!(!text(&a.run("cluster init --dry-run")).contains(&token));
     b.killed_after(&format!("cluster join {token}"), |step| {
         step.contains("as a learner")

@@ -70,3 +70,26 @@ guide() {
 follow() {
     sh_in "$1" "$(guide "$2" | sed "${3:-}")" 180 >"$work/guide.log" 2>&1 || fail "'$2' on $1: $(tail -n 5 "$work/guide.log")"
 }
+
+# steps NAME: prints the commands of a procedure, one on each line.
+steps() { guide "$1" | sed -e :a -e '/\\$/{N; s/\\\n//; ba}'; }
+
+# follow_steps MACHINE NAME [SED-SCRIPT]: runs each command in a new shell, with root's usual path.
+follow_steps() {
+    local commands command
+    commands=$(steps "$2" | sed "${3:-}")
+    while IFS= read -r command; do quietly "$1" "PATH=/usr/local/bin:\$PATH; $command" 180 </dev/null; done <<<"$commands"
+}
+
+# Words with a digit, and the width of columns, differ between runs.
+stable_parts() { sed -E 's/[^ ]*[0-9][^ ]*/#/g; s/-{3,}/-/g; s/ +/ /g; s/^ //; s/ $//'; }
+
+# assert_sample NAME: the last `follow` has printed each line of the block "NAME output". `...` stands for the rest of a line.
+assert_sample() {
+    local actual expected line
+    actual=$(stable_parts <"$work/guide.log")
+    expected=$(guide "$1 output" | sed 's/\.\.\..*//' | stable_parts)
+    while IFS= read -r line; do
+        [[ $actual == *"$line"* ]] || fail "'$1' does not print '$line': $(<"$work/guide.log")"
+    done <<<"$expected"
+}

@@ -207,7 +207,7 @@ scenario_archive_credentials() {
 
 # reaches_upgrade MACHINE: whether the manual's command gets past its snapshot. Without errexit, as in an operator's shell.
 reaches_upgrade() {
-    [[ $(run "$1" timeout 600 bash -c "apt-get() { echo upgraded; }; $(guide "upgrade recipe")" 2>/dev/null) == upgraded ]]
+    [[ $(run "$1" timeout 600 bash -ec "apt-get() { echo upgraded; }; $(guide "upgrade recipe")" 2>/dev/null) == upgraded ]]
 }
 
 # Without an archive or any settings: alone without TLS, then on each member of a cluster.

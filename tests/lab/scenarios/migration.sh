@@ -12,12 +12,18 @@ tarball_member() {
         sh_in "m$1" "cat >/etc/systemd/system/$2.service"
     [[ $1 != 1 ]] || run m1 sed -i "/^Env/d; s|^Exec.*|& $(run m1 sed s/^ETCD_/--/ /etc/etcd.env | tr 'A-Z_\n' 'a-z- ')|" "/etc/systemd/system/$2.service"
     quietly "m$1" "systemctl enable --now --no-block $2"
-    guide "tarball variables" | sed "s|unit=.* data=|unit=$2 user=$3 bin=$4 data=|" | sh_in "m$1" 'cat >/tmp/variables'
+    echo "/50-hardening/!s/etcd.service/$2.service/; s/root:/$3:/; s|/usr/local/bin|$4|g; \\|^ln .* /usr/bin/\$|d" >"$work/values.$1"
 }
 
-# follow_tarball NUMBER NAME: doctor may warn, for example of the missing TLS.
-follow_tarball() {
-    follow "m$1" "$2" '1s|^\(tools=.*\)\?|PATH=/usr/local/bin:$PATH; . /tmp/variables; |; s/doctor$/& || [ $? = 1 ]/'
+# follow_tarball NUMBER NAME [SED-SCRIPT]: with the values of that machine. doctor may warn, for example of the missing TLS.
+follow_tarball() { follow_steps "m$1" "$2" "${3:-}; $(<"$work/values.$1"); "'s/doctor$/& || [ $? = 1 ]/'; }
+
+# adopt_settings NUMBER: the check of the move must fail at first. Applies its fixes.
+adopt_settings() {
+    local check
+    check=$(steps "tarball move" | sed -n "$(<"$work/values.$1"); /--packaged/p")
+    ! sh_in "m$1" "$check" >"$work/output" || fail "m$1 may move without its settings"
+    sed -n 's|^  fix: set `\(.*\)` in /etc/etcd/config/etcd.conf$|\1|p' "$work/output" | sh_in "m$1" 'cat >>/etc/etcd/config/etcd.conf'
 }
 
 # assert_server NUMBER PATH COUNT: the host's only etcd runs that program, which is ours if the count is 1.
@@ -55,9 +61,8 @@ scenario_cluster_from_tarball() {
     for number in 1 2 3; do
         pid=$(run m$number pgrep -x etcd)
         quietly m$number "$dpkg_install"
-        ! sh_in m$number ". /tmp/variables; $(guide "tarball move")" &>/dev/null || fail "m$number has moved without its settings"
+        adopt_settings $number
         assert_eq "$(run m$number pgrep -x etcd)" "$pid" "the process on m$number"
-        sh_in m$number '{ cat /etc/etcd.env; echo ETCD_CLUSTER_VERSION_MAX=3.5; } >>/etc/etcd/config/etcd.conf'
         follow_tarball $number "tarball move"
         quietly m$number 'echo ETCD_QUOTA_BACKEND_BYTES=3000000000 >>/etc/etcd/config/etcd.conf
             PATH=/usr/local/bin:$PATH; etcd config check --unit; systemctl restart etcd; journalctl --sync'
@@ -74,13 +79,88 @@ scenario_cluster_from_tarball() {
     stop_load
 }
 
+# assert_serves COUNT: m1 runs our server if the count is 1, under the operator's unit, and has every key. Adds one.
+assert_serves() {
+    assert_server 1 /usr/local/bin/etcd "$1"
+    assert_eq "$(property UnitFileState) $(run m1 /tmp/upstream/etcdctl get --prefix key --keys-only | count key)" "enabled $keys" "unit and keys"
+    keys=$((keys + 1))
+    quietly m1 "/tmp/upstream/etcdctl put key$keys 1"
+}
+
+# The unit has never read its file of settings, so the data is in /default.etcd.
+scenario_rollback_after_each_step() {
+    local last keys=0
+    copy_upstream_files
+    if [[ $(run m1 /tmp/upstream/etcd --version) == *'Version: 3.4'* ]]; then
+        note "the etcd of $release is too old for a rollback"
+        return
+    fi
+    quietly m1 'install /tmp/upstream/etcd{,ctl} /usr/local/bin/; dpkg -i /packages/tools/*.deb
+        printf "%s\n" [Install] WantedBy=multi-user.target [Service] Type=notify EnvironmentFile=-/opt/missing.conf \
+            Environment=ETCD_ENABLE_V2=true ExecStart=/usr/local/bin/etcd >/etc/systemd/system/etcd.service
+        systemctl enable --now etcd'
+    echo 's|/var/lib/etcd|/default.etcd|' >"$work/values.1"
+    assert_serves 0
+    # A v2 key that arrives after the checks makes the server refuse the data.
+    follow_tarball 1 "tarball switch" '$d'
+    quietly m1 'ETCDCTL_API=2 /tmp/upstream/etcdctl set /old 1; ! systemctl restart etcd'
+    follow_tarball 1 "tarball rollback"
+    quietly m1 'ETCDCTL_API=2 /tmp/upstream/etcdctl rm /old'
+    for last in $(seq "$(steps "tarball switch" | wc -l)"); do
+        follow_tarball 1 "tarball switch" "1,$last!d"
+        follow_tarball 1 "tarball rollback"
+        assert_serves 0
+    done
+    follow_tarball 1 "tarball switch"
+    quietly m1 "$dpkg_install; echo ETCD_DATA_DIR=/var/lib/etcd >>/etc/etcd/config/etcd.conf"
+    drop_in advice EnvironmentFile=/etc/etcd/config/etcd.conf
+    adopt_settings 1
+    for last in $(seq "$(steps "tarball move" | wc -l)"); do
+        install_packages
+        follow_tarball 1 "tarball move" "1,$last!d"
+        [[ $(property FragmentPath) == /etc/* ]] || quietly m1 'install -D -t /etc/systemd/system/etcd.service.d /usr/share/etcd/50-hardening.conf'
+        follow_tarball 1 "tarball move back"
+        assert_serves 1
+    done
+    follow_tarball 1 "tarball rollback"
+    assert_serves 0
+}
+
+# Debian's package is installed, but the operator's own units are in use.
+scenario_own_units_beside_debian() {
+    install_from_debian m1 etcd-server etcd-client
+    quietly m1 'printf "%s\n" [Service] ExecStart=true >/lib/systemd/system/etcd-backup.service'
+    assert_refused 1 "$dpkg_install"
+    quietly m1 'mv /lib/systemd/system/etcd-backup.service /etc/systemd/system/; systemctl stop etcd; cp /usr/bin/etcd /usr/local/bin/
+        printf "%s\n" [Service] Type=notify ExecStart=/usr/local/bin/etcd >/etc/systemd/system/store.service
+        systemctl start store; etcdctl put old 1'
+    assert_refused 1 "$dpkg_install"
+    quietly m1 "systemctl disable --now etcd; $dpkg_install; systemctl stop store; sleep 3; systemctl start store"
+    assert_eq "$(property UnitFileState) $(property MainPID)" "disabled 0" "the packaged unit"
+    assert_value old 1
+}
+
+scenario_refused_upgrade_of_overwritten_unit() {
+    halt m1
+    add_disk m1
+    boot m1 1
+    install_and_start
+    upstream_unit --data-dir=/var/lib/etcd/own --max-txn-ops=7 |
+        quietly m1 'cat >/lib/systemd/system/etcd.service; systemctl daemon-reload; systemctl restart etcd'
+    put old 1
+    assert_refused 1 "$dpkg_install"
+    reboot_m1
+    wait_active 30
+    assert_value old 1
+}
+
 # The tools replace nothing, whichever etcd is installed.
 scenario_tools_beside_debian() {
     local pid
     install_from_debian m1 etcd-server etcd-client
     until_in m1 'etcdctl put old 1' 30 || fail "Debian's etcd does not accept a put"
     pid=$(property MainPID)
-    sh_in m1 'echo tools=/usr/libexec/etcd-tools unit=etcd data=/var/lib/etcd/default >/tmp/variables'
+    echo 's|/var/lib/etcd|&/default|' >"$work/values.1"
     quietly m1 'dpkg -i /packages/tools/*.deb'
     follow_tarball 1 "migration check"
     quietly m1 'dpkg -P etcd-tools; rpm -i --nodeps /packages/tools/*.rpm'
@@ -143,7 +223,14 @@ scenario_move_data() {
     sh_in m1 'echo [Service] >/etc/systemd/system/etcd.service.d/invalid.conf'
     run m1 etcd config check --unit >/dev/null || fail "the check rejects a corrected unit before daemon-reload"
     drop_in invalid
-    follow m1 "move data"
+    follow m1 "restrict the member"
+    local nested='s|/var/lib/etcd|&/default|g' check='etcd config check --unit --new-data-dir=/data/etcd'
+    follow_steps m1 "move data" 3q
+    assert_prints m1 'add ReadWritePaths=/data/etcd' sh -c "$check"
+    drop_in disk ReadWritePaths=/data/etcd
+    follow_steps m1 "move data" "$nested; 7q"
+    assert_prints m1 'must not continue' sh -c "$check"
+    follow_steps m1 "move data" "$nested; 1,7d"
     assert_prints m1 /data/etcd/member/snap/db ls -l "/proc/$(property MainPID)/fd"
     assert_value old 1
 }

@@ -16,10 +16,10 @@ boot_second_site() {
     done
 }
 
-# invited INVITER MACHINE BLOCK [ARGUMENTS]
+# invited INVITER MACHINE BLOCK ARGUMENTS
 invited() {
     run "$1" etcd cluster invite >"$work/guide.log" 2>&1
-    follow "$2" "$3" "$(with_token); $from_first_site; s,--learner,& ${4:-},"
+    follow "$2" "$3" "$(with_token); s,--learner.*,--learner $4,"
 }
 
 # during_cut [MACHINE]: only that machine's site accepts writes, and both do afterwards.
@@ -72,12 +72,12 @@ scenario_sites() {
     start_api_server
     create_objects first
 
-    invited m1 m4 "sites join" "--backup-to /srv/b"
+    invited m1 m4 "sites join" "--san etcd.lab --backup-to /srv/b"
     follow m4 "sites drill"
     assert_eq "$(state 4 ActiveState etcd-backup) $(state 4 ActiveState etcd-pki) $(run m4 sh -c 'ls -d /srv/b/*/ | wc -l')" "inactive inactive 1" \
         "the drill's archiver, agent and timelines"
     assert_objects 4 m4
-    invited m1 m4 "sites end drill" "--san etcd.lab"
+    follow m4 "sites end drill"
 
     for number in 5 6; do invited m1 m$number "sites join" "--san etcd.lab"; done
     during_cut m3
@@ -116,4 +116,70 @@ scenario_sites() {
     assert_objects 16 m2
     kill "$link_pid"
     wait "$link_pid" || :
+}
+
+# assert_drill: m2 accepts writes, both hosts name the drill, and no backup takes its data.
+assert_drill() {
+    local machine command
+    until_in m2 'etcdctl put /web/state drill' 60 || fail "the drill accepts no writes"
+    for machine in m1 m2; do
+        for command in 'systemctl status etcd' 'etcd cluster status' 'etcdctl doctor'; do
+            until_in $machine "$command 2>&1 | grep -qi 'is in a drill'" 30 || fail "$command on $machine does not name the drill"
+        done
+    done
+    ! run m2 systemctl start etcd-backup-now &>/dev/null || fail "the drill is backed up"
+}
+
+reboot_standby() {
+    halt m2
+    sleep 1
+    boot m2 2 starting
+}
+
+# The standby has its WAL on a volume of its own.
+scenario_drills() {
+    local round id
+    add_disk m2
+    mkdir -p "$work"/m2.disk/{wal,volume}
+    echo '/volume /wal none bind' >>"$work/m2.disk/etc/fstab"
+    boot m2 2
+    at_once "$dpkg_install" 1 2
+    quietly m2 'systemctl stop etcd; rm -r /var/lib/etcd/member; chown etcd: /wal; echo ETCD_WAL_DIR=/wal >>/etc/etcd/config/etcd.conf'
+    follow m1 "sites limit"
+    follow m1 "cluster init"
+    follow m2 "sites join" "$(with_token)"
+    assert_sample "sites join"
+    quietly m1 'etcd cert issue web --prefix /web/'
+    id=$(member_id 2)
+    for round in plain reboot interruption; do
+        follow m2 "sites drill"
+        assert_sample "sites drill"
+        [[ $round != reboot ]] || reboot_standby
+        assert_drill
+        put /web/state $round
+        if [[ $round == interruption ]]; then
+            # Killed when it has moved the WAL back, but not the database.
+            quietly m2 '! strace -f -o /dev/null -P /var/lib/etcd/member.before-recover-* -e inject=/rename:signal=KILL etcd cluster end-drill'
+            reboot_standby
+        fi
+        follow m2 "sites end drill"
+        assert_sample "sites end drill"
+        until_in m2 "etcdctl get /web/state --consistency=s | grep -x $round && systemctl is-active etcd-backup" 60 || fail "no standby after: $round"
+        assert_eq "$(member_id 2) $(run m2 systemctl is-enabled etcd etcd-pki etcd-backup.timer | xargs)" "$id enabled enabled enabled" "ID and units"
+    done
+    put /web/state production
+    until_in m1 'etcd cluster status | grep "is 0 revisions"' 30 || fail "the standby lags"
+    follow m1 "sites status"
+    assert_sample "sites status"
+    follow m1 "upgrade check"
+
+    run m1 systemctl stop etcd
+    assert_prints m2 sites.md etcd cluster status
+    follow m2 "sites failover" s/a1,a2,a3/m1/
+    assert_sample "sites failover"
+    assert_prints m1 production bash -c "echo $network.12 etcd.example.org >>/etc/hosts; $as_web
+        ETCDCTL_ENDPOINTS=https://etcd.example.org:2379 etcdctl get /web/state"
+    quietly m2 'systemctl start etcd-backup-now; etcdutl snapshot restore --from /srv/etcd-archive --disable-auth --data-dir /tmp/restored
+        systemctl stop etcd; systemd-run -p Type=notify etcd --data-dir /tmp/restored'
+    assert_prints m2 production etcdctl --endpoints http://localhost:2379 get /web/state
 }

@@ -70,7 +70,7 @@ scenario_rolling_upgrade() {
     fields=$(sh_in m1 "$with_settings; etcdctl get --prefix /web/ --count-only -w fields" | awk '/^"(Revision|Count)"/ { print $3 }')
     read -r revision keys <<<"${fields//$'\n'/ }"
     for number in 1 2 3; do
-        follow m$number "upgrade check" "s|^etcdctl|$with_settings; &|"
+        follow m$number "upgrade check"
         quietly m$number "$dpkg_install"
         until_in m1 "($with_settings; etcdctl endpoint health --cluster)" || fail "the cluster is unhealthy after the upgrade of m$number"
         sleep 5
