@@ -79,7 +79,7 @@ lint: deps
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --workspace --all-features --lib --examples \
 		--no-deps --document-private-items --keep-going --quiet
 
-## packages   build the .deb and .rpm packages into $(PACKAGES)
+## packages   build the .deb and .rpm packages and the Ansible collection into $(PACKAGES)
 PACKAGES ?= target/packages
 packages:
 	packaging/packages $(PACKAGES)

@@ -1,0 +1,33 @@
+argument_specs:
+  main:
+    short_description: Inspects the hosts of the group etcd for the playbook etcd_systemd.cluster.apply
+    options:
+      etcd_packages:
+        description: The packages etcd-server and etcd-client, as .deb files on the controller or as NAME=VERSION for apt.
+        type: list
+        elements: str
+        required: true
+      etcd_address: {description: The IP address or host name at which others reach this host., type: str, required: true}
+      etcd_name: {description: The name of the member. The default is the host's name in the inventory., type: str}
+      etcd_sans: {description: Further names for the member's certificates., type: list, elements: str, default: []}
+      etcd_settings: {description: ETCD_* variables and their values., type: dict, default: {}}
+      etcd_backup:
+        description: The archive to which every member writes.
+        type: dict
+        options:
+          location: {description: "A shared directory, or an s3://, gs:// or az:// URL.", type: str}
+          credentials: {description: "The store's variables, such as AWS_ACCESS_KEY_ID.", type: raw}
+          recovery_keys: {description: Public age keys. With them the archive is encrypted., type: list, elements: str}
+      etcd_applications:
+        description: The applications that get a user and credentials.
+        type: list
+        elements: dict
+        options:
+          name: {description: The name of its user., type: str, required: true}
+          kind: {description: The kind of client., type: str, choices: [pem, json, kubernetes], default: pem}
+          prefixes: {description: The key prefixes that it may read and write., type: list, elements: str}
+          hosts: {description: The hosts that get the directory /etc/etcd/clients/NAME., type: list, elements: str}
+          owner: {description: The owner of that directory., type: str, default: root}
+          password: {description: The password of a json client., type: str}
+      etcd_create: {description: Permits a new cluster if all hosts are empty., type: bool, default: false}
+      etcd_replace: {description: Maps one host to the name of the dead member that it replaces., type: dict, default: {}}

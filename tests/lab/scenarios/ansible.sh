@@ -1,0 +1,270 @@
+# shellcheck shell=bash disable=SC2034,SC2154 # The lab's files share their variables.
+# The collection of docs/ansible.md, over SSH, with the Ansible on the path. The members are among m2 to m6. m1 is an
+# application's host, where a client writes throughout.
+
+# Sets $release to a root with Python and SSH.
+use_ssh_root() {
+    local base=$release
+    release=$base-ssh
+    halt m1
+    if [[ ! -d $work/$release ]]; then
+        release=$base
+        add_disk m1
+        boot m1 1
+        install_from_debian m1 python3 openssh-server
+        halt m1
+        [[ -e $work/key ]] || ssh-keygen -q -t ed25519 -N '' -f "$work/key"
+        install -D -m 0600 "$work/key.pub" "$work/m1.disk/root/.ssh/authorized_keys"
+        : >"$work/m1.disk/etc/machine-id"
+        release=$base-ssh
+        mv "$work/m1.disk" "$work/$release"
+    fi
+    boot m1 1
+}
+
+# prepare_ansible SOURCE: installs the collection, and boots three empty hosts.
+prepare_ansible() {
+    local number
+    use_ssh_root
+    rm -rf "$work/ansible"
+    mkdir "$work/ansible"
+    export LC_ALL=C.UTF-8 ANSIBLE_HOME=$work/ansible ANSIBLE_PIPELINING=true ANSIBLE_PYTHON_INTERPRETER=/usr/bin/python3 \
+        ANSIBLE_HOST_KEY_CHECKING=false ANSIBLE_REMOTE_USER=root ANSIBLE_PRIVATE_KEY_FILE=$work/key \
+        ANSIBLE_SSH_ARGS='-F none -o ControlMaster=auto -o ControlPersist=20 -o UserKnownHostsFile=/dev/null'
+    ansible-galaxy collection install "$1" &>"$work/output" || fail "ansible-galaxy: $(<"$work/output")"
+    ln -s "$work/$release/packages" "$work/ansible/packages"
+    quietly m1 'dpkg -i /packages/etcd-client_*.deb'
+    start_store
+    hosts=(2 3 4) settings='{}' client_settings=$as_web cluster_id='' play_log=$work/ansible/log
+    for number in "${hosts[@]}"; do boot "m$number" "$number"; done
+}
+
+# The guide's inventory with $hosts and $settings.
+write_inventory() {
+    local number
+    echo "applications: {hosts: {m1: {ansible_host: $network.11}}}"
+    printf '%s\n' etcd: '  hosts:'
+    for number in "${hosts[@]}"; do echo "    m$number: {ansible_host: $network.1$number}"; done
+    guide "ansible inventory" | sed -n '/vars:/,$p' | sed '/etcd_backup/d; s/app1/m1/'
+    cat <<END
+      - {name: patroni, kind: json, prefixes: [/service/], password: PATRONI-SECRET, hosts: [m1], owner: nobody}
+    etcd_settings: $settings
+    etcd_backup:
+      location: s3://bucket/etcd
+      credentials: {AWS_ACCESS_KEY_ID: KEY-ID, AWS_SECRET_ACCESS_KEY: SECRET-KEY, AWS_REGION: lab, AWS_ENDPOINT_URL: "http://$network.1:9000"}
+END
+}
+
+# start_playbook ARGUMENT…: in a process group of its own, whose ID is $playbook.
+start_playbook() {
+    write_inventory >"$work/ansible/inventory.yml"
+    rm -rf "$work/ansible/cp"
+    : >"$play_log"
+    setsid timeout 1200 ansible-playbook -i "$work/ansible/inventory.yml" etcd_systemd.cluster.apply -vvv --diff "$@" &>"$play_log" &
+    playbook=$!
+}
+
+secrets='SECRET-KEY|PATRONI-SECRET|etcd1-[A-Za-z0-9_-]{20}|PRIVATE KEY|LS0tLS1CRUdJTi'
+
+# play STATUS ARGUMENT…: the playbook ends with that exit status, and prints no secret.
+play() {
+    local status=0
+    start_playbook "${@:2}"
+    wait "$playbook" || status=$?
+    assert_eq "$(count -E "$secrets" "$play_log")" 0 "secrets in the output"
+    [[ $status -eq $1 ]] || fail "the playbook exits with $status: $(grep -E -A 70 '^(fatal|failed|\[?ERROR)' "$play_log" | cut -c-400 | head -n 70)"
+}
+
+# interrupt_at PATTERN SECONDS: kills the playbook that long after it has printed the pattern.
+interrupt_at() {
+    start_playbook
+    timeout 600 sh -c 'until grep -q "$0" "$1"; do sleep 0.1; done' "$1" "$play_log" || fail "the playbook does not reach '$1'"
+    sleep "$2"
+    pkill -KILL -s "$playbook" || :
+    wait "$playbook" || :
+}
+
+changed_hosts() { sed -n 's/^\(m[0-9]\) *: ok=[0-9]* *changed=[1-9].*/\1/p' "$play_log" | xargs; }
+
+# What a run may change on the hosts that are up.
+host_states() {
+    local number
+    for number in "${hosts[@]}"; do
+        [[ -s $work/machines/m$number ]] || continue
+        sh_in "m$number" 'systemctl show -P InvocationID etcd; cksum /var/lib/dpkg/status; ls /var/lib/etcd || :; etcd cluster invite --list || :
+            find /etc/etcd /etc/systemd/system -type f ! -path "*/pki/*" -exec cksum {} + || :' 2>/dev/null
+    done
+}
+
+# unchanged_by STATUS PATTERN ARGUMENT…: the playbook prints the pattern, and changes nothing.
+unchanged_by() {
+    local before
+    before=$(host_states)
+    play "$1" "${@:3}"
+    grep -v '"stdin"' "$play_log" | grep -e "$2" >/dev/null || fail "the playbook does not say '$2': $(grep '"msg"' "$play_log")"
+    assert_eq "$(host_states)" "$before" "the hosts after '$2'"
+}
+
+# converge ARGUMENT…: afterwards, $hosts are the healthy members of the same cluster, and no journal has a secret.
+converge() {
+    local number status
+    play 0 "$@"
+    for number in "${hosts[@]}"; do
+        status=$(run "m$number" etcd cluster status --local -w json)
+        cluster_id=${cluster_id:-$(jq -r .cluster_id <<<"$status")}
+        assert_eq "$(jq -r '[.state, .cluster_id, .healthy, .restart_pending, (.members | length)] | join(" ")' <<<"$status")" \
+            "member $cluster_id true false ${#hosts[@]}" "the status of m$number"
+    done
+    for number in 1 "${hosts[@]}"; do
+        assert_eq "$(run "m$number" journalctl -q -o export | count -aE "$secrets")" 0 "secrets in the journal of m$number"
+    done
+}
+
+wipe() {
+    power_off "m$1"
+    sleep 1
+    boot "m$1" "$1"
+}
+
+add_host() {
+    hosts+=("$1")
+    boot "m$1" "$1"
+}
+
+# with_setting PATTERN: prints the hosts whose member has it in its environment.
+with_setting() {
+    local number
+    for number in "${hosts[@]}"; do
+        if run "m$number" grep -qz "$1" "/proc/$(state "$number" MainPID)/environ"; then echo -n "$number"; fi
+    done
+}
+
+# The client never waits as long as it would for a member's start. Each key has the time of its write.
+assert_quorum_was_kept() {
+    local pause
+    pause=$(run m1 cat /var/tmp/acknowledged | awk -F/ 'NR > 1 && $3 - last > most { most = $3 - last } { last = $3 } END { print int(most) }')
+    [[ $pause -le 15 ]] || fail "no write has succeeded for $pause s"
+}
+
+scenario_ansible_creates() {
+    local began
+    prepare_ansible "$packages"/etcd_systemd-cluster-*.tar.gz
+    unchanged_by 2 'No host has data'
+    unchanged_by 0 'create the cluster' --check -e etcd_create=true
+    began=$SECONDS
+    converge -e etcd_create=true
+    quietly m3 'etcdutl backup verify'
+    note "a cluster with a verified backup after $((SECONDS - began)) s"
+    assert_eq "$(run m2 etcd cluster invite --list | count -w open)" 0 "open tokens"
+    quietly m1 "setpriv --reuid nobody bash -c '${as_web/web/patroni}; etcdctl put /service/a 1'"
+    start_load "$as_web" 0.5
+    hosts=(4 3 2)
+    unchanged_by 0 RECAP
+    assert_eq "$(changed_hosts)" "" "changes of a second run"
+    unchanged_by 0 RECAP --check
+    assert_eq "$(changed_hosts)" "" "predicted changes"
+
+    unchanged_by 2 'Remove --limit' --limit m2,m3
+    settings='{ETCD_DATA_DIR: /srv}' unchanged_by 2 'may not set ETCD_DATA_DIR'
+    hosts=(2 3)
+    unchanged_by 2 'm4 at .* is not in the inventory'
+    hosts=(2 3 4 5)
+    unchanged_by 4 UNREACHABLE
+    boot m5 5
+    quietly m5 "$dpkg_install; etcdctl put own 1"
+    unchanged_by 2 'not set up with etcd cluster'
+    quietly m5 'etcd cluster init'
+    unchanged_by 2 'different clusters'
+    halt m5
+    hosts=(2 3 4)
+
+    quietly m1 'cp -a /etc/etcd/clients/web /tmp/'
+    wipe 2
+    unchanged_by 0 'remove the dead member m2' --check
+    converge -e etcd_create=true
+    quietly m1 "cd /tmp/web; etcdctl --endpoints https://$network.12:2379 --cacert ca.crt --cert client.crt --key client.key put /web/a 1"
+    quietly m3 'systemctl stop etcd'
+    unchanged_by 0 RECAP --check
+    assert_eq "$(changed_hosts)" m3 "predicted changes"
+    quietly m3 'rm -r /var/lib/etcd/member'
+    unchanged_by 2 'Mount its disk'
+    converge -e '{etcd_replace: {m3: m3}}'
+    stop_load
+    assert_quorum_was_kept
+    wipe 2
+    wipe 3
+    unchanged_by 2 'have no quorum' -e etcd_create=true
+}
+
+# fake_packages RELEASE: prints the argument that selects a server of that release.
+fake_packages() {
+    printf '%s\n' 'Package: etcd-server' "Version: 3.7.1+rs$1" 'Architecture: all' 'Maintainer: none' 'Description: none' |
+        install -D -m 0644 /dev/stdin "$work/ansible/fake/DEBIAN/control"
+    dpkg-deb --build "$work/ansible/fake" >/dev/null
+    echo "{etcd_packages: [$work/ansible/fake.deb]}"
+}
+
+scenario_ansible_upgrades() {
+    prepare_ansible "git+file://$repo#/packaging/ansible/"
+    at_once "dpkg -i $(first_packages)/etcd-{server,client}_*.deb" 2 3 4
+    follow m2 "cluster init"
+    together "cluster join" "$(with_token)" 3 4
+    quietly m2 'etcd cert issue web --prefix /web/'
+    run m2 tar -cP /etc/etcd/clients | run m1 tar -xP
+    start_load "$as_web" 0.5
+    unchanged_by 2 'would downgrade' -e "$(fake_packages 0.1.0)"
+    unchanged_by 2 'would skip a release' -e "$(fake_packages 0.99.0)"
+    add_host 5
+    add_host 6
+    unchanged_by 0 'join the cluster' --check
+    interrupt_at 'TASK.*Run etcd cluster join' 2
+    converge
+    assert_eq "$(run m2 dpkg-query -W etcd-server)" "$(run m6 dpkg-query -W etcd-server)" "the upgraded package"
+
+    settings='{ETCD_MAX_TXN_OPS: 200}'
+    interrupt_at 'TASK.*can spare the member' 0
+    unchanged_by 0 'Would restart' --check
+    converge
+    assert_eq "$(with_setting ETCD_MAX_TXN_OPS=200)" 23456 "members with the setting"
+    settings='{ETCD_MAX_TXN_OPS: many}' unchanged_by 2 'failed to validate'
+    # This one passes the check, and fails at the start.
+    quietly m2 'printf "%s\n" [Service] "ExecStartPre=test \${ETCD_MAX_TXN_OPS} != 13" >/etc/systemd/system/etcd.service.d/picky.conf'
+    settings='{ETCD_MAX_TXN_OPS: 13}' play 2
+    assert_eq "$(changed_hosts) $(with_setting ETCD_MAX_TXN_OPS=200)" "m2 23456" "changed hosts, and members with the previous setting"
+    settings='{}'
+    converge
+    assert_eq "$(with_setting ETCD_MAX_TXN_OPS)" "" "members with the removed setting"
+    stop_load
+    assert_quorum_was_kept
+}
+
+# Twenty operations in the order of $LAB_SEED. An interruption hits the run that applies the operation before it.
+scenario_ansible_sequence() {
+    local round operation=none done=''
+    prepare_ansible "$packages"/etcd_systemd-cluster-*.tar.gz
+    converge -e etcd_create=true
+    start_load "$as_web" 0.5
+    RANDOM=${LAB_SEED:-1}
+    for round in {1..20}; do
+        if [[ $operation != none && $((RANDOM % 3)) -gt 0 ]]; then
+            operation=interrupt
+            interrupt_at 'PLAY .Start stopped' $((RANDOM % 15))
+        else
+            [[ $operation == none ]] || converge -e etcd_create=true
+            if [[ $((RANDOM % 3)) -eq 0 && ${#hosts[@]} -lt 5 ]]; then
+                operation=grow
+                add_host $((${#hosts[@]} + 2))
+            elif [[ $((RANDOM % 2)) -eq 0 ]]; then
+                operation=wipe
+                wipe "${hosts[RANDOM % ${#hosts[@]}]}"
+            else
+                operation=change settings="{ETCD_MAX_TXN_OPS: $((200 + round))}"
+            fi
+        fi
+        done+=" $operation"
+    done
+    note "seed ${LAB_SEED:-1}:$done"
+    converge
+    stop_load
+    for operation in grow wipe change interrupt; do [[ $done == *$operation* ]] || fail "this seed never reaches: $operation"; done
+}
