@@ -87,7 +87,7 @@ rm %{buildroot}%{_tmpfilesdir}/etcd.conf %{buildroot}%{_presetdir}/98-etcd.prese
 ln %{buildroot}%{_bindir}/etcd %{buildroot}%{_libexecdir}/etcd/
 mv %{buildroot}%{_bindir}/etcdutl %{buildroot}%{_libexecdir}/etcd/
 ln -rs %{buildroot}%{_libexecdir}/etcd/etcdutl %{buildroot}%{_bindir}/etcdutl
-[ ! -d %{buildroot}%{_docdir}/etcd-server/html ] || ln -sf ../console.webp ../sweep.svg %{buildroot}%{_docdir}/etcd-server/html/
+[ ! -d %{buildroot}%{_docdir}/etcd-server/html ] || ln -sf ../console.webp ../archive.svg ../cluster.svg ../host.svg ../sites.svg ../sweep.svg %{buildroot}%{_docdir}/etcd-server/html/
 gzip -9n %{buildroot}%{_mandir}/man*/*
 install -d -m 0700 %{buildroot}%{_sharedstatedir}/etcd
 install -d -m 0750 %{buildroot}%{_sysconfdir}/etcd/pki %{buildroot}%{_localstatedir}/log/etcd
