@@ -138,7 +138,7 @@ fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
             let _ = std::env::set_current_dir(directory);
         }
         if let Some(new) = &check.new_data_dir
-            && let Some(problem) = move_check::data_dir_problem(unit, &config, new)
+            && let Some(problem) = move_check::data_dir_problem(unit, &running, &config, new)
         {
             return vec![problem];
         }

@@ -15,6 +15,9 @@ use etcd_config::table::OPTIONS;
 use etcd_config::{Config, Problem, SETTINGS_FILE, Unit, shell_word};
 use etcd_storage::{store, wal};
 
+/// The first only says where the others come from. The second must apply to one start alone.
+const NOT_COMPARED: [&str; 2] = ["config-file", "force-new-cluster"];
+
 fn error(text: impl AsRef<str>, fix: impl AsRef<str>) -> Problem {
     Problem::error(text.as_ref(), None, fix.as_ref())
 }
@@ -47,7 +50,7 @@ pub(super) fn differences(replaced: &str, packaged: &Unit, config: &Config) -> V
     for (option, (old, new)) in OPTIONS
         .iter()
         .zip(rows)
-        .filter(|(option, _)| option.name != "config-file")
+        .filter(|(option, _)| !NOT_COMPARED.contains(&option.name))
     {
         let (mut wanted, found) = (option.shown(&old.value), option.shown(&new.value));
         let mut is_equal = old.value == new.value;
@@ -73,6 +76,12 @@ pub(super) fn differences(replaced: &str, packaged: &Unit, config: &Config) -> V
                 },
             ));
         }
+    }
+    if config.cluster.force_new {
+        problems.push(error(
+            "the packaged unit would remove all other members",
+            "remove force-new-cluster from its settings",
+        ));
     }
     let base = packaged.working_directory.clone().unwrap_or_default();
     for (open, next) in [
@@ -155,7 +164,12 @@ pub(super) fn access_problems(config: &Config, user: &str) -> Vec<Problem> {
 }
 
 /// Before the copy: whether the data fits into `new`. Afterwards: whether the member would use the copy.
-pub(super) fn data_dir_problem(unit: &Unit, config: &Config, new: &Path) -> Option<Problem> {
+pub(super) fn data_dir_problem(
+    unit: &Unit,
+    running: &RunningUnit,
+    config: &Config,
+    new: &Path,
+) -> Option<Problem> {
     let (old, shown) = (config.member.member_dir(), new.display());
     let has_data = store::locate(&RealDisk, &old).exists()
         && matches!(wal::exists(&RealDisk, &config.member.wal_dir()), Ok(true));
@@ -200,7 +214,17 @@ pub(super) fn data_dir_problem(unit: &Unit, config: &Config, new: &Path) -> Opti
             "copy the data there, or set the previous data directory again".to_owned(),
         )
     } else if is_configured {
-        return None;
+        let open = running
+            .member_dir
+            .as_ref()
+            .filter(|open| !is_same_directory(open, &old))?;
+        (
+            format!(
+                "the member is running on {}, so the copy is outdated",
+                open.display()
+            ),
+            format!("stop the member, remove {shown}/member, and copy the data again"),
+        )
     } else {
         let (needed, disk) = (size(&old), capacity(new).ok()?);
         (disk.total_bytes > 0 && disk.free_bytes < needed).then_some(())?;

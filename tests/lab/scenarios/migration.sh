@@ -114,6 +114,8 @@ scenario_rollback_after_each_step() {
     follow_tarball 1 "tarball switch"
     quietly m1 "$dpkg_install; echo ETCD_DATA_DIR=/var/lib/etcd >>/etc/etcd/config/etcd.conf"
     drop_in advice EnvironmentFile=/etc/etcd/config/etcd.conf
+    ! sh_in m1 "$(guide "tarball rollback")" &>/dev/null || fail "the rollback accepts settings that would start the member empty"
+    assert_serves 1
     adopt_settings 1
     for last in $(seq "$(steps "tarball move" | wc -l)"); do
         install_packages

@@ -53,7 +53,7 @@ scenario_hardening_check() {
         drop_in own "${case#*@}"
         quietly m1 'systemctl restart etcd; etcd config check --unit'
         pid=$(property MainPID)
-        assert_prints m1 "^error: .*${case%@*}" bash -c "$(guide 'restrict the member')"
+        assert_prints m1 "^error: .*${case%@*}" bash -ec "$(guide 'restrict the member')"
         assert_eq "$(property MainPID) $(property ProtectSystem)" "$pid no" "the member after the check of ${case#*@}"
     done
     quietly m1 'openssl ecparam -genkey -name prime256v1 -noout -out /root/jwt.key'

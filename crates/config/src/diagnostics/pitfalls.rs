@@ -317,7 +317,8 @@ fn unread_file(path: &Path) -> Problem {
         Pitfall::SettingsNotRead,
         format!("{path} sets ETCD_* variables, but it is not an EnvironmentFile of the unit"),
         format!(
-            "add EnvironmentFile={path} with systemctl edit, or move the settings; see systemctl cat etcd"
+            "if you want them, add EnvironmentFile={path} with systemctl edit. Then repeat etcd config check --unit before any restart, \
+             because a member starts empty if that file names another data directory"
         ),
     )
 }
