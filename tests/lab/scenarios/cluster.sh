@@ -6,6 +6,7 @@ scenario_life_cycle() {
     boot_all
     [[ $(run m1 etcd cluster init --address "$network.12" 2>&1) == *"does not lead to this host"* ]] || fail "init accepts m2's address"
     follow m1 "cluster init"
+    assert_sample "cluster init"
     local token old_ca new_ca
     token=$(with_token)
     follow m1 "cluster use"
@@ -25,10 +26,12 @@ scenario_life_cycle() {
     old_ca=$(run m3 cat /etc/etcd/pki/cluster/peer-ca.crt)
     start_load "$as_web"
     follow m2 "rotate ca"
+    assert_sample "rotate ca"
     stop_load 0
     follow m1 "cluster use"
     start_load "$as_web"
     follow m3 "rotate ca finish"
+    assert_sample "rotate ca finish"
     stop_load 0
     new_ca=$(run m3 cat /etc/etcd/pki/cluster/peer-ca.crt)
     [[ $new_ca != *"$old_ca"* ]] || fail "the old peer CA is still trusted"
@@ -38,16 +41,19 @@ scenario_life_cycle() {
     new_machine 4
     follow m3 "cluster invite"
     follow m4 "cluster replace" "$(with_token)"
+    assert_sample "cluster replace"
     assert_voters "m1 m3 m4"
     follow m4 "cluster leave"
     assert_voters "m1 m3"
     follow m1 "cluster invite"
     follow m4 "cluster join" "$(with_token)"
+    assert_sample "cluster join"
     assert_voters "m1 m3 m4"
 
     power_off m3
     power_off m4
     follow m1 "cluster recover"
+    assert_sample "cluster recover"
     token=$(with_token)
     new_machine 2
     new_machine 3
@@ -154,7 +160,8 @@ scenario_two_years_off() {
 scenario_credentials() {
     install_packages
     follow m1 "cluster init"
-    follow m1 "cluster use"
+    follow m1 "cert issue"
+    assert_sample "cert issue"
     follow m1 "browser credentials"
     local upstream
     upstream=$(debian_packages etcd-server etcd-client)
@@ -171,6 +178,7 @@ scenario_credentials() {
         --dump-dom https://$network.11:2379/console/ >/tmp/page" 90 &>"$work/output" || :
     run m1 grep -q alice /tmp/page || fail "Chromium: $(tail -n 3 "$work/output") $(run m1 head -c 300 /tmp/page)"
 
-    quietly m1 'etcd cert revoke web'
+    follow m1 "cert revoke"
+    assert_sample "cert revoke"
     ! sh_in m1 "$as_web; /tmp/usr/bin/etcdctl --command-timeout=2s get /web/a" &>/dev/null || fail "a revoked certificate is served"
 }

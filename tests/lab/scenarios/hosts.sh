@@ -91,6 +91,10 @@ scenario_host_settings() {
     repair 3
     assert_prints m3 '^ETCD_SNAPSHOT_COUNT=20000' cat /etc/etcd/config/etcd.conf
     assert_host_repaired "$id"
+    follow m1 "cluster status"
+    # The unit of the free space depends on the host.
+    sed -i 's/[MT]B free/GB free/' "$work/guide.log"
+    assert_sample "cluster status"
 }
 
 # The backup of /etc has a host key that the cluster has since removed, and lacks a revocation.

@@ -14,6 +14,7 @@ create_pair() {
     follow m1 "cluster init"
     follow m2 "cluster join" "$(with_token)"
     follow m1 "witness add" "1i export AWS_ALLOW_HTTP=true AWS_ENDPOINT_URL=http://$network.1:9000"
+    assert_sample "witness add"
     assert_redundant
 }
 
@@ -78,6 +79,7 @@ scenario_witness_grows() {
     token=$(grep -o 'etcd1-[A-Za-z0-9_-]*' "$work/output")
     assert_prints m3 'witness remove first' etcd cluster join "$token" --timeout 10s
     follow m2 "witness remove"
+    assert_sample "witness remove"
     assert_eq "$(sh_in m1 'wc -c </etc/etcd/pki/cluster/witness.env')" 0 "size of the credentials"
     quietly m3 "etcd cluster join $token"
     assert_voters "m1 m2 m3"
