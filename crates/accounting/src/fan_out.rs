@@ -22,8 +22,8 @@ const BATCH_STREAMS: usize = 16;
 /// A batch has a stream for each such period that other calls have run since the previous batch.
 /// A small delivery takes about this long, so both get half of a saturated runtime.
 const NANOS_PER_STREAM: u64 = 10_000;
-/// Shorter work earns no credit, because the length of the run queue already accounts for it.
-const LONG_WORK: Duration = Duration::from_micros(300);
+/// Shorter work earns no credit, or the keep-alives of a large fleet would enlarge every batch.
+const LONG_WORK: Duration = Duration::from_micros(100);
 
 /// The number of fan-outs in progress, and how long other calls have run during any.
 static FAN_OUTS: AtomicUsize = AtomicUsize::new(0);

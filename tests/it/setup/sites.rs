@@ -143,7 +143,13 @@ fn the_end_of_a_drill_restores_the_standby_wherever_the_start_was_interrupted() 
         ];
         let units =
             units.map(|unit| b.systemctl(&format!("show --value --property UnitFileState {unit}")));
-        (b.settings(), units, a.etcdctl("member list"))
+        (
+            std::collections::BTreeMap::from_iter(
+                etcd_config::variables(b.settings().as_bytes()).unwrap(),
+            ),
+            units,
+            a.etcdctl("member list"),
+        )
     };
     let before = standby();
     for (round, step) in ["disable", "change", "wal to", "member to", "restored data"]

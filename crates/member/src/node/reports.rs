@@ -23,7 +23,7 @@ pub const BACKUPS_REPORT_URI: &str = "/members/report?backups";
 /// The quota reported if there is none.
 const NO_QUOTA: i64 = -1;
 /// The metrics in a report.
-const METRICS: [&str; 29] = [
+const METRICS: [&str; 30] = [
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_damaged_files",
     "etcd_disk_damaged_values",
@@ -42,6 +42,7 @@ const METRICS: [&str; 29] = [
     "etcd_server_audit_records_dropped_total",
     "etcd_server_build_info",
     "etcd_server_contradicted_settings",
+    "etcd_server_drill",
     "etcd_server_learner_hash_mismatch",
     "etcd_server_learner_lag_revisions",
     "etcd_server_learner_lag_seconds",

@@ -29,6 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const RUNTIME_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the other members are waited for after the first copy.
 const OTHERS_TIMEOUT: Duration = Duration::from_millis(50);
+/// How long the voters are waited for after a learner's copy.
+const VOTERS_TIMEOUT: Duration = Duration::from_millis(200);
 /// After a fetch that no member has served, further ones fail at once for this long.
 const BACKOFF: Duration = Duration::from_secs(1);
 const FETCHES_MAX: usize = 32;
@@ -141,6 +143,7 @@ async fn ask(
         if let Some(copy) = verified(response.into_body()).filter(|_| is_ok) {
             if is_learner {
                 of_learners.push(copy);
+                deadline = deadline.min(tokio::time::Instant::now() + VOTERS_TIMEOUT);
             } else {
                 of_voters.push(copy);
                 deadline = deadline.min(tokio::time::Instant::now() + OTHERS_TIMEOUT);

@@ -18,11 +18,13 @@ pub(crate) const NOT_ATOMIC: &str = "its conditional writes are not atomic";
 
 /// Overwrites the object of [`verify`], as a failover would the `record`.
 pub(super) async fn overwrite(location: &Location, name: &str, record: &str) -> Result<(), String> {
-    let version = match location.get_beside(name, record).await? {
-        Some((_, version)) => Some(version),
-        None => location.put(name, unique(), None).await?,
+    let (content, version) = match location.get_beside(name, record).await? {
+        // The proof must outlast this write.
+        Some((content, version)) if content == NOT_ATOMIC => (NOT_ATOMIC.to_owned(), Some(version)),
+        Some((_, version)) => (unique(), Some(version)),
+        None => (unique(), location.put(name, unique(), None).await?),
     };
-    let written = location.put(name, unique(), version).await?;
+    let written = location.put(name, content, version).await?;
     written.map(drop).ok_or_else(|| {
         let url = &location.url;
         format!("{url}: the store rejects the condition of a write to {name}")
@@ -174,6 +176,7 @@ mod tests {
             };
             for _ in 0..2 {
                 let error = verify(&location, "test").await.err();
+                overwrite(&location, "test", "").await.unwrap();
                 assert_eq!(
                     error.map(|error| error.contains(NOT_ATOMIC)),
                     (lapse <= ROUNDS_MAX).then_some(true)
