@@ -3,8 +3,10 @@
 //! The client reports failed attempts even when a later one succeeds. Operators grep for these lines, so messages, keys
 //! and their order are etcd's. `ETCD_CLIENT_DEBUG` sets the lowest level printed.
 
+use std::io::IsTerminal;
 use std::io::Write as _;
 
+use etcd_base::secrets::without_secrets;
 use etcd_platform::logging::{Level, Line, json_line};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
@@ -43,7 +45,12 @@ impl Logger {
     pub fn log(&self, line: Line) {
         if line.level >= self.lowest {
             // If stderr is closed, there is nowhere left to report it.
-            let write = || drop(std::io::stderr().write_all(self.text(line).as_bytes()));
+            let text = if std::io::stderr().is_terminal() {
+                plain_line(&line)
+            } else {
+                self.text(line)
+            };
+            let write = || drop(std::io::stderr().write_all(text.as_bytes()));
             match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
                 // A full pipe must not stop the other tasks of this thread, which may renew a lease.
                 Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(write),
@@ -64,9 +71,21 @@ impl Logger {
     }
 }
 
+/// Formats a line for people, without the time and the source location. Ends in a line feed.
+pub fn plain_line(line: &Line) -> String {
+    let text = without_secrets(&line.to_string()).replace(char::is_control, "\u{fffd}");
+    format!("{}: {text}\n", line.level.word())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_plain_line_has_no_location_and_no_control_characters() {
+        let line = Line::warn("it\x1b failed").with("attempt", 0);
+        assert_eq!(plain_line(&line), "warn: it\u{fffd} failed attempt=0\n");
+    }
 
     #[test]
     fn log_keys_and_their_order_match_upstream() {

@@ -121,7 +121,7 @@ pub(super) enum ClusterCommand {
     Invite(Invite),
     /// Remove this host's member from its cluster, and set its data aside
     Leave {
-        /// Do not contact the cluster: for a member that was removed, or whose cluster is gone
+        /// Do not contact the cluster. Use this if the member has been removed already, or if its cluster is gone
         #[arg(long)]
         force: bool,
     },
@@ -131,7 +131,7 @@ pub(super) enum ClusterCommand {
         #[arg(long)]
         local: bool,
     },
-    /// Wait until the cluster can spare this member, taking turns with other hosts; clusters that can spare none never wait
+    /// Wait until this member can stop without costing the quorum. In a cluster that is too small for that, return at once
     OkToStop,
     /// After the permanent loss of quorum, continue with this member alone, and print a join token
     Recover(Recover),
@@ -156,7 +156,7 @@ pub(super) enum ClusterCommand {
 
 #[derive(Subcommand)]
 pub(super) enum WitnessAction {
-    /// Add a witness (experimental), or test it and replace its credentials; they are taken from the environment
+    /// Add a witness (experimental), with the store's credentials from the environment. Repeat it to test the witness or replace them
     Add {
         /// An s3://, gs:// or az:// URL that is independent of both hosts
         location: String,
@@ -261,13 +261,13 @@ pub(super) struct Join {
     pub(super) token: TokenSource,
     #[command(flatten)]
     pub(super) identity: Identity,
-    /// Stay a learner: a standby for another site
+    /// Join as a standby, which receives all data but never votes
     #[arg(long)]
     pub(super) learner: bool,
     /// Remove this dead member first
     #[arg(long, value_name = "NAME")]
     pub(super) replace: Option<String>,
-    /// Also run an archiver on this host; see etcd cluster init
+    /// Archive continuously from this host too, to a directory or an s3://, gs:// or az:// URL
     #[arg(long, value_name = "LOCATION")]
     pub(super) backup_to: Option<String>,
     #[command(flatten)]
@@ -279,10 +279,10 @@ pub(super) struct Recover {
     /// Delete keys whose values are corrupt on disk, and list them
     #[arg(long)]
     pub(super) omit_damaged: bool,
-    /// On a learner: practise a failover under a new cluster ID, which leaves the voters and their archive alone
+    /// On a standby: practise a failover on a copy of the data, without affecting the cluster. End it with etcd cluster end-drill
     #[arg(long, conflicts_with = "remove_voters")]
     pub(super) drill: bool,
-    /// On a learner: fail over. Name every voter; they exit on contact
+    /// On a standby: fail over, and give up these voting members. The list must name all of them
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(super) remove_voters: Option<Vec<String>>,
 }
@@ -295,7 +295,7 @@ pub(super) struct Repair {
     /// Move the member to this IP address or host name
     #[arg(long, value_parser = host)]
     pub(super) address: Option<String>,
-    /// Rejoin under a new ID in any case: for a member whose data is lost, rolled back or inconsistent
+    /// Set the data aside and join again under a new ID, even if no corruption is found. Use this if the data is lost or outdated
     #[arg(long)]
     pub(super) replace: bool,
     #[command(flatten)]
@@ -350,7 +350,7 @@ pub(super) struct Restore {
     /// Restore a single-member cluster, because the other hosts are gone
     #[arg(long, conflicts_with = "initial_cluster")]
     pub(super) alone: bool,
-    /// Only check that this host can read the source, then stop its member: for all hosts but the one that restores first
+    /// Check that this host can read the backup, and stop its member. Run this on all other hosts before you restore on the first
     #[arg(long, conflicts_with_all = ["alone", "again", "initial_cluster", "bump_revision"])]
     pub(super) prepare: bool,
     /// Restore although the same recovery target has been restored here before
@@ -367,10 +367,10 @@ pub(super) struct Restore {
         conflicts_with_all = ["again", "alone", "prepare"]
     )]
     pub(super) initial_cluster_token: Option<String>,
-    /// The snapshot file's checksum, as printed there
+    /// The snapshot file's checksum, as printed by the restore on the first member
     #[arg(long, value_name = "HEX", requires = "snapshot", conflicts_with_all = ["from", "target", "timeline", "accept_earlier"])]
     pub(super) sha256: Option<String>,
-    /// Amount by which to raise the revision, as printed there [default: past all archived revisions]
+    /// Amount by which to raise the revision, as printed by the restore on the first member [default: past all archived revisions]
     #[arg(long, value_name = "AMOUNT")]
     pub(super) bump_revision: Option<u64>,
 }
@@ -409,7 +409,7 @@ pub(super) struct Issue {
     /// Validity of the certificate [default: that of the previous one, or 365d]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(super) valid_for: Option<Duration>,
-    /// Issue a new certificate although the current one is not due; that one stays valid
+    /// Issue a new certificate although the current one needs no renewal yet. The current one stays valid
     #[arg(long)]
     pub(super) renew: bool,
     /// With --for json: replace the user's password, which locks out applications that have the old one
@@ -435,8 +435,8 @@ pub(super) struct Rotate {
     /// Stop accepting the old client CA, after applications have new credentials
     #[arg(long, conflicts_with_all = ["again", "peer_ca_cert", "peer_ca_key", "client_ca_cert", "client_ca_key"])]
     pub(super) finish: bool,
-    /// Proceed although applications lose access. Without a valid CA, also leave out unreachable members, and stop trusting, for
-    /// good, the enrolled hosts that this member's data lacks
+    /// Proceed although applications would lose access. If the CAs have expired, also proceed without unreachable members, and
+    /// permanently stop trusting hosts that are not in this member's list of members
     #[arg(long)]
     pub(super) force: bool,
     /// Rotate although the CAs were rotated within the last hour

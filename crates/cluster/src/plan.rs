@@ -103,7 +103,13 @@ impl<'a> Steps<'a> {
     /// A note that only holds if the steps before it succeed.
     pub(super) fn note(&mut self, note: &'static str) {
         let host = self.host;
-        self.conclude(async move { Ok(host.report.note(note)) });
+        self.conclude(async move {
+            Ok(host.report.note(
+                host.tense("", "after a real run, this would apply: ")
+                    .to_owned()
+                    + note,
+            ))
+        });
     }
 
     /// Steps that are applied by `guard`, such as under a lock.

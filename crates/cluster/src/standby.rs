@@ -58,16 +58,18 @@ pub(super) fn check_drill(host: &Host, command: &Command) -> Outcome {
 }
 
 pub(super) fn conclude_drill(host: &Host) {
+    host.report.note(cost_of_leaving(host));
     host.report.line(format_args!(
-        "This is a drill, and production has no standby now. To end it, {END_DRILL}."
+        "{} To end it, {END_DRILL}.",
+        host.tense(
+            "This is a drill, and production has no standby now.",
+            "During the drill, production would have no standby."
+        )
     ));
 }
 
-/// Says what a standby loses if it ends a drill by leaving, and joins again.
-pub(super) fn warn_of_leaving(host: &Host) -> Outcome {
-    if !is_in_drill(host)? {
-        return Ok(());
-    }
+/// What a standby loses if it ends a drill by leaving, and how it joins again.
+pub(super) fn cost_of_leaving(host: &Host) -> String {
     let mut options = String::new();
     if let Ok(Some(state)) = host.store.load()
         && let Ok(own) = state.own()
@@ -78,10 +80,10 @@ pub(super) fn warn_of_leaving(host: &Host) -> Outcome {
     if let Ok(Some(location)) = host.backup_location() {
         options += &format!(" --backup-to {}", shell_word(&without_secrets(&location)));
     }
-    Ok(host.report.warn(format!(
-        "unlike etcd cluster end-drill, leaving drops the standby's ID, the names in its certificates and its backups. \
-         Join again with etcd cluster join TOKEN --learner --replace NAME{options}"
-    )))
+    format!(
+        "unlike end-drill, etcd cluster leave --force drops the standby's ID, the names in its certificates and its backups. \
+         After that, it needs etcd cluster join TOKEN --learner --replace NAME{options}"
+    )
 }
 
 /// `limit`: the lowest `ETCD_MAX_LEARNERS` that is known. `others`: the members that stay.
@@ -144,7 +146,11 @@ pub(super) async fn check_recovery(
         return if options.drill {
             Err("this member is a voter: --drill is for a learner".into())
         } else {
-            Ok(())
+            // For the choice between several survivors.
+            let (index, term) = stored.last_entry;
+            Ok(host.report.line(format_args!(
+                "This member's last entry has term {term} and index {index}."
+            )))
         };
     }
     if options.drill && config.cluster.is_read_replica {
@@ -168,7 +174,9 @@ pub(super) async fn check_recovery(
     let drill =
         "in a drill, this member gets a new cluster ID and its backups are disabled. The voters are not affected"
             .to_owned();
-    let failover = format!("later writes are lost, and {list} exit when they reach this member");
+    let failover = format!(
+        "a failover loses the writes after this member's last entry, and {list} exit when they reach this member"
+    );
     if options.drill || options.remove_voters.is_some() {
         return Ok(host
             .report

@@ -79,8 +79,8 @@ scenario_cluster_from_tarball() {
     stop_load
 }
 
-# assert_serves COUNT: m1 runs our server if the count is 1, under the operator's unit, and has every key. Adds one.
-assert_serves() {
+# assert_own_unit_serves COUNT: m1 runs our server if the count is 1, under the operator's unit, and has every key. Adds one.
+assert_own_unit_serves() {
     assert_server 1 /usr/local/bin/etcd "$1"
     assert_eq "$(property UnitFileState) $(run m1 /tmp/upstream/etcdctl get --prefix key --keys-only | count key)" "enabled $keys" "unit and keys"
     keys=$((keys + 1))
@@ -100,7 +100,7 @@ scenario_rollback_after_each_step() {
             Environment=ETCD_ENABLE_V2=true ExecStart=/usr/local/bin/etcd >/etc/systemd/system/etcd.service
         systemctl enable --now etcd'
     echo 's|/var/lib/etcd|/default.etcd|' >"$work/values.1"
-    assert_serves 0
+    assert_own_unit_serves 0
     # A v2 key that arrives after the checks makes the server refuse the data.
     follow_tarball 1 "tarball switch" '$d'
     quietly m1 'ETCDCTL_API=2 /tmp/upstream/etcdctl set /old 1; ! systemctl restart etcd'
@@ -109,23 +109,23 @@ scenario_rollback_after_each_step() {
     for last in $(seq "$(steps "tarball switch" | wc -l)"); do
         follow_tarball 1 "tarball switch" "1,$last!d"
         follow_tarball 1 "tarball rollback"
-        assert_serves 0
+        assert_own_unit_serves 0
     done
     follow_tarball 1 "tarball switch"
     quietly m1 "$dpkg_install; echo ETCD_DATA_DIR=/var/lib/etcd >>/etc/etcd/config/etcd.conf"
     drop_in advice EnvironmentFile=/etc/etcd/config/etcd.conf
     ! sh_in m1 "$(guide "tarball rollback")" &>/dev/null || fail "the rollback accepts settings that would start the member empty"
-    assert_serves 1
+    assert_own_unit_serves 1
     adopt_settings 1
     for last in $(seq "$(steps "tarball move" | wc -l)"); do
         install_packages
         follow_tarball 1 "tarball move" "1,$last!d"
         [[ $(property FragmentPath) == /etc/* ]] || quietly m1 'install -D -t /etc/systemd/system/etcd.service.d /usr/share/etcd/50-hardening.conf'
         follow_tarball 1 "tarball move back"
-        assert_serves 1
+        assert_own_unit_serves 1
     done
     follow_tarball 1 "tarball rollback"
-    assert_serves 0
+    assert_own_unit_serves 0
 }
 
 # Debian's package is installed, but the operator's own units are in use.

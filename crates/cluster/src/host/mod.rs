@@ -56,6 +56,11 @@ impl Host {
         self.report.is_dry_run
     }
 
+    /// Chooses between the words for a real run and those for a dry run.
+    pub(super) fn tense<'a>(&self, real: &'a str, dry: &'a str) -> &'a str {
+        if self.is_dry_run() { dry } else { real }
+    }
+
     /// The timeout for requests to the cluster.
     pub(super) fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(Duration::from_secs(60))

@@ -283,7 +283,11 @@ fn name_affected_clients(host: &Host, config: &Config) {
         format!("those connected now are at {}", clients.join(", "))
     };
     host.report.note(format!(
-        "the data is kept. Every client needs https:// and credentials from etcd cert issue NAME --prefix PREFIX; {which}"
+        "{} https:// and credentials from etcd cert issue NAME --prefix PREFIX; {which}",
+        host.tense(
+            "the data is kept. Every client needs",
+            "the data would be kept. Every client would need"
+        )
     ));
     host.report.field("clients", clients);
 }

@@ -205,7 +205,7 @@ impl Host {
         );
         let hosts = etcd_cli::counted(uses, "host");
         self.report.line(format_args!(
-            "The token admits {hosts} until {expires}. Keep it secret, and run there as root:\n"
+            "The token admits {hosts} until {expires}. Keep it secret, and run this as root on each of them:\n"
         ));
         self.report
             .line(format_args!("    etcd cluster {verb} {token}"));
@@ -218,11 +218,7 @@ impl Host {
 
     /// The result of a command that leaves this host with a running member.
     pub(crate) fn describe_member(&self, details: &HostDetails) {
-        let verb = if self.is_dry_run() {
-            "would serve"
-        } else {
-            "serves"
-        };
+        let verb = self.tense("serves", "would serve");
         self.report.line(format_args!(
             "Member {} {verb} clients at {}.",
             details.name, details.client_url

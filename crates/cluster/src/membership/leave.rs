@@ -55,7 +55,9 @@ pub(crate) async fn plan(host: &Host, force: bool) -> Outcome<LeavePlan> {
         changes.extend(unset(&["ETCD_NAME"]));
     }
     let departure = if force {
-        standby::warn_of_leaving(host)?;
+        if standby::is_in_drill(host).unwrap_or(false) {
+            host.report.warn(standby::cost_of_leaving(host));
+        }
         host.report.note(match original {
             Some(address) => format!("the cluster was not contacted, and the member at {address} is not affected"),
             None => "the cluster was not contacted. If it still lists this member, use etcd cluster join TOKEN --replace NAME, or etcdctl member remove there".to_owned(),

@@ -292,7 +292,7 @@ impl WitnessPlan {
         } else {
             steps.append(add);
         }
-        steps.note(EXPERIMENTAL);
+        steps.conclude(async { Ok(host.report.note(EXPERIMENTAL)) });
         steps.confirm(if self.is_pair {
             "The cluster has a witness: if either member fails, the other continues."
         } else {

@@ -350,7 +350,7 @@ async fn require_stopped(
     )?;
     let advice = format!(
         "stop all other members first. On {}, run etcd cluster restore --prepare {from}, which checks that the host can read \
-         the backup. If one of them has been restored already, run the command that it printed",
+         the backup. If you have already begun the restore on another host, run the command that it printed here instead",
         names.join(", ")
     );
     if host.is_dry_run() {
@@ -371,7 +371,7 @@ impl Plan for RestorePlan {
             }),
         }
         steps.stop_member();
-        let line = "This host can read the backup. Once all others but one are prepared, restore on that one.";
+        let line = "This host can read the backup. Prepare every host except the one on which you will begin the restore.";
         Ok(steps.conclude(async move { Ok(host.report.line(line)) }))
     }
 }

@@ -480,8 +480,8 @@ async fn prove_loss(
         }
         if !running.is_empty() {
             return Err(format!(
-                "{names} survived too. Recover on the survivor with the highest RAFT INDEX in etcdctl endpoint status -w table, after \
-                 systemctl stop etcd.socket etcd on the others"
+                "{names} survived too. Recover on the survivor with the latest entry: run systemctl stop etcd.socket etcd on all of them, and \
+                 compare the term, and then the index, that this command prints on each with --dry-run"
             )
             .into());
         }
