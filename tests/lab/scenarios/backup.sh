@@ -103,7 +103,8 @@ scenario_archive_verification() {
     assert_eq "$(property ActiveState etcd-archive-verify.timer)" active "the timer"
     await_status '"verified": "never"'
     assert_prints m1 'm1 *continuous *s3://bucket/etcd *age ' etcd cluster status
-    assert_prints m1 'all equal' etcdutl backup verify
+    follow m1 "backup verify"
+    assert_sample "backup verify"
     sh_in m1 'cd /etc/systemd/system; mkdir etcd-archive-verify.timer.d
         printf "[Timer]\nOnActiveSec=1\nRandomizedDelaySec=0\nAccuracySec=1\n" >etcd-archive-verify.timer.d/soon.conf
         systemctl daemon-reload; systemctl restart etcd-backup.timer'

@@ -67,8 +67,9 @@ scenario_disk_damage() {
     stop_load 0
     [[ $(member_id 3) != "$id" ]] || fail "m3 votes under its old ID"
 
-    quietly m1 'etcdctl scrub --cluster'
-    [[ $(count ' 0 repaired, 0 damaged' "$work/output") -eq 3 ]] || fail "not all members are intact: $(<"$work/output")"
+    follow m1 scrub
+    assert_sample scrub
+    [[ $(count ' 0 repaired, 0 damaged' "$work/guide.log") -eq 3 ]] || fail "not all members are intact: $(<"$work/guide.log")"
     assert_eq "$(run m3 etcdctl get /logged --consistency=s --print-value-only)" logged-value "the corrupted write on m3"
     assert_no_warnings 1
 }

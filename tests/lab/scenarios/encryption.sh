@@ -50,8 +50,11 @@ scenario_encrypted_archive() {
         ! run m$number runuser -u etcd -- cat /etc/etcd/pki/cluster/archive.key &>/dev/null || fail "the server can read the archive key"
     done
     ! run m1 runuser -u etcd -- cat /run/etcd-backup/ETCD_BACKUP_IDENTITY_FILE &>/dev/null || fail "the server can read the archiver's copy"
+    quietly m1 'etcdctl put /app/color blue; etcdctl put /app/size large; etcdctl del --prefix /app/'
     put before $marker
     assert_archived before
+    follow m1 "find mistake"
+    assert_sample "find mistake"
 
     follow m3 "rotate backup key" "s/age1.../$new/"
     key=$(run m3 sed -n 's/.*"id": "\(.*\)".*/\1/p' /etc/etcd/pki/cluster/registry.json | tail -n 1)
@@ -67,12 +70,18 @@ scenario_encrypted_archive() {
     assert_archived queued
     copy_key m3 new.key
     follow m3 "verify recovery key" "1i $store; cd /root"
+    assert_sample "verify recovery key"
     for number in 1 2; do run m$number systemctl restart etcd-backup; done
     until_in m1 '! etcdctl doctor -w json | grep -q backup-key-unverified' 60 || fail "doctor still warns"
 
     at=$(make_mistake)
+    follow m1 "cluster restore check" "$at"
+    assert_sample "cluster restore check"
     together "cluster restore prepare" "s|^etcd|$store; etcd|; s|--prepare|& --from s3://bucket/etcd|" 2 3
+    cp "$work/output.2" "$work/guide.log"
+    assert_sample "cluster restore prepare"
     follow m1 "cluster restore command" "$at"
+    assert_sample "cluster restore command"
     command=$(sed -n 's/^    \(etcd cluster .*\)/\1/p' "$work/guide.log")
     for number in 2 3; do quietly m$number "$store; $command"; done
     all_active

@@ -16,14 +16,19 @@ scenario_backup() {
 
 scenario_restore_keys() {
     install_and_start
-    put /app/a 1
+    put /app/color blue
+    put /app/size large
     local at
     at=$(make_mistake)
     run m1 etcdctl del --prefix /app/ >/dev/null
     follow m1 "restore keys: check" "$at"
-    assert_value /app/a ''
+    assert_sample "restore keys: check"
+    assert_value /app/color ''
     follow m1 "restore keys" "$at"
-    assert_value /app/a 1
+    assert_sample "restore keys"
+    follow m1 "restore keys: result"
+    assert_sample "restore keys: result"
+    assert_value /app/size large
     assert_value a 2
 }
 
