@@ -132,11 +132,13 @@ scenario_rollback_after_each_step() {
 scenario_own_units_beside_debian() {
     install_from_debian m1 etcd-server etcd-client
     quietly m1 'printf "%s\n" [Service] ExecStart=true >/lib/systemd/system/etcd-backup.service'
-    assert_refused 1 "$dpkg_install"
+    # When dpkg aborts an upgrade, Debian's own script restarts the member.
+    assert_prints m1 'would overwrite' sh -c "$dpkg_install"
+    assert_runs_upstream 1
     quietly m1 'mv /lib/systemd/system/etcd-backup.service /etc/systemd/system/; systemctl stop etcd; cp /usr/bin/etcd /usr/local/bin/
         printf "%s\n" [Service] Type=notify ExecStart=/usr/local/bin/etcd >/etc/systemd/system/store.service
         systemctl start store; etcdctl put old 1'
-    assert_refused 1 "$dpkg_install"
+    assert_prints m1 'could take its port' sh -c "$dpkg_install"
     quietly m1 "systemctl disable --now etcd; $dpkg_install; systemctl stop store; sleep 3; systemctl start store"
     assert_eq "$(property UnitFileState) $(property MainPID)" "disabled 0" "the packaged unit"
     assert_value old 1
