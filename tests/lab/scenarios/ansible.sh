@@ -47,7 +47,7 @@ write_inventory() {
     for number in "${hosts[@]}"; do echo "    m$number: {ansible_host: $network.1$number}"; done
     guide "ansible inventory" | sed -n '/vars:/,$p' | sed '/etcd_backup/d; s/app1/m1/'
     cat <<END
-      - {name: patroni, kind: json, prefixes: [/service/], password: PATRONI-SECRET, hosts: [m1], owner: nobody}
+      - {name: patroni, kind: json, prefixes: [/service/], password: PATRONI-SECRET${password_suffix:-}, hosts: [m1], owner: nobody}
     etcd_settings: $settings
     etcd_backup:
       location: s3://bucket/etcd
@@ -71,6 +71,8 @@ play() {
     local status=0
     start_playbook "${@:2}"
     wait "$playbook" || status=$?
+    # For an unreachable host, the status depends on the version of Ansible.
+    [[ $status -ne 4 ]] || status=2
     assert_eq "$(count -E "$secrets" "$play_log")" 0 "secrets in the output"
     [[ $status -eq $1 ]] || fail "the playbook exits with $status: $(grep -E -A 70 '^(fatal|failed|\[?ERROR)' "$play_log" | cut -c-400 | head -n 70)"
 }
@@ -80,6 +82,10 @@ interrupt_at() {
     start_playbook
     timeout 600 sh -c 'until grep -q "$0" "$1"; do sleep 0.1; done' "$1" "$play_log" || fail "the playbook does not reach '$1'"
     sleep "$2"
+    kill_playbook
+}
+
+kill_playbook() {
     pkill -KILL -s "$playbook" || :
     wait "$playbook" || :
 }
@@ -165,11 +171,11 @@ scenario_ansible_creates() {
     assert_eq "$(changed_hosts)" "" "predicted changes"
 
     unchanged_by 2 'Remove --limit' --limit m2,m3
-    settings='{ETCD_DATA_DIR: /srv}' unchanged_by 2 'may not set ETCD_DATA_DIR'
+    settings='{ETCD_DATA_DIR: /srv, ETCD_TYPO: 1}' unchanged_by 2 'may not set ETCD_DATA_DIR.*Correct ETCD_TYPO'
     hosts=(2 3)
     unchanged_by 2 'm4 at .* is not in the inventory'
     hosts=(2 3 4 5)
-    unchanged_by 4 UNREACHABLE
+    unchanged_by 2 UNREACHABLE
     boot m5 5
     quietly m5 "$dpkg_install; etcdctl put own 1"
     unchanged_by 2 'not set up with etcd cluster'
@@ -188,7 +194,8 @@ scenario_ansible_creates() {
     assert_eq "$(changed_hosts)" m3 "predicted changes"
     quietly m3 'rm -r /var/lib/etcd/member'
     unchanged_by 2 'Mount its disk'
-    converge -e '{etcd_replace: {m3: m3}}'
+    password_suffix=-2 ANSIBLE_PIPELINING=false converge -e '{etcd_replace: {m3: m3}}'
+    quietly m1 "${as_web/web/patroni}; ETCDCTL_PASSWORD=PATRONI-SECRET-2 etcdctl get /service/a"
     stop_load
     assert_quorum_was_kept
     wipe 2
@@ -217,16 +224,21 @@ scenario_ansible_upgrades() {
     add_host 5
     add_host 6
     unchanged_by 0 'join the cluster' --check
-    interrupt_at 'TASK.*Run etcd cluster join' 2
+    start_playbook
+    quietly m5 'until [ -e /etc/etcd/pki/cluster/peer.crt ]; do sleep 0.05; done; pkill -KILL -f "^/usr/bin/etcd cluster join"' 900
+    kill_playbook
+    assert_prints m5 'state: joining' etcd cluster status --local
+    unchanged_by 0 'join the cluster' --check
     converge
     assert_eq "$(run m2 dpkg-query -W etcd-server)" "$(run m6 dpkg-query -W etcd-server)" "the upgraded package"
 
-    settings='{ETCD_MAX_TXN_OPS: 200}'
+    settings='{ETCD_MAX_TXN_OPS: 200, ETCD_HEARTBEAT_INTERVAL: 300, ETCD_ELECTION_TIMEOUT: 2000}'
     interrupt_at 'TASK.*can spare the member' 0
     unchanged_by 0 'Would restart' --check
     converge
     assert_eq "$(with_setting ETCD_MAX_TXN_OPS=200)" 23456 "members with the setting"
-    settings='{ETCD_MAX_TXN_OPS: many}' unchanged_by 2 'failed to validate'
+    # The default of the removed timeout is too short for this interval.
+    settings='{ETCD_HEARTBEAT_INTERVAL: 300}' unchanged_by 2 'failed to validate'
     # This one passes the check, and fails at the start.
     quietly m2 'printf "%s\n" [Service] "ExecStartPre=test \${ETCD_MAX_TXN_OPS} != 13" >/etc/systemd/system/etcd.service.d/picky.conf'
     settings='{ETCD_MAX_TXN_OPS: 13}' play 2

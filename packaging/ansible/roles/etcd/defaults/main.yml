@@ -5,3 +5,4 @@ etcd_backup: {}
 etcd_applications: []
 etcd_create: false
 etcd_replace: {}
+etcd_cache: /var/cache/etcd-ansible

@@ -31,3 +31,4 @@ argument_specs:
           password: {description: The password of a json client., type: str}
       etcd_create: {description: Permits a new cluster if all hosts are empty., type: bool, default: false}
       etcd_replace: {description: Maps one host to the name of the dead member that it replaces., type: dict, default: {}}
+      etcd_cache: {description: A directory of the role's own from which programs can run., type: str, default: /var/cache/etcd-ansible}

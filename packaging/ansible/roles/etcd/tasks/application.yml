@@ -7,6 +7,20 @@
   delegate_to: "{{ item.0 }}"
   loop: "{{ etcd_application.hosts | default([]) | union([inventory_hostname]) | product(['/etc/etcd/clients', etcd_directory]) }}"
 
+- name: Change the password of an existing user
+  ansible.builtin.shell:
+    cmd: |
+      IFS= read -r password
+      [ "$password" != "$(cat {{ etcd_directory }}/password)" ] && /usr/bin/etcdctl user get {{ etcd_user }} >/dev/null || exit 0
+      /usr/bin/etcdctl user passwd {{ etcd_user }} --interactive=false <<END
+      $password
+      END
+    stdin: "{{ etcd_application.password }}"
+  register: etcd_password_change
+  changed_when: etcd_password_change.stdout | length > 0
+  when: etcd_kind == 'json'
+  no_log: true
+
 - name: Write the password
   ansible.builtin.copy: {content: "{{ etcd_application.password }}\n", dest: "{{ etcd_directory }}/password", mode: "0600"}
   when: etcd_kind == 'json'

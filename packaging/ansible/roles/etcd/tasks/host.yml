@@ -11,7 +11,8 @@
 
 - name: Save a snapshot before the upgrade
   ansible.builtin.systemd: {name: etcd-backup-now, state: started}
-  when: etcd_host.is_outdated and etcd_stage == 'update'
+  delegate_to: "{{ inventory_hostname if etcd_stage == 'update' else etcd_inviter.host }}"
+  when: etcd_host.is_outdated and etcd_state == 'member'
 
 - name: Install the packages
   ansible.builtin.command:
@@ -28,7 +29,7 @@
       {{ [etcd_host.is_outdated and 'install the packages',
           etcd_state != 'member' and etcd_predecessors and 'remove the dead member ' ~ etcd_predecessors[0].name,
           etcd_state != 'member' and ('create the cluster' if inventory_hostname == etcd_inviter.host else 'join the cluster'),
-          etcd_state == 'member' and etcd_host.status.restart_pending and 'restart the member'] | select }}
+          etcd_state == 'member' and (etcd_host.status.restart_pending or etcd_stage == 'repair') and 'restart the member'] | select }}
   changed_when: true
   when: ansible_check_mode and etcd_predictions | length > 0
 

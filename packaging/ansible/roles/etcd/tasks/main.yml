@@ -21,7 +21,8 @@
 
 - name: Record the state
   ansible.builtin.set_fact:
-    etcd_host: "{{ etcd_inspection.stdout | from_json | combine({'host': inventory_hostname, 'name': etcd_name, 'address': etcd_address | lower}) }}"
+    etcd_host: >-
+      {{ etcd_inspection.stdout | from_json | combine({'host': inventory_hostname, 'name': etcd_name, 'address': etcd_address | lower, 'variables': []}) }}
 
 - name: Refuse what the role does not understand
   ansible.builtin.fail:

@@ -14,22 +14,18 @@
     dest: "{{ etcd_settings_file }}"
     group: "{{ omit if ansible_check_mode else 'etcd' }}"
     mode: "0640"
-    validate: /usr/bin/etcd config check --unit --env-file=%s
+    # The first two files undo the role's previous settings, so that the check also sees a removal.
+    validate: >-
+      sh -c 'sed -n "s/=.*/=/p" {{ etcd_settings_file }} 2>/dev/null |
+      /usr/bin/etcd config check --unit --env-file=/dev/stdin --env-file=/etc/etcd/config/etcd.conf --env-file="$0"' %s
 
-- name: Start a stopped member
-  ansible.builtin.systemd:
-    name: "{{ 'etcd' if etcd_state == 'member' else omit }}"
-    state: "{{ 'started' if etcd_state == 'member' else omit }}"
-    daemon_reload: true
+- name: Reload the units, and ask whether a restart is pending
+  ansible.builtin.shell: systemctl daemon-reload && /usr/bin/etcd cluster status --local --write-out json # noqa: command-instead-of-module
+  register: etcd_now
+  changed_when: false
 
-- name: Run the member with these settings
-  when: etcd_state == 'member' and not ansible_check_mode
-  block:
-    - name: Ask whether a restart is pending
-      ansible.builtin.command: /usr/bin/etcd cluster status --local --write-out json
-      register: etcd_now
-      changed_when: false
-
-    - name: Restart the member
-      ansible.builtin.include_tasks: restart.yml
-      when: (etcd_now.stdout | from_json).restart_pending
+- name: Start or restart the member
+  ansible.builtin.include_tasks: restart.yml
+  when:
+    - etcd_state == 'member' and not ansible_check_mode
+    - (etcd_now.stdout | from_json).restart_pending or etcd_stage == 'repair' and not (etcd_now.stdout | from_json).healthy

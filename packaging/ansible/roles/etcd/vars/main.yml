@@ -1,4 +1,3 @@
-etcd_cache: /var/cache/etcd-ansible
 etcd_settings_file: /etc/etcd/config/ansible.conf
 etcd_working_settings_file: /var/lib/etcd-ansible/working.conf
 # `etcd cluster` owns the identity, the membership, the URLs and TLS. Another directory would have no data.
