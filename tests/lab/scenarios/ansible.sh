@@ -51,7 +51,8 @@ write_inventory() {
     etcd_settings: $settings
     etcd_backup:
       location: s3://bucket/etcd
-      credentials: {AWS_ACCESS_KEY_ID: KEY-ID, AWS_SECRET_ACCESS_KEY: SECRET-KEY, AWS_REGION: lab, AWS_ENDPOINT_URL: "http://$network.1:9000"}
+      credentials: {AWS_ACCESS_KEY_ID: KEY-ID, AWS_SECRET_ACCESS_KEY: SECRET-KEY, AWS_REGION: lab,
+        AWS_ALLOW_HTTP: true, AWS_ENDPOINT_URL: "http://$network.1:9000"}
 END
 }
 
