@@ -193,10 +193,12 @@ scenario_ansible_creates() {
     quietly m3 'systemctl stop etcd'
     unchanged_by 0 RECAP --check
     assert_eq "$(changed_hosts)" m3 "predicted changes"
-    quietly m3 'rm -r /var/lib/etcd/member'
+    quietly m3 'rm -r /var/lib/etcd/member /etc/etcd/config/ansible.conf'
     unchanged_by 2 'Mount its disk'
-    password_suffix=-2 ANSIBLE_PIPELINING=false converge -e '{etcd_replace: {m3: m3}}'
-    quietly m1 "${as_web/web/patroni}; ETCDCTL_PASSWORD=PATRONI-SECRET-2 etcdctl get /service/a"
+    password_suffix=-2 ANSIBLE_PIPELINING=false play 2 -e '{etcd_replace: {m3: m3}}'
+    grep -q 'patroni cannot log in' "$play_log" || fail "the playbook fails for another reason than the changed password"
+    assert_prints m3 'state: member' etcd cluster status --local
+    quietly m1 "${as_web/web/patroni}; etcdctl get /service/a"
     stop_load
     assert_quorum_was_kept
     wipe 2

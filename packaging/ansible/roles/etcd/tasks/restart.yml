@@ -25,4 +25,4 @@
 
     - name: Stop the run
       ansible.builtin.fail:
-        msg: The member has failed with the new settings, and has its previous ones again. journalctl -u etcd on this host has the reason.
+        msg: The member has failed to start, and now runs with its previous settings. journalctl -u etcd on this host has the reason.

@@ -14,8 +14,11 @@
     dest: "{{ etcd_settings_file }}"
     group: "{{ omit if ansible_check_mode else 'etcd' }}"
     mode: "0640"
+    # Until such a host has joined, its old membership fails the check.
+    validate: "{{ omit if etcd_state in ['data-lost', 'joining'] else etcd_check }}"
+  vars:
     # The first two files undo the role's previous settings, so that the check also sees a removal.
-    validate: >-
+    etcd_check: >-
       sh -c 'sed -n "s/=.*/=/p" {{ etcd_settings_file }} 2>/dev/null |
       /usr/bin/etcd config check --unit --env-file=/dev/stdin --env-file=/etc/etcd/config/etcd.conf --env-file="$0"' %s
 
