@@ -204,9 +204,7 @@ pub(super) fn data_dir_problem(
                 "{shown} has data, but the member would use {}",
                 config.member.data_dir.display()
             ),
-            format!(
-                "if you have just copied the data of the stopped member, {instruction}; otherwise remove {shown}/member"
-            ),
+            format!("if that is the member's latest data, {instruction}"),
         )
     } else if !has_data {
         (
@@ -223,7 +221,7 @@ pub(super) fn data_dir_problem(
                 "the member is running on {}, so the copy is outdated",
                 open.display()
             ),
-            format!("stop the member, remove {shown}/member, and copy the data again"),
+            format!("stop the member, move {shown}/member away, and copy the data again"),
         )
     } else {
         let (needed, disk) = (size(&old), capacity(new).ok()?);

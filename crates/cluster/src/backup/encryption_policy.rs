@@ -91,7 +91,7 @@ impl Steps<'_> {
                 .filter(|report| !report.is_snapshot_only)
                 .flat_map(|report| &report.details);
             if !details.any(|details| details.is_encrypted) {
-                return Err(Error::Local("none reports that it encrypts; etcdctl and the running member must be of this release".to_owned()));
+                return Err(Error::Local("none reports that it encrypts yet. If that lasts, check that etcdctl and the running member are of this release".to_owned()));
             }
             if !has_role(client).await? {
                 let name = ENCRYPTION_ROLE.to_owned();

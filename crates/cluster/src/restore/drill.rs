@@ -228,17 +228,15 @@ impl SavedStandby {
     }
 }
 
-/// A drill whose end has begun cannot continue.
+/// Neither a drill nor a failover may begin with half of a standby.
 pub(super) fn reject_ending(host: &Host) -> Outcome {
     let phase = host
         .read_journal::<SavedStandby>(JOURNAL)?
         .map(|saved| saved.phase);
-    if standby::is_in_drill(host)?
-        && !matches!(
-            phase,
-            None | Some(DrillPhase::Starting | DrillPhase::Running)
-        )
-    {
+    if matches!(
+        phase,
+        Some(DrillPhase::Ending | DrillPhase::Returning | DrillPhase::Returned)
+    ) {
         return Err(
             "the end of the previous drill was interrupted: repeat etcd cluster end-drill".into(),
         );
@@ -257,13 +255,20 @@ pub(crate) async fn plan_end(host: &Host) -> Outcome<EndPlan> {
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
     let metadata = data::metadata(&config);
-    if !standby::is_in_drill(host)? && !metadata.is_some_and(|wal| wal.cluster_id.is_drill()) {
+    let saved = host.read_journal::<SavedStandby>(JOURNAL)?;
+    let is_unfinished = saved
+        .as_ref()
+        .is_some_and(|saved| saved.phase == DrillPhase::Returned);
+    if !is_unfinished
+        && !standby::is_in_drill(host)?
+        && !metadata.is_some_and(|wal| wal.cluster_id.is_drill())
+    {
         return Ok(EndPlan {
             config,
             saved: None,
         });
     }
-    let saved = match host.read_journal::<SavedStandby>(JOURNAL)? {
+    let saved = match saved {
         Some(saved) => saved,
         None => {
             let mut saved = SavedStandby::find(host, &config)?;
@@ -325,6 +330,12 @@ impl Plan for EndPlan {
         for unit in [MEMBER, SOCKET, AGENT, TIMER] {
             steps.set_enabled(unit, has(&saved.enabled, unit));
         }
+        // The agent refuses to run during a drill.
+        steps.then(async {
+            [RECOVERY, DRILL]
+                .iter()
+                .try_for_each(|entry| host.clear_journal(entry))
+        });
         // The agent comes first, because certificates may have expired during the drill.
         if has(&saved.started, AGENT) {
             steps.start(AGENT);
@@ -332,11 +343,7 @@ impl Plan for EndPlan {
         }
         steps.resume_member();
         steps.resume(&saved.started);
-        steps.then(async {
-            [RECOVERY, DRILL, JOURNAL]
-                .iter()
-                .try_for_each(|entry| host.clear_journal(entry))
-        });
+        steps.then(async { host.clear_journal(JOURNAL) });
         steps.then(self.await_standby(host));
         Ok(())
     }

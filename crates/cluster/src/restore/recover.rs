@@ -480,8 +480,8 @@ async fn prove_loss(
         }
         if !running.is_empty() {
             return Err(format!(
-                "{names} survived too. Recover on the survivor with the latest entry: run systemctl stop etcd.socket etcd on all of them, and \
-                 compare the term, and then the index, that this command prints on each with --dry-run"
+                "{names} survived too. Recover on a voter if one is left, and otherwise on a standby. Among several, choose the one with the latest entry: run systemctl stop etcd.socket etcd on all of them, and \
+                 compare what this command prints on each with --dry-run"
             )
             .into());
         }
