@@ -149,7 +149,7 @@ pub(super) async fn check_recovery(
             // For the choice between several survivors.
             let (index, term) = stored.last_entry;
             Ok(host.report.line(format_args!(
-                "This member's last entry has term {term} and index {index}."
+                "This member's last entry has term {term} and index {index}. The latest entry is that with the highest term, and then the highest index."
             )))
         };
     }

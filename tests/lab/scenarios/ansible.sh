@@ -195,9 +195,9 @@ scenario_ansible_creates() {
     assert_eq "$(changed_hosts)" m3 "predicted changes"
     quietly m3 'rm -r /var/lib/etcd/member /etc/etcd/config/ansible.conf'
     unchanged_by 2 'Mount its disk'
-    password_suffix=-2 ANSIBLE_PIPELINING=false play 2 -e '{etcd_replace: {m3: m3}}'
-    grep -q 'patroni cannot log in' "$play_log" || fail "the playbook fails for another reason than the changed password"
-    assert_prints m3 'state: member' etcd cluster status --local
+    password_suffix=-2 unchanged_by 2 'patroni cannot log in' -e '{etcd_replace: {m3: m3}}'
+    settings='{ETCD_HEARTBEAT_INTERVAL: 900}' unchanged_by 2 'failed to validate' -e '{etcd_replace: {m3: m3}}'
+    ANSIBLE_PIPELINING=false converge -e '{etcd_replace: {m3: m3}}'
     quietly m1 "${as_web/web/patroni}; etcdctl get /service/a"
     stop_load
     assert_quorum_was_kept

@@ -24,7 +24,7 @@ use etcd_pki::files;
 use etcd_storage::{store, wal};
 
 /// The journal entry with the [`SavedStandby`]. Drills of 0.5.0 have none.
-const JOURNAL: &str = "before-drill";
+pub(super) const JOURNAL: &str = "before-drill";
 const UNITS: [&str; 5] = [MEMBER, SOCKET, AGENT, TIMER, ARCHIVER];
 /// How long the command waits for production, which may be lost.
 const PRODUCTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -236,7 +236,7 @@ pub(super) fn reject_ending(host: &Host) -> Outcome {
     if matches!(
         phase,
         Some(DrillPhase::Ending | DrillPhase::Returning | DrillPhase::Returned)
-    ) {
+    ) && standby::is_in_drill(host)? {
         return Err(
             "the end of the previous drill was interrupted: repeat etcd cluster end-drill".into(),
         );

@@ -152,6 +152,10 @@ impl Plan for RecoverPlan {
                 Ok(())
             };
         };
+        if !self.is_drill {
+            // Otherwise `end-drill` could later put the settings of the former standby back.
+            steps.then(async { host.clear_journal(drill::JOURNAL) });
+        }
         if let Some(copy) = &self.copy {
             if let Some(fence) = &copy.fence {
                 fence.list(host, steps)?;

@@ -7,27 +7,6 @@
   delegate_to: "{{ item.0 }}"
   loop: "{{ etcd_application.hosts | default([]) | union([inventory_hostname]) | product(['/etc/etcd/clients', etcd_directory]) }}"
 
-- name: Try the password of an existing user
-  ansible.builtin.shell:
-    cmd: |
-      /usr/bin/etcdctl user get {{ etcd_user }} </dev/null || exit 0
-      set -a && . /etc/etcd/pki/cluster/etcdctl.env
-      ETCDCTL_USER={{ etcd_user }} ETCDCTL_PASSWORD=$(cat) /usr/bin/etcdctl user get {{ etcd_user }}
-    stdin: "{{ etcd_application.password }}"
-  register: etcd_login
-  check_mode: false
-  changed_when: false
-  failed_when: false
-  when: etcd_kind == 'json'
-  no_log: true
-
-- name: Refuse another password
-  ansible.builtin.fail:
-    msg: >-
-      {{ etcd_user }} cannot log in with the inventory's password: correct it. To change the password, first run etcdctl user passwd
-      {{ etcd_user }} on a member. That locks the application out until it has the new password.
-  when: etcd_login.rc | default(0) != 0
-
 - name: Write the password
   ansible.builtin.copy: {content: "{{ etcd_application.password }}\n", dest: "{{ etcd_directory }}/password", mode: "0600"}
   when: etcd_kind == 'json'

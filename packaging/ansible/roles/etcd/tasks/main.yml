@@ -37,6 +37,28 @@
   loop: "{{ etcd_applications | map(attribute='hosts', default=[]) | flatten | difference(groups.etcd) }}"
   when: inventory_hostname == etcd_inviter.host
 
+- name: Try the passwords of existing users
+  ansible.builtin.shell:
+    cmd: |
+      /usr/bin/etcdctl user get {{ item.name }} </dev/null || exit 0
+      set -a && . /etc/etcd/pki/cluster/etcdctl.env
+      ETCDCTL_USER={{ item.name }} ETCDCTL_PASSWORD=$(cat) /usr/bin/etcdctl user get {{ item.name }}
+    stdin: "{{ item.password }}"
+  loop: "{{ etcd_applications }}"
+  register: etcd_logins
+  check_mode: false
+  changed_when: false
+  failed_when: false
+  when: item.kind | default('pem') == 'json' and inventory_hostname == etcd_inviter.host and not etcd_is_new
+  no_log: true
+
+- name: Refuse another password
+  ansible.builtin.fail:
+    msg: >-
+      Nothing was changed. {{ item }} cannot log in with the inventory's password: correct it. To change the password, first run
+      etcdctl user passwd {{ item }} on a member. That locks the application out until it has the new password.
+  loop: "{{ etcd_logins.results | default([]) | selectattr('rc', 'defined') | selectattr('rc') | map(attribute='item.name') }}"
+
 - name: Decide when this host has its turn
   ansible.builtin.set_fact:
     etcd_stage: >-

@@ -14,8 +14,8 @@
     dest: "{{ etcd_settings_file }}"
     group: "{{ omit if ansible_check_mode else 'etcd' }}"
     mode: "0640"
-    # Until such a host has joined, its old membership fails the check.
-    validate: "{{ omit if etcd_state in ['data-lost', 'joining'] else etcd_check }}"
+    # Until such a host has joined, its old membership fails the check of the whole unit.
+    validate: "{{ '/usr/bin/etcd config check --env-file=%s' if etcd_state in ['data-lost', 'joining'] else etcd_check }}"
   vars:
     # The first two files undo the role's previous settings, so that the check also sees a removal.
     etcd_check: >-
