@@ -204,7 +204,9 @@ pub(super) fn data_dir_problem(
                 "{shown} has data, but the member would use {}",
                 config.member.data_dir.display()
             ),
-            format!("if that is the member's latest data, {instruction}; otherwise rename that directory"),
+            format!(
+                "if that is the member's latest data, {instruction}; otherwise rename that directory"
+            ),
         )
     } else if !has_data {
         (

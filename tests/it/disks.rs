@@ -13,6 +13,7 @@ use etcd_base::disk::RealDisk;
 use etcd_datadir::migration::summarize;
 use etcd_harness::{Member, wait_for};
 use etcd_member::node::RepairRequest;
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::failover::{leads, start};
@@ -172,6 +173,22 @@ fn a_corrupt_value_is_refetched_on_any_access() {
     assert!(ctl(member, "get k").unwrap_err().contains("damaged"));
     let findings = ctl(member, "doctor -w json").unwrap_err();
     assert!(findings.contains("disk-damaged"), "{findings}");
+}
+
+#[test]
+fn a_corrupt_value_is_not_called_lost_while_other_members_are_silent() {
+    let mut members = filled_cluster(&[]);
+    members[0].terminate();
+    corrupt_value(&database(&members[0]));
+    members[0].restart();
+    let signal_others = |signal| members[1..].iter().for_each(|other| other.signal(signal));
+    signal_others(Signal::SIGSTOP);
+    let request = r#"{"key": "aw==", "serializable": true}"#;
+    let response = post(&members[0], "/v3/kv/range", request);
+    assert!(response.contains(" 503 "), "{response}");
+    assert!(response.contains("may have a copy"), "{response}");
+    signal_others(Signal::SIGCONT);
+    assert!(ctl(&members[0], "get k").unwrap().contains(&precious()));
 }
 
 #[test]

@@ -49,6 +49,12 @@ impl Running {
     pub fn signal(&self, signal: Signal) {
         kill(Pid::from_raw(self.0.id() as i32), signal).unwrap();
     }
+
+    /// Stops the process as systemd would, and waits for its exit.
+    pub fn terminate(mut self) -> ExitStatus {
+        self.signal(Signal::SIGTERM);
+        crate::wait_for("the exit", || self.0.try_wait().unwrap())
+    }
 }
 
 impl Drop for Running {

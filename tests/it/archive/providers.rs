@@ -141,7 +141,8 @@ fn an_archive_is_written_to_an_immutable_bucket_then_pruned_verified_and_restore
             });
             assert!(log().contains("the bucket is immutable"), "{}", log());
         }
-        drop(running);
+        // The log file with the snapshot's hash may still be queued.
+        assert!(running.terminate().success(), "{}", log());
         store.set(json!({"immutable": false}));
         let running = start();
         until("retention", || !snapshots().contains(&first));

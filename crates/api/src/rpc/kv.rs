@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::TryFutureExt;
 use tonic::Status;
 
 use super::kv_response::{DeleteResponsePieces, KvResponse, TxnResponsePieces};
@@ -66,7 +67,10 @@ impl Server {
     ) -> Result<ReadResponse, Status> {
         self.linearize(context, request.serializable).await?;
         let began = Instant::now();
-        let result = self.respond(context, request).await;
+        let result = self
+            .respond(context, request)
+            .or_else(|error| Box::pin(self.retry_read(context, request, error)))
+            .await;
         let seconds = began.elapsed().as_secs_f64();
         self.count_reads(&Operations::RANGE);
         metrics::global().observe_range(result.is_ok(), seconds);
@@ -197,7 +201,10 @@ impl Server {
     ) -> Result<ReadResponse, Status> {
         self.linearize(context, is_serializable(request)).await?;
         let began = Instant::now();
-        let result = self.respond(context, request).await;
+        let result = self
+            .respond(context, request)
+            .or_else(|error| Box::pin(self.retry_read(context, request, error)))
+            .await;
         let took = began.elapsed();
         let ranges = result
             .as_ref()

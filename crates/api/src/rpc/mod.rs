@@ -15,6 +15,7 @@ mod audit;
 mod auth;
 mod caller;
 mod cluster;
+mod delayed_errors;
 mod diagnose;
 mod health;
 mod inspection;

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use futures_util::future::Either;
 use http::{HeaderMap, HeaderName};
 use tokio::sync::watch;
@@ -271,9 +272,14 @@ impl Server {
         caller: Caller,
         command: Command,
     ) -> impl Future<Output = Result<Response, NodeError>> + 'a {
+        let fail = |error| Box::pin(self.fail_write(error));
         let work = self.node.write_work(&caller, &command);
         if let Some(permit) = self.node.try_admit(meter, work, &caller, &command) {
-            return Either::Left(self.node.propose_admitted(permit, caller, command));
+            return Either::Left(
+                self.node
+                    .propose_admitted(permit, caller, command)
+                    .or_else(fail),
+            );
         }
         if work > CHEAP_WORK_MAX {
             describe(meter, &command);
@@ -283,7 +289,7 @@ impl Server {
             let (permit, ordered) = self.node.admit(meter, work, &caller, &command).await?;
             let applied = self.node.propose_admitted(permit, caller, command);
             drop(ordered);
-            applied.await
+            applied.or_else(fail).await
         }))
     }
 

@@ -394,17 +394,8 @@ fn writes_over_the_quota_raise_the_alarm() {
         }
         let text = "etcdserver: mvcc: database space exceeded";
         assert_eq!(rejected, Some(("8".into(), text.into())));
-        // The member raises it after the response.
-        for _ in 0..1_000 {
-            let response: AlarmResponse = world
-                .call("/etcdserverpb.Maintenance/Alarm", &AlarmRequest::default())
-                .await;
-            if let Some(raised) = response.alarms.first() {
-                return assert_eq!(raised.alarm, AlarmType::Nospace as i32);
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        panic!("no alarm");
+        let view = world.running.as_ref().unwrap().handle.view();
+        assert!(view.alarms.is_raised(AlarmType::Nospace));
     });
 }
 

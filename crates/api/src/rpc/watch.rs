@@ -295,7 +295,12 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                 header: header(0),
                 watch_id,
                 canceled: true,
-                cancel_reason: status::corrupt(&StoreError::DamagedRecord { revision, key })
+                cancel_reason: self
+                    .server
+                    .unless_repairable(status::corrupt(&StoreError::DamagedRecord {
+                        revision,
+                        key,
+                    }))
                     .message()
                     .to_owned(),
                 ..Default::default()

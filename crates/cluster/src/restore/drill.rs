@@ -236,7 +236,8 @@ pub(super) fn reject_ending(host: &Host) -> Outcome {
     if matches!(
         phase,
         Some(DrillPhase::Ending | DrillPhase::Returning | DrillPhase::Returned)
-    ) && standby::is_in_drill(host)? {
+    ) && standby::is_in_drill(host)?
+    {
         return Err(
             "the end of the previous drill was interrupted: repeat etcd cluster end-drill".into(),
         );

@@ -98,6 +98,12 @@ impl NodeHandle {
         self.shared.corruption.count()
     }
 
+    /// Whether a corrupt value may still be repaired from a member that has not responded yet.
+    pub fn expects_repair(&self) -> bool {
+        let has_silent_peer = &self.shared.repairs.has_silent_peer;
+        has_silent_peer.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     pub fn disk_space(&self) -> SpaceState {
         self.shared.disk_space.state()
     }

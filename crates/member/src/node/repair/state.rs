@@ -121,6 +121,8 @@ pub(crate) struct Repairs {
     /// See [`Repairs::is_current`].
     is_current: AtomicBool,
     pub(crate) is_log_suspect: AtomicBool,
+    /// Whether a member has not responded to the last fetch of a value that found no copy.
+    pub(crate) has_silent_peer: AtomicBool,
     pub(super) unreadable_blocks: Mutex<UnreadableBlocks>,
     /// Archivers cannot rely on the log up to this entry.
     pub(crate) unreadable_index: AtomicU64,
@@ -143,6 +145,7 @@ impl Repairs {
             scrubbing: tokio::sync::Mutex::default(),
             raising_alarm: tokio::sync::RwLock::default(),
             is_log_suspect: AtomicBool::default(),
+            has_silent_peer: AtomicBool::default(),
             unreadable_blocks: Mutex::default(),
             unreadable_index: AtomicU64::default(),
             count: AtomicU64::default(),

@@ -3,6 +3,7 @@
 //! That thread may be the runtime's only one, so each fetch has a thread and a runtime of its own.
 
 use std::cell::Cell;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -52,8 +53,16 @@ pub(crate) struct ValueFetcher {
     backoff: Mutex<[Option<Instant>; 3]>,
 }
 
-/// No member has responded in time.
-struct Unreachable;
+/// Why a fetch has found no copy.
+#[derive(PartialEq)]
+enum Missing {
+    /// The members have no intact copy, or their copies differ.
+    Lost,
+    /// No member serves copies, because all run upstream etcd.
+    Unsupported,
+    /// A member has not responded in time.
+    Unreachable,
+}
 
 impl ValueFetcher {
     pub(crate) fn new(
@@ -107,10 +116,16 @@ impl CorruptionHandler for ValueFetcher {
             drop(permit);
         };
         etcd_base::threads::spawn_background("repair", fetch).ok()?;
-        result.recv().ok()?.unwrap_or_else(|Unreachable| {
+        let missing = match result.recv().ok()? {
+            Ok(copy) => return Some(copy),
+            Err(missing) => missing,
+        };
+        if missing != Missing::Lost {
             self.backoff.lock()[class] = Some(Instant::now() + BACKOFF);
-            None
-        })
+        }
+        let has_silent_peer = &self.repairs.has_silent_peer;
+        has_silent_peer.store(missing == Missing::Unreachable, Ordering::Relaxed);
+        None
     }
 
     fn notify(&self) {
@@ -124,7 +139,7 @@ async fn ask(
     others: &[Member],
     row: &RevisionRow,
     timeout: Duration,
-) -> Result<Option<Bytes>, Unreachable> {
+) -> Result<Bytes, Missing> {
     let Revision { main, sub } = row.revision;
     let path = format!("{RECORD}{main}/{sub}");
     let asked = others.iter().map(async |member| {
@@ -136,8 +151,10 @@ async fn ask(
     let mut asked: FuturesUnordered<_> = asked.collect();
     let mut deadline = tokio::time::Instant::now() + timeout;
     let (mut of_voters, mut of_learners, mut is_served) = (Vec::new(), Vec::new(), false);
+    let mut responses = 0;
     while let Ok(Some((is_learner, response))) = timeout_at(deadline, asked.next()).await {
         let Ok(response) = response else { continue };
+        responses += 1;
         is_served |= response.status() != StatusCode::NOT_FOUND;
         let is_ok = response.status() == StatusCode::OK;
         if let Some(copy) = verified(response.into_body()).filter(|_| is_ok) {
@@ -157,11 +174,13 @@ async fn ask(
         of_voters
     };
     let Some(copy) = copies.first() else {
-        return if is_served && asked.is_empty() {
-            Ok(None)
+        return Err(if responses < others.len() {
+            Missing::Unreachable
+        } else if is_served {
+            Missing::Lost
         } else {
-            Err(Unreachable)
-        };
+            Missing::Unsupported
+        });
     };
     if copies.iter().any(|other| other != copy) || !is_record_of(&row.into(), copy) {
         tracing::error!(
@@ -170,9 +189,9 @@ async fn ask(
             fix = "compare the members with etcdctl endpoint hashkv --cluster",
             "the members disagree on a damaged value"
         );
-        return Ok(None);
+        return Err(Missing::Lost);
     }
-    Ok(Some(copy.clone()))
+    Ok(copy.clone())
 }
 
 fn verified(body: Bytes) -> Option<Bytes> {
