@@ -4,14 +4,7 @@
 //! extension has its logic in `core/`, and its state in a file beside this one. `docs/internals/protocol.md` has their safety
 //! arguments.
 //!
-//! This file orders messages after the writes that they depend on. A write is *outstanding* until [`Core::persisted`] names
-//! it. A message that promises something is sent with the write of its output, or is held until the newest outstanding one
-//! is durable.
-//!
-//! Invariants:
-//! - `persisted_term` and `persisted_commit` describe the disk, and `written` the latest write, which may be outstanding.
-//! - `raft` is told that an entry is applied only once it is also durable here.
-//! - If too many messages are held, the oldest are dropped, but never a snapshot.
+//! This file decides which messages depend on a write, and [`Writes`] holds them until that write is durable. `raft` is told that an entry is applied only once it is also durable here.
 
 mod backpressure;
 mod catch_up;
@@ -53,28 +46,25 @@ use super::retention::Retention;
 use super::succession::{EXTENSIONS_V1, FENCED, Succession};
 use super::validate::{self, Rejected};
 use super::witness::Witness;
+use super::writes::{Writes, is_snapshot};
 use etcd_base::fault::{Fault, is_planted};
 
-/// Maximum number of [`Held`] messages. The oldest are dropped, as the network might do.
-const HELD_MESSAGES_MAX: usize = 1024;
-
-/// A write not yet confirmed by the disk.
-struct Outstanding {
-    number: u64,
-    /// The term that it makes durable.
-    term: u64,
-    /// The commit index that it makes durable.
-    commit: u64,
-    /// Ticks since all earlier writes were completed.
-    age_ticks: usize,
-    /// The last entry of the snapshot it contains.
-    snapshot: Option<u64>,
+/// This member's attempts to become the leader.
+#[derive(Default)]
+struct Campaign {
+    /// Number of campaigns started by this process; distinguishes election timeouts within a term.
+    count: u64,
+    /// Ticks for which a candidate still waits for the disks of the voters.
+    vote_ticks: usize,
 }
 
-/// A message that depends on a write but is not part of it.
-struct Held {
-    after: u64,
-    message: Message,
+/// What a leader has requested from its own disk for followers that lag.
+#[derive(Default)]
+struct CatchUp {
+    /// Members for which a snapshot is being created, and the lowest index that it can have.
+    snapshots_asked: BTreeMap<u64, u64>,
+    /// First entries of the ranges being read from disk.
+    fetching: BTreeSet<u64>,
 }
 
 /// See the module `raft`.
@@ -89,38 +79,22 @@ pub struct Core {
     links: Links,
     /// `None`: the cluster has no witness.
     witness: Option<Box<Witness>>,
-    outstanding: VecDeque<Outstanding>,
-    held: VecDeque<Held>,
+    writes: Writes,
     backlog: Backlog,
     deferred: Option<Box<Deferred>>,
-    released: Vec<Message>,
-    /// See `Output::install`.
-    install: Option<u64>,
     /// Index of the latest snapshot that `raft` has restored, with its configuration.
     snapshot_index: u64,
-    /// The term on disk.
-    persisted_term: u64,
-    /// The commit index on disk.
-    persisted_commit: u64,
     /// Committed entries that are not delivered yet; see [`Self::take_deliverable`].
     withheld: VecDeque<Entry>,
-    /// The hard state of the latest write.
-    written: HardState,
     /// The last index reported as applied; `raft` is told once it is durable too.
     applied: u64,
     /// The commit index when the configuration last changed. Members that it removed may have applied as much.
     shared_commit: u64,
-    /// Number of campaigns started by this process; distinguishes election timeouts within a term.
-    campaigns: u64,
-    /// Ticks for which a candidate still waits for the disks of the voters.
-    vote_ticks: usize,
+    campaign: Campaign,
     /// Whether it gives up leadership as soon as possible.
     is_leaving: bool,
-    /// Members for which a snapshot is being created, and the lowest index that it can have.
-    snapshots_asked: BTreeMap<u64, u64>,
+    catch_up: CatchUp,
     retention: Retention,
-    /// First entries of the ranges being read from disk.
-    fetching: BTreeSet<u64>,
     announced: SoftState,
     watermarks: Watermarks,
 }
@@ -177,25 +151,17 @@ impl Core {
             },
             node,
             lines,
-            outstanding: VecDeque::new(),
-            held: VecDeque::new(),
+            writes: Writes::new(hard_state.term, on_disk),
             backlog: Backlog::new(&entries, applied),
             deferred: None,
-            released: Vec::new(),
-            install: None,
             snapshot_index: 0,
-            persisted_term: hard_state.term,
-            persisted_commit: on_disk.commit,
             withheld: VecDeque::new(),
-            written: on_disk,
             applied,
             shared_commit: 0,
-            campaigns: 0,
-            vote_ticks: 0,
+            campaign: Campaign::default(),
             is_leaving: false,
-            snapshots_asked: BTreeMap::new(),
+            catch_up: CatchUp::default(),
             retention: Retention::default(),
-            fetching: BTreeSet::new(),
             announced: SoftState {
                 term: hard_state.term,
                 ..SoftState::default()
@@ -371,29 +337,20 @@ impl Core {
 
     /// Confirms that writes up to and including this number are on disk.
     pub fn persisted(&mut self, number: u64) {
-        let done = self.outstanding.iter();
-        let done = done.take_while(|write| write.number <= number).count();
-        if done == 0 {
+        if !self.writes.awaits(number) {
             return;
         }
         let is_idle = cfg!(debug_assertions) && !self.awaits_persisted() && !self.has_output();
-        self.vote_ticks = vote_ticks(self.write_ticks(), &self.config);
-        for write in self.outstanding.drain(..done) {
-            self.persisted_term = write.term;
-            self.persisted_commit = write.commit;
-            self.install = write.snapshot.or(self.install);
-        }
+        self.campaign.vote_ticks = vote_ticks(self.writes.age_ticks(), &self.config);
+        self.writes.complete(number);
         // Later outputs without a write do not depend on the disk.
-        let settled = if self.outstanding.is_empty() {
+        let settled = if self.writes.is_idle() {
             u64::MAX
         } else {
             number
         };
         self.node.on_persisted(settled);
         self.backlog.unpersisted.release_through(number);
-        let due = self.held.iter().take_while(|held| held.after <= number);
-        let due = self.held.drain(..due.count());
-        self.released.extend(due.map(|held| held.message));
         self.settle_applied();
         self.poll();
         debug_assert!(!is_idle || !self.has_output(), "the write was not awaited");
@@ -426,7 +383,8 @@ impl Core {
         self.find_witness();
         self.expire_witness_additions();
         self.shared_commit = self.node.committed();
-        self.snapshots_asked
+        self.catch_up
+            .snapshots_asked
             .retain(|&id, _| self.node.is_member(id));
         let node = &mut self.node;
         if !node.is_promotable() && node.role() != Role::Follower {
@@ -502,7 +460,7 @@ impl Core {
     /// Number of writes not yet on disk.
     #[must_use]
     pub fn writes_in_flight(&self) -> usize {
-        self.outstanding.len()
+        self.writes.in_flight()
     }
 
     /// Campaigns immediately if there is no other voter: a single-member cluster need not wait for a timeout.
@@ -531,8 +489,7 @@ impl Core {
     pub fn has_output(&self) -> bool {
         let view = self.read_view();
         self.node.has_ready()
-            || !self.released.is_empty()
-            || self.install.is_some()
+            || self.writes.has_output()
             || self.withheld.front().is_some_and(|it| self.can_deliver(it))
             || self.can_resume()
             || (self.witness.as_ref()).is_some_and(|it| it.may_send(self.node.term()))
@@ -550,8 +507,8 @@ impl Core {
         self.speak_for_witness();
         let mut output = Output {
             witness: self.take_witness_request(),
-            messages: std::mem::take(&mut self.released),
-            install: self.install.take(),
+            messages: self.writes.take_released(),
+            install: self.writes.take_install(),
             ..Output::default()
         };
         if self.node.has_ready() {
@@ -575,14 +532,17 @@ impl Core {
             ..response
         });
         if self.must_hide_commit(&output) {
-            self.send_after_writes(responses.collect(), &mut output);
+            self.writes
+                .send_after(responses.collect(), &mut output.messages);
         } else {
             output.messages.extend(responses);
         }
         output.state = self.announce();
         for id in self.node.log_mut().take_snapshots_wanted() {
-            if !is_witness(id) && !self.snapshots_asked.contains_key(&id) {
-                self.snapshots_asked.insert(id, self.node.applied());
+            if !is_witness(id) && !self.catch_up.snapshots_asked.contains_key(&id) {
+                self.catch_up
+                    .snapshots_asked
+                    .insert(id, self.node.applied());
                 output.snapshots_wanted.push(id);
             }
         }
@@ -653,19 +613,14 @@ impl Core {
         }
         let must_write = ready.must_sync
             || commits_members
-            || (self.must_hide_commit(output) && self.written.commit < self.node.committed());
+            || (self.must_hide_commit(output)
+                && self.writes.latest().commit < self.node.committed());
 
         if must_write {
             let mut hard_state = self.node.hard_state();
-            let has_changed = hard_state != self.written;
-            self.written.clone_from(&hard_state);
-            self.outstanding.push_back(Outstanding {
-                number,
-                term: hard_state.term,
-                commit: hard_state.commit,
-                age_ticks: 0,
-                snapshot: snapshot.as_ref().map(|it| it.get_metadata().index),
-            });
+            let has_changed = hard_state != *self.writes.latest();
+            let snapshot_index = snapshot.as_ref().map(|it| it.get_metadata().index);
+            self.writes.begin(number, &hard_state, snapshot_index);
             if is_planted(Fault::ForgetVote) {
                 hard_state.vote = 0;
             }
@@ -682,29 +637,10 @@ impl Core {
                 },
             });
         }
-        if self.outstanding.is_empty() {
+        if self.writes.is_idle() {
             self.node.on_persisted(number);
         }
-        self.send_after_writes(late, output);
-    }
-
-    fn send_after_writes(&mut self, late: Vec<Message>, output: &mut Output) {
-        let Some(write) = self.outstanding.back() else {
-            output.messages.extend(late);
-            return;
-        };
-        for message in late {
-            // The loss of a snapshot would have to be reported.
-            if self.held.len() >= HELD_MESSAGES_MAX
-                && let Some(oldest) = self.held.iter().position(|it| !is_snapshot(&it.message))
-            {
-                self.held.remove(oldest);
-            }
-            self.held.push_back(Held {
-                after: write.number,
-                message,
-            });
-        }
+        self.writes.send_after(late, &mut output.messages);
     }
 
     /// Puts messages that may be sent immediately into the output and returns those that depend on the disk.
@@ -731,7 +667,7 @@ impl Core {
             if is_response_to_leader(kind) || kind == MessageType::MsgRequestPreVote {
                 message.priority = self.advertised_priority();
             }
-            let is_safe = !must_hide_commit && can_send(&message, self.persisted_term);
+            let is_safe = !must_hide_commit && can_send(&message, self.writes.persisted_term());
             if is_safe || is_planted(Fault::SendBeforeSync) {
                 output.messages.push(message);
             } else {
@@ -762,7 +698,7 @@ impl Core {
     /// promise is on disk, and the log reaches back to the applied index.
     fn can_campaign(&self) -> bool {
         let node = &self.node;
-        self.outstanding.is_empty()
+        self.writes.is_idle()
             && node.persisted() == node.last_index()
             && node.applied() + 1 >= node.first_index()
     }
@@ -779,7 +715,7 @@ impl Core {
     /// `raft` picks a random timeout whenever its role changes; replace it before it is used.
     fn settle_election_timeout(&mut self) {
         let (config, node) = (&self.config, &self.node);
-        let mut ticks = config.election_timeout_ticks(node.term(), self.campaigns);
+        let mut ticks = config.election_timeout_ticks(node.term(), self.campaign.count);
         if config.pre_vote && node.leader() != 0 {
             let earliest = config.election_ticks + HEAD_START_TICKS;
             ticks = ticks.max(earliest.min(2 * config.election_ticks - 1));
@@ -813,10 +749,6 @@ impl Core {
             can_campaign: self.can_campaign(),
         }
     }
-}
-
-fn is_snapshot(message: &Message) -> bool {
-    message.get_msg_type() == MessageType::MsgSnapshot
 }
 
 fn is_response_to_leader(kind: MessageType) -> bool {

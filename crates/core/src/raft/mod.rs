@@ -74,6 +74,7 @@ mod retention;
 mod succession;
 mod validate;
 mod witness;
+mod writes;
 
 #[cfg(test)]
 mod fixtures;

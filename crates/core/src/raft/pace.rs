@@ -70,8 +70,8 @@ impl Pace {
         self.sent.back().map_or(0, |it| it.0).max(self.matched)
     }
 
-    /// Pays for the entries after `index`, and returns the last that the leader may commit alone.
-    pub(super) fn afford(
+    /// Deducts from the credit the entries after `index`, and returns the last that the leader may commit alone.
+    pub(super) fn spend_credit(
         &mut self,
         mut index: u64,
         last: u64,
@@ -98,14 +98,14 @@ mod tests {
             index,
             ..Entry::default()
         }));
-        let affordable = |ticks| {
+        let committable = |ticks| {
             let mut pace = Pace::default();
             pace.send(&entries);
             pace.send(&entries);
             pace.acknowledge(100);
             (0..ticks).for_each(|_| pace.tick(1000));
-            pace.afford(200, 1000, |_| entry_bytes(&entries[0])) - 200
+            pace.spend_credit(200, 1000, |_| entry_bytes(&entries[0])) - 200
         };
-        assert_eq!([0, 100].map(affordable), [50, 1]);
+        assert_eq!([0, 100].map(committable), [50, 1]);
     }
 }

@@ -59,7 +59,7 @@ impl Core {
     /// could not be created. Returns whether the next output contains the message; it does not if the snapshot is no
     /// longer needed, or is older than the start of the log.
     pub fn offer_snapshot(&mut self, to: u64, snapshot: Option<Snapshot>) -> bool {
-        self.snapshots_asked.remove(&to);
+        self.catch_up.snapshots_asked.remove(&to);
         let Some(snapshot) = snapshot else {
             return false;
         };
@@ -147,7 +147,7 @@ impl Core {
         let (node, log) = (&self.node, self.node.log());
         let log_bytes = log.bytes_between(0, log.last_index());
         let bytes_max = self.retention.space.log_bytes_max(log_bytes);
-        let affordable = log.newest(bytes_max.unwrap_or(self.config.lag_bytes_max));
+        let fitting_on_disk = log.newest(bytes_max.unwrap_or(self.config.lag_bytes_max));
         let space = self.retention.space;
         let mut dropped = kept_behind;
         // Only a leader updates the progress of others.
@@ -161,7 +161,7 @@ impl Core {
             }
             if !is_progressing {
                 if follower.has_backpressure
-                    && position >= affordable.max(log.newest(absent_bytes_max))
+                    && position >= fitting_on_disk.max(log.newest(absent_bytes_max))
                 {
                     dropped = dropped.min(position);
                 }
@@ -174,11 +174,11 @@ impl Core {
                     * u64::from(follower.has_backpressure);
             }
             let useful = log.newest(self.config.lag_bytes_max.max(lag_bytes));
-            if position >= affordable.max(useful) {
+            if position >= fitting_on_disk.max(useful) {
                 dropped = dropped.min(position);
                 continue;
             }
-            let (problem, fix) = if position < affordable {
+            let (problem, fix) = if position < fitting_on_disk {
                 ("has no disk space to keep the log", "free some space, or ")
             } else {
                 ("keeps no more of the log", "")
@@ -195,7 +195,7 @@ impl Core {
 
     /// The index after which a member needs the log, and whether it makes progress.
     fn position(&self, id: u64, progress: Progress, follower: Follower) -> (u64, bool) {
-        let position = match (progress.state, self.snapshots_asked.get(&id)) {
+        let position = match (progress.state, self.catch_up.snapshots_asked.get(&id)) {
             (ProgressState::Snapshot, _) => return (progress.pending_snapshot, true),
             (_, Some(&index)) => return (index, true),
             // Includes a snapshot that it has not acknowledged yet.
@@ -212,7 +212,7 @@ impl Core {
     /// Responds to `Output::fetches` with the requested entries, or the first of them; none if they are no longer on
     /// disk.
     pub fn fetched(&mut self, fetch: &Fetch, entries: Vec<Entry>) {
-        self.fetching.remove(&fetch.first);
+        self.catch_up.fetching.remove(&fetch.first);
         let Some(last) = entries.last().map(|entry| entry.index) else {
             // Followers that need them get a snapshot.
             return self.node.log_mut().compact(fetch.last);
@@ -244,7 +244,7 @@ impl Core {
         let waiting = node.members().map(|(_, progress)| progress);
         let waiting = waiting.filter(|progress| !progress.is_paused);
         let needed = waiting.filter_map(|progress| node.log().fetch(progress.next));
-        let fetching = &mut self.fetching;
+        let fetching = &mut self.catch_up.fetching;
         needed
             .filter(|fetch| fetching.insert(fetch.first))
             .collect()

@@ -49,7 +49,7 @@ impl Core {
     }
 
     pub(super) fn can_deliver(&self, entry: &Entry) -> bool {
-        !is_conf_change(entry) || entry.index <= self.persisted_commit
+        !is_conf_change(entry) || entry.index <= self.writes.persisted_commit()
     }
 
     /// The withheld and the newly `committed` entries, up to the first change whose commit is not durable.
@@ -71,7 +71,7 @@ impl Core {
         let delivered = delivered.unwrap_or(self.watermarks.delivered.0);
         node.role() == Role::Leader
             && node.has_pending_conf()
-            && node.committed() > delivered.max(self.persisted_commit)
+            && node.committed() > delivered.max(self.writes.persisted_commit())
             && node.members().filter(|(id, _)| node.is_voter(*id)).count() == 2
     }
 }

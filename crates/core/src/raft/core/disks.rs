@@ -9,11 +9,6 @@ use crate::raft::output::Role;
 use crate::raft::retention::Follower;
 
 impl Core {
-    /// The age of the oldest write that is in progress.
-    pub(super) fn write_ticks(&self) -> usize {
-        self.outstanding.front().map_or(0, |it| it.age_ticks)
-    }
-
     /// The other voting members, as this leader has seen them.
     fn voting_followers(&self) -> impl Iterator<Item = (u64, &Follower)> {
         let followers = self.retention.followers.iter().map(|(id, it)| (*id, it));
@@ -26,16 +21,16 @@ impl Core {
         let (role, elapsed) = (self.node.role(), self.node.election_elapsed());
         let timer = disks::judge_timer(TimerFacts {
             role,
-            write_ticks: self.write_ticks(),
+            write_ticks: self.writes.age_ticks(),
             awaits_upstream: match role {
                 Role::Leader => self.voting_followers().any(|(_, it)| !it.has_backpressure),
                 _ => self.node.leader() != 0 && !self.binds_proposals(),
             },
             is_transferring: self.node.transferee().is_some(),
             request_ticks: self.config.request_ticks as usize,
-            vote_ticks: self.vote_ticks,
+            vote_ticks: self.campaign.vote_ticks,
         });
-        self.vote_ticks = self.vote_ticks.saturating_sub(1);
+        self.campaign.vote_ticks = self.campaign.vote_ticks.saturating_sub(1);
         match (role, timer) {
             (Role::Leader, Timer::Runs) => self.node.tick(),
             (Role::Leader, Timer::Suspended) => {
@@ -46,7 +41,7 @@ impl Core {
             (_, Timer::Suspended) => {}
             _ if self.can_campaign() && !self.awaits_witness() => {
                 let is_due = elapsed + 1 >= self.node.election_timeout();
-                self.campaigns += u64::from(is_due && self.node.is_promotable());
+                self.campaign.count += u64::from(is_due && self.node.is_promotable());
                 self.node.tick();
             }
             // Time continues, so that a campaign can start with the first tick after the disk has recovered.
@@ -58,15 +53,13 @@ impl Core {
 
     /// Transfers leadership if this leader's disk is much slower than those of other voters.
     pub(super) fn tick_disks(&mut self) {
-        if let Some(write) = self.outstanding.front_mut() {
-            write.age_ticks += 1;
-        }
+        self.writes.tick();
         let (node, config) = (&self.node, &self.config);
         for (id, follower) in &mut self.retention.followers {
             let matched = node.progress(*id).map_or(0, |it| it.matched);
             (follower.disk).tick(matched, node.persisted(), node.last_index(), config);
         }
-        let write_ticks = self.write_ticks();
+        let write_ticks = self.writes.age_ticks();
         let better: Vec<_> = (self.voting_followers())
             .filter(|(_, it)| it.silent_ticks <= config.lag_ticks())
             .map(|(id, it)| (id, it.disk.advantage_ticks(write_ticks)))

@@ -16,13 +16,13 @@ impl Core {
     pub(super) fn assert_invariants(&mut self, output: &Output) {
         self.assert_log_indexes();
         self.assert_hard_state_advances();
-        self.assert_writes_are_ordered();
+        self.writes.assert_ordered();
         self.assert_entries_are_consecutive(output);
         // The simulation's own checks must find this fault.
         if !is_planted(Fault::SendBeforeSync) {
             for message in output.messages.iter().filter(|it| is_promise(it)) {
                 assert!(
-                    message.term <= self.persisted_term,
+                    message.term <= self.writes.persisted_term(),
                     "{:?} sent before term {} is durable",
                     message.get_msg_type(),
                     message.term
@@ -99,7 +99,7 @@ impl Core {
             node.last_index()
         );
         assert!(
-            self.persisted_term <= node.term(),
+            self.writes.persisted_term() <= node.term(),
             "term {} is behind the disk's",
             node.term()
         );
@@ -113,24 +113,6 @@ impl Core {
                 node.last_term(),
                 node.term(),
                 "a leader's log ends in its term"
-            );
-        }
-    }
-
-    fn assert_writes_are_ordered(&self) {
-        // An output adds at most one.
-        let newest = self.outstanding.iter().rev().take(2);
-        assert!(
-            newest.is_sorted_by(|b, a| a.number < b.number && a.term <= b.term),
-            "writes are out of order"
-        );
-        if let Some(held) = self.held.front() {
-            assert!(
-                self.outstanding
-                    .front()
-                    .is_some_and(|write| write.number <= held.after),
-                "messages wait for write {}, which is done",
-                held.after
             );
         }
     }

@@ -31,7 +31,7 @@ impl Core {
     }
 
     pub(super) fn is_fit_to_lead(&self) -> bool {
-        let is_disk_slow = self.write_ticks() >= self.config.lag_ticks();
+        let is_disk_slow = self.writes.age_ticks() >= self.config.lag_ticks();
         let is_behind = !self.preference.is_caught_up(self.applied);
         let is_blocked = self.links.own.is_blocked || !self.links.is_dialable(self.config.id);
         let is_unfit = self.is_leaving

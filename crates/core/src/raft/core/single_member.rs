@@ -34,7 +34,7 @@ impl Core {
     #[doc(hidden)]
     #[must_use]
     pub fn commits_alone(&self, delivered: u64, entries: &[Entry]) -> bool {
-        self.outstanding.len() <= 1
+        self.writes.in_flight() <= 1
             && self.is_sole_leader()
             && !self.node.has_pending_conf()
             && entries

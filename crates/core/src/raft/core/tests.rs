@@ -6,6 +6,7 @@ use raft_proto::eraftpb::MessageType::*;
 
 use super::*;
 use crate::raft::fixtures::{append, members, message, snapshot};
+use crate::raft::writes::HELD_MESSAGES_MAX;
 
 fn start(conf_state: ConfState, config: Config) -> Core {
     Core::new(

@@ -10,7 +10,7 @@ impl Core {
     pub(in crate::raft) fn is_steady(&self) -> bool {
         let node = &self.node;
         node.leader() != 0
-            && self.persisted_term == node.term()
+            && self.writes.persisted_term() == node.term()
             && self.witness.is_none()
             && self.withheld.is_empty()
             && self.applied >= self.shared_commit
@@ -26,9 +26,9 @@ impl Core {
             node.has_single_voter()
                 || (node.members()).any(|(id, it)| id != node.id() && it.matched > committed)
         };
-        !self.outstanding.is_empty()
+        !self.writes.is_idle()
             && (!self.is_steady()
-                || !self.held.is_empty()
+                || self.writes.holds_messages()
                 || committed > node.persisted()
                 || node.role() == Role::Leader && may_commit())
     }

@@ -136,8 +136,9 @@ impl Core {
         let mut additions = self.node.log().witnesses_added.iter();
         self.witness.is_none()
             && self.is_starting()
-            && additions
-                .any(|(index, _)| (self.applied + 1..=self.persisted_commit).contains(index))
+            && additions.any(|(index, _)| {
+                (self.applied + 1..=self.writes.persisted_commit()).contains(index)
+            })
     }
 
     /// Applies the verdict of [`WitnessProxy::hear`]. Returns whether the message counts.
@@ -199,7 +200,7 @@ impl Core {
         // A member that stops must not block its successor.
         let may_hold = !self.is_leaving && !state.is_stopping;
         let (standing, is_alone) = match node.role() {
-            Role::Candidate if self.persisted_term == node.term() => {
+            Role::Candidate if self.writes.persisted_term() == node.term() => {
                 let is_alone =
                     state.pre_vote_granted == node.term() || node.election_elapsed() >= VOTE_TICKS;
                 (Standing::Candidate, is_alone)
@@ -279,7 +280,9 @@ impl Core {
             return state.pace.suspend();
         };
         let bytes_at = |index| node.log().bytes_at(index);
-        let index = state.pace.afford(view.acknowledged.index, last, bytes_at);
+        let index = state
+            .pace
+            .spend_credit(view.acknowledged.index, last, bytes_at);
         let is_new = node.progress(witness).is_some_and(|it| it.matched < index);
         let acknowledgement = Message {
             index,

@@ -137,7 +137,7 @@ impl Leader {
         self.pass(3, &[3]);
         assert!(self.checkpoint() > 1);
         self.respond(2, MsgHeartbeatResponse, 0);
-        assert!(self.core.snapshots_asked.contains_key(&2));
+        assert!(self.core.catch_up.snapshots_asked.contains_key(&2));
         self.core.last_index()
     }
 
