@@ -82,7 +82,7 @@ operator: deps
 CHAINS ?= 100000
 x509: deps
 	@packaging/deps go
-	PATH="$$PATH:$(abspath $(or $(CARGO_TARGET_DIR),target))/tools/go/bin" CI=true \
+	PATH="$(abspath $(or $(CARGO_TARGET_DIR),target))/tools/go/bin:$$PATH" CI=true \
 		X509_SEEDS=$(or $(SEED),0)..$$(($(or $(SEED),0) + $(CHAINS))) \
 		$(CARGO) test --quiet --package etcd-platform --lib go_library -- --nocapture
 

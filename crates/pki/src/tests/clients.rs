@@ -46,7 +46,7 @@ fn openssl(directory: &Path, arguments: &str) -> Result<String, String> {
 /// `None` without Go, which is reported.
 static GO_CLIENT: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR"));
-    if run(Command::new("go").arg("version")).is_err() {
+    if run(&mut Command::new(directory.join("../../tests/has-go"))).is_err() {
         let mut skip = Command::new(directory.join("../../tests/skip"));
         run(skip.args(["certificates with Go's client", "install Go"])).unwrap();
         return None;

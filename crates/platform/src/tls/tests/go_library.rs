@@ -157,7 +157,11 @@ fn run(command: &mut Command) {
 /// `None` without Go, which is reported.
 fn build_generator() -> Option<PathBuf> {
     let tests = repository().join("tests");
-    if Command::new("go").arg("version").output().is_err() {
+    if !Command::new(tests.join("has-go"))
+        .status()
+        .unwrap()
+        .success()
+    {
         run(Command::new(tests.join("skip")).args([
             "certificate chains compared with Go's library",
             "install micromamba, or Go 1.26 or newer",

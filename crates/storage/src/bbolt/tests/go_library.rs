@@ -31,10 +31,13 @@ fn run(command: &mut Command, what: &str) {
 /// `None` without Go, which is reported.
 fn build_checker() -> Option<PathBuf> {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests");
-    if Command::new("go").arg("version").output().is_err() {
+    let has_go = Command::new(tests.join("has-go"))
+        .arg(tests.join("bbolt"))
+        .status();
+    if !has_go.unwrap().success() {
         let reason = [
             "bbolt files with the Go library",
-            "install micromamba, or Go 1.26 or newer",
+            "install micromamba, or Go 1.26 or newer, with a network",
         ];
         run(Command::new(tests.join("skip")).args(reason), "skip");
         return None;
