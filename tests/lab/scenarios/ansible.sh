@@ -30,6 +30,7 @@ prepare_ansible() {
     mkdir "$work/ansible"
     export LC_ALL=C.UTF-8 ANSIBLE_HOME=$work/ansible ANSIBLE_PIPELINING=true ANSIBLE_PYTHON_INTERPRETER=/usr/bin/python3 \
         ANSIBLE_HOST_KEY_CHECKING=false ANSIBLE_REMOTE_USER=root ANSIBLE_PRIVATE_KEY_FILE=$work/key \
+        ANSIBLE_SSH_CONTROL_PATH_DIR=$work/ansible/cp \
         ANSIBLE_SSH_ARGS='-F none -o ControlMaster=auto -o ControlPersist=20 -o UserKnownHostsFile=/dev/null'
     ansible-galaxy collection install "$1" &>"$work/output" || fail "ansible-galaxy: $(<"$work/output")"
     ln -s "$work/$release/packages" "$work/ansible/packages"
