@@ -47,7 +47,7 @@ pub struct Limits {
     pub warning_apply_duration: Duration,
     /// Report NOT_SERVING while the database is being defragmented.
     pub stop_serving_on_defragment: bool,
-    /// The credentials of a caller.
+    /// The kind of token that authenticates callers.
     pub token_kind: TokenKind,
 }
 
@@ -193,7 +193,7 @@ impl Server {
         self.or_stopped(self.leader_guard(headers))
     }
 
-    /// [`Server::endless_guard`] for keep-alives, which another member should receive while the leases still live.
+    /// [`Server::endless_guard`] for keep-alives. It ends the stream sooner, so that the client can reach another member before its leases expire.
     pub(super) fn renewal_guard(
         &self,
         headers: &HeaderMap,
@@ -265,7 +265,7 @@ impl Server {
         self.complete(self.propose_as(&context.meter, caller, command).await?)
     }
 
-    /// Proposes a command of a caller identified before, once it is admitted.
+    /// Waits for admission, then proposes a command on behalf of an already identified caller.
     pub(super) fn propose_as<'a>(
         &'a self,
         meter: &'a Meter,
@@ -346,7 +346,7 @@ async fn cut_off(mut leader: watch::Receiver<u64>, own: u64, election_timeout: D
             before = now;
             leader.changed().await
         } else {
-            // A leader that is replaced knows the next one after a heartbeat.
+            // A deposed leader that is still connected hears from its successor within a heartbeat interval.
             let timeout = if before == own {
                 election_timeout / HEARTBEATS_PER_ELECTION
             } else {

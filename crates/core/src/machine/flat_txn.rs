@@ -54,7 +54,7 @@ impl FlatTxn {
         Some(Self(nodes))
     }
 
-    /// All conditions and operations, for readers of the log. It begins with an empty operation, which no member proposes.
+    /// Lists all conditions and operations in one transaction, for readers of the log. A leading empty operation, which no member proposes, marks the result as a listing.
     pub(super) fn listing(self) -> TxnRequest {
         let mut listing = TxnRequest::default();
         listing.success.push(RequestOp::default());
@@ -71,8 +71,7 @@ impl FlatTxn {
         txn.success.first().is_some_and(|op| op.request.is_none())
     }
 
-    /// A transaction with the same effect in the state that `hold` reads. What does not run goes into its failure branch,
-    /// because permissions and the NOSPACE alarm apply to that too.
+    /// Returns a flat transaction with the same effect, using `hold` to evaluate conditions. Operations that do not run go into the failure branch, because permissions and the NOSPACE alarm apply to them too.
     pub(super) fn resolve<E>(
         self,
         hold: impl Fn(&[Compare]) -> Result<bool, E>,

@@ -226,8 +226,7 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// Updates the lease clock. `led_term` is the term that this member leads, 0 if it does not: when that starts, every
-    /// lease gets its full time again, and the extension on top.
+    /// Updates the lease clock. `led_term` is the term that this member leads, or 0. When that term starts, every lease's timer restarts, extended by `extension_milliseconds`.
     pub fn set_clock(
         &self,
         clock: &mut Expiry,
@@ -243,7 +242,7 @@ impl Effect {
                     clock.checkpointed(*id, *remaining_seconds);
                 }
             }
-            // Before any lease of this term is granted.
+            // This is the term's first entry, so no lease has been granted in the term yet.
             Self::TermStarted(term) if led_term == *term => {
                 clock.lead(now, extension_milliseconds);
             }
@@ -294,7 +293,7 @@ pub struct Published {
     pub quotas: Option<Quotas>,
     /// Size of the data at the last refresh, history that is not compacted yet included.
     pub size_bytes: i64,
-    /// What counts against the quota: the same, or only the live data while compacted history is being pruned.
+    /// The size that counts against the quota: `size_bytes`, or only the live data while compacted history is being pruned.
     pub counted_bytes: i64,
     /// Whether a write has exceeded this member's quota since the last compaction.
     pub has_exceeded_quota: bool,
@@ -416,7 +415,7 @@ impl Machine {
         taken
     }
 
-    /// Earlier releases exported this. Checkpoints derive the configuration from the membership.
+    /// Does nothing, and remains for callers of earlier releases. Checkpoints derive the configuration from the membership.
     #[doc(hidden)]
     pub fn set_conf_state(&mut self, _: ConfState) {}
 
@@ -439,7 +438,7 @@ impl Machine {
         self.mvcc.merge_compactions();
     }
 
-    /// Applies to the following entries. It changes their responses, never their effects.
+    /// Sets how later entries read records that are not in memory. This changes their responses, never their effects.
     pub fn set_cold_reads(&mut self, cold_reads: ColdReads) {
         self.mvcc.set_cold_reads(cold_reads);
     }
@@ -464,8 +463,7 @@ impl Machine {
         self.write([compaction_mark("finishedCompactRev", revision)]);
     }
 
-    /// Updates the size, in the whole pages that etcd would need. It does so with each backend commit, so callers do this
-    /// on a timer.
+    /// Updates the size, in the whole pages that etcd would need. etcd updates its size at each periodic backend commit, so call this on a timer.
     pub fn refresh_size(&mut self) {
         let stored = self.mvcc.stored_bytes() as i64;
         let pages = stored * 100 / PAGE_FILL_PERCENT / PAGE_BYTES;

@@ -66,8 +66,7 @@ fn message_depth(txn: &TxnRequest) -> usize {
     1 + depths.max().unwrap_or(txn.compare.len().min(1))
 }
 
-/// `deleted_from` is the lowest start of the deletions without an end that may have run; it is updated. Validation has rejected
-/// puts after all other deletions.
+/// Whether a put may keep the value or lease of a key that the transaction has deleted. `deleted_from` tracks the lowest start key of the open-ended deletions that may have run. Validation already rejects puts that overlap other deletions.
 fn keeps_deleted_key<'a>(txn: &'a TxnRequest, deleted_from: &mut Option<&'a [u8]>) -> bool {
     let before = *deleted_from;
     [&txn.success, &txn.failure].into_iter().any(|branch| {
@@ -89,8 +88,7 @@ fn keeps_deleted_key<'a>(txn: &'a TxnRequest, deleted_from: &mut Option<&'a [u8]
 }
 
 impl Request {
-    /// Whether its header needs an apply level. `auth` is the state that the header was made from. A change of it rejects the
-    /// request, unless that is a grant or has a token from a member that is ahead.
+    /// Whether the request's header needs an apply level. `auth` is the state that the header was made from. Later changes of `auth` get the request rejected anyway, unless it is a grant or its token has a newer auth revision.
     pub fn depends_on_level(&self, auth: &Auth) -> bool {
         matches!(self.command, Command::AuthRoleGrantPermission(_))
             || self.header.auth_revision > auth.revision()

@@ -42,7 +42,7 @@ pub fn redact(response: &mut FollowResponse) {
     }
 }
 
-/// `None`: it has no secret.
+/// Returns the entry's request with its secrets removed, or `None` if it has none.
 fn without_secrets(entry: &Entry) -> Option<Request> {
     let mut fields = lenient::fields(&entry.data)?.into_iter();
     fields.find(|(number, _)| FIELDS_WITH_SECRETS.contains(number))?;

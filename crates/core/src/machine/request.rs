@@ -27,8 +27,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// What the time adds to an entry: its tag and, until the year 2109, six bytes. Limits of requests are etcd's, so it
-    /// does not count for them.
+    /// The size of the header's timestamp: its tag and, until the year 2109, six bytes. etcd has no such field, so it does not count towards the request size limit.
     pub const TIME_BYTES: usize = 8;
 
     /// The size of the header's fields that etcd lacks.
@@ -64,7 +63,7 @@ impl Request {
         }))
     }
 
-    /// The data of its entry, identical to etcd's but for the time.
+    /// Encodes the request as the data of a log entry. The bytes are etcd's, except for the header fields that etcd lacks.
     pub fn to_data(&self) -> Bytes {
         let command_bytes = self.command.encoded_len();
         let header_bytes = message::encoded_len(HEADER, &self.header);
@@ -165,7 +164,7 @@ struct OldAttributes {
 }
 
 impl OldRequest {
-    /// Recognised by its method: without path and value it would also pass for an empty range and an empty put.
+    /// Decodes a v2 request. The method identifies it, because a v2 request without a path and value also decodes as an empty v3 range or put.
     fn of_entry(entry: &Entry) -> Option<Self> {
         if entry.entry_type() != EntryType::EntryNormal || entry.data.first() != Some(&OLD_ID_TAG) {
             return None;

@@ -121,7 +121,7 @@ pub struct WriteTxn<'a> {
     mvcc: &'a mut Mvcc,
     changes: Vec<Change>,
     done: Operations,
-    /// What reads for the response may still cost.
+    /// The remaining work budget for reads that only the response needs. Reads that exceed it are deferred.
     eager_work: u64,
     /// The number of ranges and deletions so far.
     reads: usize,
@@ -290,7 +290,7 @@ impl WriteTxn<'_> {
         self.for_response(response)
     }
 
-    /// `None` if the range is too expensive, or cold.
+    /// Reads a range now, or returns `None` if the read exceeds the work budget or may wait for the disk.
     fn eager_range(&mut self, request: &RangeRequest) -> Result<Option<RangeResponse>, MvccError> {
         if !self.try_charge(self.reader().range_work(request)) {
             return Ok(None);
@@ -313,7 +313,7 @@ impl WriteTxn<'_> {
         if self.mvcc.cold_reads == ColdReads::Wait || !values.is_cold() {
             return false;
         }
-        // With a limit, the range may be much larger than what was charged for.
+        // Bound the walk: a request with a limit may span far more keys than it was charged for.
         let mut keys_left = COLD_CHECK_KEYS_MAX;
         let walk = tree.walk(range, at, 0, |found| {
             let is_own = found.revision.main > self.mvcc.revision;
@@ -333,7 +333,7 @@ impl WriteTxn<'_> {
         left.is_some()
     }
 
-    /// Freezes the state including this write's changes so far, whose records become readable when it finishes.
+    /// Queues a range to be read later, from a view that includes this write's changes so far. The records of those changes become readable when the write finishes.
     fn defer(&mut self, request: RangeRequest) {
         let view = View {
             revision: self.revision(),

@@ -105,7 +105,7 @@ impl<B: Body<Data = Bytes> + Unpin> Call<B> {
             counted: Counted {
                 method: method.counters,
                 started: Instant::now(),
-                // Stays if the call is dropped because its client has gone.
+                // This code is recorded if the client goes away and the call is dropped.
                 code: Code::Cancelled,
                 span,
             },
@@ -141,7 +141,7 @@ async fn receive<B: Body<Data = Bytes> + Unpin>(
         .await
         .unwrap_or_else(|| Err(Status::unknown("EOF")))?;
     meter.await_member();
-    // It was compressed.
+    // A compressed request can expand beyond its announced length, so the excess is charged too.
     if encoded.len() > announced.max(UNCOUNTED_BYTES_MAX) {
         identify(context);
         backlog = meter.hold_backlog(encoded.len() - announced)?.map(Box::new);
@@ -197,7 +197,7 @@ where
         handler(&context, request).await
     };
     let result = {
-        // Pinned in place and therefore not moved, which would double its share of the call's memory.
+        // The future is pinned in place, because moving it would store it twice in the call's future.
         let mut run = std::pin::pin!(run);
         let run = poll_fn(|cx| {
             let _entered = counted.span.as_ref().map(CallSpan::enter);

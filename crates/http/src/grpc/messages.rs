@@ -185,7 +185,7 @@ where
 
 /// Why a message cannot be decoded, with the error text of etcd's protobuf library.
 pub(super) fn decode_reason(error: &DecodeError) -> &'static str {
-    // The crate only distinguishes them by text.
+    // prost's decode errors can only be told apart by their text.
     let text = error.to_string();
     if text.ends_with(TXN_TOO_DEEP) {
         TXN_TOO_DEEP

@@ -77,9 +77,9 @@ pub struct Outgoing {
     method: &'static GrpcMethod,
     /// The size of the messages that no meter has counted yet.
     uncounted_bytes: usize,
-    /// What the last message lacks, see [`Outgoing::begin`].
+    /// The number of bytes still to be appended to the message that [`Outgoing::begin`] started.
     missing_bytes: usize,
-    /// The call ends after that message.
+    /// Whether the call ends as soon as the incomplete message is finished.
     is_ending: bool,
 }
 
@@ -232,7 +232,7 @@ impl Outgoing {
         head[1..].copy_from_slice(&length.to_be_bytes());
     }
 
-    /// What can be sent.
+    /// Takes the next buffered bytes to send, if there are any.
     pub fn take(&mut self) -> Option<Bytes> {
         self.take_up_to(FRAME_BYTES_MAX)
     }
@@ -436,7 +436,7 @@ where
             }
         }
         if this.over.is_some() && this.out.missing_bytes > 0 {
-            // After half a message, the client would report that instead of the status.
+            // Finish the current message first, or the client would report a truncated message instead of the status.
             this.out.is_ending = true;
             let _ = source.poll_messages(cx, this.out);
         }

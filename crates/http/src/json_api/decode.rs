@@ -80,14 +80,14 @@ fn explain(text: &str, error: &serde_json::Error) -> String {
     };
     format!("invalid character {:?} {wanted}", last.unwrap_or_default())
 }
-/// Line and column, in bytes and counted from 1, behind this text.
+/// Formats the line and byte column, counted from 1, of the position that follows `before`.
 fn place(before: &str) -> String {
     let lines = before.bytes().filter(|byte| *byte == b'\n').count();
     let column = before.len() - before.rfind('\n').map_or(0, |newline| newline + 1);
     format!("(line {}:{})", lines + 1, column + 1)
 }
 
-/// A value of a wrong type, and the text before it. Brackets are not read before their type is known; others are.
+/// Returns the text before a token of the wrong type, and the token. `serde_json` reports the error before it consumes an opening bracket, but after it consumes any other token.
 fn wrong_token(text: &str, read_bytes: usize) -> (&str, &str) {
     let Some((read, unread)) = text.split_at_checked(read_bytes) else {
         return (text, "");
@@ -104,7 +104,7 @@ fn wrong_token(text: &str, read_bytes: usize) -> (&str, &str) {
     read.split_at(start.unwrap_or(0))
 }
 
-/// An error about a part of the text.
+/// Builds an error with the position of `part`, which must be a slice of `text`.
 fn wrong<E: Error>(text: &str, part: &str, what: impl std::fmt::Display) -> E {
     let before = part.as_ptr() as usize - text.as_ptr() as usize;
     E::custom(format!("proto: {}: {what}", place(&text[..before])))
@@ -135,7 +135,7 @@ impl<'de> Visitor<'de> for Object<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
         let Self { message, text, out } = self;
-        // Fields that there were, and the groups of which one is set.
+        // Track the fields seen and the `oneof` groups already set, to reject duplicates of either.
         let (mut seen, mut oneofs) = (Vec::new(), Vec::new());
         while let Some(quoted) = members.next_key::<&RawValue>()? {
             let quoted = quoted.get();
@@ -243,7 +243,7 @@ impl<'de> DeserializeSeed<'de> for Element<'_> {
     }
 }
 
-/// A wrong value as part of an error.
+/// Shortens an invalid value for an error message.
 fn shown(value: &str) -> Cow<'_, str> {
     match value.as_bytes() {
         [b'{' | b'[', ..] => value[..1].into(),

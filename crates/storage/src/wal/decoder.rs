@@ -112,7 +112,7 @@ impl<'a> Decoder<'a> {
         if !found.map_err(io_error("read", &self.path))? {
             return Ok(());
         }
-        // A running member may have written both in the meantime.
+        // Read the frame again: a running member may have written the record and the sync marker since the first read.
         self.source.forget();
         match self.frame(self.at).map_err(io_error("read", &self.path))? {
             Frame::Record(..) => Ok(()),
@@ -125,7 +125,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Whether the records end as they do in a copy that the writer has overtaken: in the middle of a sector, whose rest is zeros.
+    /// Whether the records end in the middle of a sector whose rest is zeros, as in a segment that was copied while it was being written.
     pub(super) fn ends_like_copy(&self) -> bool {
         !self.torn && !self.at.is_multiple_of(SECTOR_BYTES)
     }

@@ -34,7 +34,7 @@ const TEMPORARY: [&str; 2] = ["0.tmp", restore_marker::NAME];
 const PREPARED_AHEAD_BYTES: u64 = 64 * 1024;
 /// Space is not prepared for larger syncs: they are dominated by the data itself, and writing zeros would double it.
 const PREPARED_WRITE_BYTES_MAX: u64 = 16 * 1024;
-/// Size of appended records that do not wait for a sync to be written.
+/// Buffered records are written to the file, without waiting for a sync, once they exceed this size.
 const APPENDED_BYTES_MAX: usize = 1 << 20;
 
 /// A log opened for appending. It locks its segments until it is dropped.
@@ -43,7 +43,7 @@ pub struct Wal {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     options: Options,
-    /// In encoded form; every segment repeats it exactly.
+    /// The encoded metadata, which every segment repeats byte for byte.
     metadata: Bytes,
     /// The last hard state written; repeated at the start of every segment.
     hard_state: HardState,
@@ -238,8 +238,7 @@ impl Wal {
         }
     }
 
-    /// Durably starts a segment that has all that a start from the snapshot `at` reads: its record, the `entries` after it and
-    /// the hard state. etcd needs this. It skips entries up to its snapshot without dropping the later ones that they replaced.
+    /// Durably starts a segment with everything needed to restart from the snapshot `at`: the snapshot record, the `entries` after it and the hard state. etcd needs this because its replay skips entries up to the snapshot without dropping the later entries that they replaced.
     pub fn rebase(
         &mut self,
         at: &WalSnapshot,
@@ -260,7 +259,7 @@ impl Wal {
             return Err(WalError::Refused { what });
         }
         self.sync()?;
-        // The name of the segment promises readers this entry, too.
+        // The segment is named after `at.index`, so readers expect to find that entry in it.
         let mut reader = LogReader::new(self.disk.clone(), &self.dir);
         let last_applied = reader.read(at.index, at.index, at.term, usize::MAX)?;
         self.unless_poisoned(|wal| {
@@ -277,8 +276,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Removes the segments up to a corrupt one, which gets this suffix instead. Without one, removes all that the last
-    /// snapshot record makes unnecessary. Returns false, having done nothing, while the corrupt one is needed.
+    /// Removes the segments before the `corrupt` one, and renames that one with the given suffix. If `corrupt` is `None`, removes all segments that the last snapshot record makes unnecessary. Returns false, having done nothing, if the segments are still needed.
     pub fn retire(&mut self, corrupt: Option<(&CorruptSegment, &str)>) -> Result<bool, WalError> {
         let mut names = self.segments.iter().map(|segment| segment.name);
         let Some(kept) = names.rfind(|name| name.first_index <= self.snapshot_index) else {
@@ -288,7 +286,7 @@ impl Wal {
         if last.is_some_and(|last| last >= kept) {
             return Ok(false);
         }
-        // See `shorten`.
+        // Sync before removing segments, for the reason given in `shorten`.
         self.sync()?;
         let is_retired = |name: &Name| last.map_or(*name < kept, |last| *name <= last);
         self.segments.retain(|segment| !is_retired(&segment.name));
@@ -302,7 +300,7 @@ impl Wal {
                 None => self.disk.remove_file(&path),
             };
             match retired {
-                // It may have been obsolete.
+                // A background purge may already have deleted the segment.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 retired => retired.map_err(io_error("remove", &path))?,
             }
@@ -311,10 +309,9 @@ impl Wal {
         Ok(true)
     }
 
-    /// Removes the oldest segments that the last snapshot record makes unnecessary, until they add up to `bytes`. Returns their size,
-    /// and the index of the snapshot record that the next one waits for, if it was wanted too.
+    /// Removes the oldest segments that the last snapshot record makes unnecessary, until `bytes` are freed. Returns the bytes freed and, if a segment that is still needed stopped the removal, the snapshot index that would release it.
     pub fn shorten(&mut self, bytes: u64) -> Result<(u64, Option<u64>), WalError> {
-        // A start ignores a snapshot from the leader without the hard state that follows its record.
+        // Sync before removing segments: a restart ignores a snapshot from the leader unless the hard state after its record is durable.
         self.sync()?;
         let mut freed_bytes = 0;
         for pair in segment::list(&*self.disk, &self.dir)?.windows(2) {
@@ -329,7 +326,7 @@ impl Wal {
             let path = oldest.path(&self.dir);
             let size = self.disk.open(&path, Access::Read).and_then(|it| it.size());
             match size.and_then(|size| self.disk.remove_file(&path).map(|()| size)) {
-                // It may have been obsolete.
+                // A background purge may already have deleted the segment.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 removed => freed_bytes += removed.map_err(io_error("remove", &path))?,
             }
@@ -383,7 +380,7 @@ impl Wal {
         self.obsolete(segments_max)
     }
 
-    /// Released segments, oldest first, without which at most `segments_max` remain or all are needed; 0 keeps all.
+    /// Returns the released segments to delete, oldest first, to get as close to `segments_max` segments as possible. A limit of 0 keeps all.
     pub fn obsolete(&self, segments_max: usize) -> Result<ObsoleteSegments, WalError> {
         let mut files = Vec::new();
         if segments_max > 0 {
@@ -425,7 +422,7 @@ impl Wal {
         self.unless_poisoned(|wal| {
             let before = wal.encoder.bytes().len();
             if wal.offset == wal.synced_offset && wal.options.sync {
-                // The sync marker.
+                // The first record after a sync is a sync marker, which proves that everything before it was durable.
                 wal.encoder.crc();
             }
             encode(&mut wal.encoder);
@@ -510,7 +507,7 @@ impl Wal {
             });
         }
         if self.segments.is_empty() {
-            // That process may have finished before.
+            // Check again under the lock, because another process may have created a log meanwhile.
             require_vacant(&*self.disk, &self.dir)?;
         }
         let bytes = self.options.segment_bytes;
@@ -576,7 +573,7 @@ impl Wal {
     }
 }
 
-/// Like [`io_error`], which would put a path together for every write.
+/// Like [`io_error`], but builds the path only on failure, which saves an allocation per write.
 fn tail_error<'a>(
     operation: &'static str,
     tail: &'a Segment,

@@ -72,7 +72,7 @@ impl LogReader {
             Some(position) => names.iter().position(|name| *name == position.segment),
             None => names.iter().rposition(|name| name.first_index <= first),
         };
-        // Each with the size so far, and the position after it.
+        // Each entry is stored with the cumulative size of the data and the position after the entry.
         let mut found: Vec<(Entry, usize, Position)> = Vec::new();
         let is_enough = |found: &[(Entry, usize, Position)]| {
             found

@@ -50,7 +50,7 @@ pub(super) fn prepare(
 fn keep_copy(disk: &dyn Disk, dir: &Path, torn: &Segment, offset: u64) -> Result<Repair, WalError> {
     let path = torn.name.path(dir);
     let copy = dir.join(format!("{}.broken", torn.name));
-    // A full disk tears writes, and what is left of it is needed to free space.
+    // Skip the copy on a nearly full disk: the member needs the remaining space to recover.
     if disk
         .free_bytes(dir)
         .is_some_and(|free| free < 2 * offset + CHUNK_BYTES as u64)

@@ -38,8 +38,7 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// Whether the log ends with a deposed leader's entries, which the last one of a newer database replaces. `found`: the term
-    /// that the log has in its place.
+    /// Whether the log ends with a deposed leader's entries that conflict with a newer database. `applied` and `term` identify the database's last entry, and `found` is the log's term at that index.
     pub fn is_superseded(&self, (applied, term): (u64, u64), found: Option<u64>) -> bool {
         let is_older = |entry: &Entry| entry.index > applied && entry.term < term;
         applied > self.hard_state.commit
@@ -235,7 +234,7 @@ pub fn salvage(
             };
             let kind = record.kind;
             if loss.is_some() && kind == RecordKind::Entry {
-                // An entry replaces all from its index on, so none that was skipped counts.
+                // An entry replaces all entries from its index on. So an entry at or before `applied + 1` makes the skipped entries irrelevant.
                 let entry = record::decode_entry(record.data.clone());
                 if entry.is_none_or(|entry| entry.index.saturating_sub(1) > applied) {
                     continue;
@@ -244,7 +243,7 @@ pub fn salvage(
             }
             if let Err(what) = replay.record(record) {
                 loss = loss.or(Some(decoder.corrupt(at, what)));
-                // The rest is another member's.
+                // The metadata differs, so the remaining records belong to another member.
                 if kind == RecordKind::Metadata {
                     return Ok(replay.salvaged((applied, applied_term), loss));
                 }
@@ -291,7 +290,7 @@ pub(super) struct Replay {
     pub(super) last_index: u64,
     /// The term of the entry before the first one kept, if known.
     start_term: Option<u64>,
-    /// Records are missing as in a copy that the writer has overtaken. [`Replay::finish`] fails unless this is taken.
+    /// The error for a gap that may come from copying the log while it was written. [`Replay::finish`] returns it unless the caller has taken it.
     pub(super) hole: Option<WalError>,
 }
 
@@ -320,7 +319,7 @@ impl Replay {
         Ok((replay, ending))
     }
 
-    /// `has_last`: they include the last segment of the log.
+    /// Replays consecutive segments. `has_last` says whether they include the last segment of the log.
     fn segments(
         &mut self,
         dir: &Path,
@@ -345,7 +344,7 @@ impl Replay {
             self.record(record)
                 .map_err(|what| decoder.corrupt(at, what))?;
         }
-        // Callers that need the entries check this.
+        // Only a replay that keeps entries needs to check for lost records at the end.
         if self.keep != Keep::Nothing {
             match decoder.check_end() {
                 Err(error @ WalError::Corrupt { .. }) if decoder.ends_like_copy() => {
@@ -405,8 +404,7 @@ impl Replay {
         let index = entry.index;
         self.last_index = index;
         if index <= start {
-            // It replaced all later entries, including those after the snapshot, which a new leader has either sent
-            // again or not.
+            // This entry replaced all later ones, including those after the snapshot. Any that the new leader sent again follow in the log.
             self.entries.clear();
             self.start_term = (index == start).then_some(entry.term);
             return Ok(());

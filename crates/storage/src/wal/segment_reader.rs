@@ -56,7 +56,7 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    /// Runs a search to which unreadable blocks are zeros.
+    /// Runs `search` with unreadable blocks treated as zeros.
     pub(super) fn leniently<R>(&mut self, search: impl FnOnce(&mut Self) -> R) -> R {
         self.is_lenient = true;
         let found = search(self);

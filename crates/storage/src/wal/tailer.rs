@@ -72,7 +72,7 @@ impl LogTailer {
         let read = self.read_files(applied, bytes_max, &mut batch);
         if !matches!(read, Ok(true)) {
             self.position = None;
-            // The next call comes to the same end.
+            // Return the entries read so far. The next call meets the same error or gap and reports it.
             if !batch.is_empty() {
                 return Ok(Some(batch));
             }
@@ -175,7 +175,7 @@ impl LogTailer {
     /// Appends an entry after its predecessor; returns whether there is no gap.
     fn take(&mut self, entry: Entry) -> bool {
         let Some(at) = entry.index.checked_sub(self.next_index) else {
-            // It replaced all later ones.
+            // An entry before `next_index` replaces all pending entries.
             self.pending.clear();
             return true;
         };

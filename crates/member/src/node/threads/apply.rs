@@ -34,7 +34,7 @@ const TIMER: Duration = Duration::from_millis(100);
 pub(crate) struct ApplyStage {
     pub(crate) applier: Applier,
     pub(crate) inputs: Receiver<ApplyInput>,
-    /// No input is taken while it has a backlog, which bounds the memory of changes that are not durable.
+    /// While this outbox has a backlog, the stage takes no input. That bounds the memory of changes that await a checkpoint.
     checkpoints: OrderedOutbox<CheckpointInput>,
     shared: Arc<Shared>,
     phase: Phase,
@@ -61,7 +61,7 @@ impl PipelineStage for ApplyStage {
             Phase::Installing(state) => match state.try_recv() {
                 Ok(installed) => self.finish_install(installed)?,
                 Err(TryRecvError::Empty) => return Ok(Next::Retry),
-                // That stage reports its failure. The old state must not be used any more.
+                // The `checkpoint` stage has failed and reports the error itself. Stop, because the old state is no longer valid.
                 Err(TryRecvError::Closed) => return Ok(Next::Stopped),
             },
             Phase::Stopping => return Ok(Next::Stopped),
@@ -122,7 +122,7 @@ impl ApplyStage {
             self.applier.apply_batch(entries)?;
         }
         match other {
-            // What compactions are about to remove is to be released as well.
+            // Defragment after pending compactions, so that the space they free is released too.
             Some(ApplyInput::Checkpoint(then @ AfterCheckpoint::Defragment(_))) => {
                 self.applier.after_compactions(then)
             }

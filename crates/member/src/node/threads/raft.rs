@@ -44,7 +44,7 @@ pub(crate) struct RaftStage {
     pub(crate) inputs: Receiver<RaftInput>,
     fetches: OrderedOutbox<Fetch>,
     wal: OrderedOutbox<WalTask>,
-    /// The only way of committed entries and snapshots to the state machine.
+    /// Committed entries and snapshots share this queue, so they reach the state machine in order.
     apply: OrderedOutbox<ApplyInput>,
     shared: Arc<Shared>,
     next_tick: Instant,
@@ -62,7 +62,7 @@ pub(crate) struct RaftStage {
     held_writes: Option<HeldWrites>,
     /// Ticks since the last append or heartbeat of the leader.
     silent_ticks: usize,
-    /// As last published.
+    /// The witness status that was last published.
     witness: Option<WitnessStatus>,
 }
 
@@ -76,10 +76,10 @@ impl PipelineStage for RaftStage {
                 Next::Retry
             });
         }
-        // Before the inputs, whose deadlines must not include the pause.
+        // Detect a pause of the process before taking inputs, so that the pause does not count against their deadlines.
         self.notice_pause(self.shared.clock.now());
         if !self.drain()? {
-            // Nothing in the backlogs has been acknowledged, or else a restart finds it in the WAL.
+            // The backlogs can be dropped: their contents are either unacknowledged or already in the WAL.
             self.inputs.close();
             self.wal.finish(WalTask::Stop);
             self.apply.finish(ApplyInput::Stop);
@@ -309,8 +309,7 @@ impl RaftStage {
                 .leader_commit_index
                 .store(message.commit, Ordering::Relaxed);
         }
-        // etcd answers the reads of anyone with its cluster ID, even after a restore that has dropped this learner.
-        // Only heartbeats show that the leader's index is one of this log.
+        // A read replica that is cut off ignores read indexes. etcd answers any member with its cluster ID, even one that a restore has dropped, so only appends and heartbeats show that the index refers to this log.
         if message.msg_type == MessageType::MsgReadIndexResp as i32 && self.is_cut_off() {
             return Ok(());
         }
@@ -346,7 +345,7 @@ impl RaftStage {
         while let Some(actions) = self.driver.take_actions() {
             self.perform(actions);
         }
-        // It also depends on what has been applied, which alone causes no actions.
+        // Being the sole leader also depends on the applied index, which can advance without any raft action.
         self.publish_sole_leader();
         self.publish_witness();
         let has_backlog = !(self.wal.flush() & self.fetches.flush() & self.apply.flush());
@@ -380,7 +379,7 @@ impl RaftStage {
             if before != self.driver.core.is_learner() || !is_planted(Fault::StaleRole) {
                 self.publish_leadership(self.driver.core.soft_state());
             }
-            // Before a new member gets any entry.
+            // Reads must stop skipping the read index before a new member receives any entry.
             self.publish_sole_leader();
         }
         let persisted = self.shared.wal_status.persisted();
@@ -408,7 +407,7 @@ impl RaftStage {
             for permit in waiters.filter_map(|it| it.permit.as_ref()) {
                 permit.meter.enter(CallStage::Apply);
             }
-            // Clients wait for these, so they come before the messages that tell other members of them.
+            // Queue committed entries before sending messages to peers, because clients are waiting for the entries.
             self.apply.send(ApplyInput::Entries(actions.committed));
             self.apply.reorder_if_planted();
         }
@@ -432,7 +431,7 @@ impl RaftStage {
         for member in actions.snapshots_wanted {
             let _ = self.snapshots_wanted.send(member);
         }
-        // Here as in etcd, which also saves if there is nothing new.
+        // As in etcd, this failpoint is hit even if there is nothing to save.
         failpoint::hit("raftBeforeSave");
         if let Some(write) = actions.write {
             self.wal.send(WalTask::Write(write));
@@ -468,7 +467,7 @@ impl RaftStage {
         }
     }
 
-    /// A learner never campaigns, so raft keeps its leader for ever. The clients of a read replica must learn of a partition.
+    /// Whether this is a read replica that has not heard from its leader for an election timeout. A learner never campaigns, so raft alone would never report the partition.
     fn is_cut_off(&self) -> bool {
         let settings = &self.shared.settings;
         settings.is_read_replica

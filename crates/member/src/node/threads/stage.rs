@@ -20,11 +20,11 @@ pub(crate) enum Next {
     Stopped,
 }
 
-/// An error stops the member.
+/// The result of a step. An error stops the member.
 pub(crate) type Stepped = Result<Next, BoxError>;
 
 pub(crate) trait PipelineStage: Sized {
-    /// May also be called before it is due.
+    /// Does the stage's next piece of work and returns when to continue. It may be called earlier than requested.
     fn step(&mut self) -> Stepped;
 
     /// Blocks until there is input or the deadline has passed.
@@ -35,7 +35,7 @@ pub(crate) trait PipelineStage: Sized {
     }
 }
 
-/// The whole work of a stage's thread.
+/// Runs a stage on the current thread until it stops.
 pub(crate) fn run(mut stage: impl PipelineStage, retry: Duration) -> Result<(), BoxError> {
     loop {
         match stage.step()? {

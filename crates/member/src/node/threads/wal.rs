@@ -33,9 +33,9 @@ pub(crate) struct WalStage {
     pub(crate) wal: Wal,
     pub(crate) inputs: Receiver<WalTask>,
     shared: Arc<Shared>,
-    /// Appended, but not synced.
+    /// The writes that have been appended but not synced yet.
     group: Vec<Write>,
-    /// Alive while segments are being deleted.
+    /// The job that deletes old segments holds the strong reference while it runs.
     purge: Weak<()>,
     is_stopping: bool,
 }
@@ -128,7 +128,7 @@ impl WalStage {
         Ok(())
     }
 
-    /// The record has a sync of its own.
+    /// Appends a snapshot record, which is synced at once rather than with the group.
     fn append_snapshot(
         &mut self,
         index: u64,
@@ -164,7 +164,7 @@ impl WalStage {
             status.persisted.store(write.number, Ordering::Release);
         }
         self.shared.host.synced(group);
-        // Not by way of the raft stage, since the leader's clients wait for them.
+        // Send the messages directly: a detour through the raft stage would delay the leader's clients.
         if !messages.is_empty() {
             failpoint::hit("raftBeforeFollowerSend");
             self.shared.host.send(messages);
@@ -189,7 +189,7 @@ impl WalStage {
             job();
             drop(running);
         };
-        // Without a thread, or after an error, the next snapshot record leads here again.
+        // If spawning or deleting fails, the purge is retried after the next snapshot record.
         let _ = self.shared.host.spawn("purge", Box::new(purge));
         Ok(())
     }

@@ -37,7 +37,7 @@ pub(crate) struct WatchStage {
     /// Empty between steps; keeps its capacity.
     inputs: Vec<Input>,
     outboxes: Outboxes,
-    /// The number of cold reads of history that are running, and those that wait for that.
+    /// The number of history reads running in the read pool. Further reads queue in `waiting_reads`.
     history_reads: usize,
     waiting_reads: VecDeque<HistoryRead>,
     lag_measured: Instant,
@@ -194,7 +194,7 @@ impl WatchStage {
             let (mut fields, mut unread) = (events.fields.to_vec(), events.unread);
             let mut step = move || {
                 let _until_the_end = &need;
-                // Unless all its deliveries have been retracted or dropped.
+                // Stop if all deliveries of these events have been retracted or dropped.
                 let Some(completion) = completion.upgrade() else {
                     return false;
                 };
@@ -269,7 +269,7 @@ impl WatchStage {
         metrics.watchers.set(counts.watchers as i64);
         let was_behind = metrics.slow_watchers.get() > 0;
         metrics.slow_watchers.set(counts.unsynced as i64);
-        // This examines every stream.
+        // Measuring the lag examines every stream, so it is rate-limited.
         let is_behind = counts.unsynced > 0;
         if (is_behind || was_behind) && (!is_behind || self.lag_measured.elapsed() >= LAG_INTERVAL)
         {

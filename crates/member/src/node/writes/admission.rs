@@ -20,13 +20,13 @@ pub const CHEAP_WORK_MAX: u64 = 64;
 pub(crate) const SLOW_WORK_MIN: u64 = 10_000;
 /// What any entry costs in addition to its work.
 const ENTRY_COST: u64 = 15;
-/// The cost in flight of cheap writes that did not queue, and of those that did: 1,024 and 512 small puts.
+/// Limits on the total cost of cheap writes in flight: 1,024 small puts that bypassed the queue, and 512 that went through it.
 const UNQUEUED_BUDGET: u64 = 1024 * (ENTRY_COST + 1);
 const CHEAP_BUDGET: u64 = 512 * (ENTRY_COST + 1);
 /// The cost in flight of expensive writes: 8,192 keys or 4 MiB, which take tens of milliseconds.
 const EXPENSIVE_BUDGET: u64 = 8192;
 
-/// Above this cost in flight, writes are not keeping up, and long work rests for this multiple of each of its steps.
+/// Above this cost in flight, writes are congested. Long-running work then pauses after each step, for `CONGESTION_RESTS` times the step's duration.
 const CONGESTION_COST: u64 = UNQUEUED_BUDGET / 4;
 const CONGESTION_RESTS: u32 = 2;
 
@@ -67,10 +67,9 @@ pub struct Permit {
     admission: Arc<Admission>,
     share: Share,
     pub(crate) meter: Meter,
-    /// Its growth of prefixes that have a quota.
+    /// What the write has reserved against prefix quotas.
     pub(crate) charges: Option<Box<Charges>>,
-    /// The position of a forwarded write, whose successors wait until it is applied: they could overtake it on its way to the
-    /// log.
+    /// A forwarded write's place in its connection's order. Later writes wait until this one is applied, because they could overtake it on the way to the leader.
     pub(crate) ordered: Option<Box<OrderedWrite>>,
 }
 
@@ -108,7 +107,7 @@ impl Admission {
         Some(self.permit(meter, Share::Unqueued(ENTRY_COST + work)))
     }
 
-    /// Waits for the client's turn. `None`: it has not been served for `timeout`, or the client may have given up meanwhile.
+    /// Waits for the client's turn. Returns `None` if the client has not been served for `timeout`, or may have given up meanwhile.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         meter: &Meter,

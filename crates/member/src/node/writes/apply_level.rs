@@ -82,13 +82,13 @@ impl NodeHandle {
                     .or_else(|error| last.ok_or(error)),
             };
             if let Ok(found) = found {
-                // The entry gets the lowest level that is known.
+                // Remember the level, because the entry's header gets the lowest known level of all members.
                 self.shared.apply_levels.lock().insert(member.id, found);
             }
             let reason = match found {
                 Ok(found) if found >= level => return Ok(()),
                 Ok(_) => "runs one: upgrade it".to_owned(),
-                // It has never started, so it is like a member that is added later.
+                // A member without a name has never started, so it is treated like one that is added later.
                 Err(_) if member.name.is_empty() => return Ok(()),
                 Err(error) => {
                     format!("is unreachable ({error}): start it, or remove it from the cluster")
@@ -102,7 +102,7 @@ impl NodeHandle {
         try_join_all(checks).await.map(drop)
     }
 
-    /// Upstream etcd defines the correct effect, so it has every level.
+    /// Asks a member for its apply level. Upstream etcd defines the correct behaviour, so it counts as `u32::MAX`.
     async fn apply_level_of(&self, member: &Member) -> io::Result<u32> {
         let get = |path| {
             let mut request = Request::new(Bytes::new());
@@ -111,7 +111,7 @@ impl NodeHandle {
         };
         let mut response = self.shared.ask(member, &get(APPLY_LEVEL_PATH)).await?;
         if response.status() == StatusCode::NOT_FOUND {
-            // Every earlier release has this route, for POST.
+            // Tell an earlier release from upstream etcd: only the former has this POST route, and answers a GET with 405.
             response = self.shared.ask(member, &get(Renewals::PATH)).await?;
         }
         match response.status() {

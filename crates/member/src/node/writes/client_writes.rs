@@ -23,7 +23,7 @@ use etcd_storage::store::StoreError;
 
 /// Checking the permission for this many keys takes about as long as visiting one in the index.
 const CHECKS_PER_KEY: u64 = 16;
-/// How much a caller reads before its write is proposed, and the least that a record counts for.
+/// The most bytes to prefetch for one write, and the minimum that each record counts towards that limit.
 const PREFETCHED_BYTES_MAX: u64 = 4 << 20;
 const PREFETCH_BYTES_MIN: u64 = 4 << 10;
 
@@ -52,8 +52,7 @@ impl NodeHandle {
         keys / CHECKS_PER_KEY
     }
 
-    /// The records of single keys for which applying a command may have to wait for the disk. Its caller reads them first, so that
-    /// no other write waits. Ranges are deferred instead.
+    /// Returns the records of single keys that applying a command may have to read from disk. They are prefetched before the proposal, so that the apply thread does not stall other writes. Range reads are deferred instead.
     fn cold_records(&self, caller: &Caller, command: &Command) -> Vec<Revision> {
         let (values, mut needed) = (&self.shared.values, Vec::new());
         match command {
@@ -103,8 +102,7 @@ impl NodeHandle {
         self.shared.admission.try_acquire(meter, work)
     }
 
-    /// Waits for the connection's earlier writes of the same keys, and for the client's turn. Later writes wait until the second
-    /// result is dropped, which must be after the proposal.
+    /// Waits for the connection's earlier writes of the same keys, and for the client's turn. Later writes wait for the returned `OrderedWrite`, so drop it only after proposing.
     pub async fn admit(
         &self,
         meter: &Meter,
@@ -124,7 +122,7 @@ impl NodeHandle {
         let cold = self.cold_records(caller, command);
         if !cold.is_empty() {
             let values = self.shared.values.clone();
-            // If the read fails, so does that of the apply thread, which knows what to do.
+            // Errors of the prefetch are ignored: the apply thread repeats the read and handles them.
             let read = move |_: &dyn Fn() -> bool| drop(values.records(&cold, true));
             self.begin_range(meter).step(read).await?;
         }
@@ -157,7 +155,7 @@ impl NodeHandle {
         let permit = permit
             .await
             .ok_or_else(|| match shared.raft_status.leader() {
-                // Then it is not the client's load that holds up the queue.
+                // Without a leader the queue stalls whatever the client's load, so report a timeout.
                 0 => shared.timeout(),
                 _ => meter.rejected(Limit::Writes).into(),
             })?;
@@ -210,12 +208,12 @@ impl NodeHandle {
         if view.membership.members().count() > 1 {
             return Ok(());
         }
-        // The error names a key, and a range may take long to read. A write that every member denies reads nothing.
+        // Check permissions before reading a range, which may be slow, and before returning the error, which reveals a key. A denied write reads no values when it is applied.
         let check_keys = || check_keys(&view.auth, caller, command).map_err(ApplyError::Auth);
         if !needed.iter().all(KeyRange::is_point) && check_keys().is_err() {
             needed.retain(KeyRange::is_point);
         }
-        // All of them, because other writes may change which comparisons are evaluated, and how far.
+        // Verify every value that may be needed, because concurrent writes can change which comparisons are evaluated.
         let Err(MvccError::Store(error @ StoreError::DamagedRecord { .. })) =
             view.mvcc.verify_values(needed)
         else {
@@ -225,7 +223,7 @@ impl NodeHandle {
         Err(ApplyError::Damaged(error.to_string()).into())
     }
 
-    /// Returns [`Charges::guarded`].
+    /// Reserves the write's growth against prefix quotas. If a branch of a transaction was replaced by one that fails, returns the quota that the branch would exceed ([`Charges::guarded`]).
     fn check_quotas(
         &self,
         permit: &mut Permit,
@@ -242,8 +240,7 @@ impl NodeHandle {
             Command::Txn(txn) => auth.check_txn(caller, txn, any_lease),
             _ => return Ok(None),
         };
-        // A write that every member will deny must not use up a quota meanwhile. With this revision, no later grant can permit it.
-        // Only for a token from a member that is ahead, the verdict is still open.
+        // A write that every member will deny must not reserve quota. Pinning the caller's auth revision keeps a later grant from permitting the write. Only a token with a newer revision than this member's may still be permitted.
         if permitted.is_err() {
             let revision = match caller {
                 Caller::User { revision, .. } => *revision.get_or_insert(auth.revision()),
@@ -267,7 +264,7 @@ impl NodeHandle {
             permit.charges = Some(Box::new(charges));
             guarded.map(Box::new)
         });
-        // The error names a prefix, and a replaced branch escapes the permission check that every member makes.
+        // Report missing permissions first: the quota error reveals a prefix, and a replaced branch is not checked when the entry is applied.
         if !matches!(guarded, Ok(None)) {
             permitted.map_err(ApplyError::Auth)?;
         }
@@ -289,7 +286,7 @@ fn reads_previous(put: &PutRequest) -> bool {
     put.prev_kv || put.ignore_value
 }
 
-/// Adds the keys whose values a transaction compares, and those of some of its puts.
+/// Adds to `needed` the keys whose values a transaction compares, and the keys of the puts that `selects` accepts.
 fn needed_values<'a>(
     txn: &'a TxnRequest,
     selects: fn(&PutRequest) -> bool,

@@ -27,7 +27,7 @@ pub(crate) struct Proposals {
 }
 
 impl Proposals {
-    /// Proposes a command in the member's own name, at once; with a term, only as the leader of that term.
+    /// Proposes a command as the member itself, without admission control. If `term` is given, the member must be the leader of that term.
     pub(crate) fn propose(
         &self,
         term: Option<u64>,
@@ -151,10 +151,10 @@ impl Proposals {
         self.activate_no_space().await;
     }
 
-    /// Also records that the alarm is not the operator's, so that it ends with its cause.
+    /// Activates NOSPACE and records that the member, not an operator, raised it, so that the alarm can be cleared when space is available again.
     pub(crate) async fn activate_no_space(&self) {
         let (own, repairs) = (self.shared.identity.member_id, &self.shared.repairs);
-        // Held until the entry is applied, so that its absence is not taken for its end.
+        // Hold the lock until the entry is applied, so that an alarm that is not active yet is not mistaken for a cleared one.
         let _raising = repairs.raising_alarm.read().await;
         repairs.update(|state| state.has_raised_no_alarm = false);
         if repairs.needs_saving() {

@@ -61,7 +61,7 @@ pub(crate) struct Applier {
     pub(super) compactions: Compactions,
     checkpoint: CheckpointDue,
     meter: ApplyMeter,
-    /// The users and roles that the zones of leases are for.
+    /// The users and roles from which `Shared::lease_zones` was computed.
     auth: Arc<Auth>,
 }
 
@@ -144,7 +144,7 @@ impl Applier {
                 "resume scheduled compaction"
             );
             this.compactions.schedule(revision, None, &mut this.machine);
-            // Clients may have reused its share of the quota already, so the history must not count again.
+            // Prune before publishing: clients may already have reused the quota that the compaction freed, so its history must not count again.
             while !this.compactions.prune(&mut this.machine) {}
             this.machine.refresh_size();
         }
@@ -152,7 +152,7 @@ impl Applier {
         Ok(this)
     }
 
-    /// Gives up this state for a snapshot. Returns what waits for a checkpoint: the newer state is as good for that.
+    /// Gives up this state because a snapshot replaces it. Returns the actions that wait for a checkpoint, which the snapshot satisfies too.
     pub(super) fn abandon(&mut self) -> Vec<AfterCheckpoint> {
         metrics::global()
             .checkpoint_lag_bytes
@@ -163,7 +163,7 @@ impl Applier {
         then
     }
 
-    /// The checkpoint covers everything applied by the time it is submitted.
+    /// Schedules `then` to run after the next checkpoint, which covers everything applied so far.
     pub(super) fn after_checkpoint(&mut self, then: AfterCheckpoint) {
         self.checkpoint.then.push(then);
     }
@@ -173,7 +173,7 @@ impl Applier {
         let defers_cold_reads = self.shared.defers_cold_reads();
         batch.responses.reserve(entries.len());
         for (entry, waiter) in entries {
-            // Also at the proposer, so that all members apply the same request.
+            // Even the proposer decodes the request from the entry, so that all members apply the same request.
             let request = Request::of_entry(&entry);
             let is_expensive = request
                 .as_ref()
@@ -197,7 +197,7 @@ impl Applier {
                     .published
                     .is_at_expensive_entry
                     .store(false, Ordering::Relaxed);
-                // A batch of them may take longer than the watchdog waits.
+                // Report progress now, because a batch of expensive entries may outlast the watchdog's timeout.
                 self.shared.published.rounds.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -255,7 +255,7 @@ impl Applier {
         if let Some(mut permit) = permit {
             permit.meter.used(took.unwrap_or_default());
             if is_physical {
-                // Its call stays in this stage until the history is removed.
+                // Detach the meter, so that the call is reported as applying until the compaction has removed the history.
                 permit.meter = Meter::default();
             }
             batch.permits.push(permit);
@@ -293,7 +293,7 @@ impl Applier {
         failpoint::hit("beforeWritebackBuf");
         self.publish(batch.changes)?;
         failpoint::hit("afterWritebackBuf");
-        // Between the two, so that neither a quota check nor the caller's next write counts an entry twice or not at all.
+        // Release quota reservations after publishing, so that no quota check misses a write, and before responding, so that the caller's next write does not count it twice.
         let is_behind = self.checkpoint.bytes >= CHECKPOINT_BYTES_MAX * self.scale();
         for mut permit in batch.permits {
             permit.settle();
@@ -352,7 +352,7 @@ impl Applier {
         self.unpublished_effects.push(effect.clone());
     }
 
-    /// Every response, event and checkpoint follows a publication, and so these checks.
+    /// Makes the applied state visible to readers and watchers. The invariants are checked here because every response, event and checkpoint comes after a publication.
     fn publish(&mut self, changes: Vec<Arc<[Change]>>) -> Result<(), Fatal> {
         let published = self.machine.publish();
         let (applied_index, term) = (published.applied_index, published.applied_term);

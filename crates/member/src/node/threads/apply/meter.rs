@@ -35,7 +35,7 @@ impl ApplyMeter {
         }
     }
 
-    /// Begins with a command.
+    /// Starts timing a command.
     pub(crate) fn begin(command: &Command) -> Measured {
         Measured {
             kind: command.into(),

@@ -14,7 +14,7 @@ pub(super) fn lease_zones(machine: &Machine) -> Option<Zones> {
         .then(|| Zones::of(machine.leases(), auth.clone()))
 }
 
-/// Follows an entry before it becomes visible. `known` are the users and roles as of the previous one.
+/// Updates the lease zones for an applied entry before it is published. `known` holds the users and roles as of the previous entry.
 pub(super) fn follow(
     shared: &RwLock<Option<Zones>>,
     known: &mut Arc<Auth>,

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use etcd_platform::logging::GoDuration;
 
-/// As in etcd.
+/// A wait of this length is logged, as in etcd.
 const SLOW: Duration = Duration::from_millis(500);
 
 /// When each warning was last logged. Any number of readers share one.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// An entry is applied within a few syncs of its own.
+/// The number of syncs remembered. This is ample, because an entry is applied soon after it is synced.
 const SYNCS_MAX: usize = 1024;
 
 /// Newest first.
@@ -35,8 +35,7 @@ impl RecentSyncs {
             .map(|it| it.time.clone())
     }
 
-    /// How much of a wait the disk can explain. An entry waits for the sync in progress and for its own, so this is the longest
-    /// that two consecutive ones overlap it. Their sum would blame a busy disk for a slow peer.
+    /// Returns how much of `wait` is due to the disk. An entry waits for the sync in progress and then its own, so this is the largest overlap of two consecutive syncs with `wait`. Summing all syncs would blame a busy disk for a slow peer.
     pub(crate) fn share_of(&self, wait: &Range<Instant>, running: Range<Instant>) -> Duration {
         let overlap = |time: &Range<Instant>| {
             (time.end.min(wait.end)).saturating_duration_since(time.start.max(wait.start))
