@@ -19,8 +19,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for one attempt. A removal first drains the member's clients.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
-/// Shorter waits are not shown.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// A wait is reported to the operator once it has lasted this long.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 pub(super) async fn connect(store: &PkiStore, endpoint: &str) -> Result<Client, Error> {
     let path = |name| store.path(name).display().to_string();
@@ -45,7 +45,7 @@ pub(super) async fn connect(store: &PkiStore, endpoint: &str) -> Result<Client, 
     .await
 }
 
-/// A host of the registry may be in a drill, and accepts the same certificates then.
+/// Connects to a member, and fails if the member is in a drill. TLS cannot detect a drill, which keeps production's certificates.
 async fn connect_to_production(store: &PkiStore, endpoint: &str) -> Result<Client, Error> {
     let client = connect(store, endpoint).await?;
     // Every member serves this without a quorum or a permission, except that learners refuse it.
@@ -148,7 +148,7 @@ impl<'a> Api<'a> {
         self.endpoints.is_empty()
     }
 
-    /// For requests that wait for other members to start.
+    /// Uses the long timeout, for requests that wait for other members to start.
     pub(super) fn with_long_timeout(self) -> Self {
         let timeout = self.host.long_timeout();
         Self { timeout, ..self }
@@ -176,7 +176,7 @@ impl<'a> Api<'a> {
                         Err(error) if error.is(text::NOT_SUPPORTED_FOR_LEARNER) => {}
                         Err(error) => response = Some(error),
                     },
-                    // A drill must not hide why the others have failed.
+                    // A local error, such as "is in a drill", must not replace an earlier endpoint's error.
                     Err(Error::Local(_)) if !matches!(unreachable, Error::NoEndpoints) => {}
                     Err(error) => unreachable = error,
                 }
@@ -188,7 +188,7 @@ impl<'a> Api<'a> {
                 )
                 .into());
             }
-            if began.elapsed() >= TIMEOUT {
+            if began.elapsed() >= REPORT_DELAY {
                 self.host.report.waiting(format!("{what}: {error}"));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -216,7 +216,7 @@ impl<'a> Api<'a> {
         .await
     }
 
-    /// A rejection names those of the `known` members that it waits for.
+    /// Removes a member. On failure, the error names the other voters in `known` that are unreachable.
     pub(super) async fn remove_member(&self, id: u64, known: &[ClusterMember]) -> Outcome {
         let remove = async |client: &Client| {
             if members(client).await?.iter().any(|it| it.id == id) {

@@ -9,14 +9,14 @@ use etcd_pki::is_clone;
 use etcd_storage::wal;
 
 impl Host {
-    /// The peer address at which another host uses this one's identity, if any. What cannot be read is left to the command to report.
+    /// If this host is a clone, returns the peer address of the original. Read errors give `None`; the command reports them later.
     pub(crate) async fn original(&self) -> Option<String> {
         if let Ok(Some(state)) = self.store.load()
             && Box::pin(is_clone(&self.root, &state)).await.ok()?
         {
             return Some(state.own().ok()?.details.peer_address.clone());
         }
-        // Without an agent, the member itself must respond. Checked before and after, because it may be starting or stopping.
+        // Without an agent, this host is a clone if its member is stopped but still answers at its peer URL. The unit is checked before and after the request, because it may be starting or stopping.
         let is_stopped = async || {
             let is_down = service::is_down(MEMBER).await.ok()?;
             (is_down && !service::is_started(SOCKET).await.ok()?).then_some(())

@@ -114,7 +114,7 @@ async fn inspect(host: &Host) -> Outcome<HostState> {
     }
     let config = host.service_config()?.config;
     let stored = data::stored(&config)?;
-    // A process that has just exited needs a start as well.
+    // An error counts as a pending restart, because the process may have just exited.
     if package::is_restart_pending(host, &config)
         .await
         .unwrap_or(true)

@@ -48,7 +48,7 @@ impl PeerPorts {
                 [names::PEER_CERT, names::PEER_KEY, names::PEER_CA]
                     .map(|it| Some(host.store.path(it)));
         }
-        // Most clusters need no proof, and the others say so.
+        // An unreadable key is ignored: most clusters need no proof of membership, and the others say so when they refuse a request.
         let key = ProofKey::load(&RealDisk, &config.member.member_dir());
         let metadata = wal::metadata(&RealDisk, &config.member.wal_dir()).ok();
         let options = peer_http_options(&config)?;
@@ -66,7 +66,7 @@ impl PeerPorts {
         })
     }
 
-    /// For requests whose response may take longer than peers are otherwise silent.
+    /// Returns a copy with another timeout, for requests that may outlast the usual limit on a peer's silence.
     pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
         let http = HttpClient::new(HttpOptions {
             pause_max: timeout,
@@ -264,7 +264,7 @@ fn version_field(response: &Response<Bytes>, name: &str) -> Option<String> {
     Some(versions.get(name)?.as_str()?.to_owned())
 }
 
-/// The smallest offset that explains the date of a response.
+/// Returns how many seconds the responder's clock is ahead, as the smallest offset that fits the `Date` header.
 fn clock_ahead(response: &Response<Bytes>, sent: f64) -> Option<f64> {
     let date = response.headers().get(http::header::DATE)?;
     let date = jiff::fmt::rfc2822::DateTimeParser::new()

@@ -37,7 +37,7 @@ pub(super) fn execute<'a>(
 
 pub(super) type Action<'a> = LocalBoxFuture<'a, Outcome>;
 
-/// Steps on units do nothing if the unit is in that state by then.
+/// One step of a plan. A step on a systemd unit does nothing if the unit is already in the wanted state.
 enum Step<'a> {
     Enable(&'static str, bool),
     Start(&'static str),
@@ -47,7 +47,7 @@ enum Step<'a> {
     ResumeMember,
     /// An action, and the changes that it is expected to report.
     Run(Vec<String>, Action<'a>),
-    /// From here on, a running member has outdated settings.
+    /// Tells a dry run that the settings have changed, so that `StartMember` is shown as a restart.
     Outdated,
     Conclude(Action<'a>),
     Guarded(Steps<'a>, Box<dyn FnOnce(Action<'a>) -> Action<'a> + 'a>),
@@ -64,7 +64,7 @@ impl<'a> Steps<'a> {
         Self { host, list }
     }
 
-    /// `what` is in the imperative.
+    /// Adds a step that makes one change. `what` describes the change in the imperative.
     pub(super) fn change(
         &mut self,
         what: impl Into<String>,
@@ -74,7 +74,7 @@ impl<'a> Steps<'a> {
         self.expect([what.clone()], self.host.step(what, Box::pin(action)));
     }
 
-    /// An action that reports its changes itself, because they depend on what the steps before it have done.
+    /// Adds an action that reports its own changes, because they depend on earlier steps. A dry run prints `changes` instead.
     pub(super) fn expect(
         &mut self,
         changes: impl IntoIterator<Item = String>,
@@ -84,23 +84,23 @@ impl<'a> Steps<'a> {
         self.list.push(Step::Run(changes, Box::pin(action)));
     }
 
-    /// A wait, an entry in the journal, or a result that only a real run has.
+    /// Adds an action that a dry run neither runs nor prints, such as a wait or a write to the journal.
     pub(super) fn then(&mut self, action: impl Future<Output = Outcome> + 'a) {
         self.expect([], action);
     }
 
-    /// Runs in a dry run too: reports the result, or executes a further plan.
+    /// Adds an action that also runs in a dry run, to report the result or to execute a further plan.
     pub(super) fn conclude(&mut self, action: impl Future<Output = Outcome> + 'a) {
         self.list.push(Step::Conclude(Box::pin(action)));
     }
 
-    /// A line of the result that only holds after a real run.
+    /// Adds a line to the result, except in a dry run.
     pub(super) fn confirm(&mut self, line: impl Into<String>) {
         let (host, line) = (self.host, line.into());
         self.then(async move { Ok(host.report.line(line)) });
     }
 
-    /// A note that only holds if the steps before it succeed.
+    /// Adds a note that is shown only if the earlier steps succeed.
     pub(super) fn note(&mut self, note: &'static str) {
         let host = self.host;
         self.conclude(async move {
@@ -112,7 +112,7 @@ impl<'a> Steps<'a> {
         });
     }
 
-    /// Steps that are applied by `guard`, such as under a lock.
+    /// Adds steps whose execution `guard` wraps, for example to hold a lock. A dry run skips the guard.
     pub(super) fn guarded(
         &mut self,
         steps: Self,
@@ -156,7 +156,7 @@ impl<'a> Steps<'a> {
         self.then(self.host.wait_for(unit));
     }
 
-    /// Restarts it if its settings are outdated.
+    /// Enables and starts the member, or restarts it if its settings are outdated.
     pub(super) fn start_member(&mut self) {
         self.list.push(Step::StartMember);
     }
@@ -165,7 +165,7 @@ impl<'a> Steps<'a> {
         self.list.push(Step::StopMember);
     }
 
-    /// Starts it as it was, without enabling it.
+    /// Starts the member without enabling its unit.
     pub(super) fn resume_member(&mut self) {
         self.list.push(Step::ResumeMember);
     }
@@ -185,7 +185,7 @@ impl<'a> Steps<'a> {
         what: impl Into<String>,
         change: impl Fn(&mut PkiState) + 'a,
     ) {
-        // An earlier step may create or repair it.
+        // An unreadable PKI state is not an error yet, because an earlier step may create or repair it.
         let state = self.host.store.load().ok().flatten();
         let has_effect = state.is_none_or(|mut state| {
             let before = state.registry.clone();
@@ -197,7 +197,7 @@ impl<'a> Steps<'a> {
         self.expect(expected, self.host.change_pki(what, change));
     }
 
-    /// Validates settings, and returns whether they differ. `restart`: whether a running member needs them.
+    /// Validates the settings, adds a step that writes them, and returns whether they differ. `restart` says whether a running member must restart for them.
     pub(super) fn configure(&mut self, changes: Changes, restart: bool) -> Outcome<bool> {
         let host = self.host;
         let expected = host.edit_settings(&changes)?.summary();

@@ -26,7 +26,7 @@ struct Collected {
     last_wait: String,
 }
 
-/// Prints a line to standard error. Texts of other hosts cannot control the terminal.
+/// Prints a line to standard error. Control characters are replaced, so that text from other hosts cannot control the terminal.
 pub(super) fn say(text: impl Display) {
     let _ = writeln!(std::io::stderr(), "{}", printable(&text.to_string()));
 }

@@ -21,7 +21,7 @@ pub(super) const DRILL: &str = "drill";
 pub(super) const RECOVERY: &str = "recover";
 const END_DRILL: &str = "run etcd cluster end-drill";
 
-/// Also true of a read replica. Without data, a promotion is unknown.
+/// Whether this host is a standby or a read replica. Without `stored`, the member is assumed not to have been promoted.
 pub(super) fn is_standby(
     host: &Host,
     config: &Config,
@@ -36,7 +36,7 @@ pub(super) fn is_in_drill(host: &Host) -> Outcome<bool> {
     Ok(host.read_journal::<()>(DRILL)?.is_some())
 }
 
-/// A host in a drill has production's CA keys and archive, so it must not use them.
+/// Rejects most commands during a drill, because the host still has production's CA keys and archive and must not use them.
 pub(super) fn check_drill(host: &Host, command: &Command) -> Outcome {
     let is_harmless = match command {
         Command::Cluster { command, .. } => matches!(
@@ -50,7 +50,7 @@ pub(super) fn check_drill(host: &Host, command: &Command) -> Outcome {
         Command::Cert { command, .. } => matches!(command, CertCommand::List),
         Command::Package { .. } => true,
     };
-    // Each command explains missing privileges itself.
+    // An unreadable journal is ignored here, because each command explains missing privileges itself.
     if is_harmless || !is_in_drill(host).unwrap_or(false) {
         return Ok(());
     }
@@ -86,7 +86,7 @@ pub(super) fn cost_of_leaving(host: &Host) -> String {
     )
 }
 
-/// `limit`: the lowest `ETCD_MAX_LEARNERS` that is known. `others`: the members that stay.
+/// Fails unless a new standby leaves room for one more learner, which replacing a member needs. `limit` is the lowest known `ETCD_MAX_LEARNERS`, and `others` are the members that stay.
 pub(super) fn require_place<'a>(
     limit: usize,
     others: impl Iterator<Item = &'a ClusterMember>,
@@ -98,7 +98,7 @@ pub(super) fn require_place<'a>(
     Err(format!("a standby must leave a learner's place for replacements: set ETCD_MAX_LEARNERS={needed} or more on all members, and restart them one at a time").into())
 }
 
-/// The database of a running member is locked.
+/// Reads the member's revision from its data, or else asks the member, which locks its database while it runs.
 async fn last_revision(host: &Host, config: &Config, stored: &StoredMember) -> Option<i64> {
     if let Some(data) = revisions::of_data(config) {
         return Some(data.revision);
@@ -146,7 +146,7 @@ pub(super) async fn check_recovery(
         return if options.drill {
             Err("this member is a voter: --drill is for a learner".into())
         } else {
-            // For the choice between several survivors.
+            // The operator needs the last entry to choose between several surviving members.
             let (index, term) = stored.last_entry;
             Ok(host.report.line(format_args!(
                 "This member's last entry has term {term} and index {index}. The latest entry is that with the highest term, and then the highest index."

@@ -138,7 +138,7 @@ fn table<const N: usize>(
 
 fn problems(facts: &Facts, has_witness: bool) -> Vec<Finding> {
     let mut findings = doctor::diagnose(facts);
-    // No client port was contacted.
+    // Drop the findings that depend on client ports, because this command contacts none.
     findings.retain(|it| !matches!(it.code, "advertised-unreachable" | "only-learners"));
     findings.retain(|it| it.severity != Severity::Notice || it.code == "archiver-own-retention");
     if has_witness && facts.tolerated_failures().is_some() {
@@ -200,7 +200,7 @@ fn row(facts: &Facts, member: &pb::Member) -> [String; 10] {
             })
         }),
     };
-    // The measurement is not more precise.
+    // Smaller offsets are within the error of the measurement.
     let clock = |ahead: f64| {
         if ahead.abs() < 1.5 {
             "ok".to_owned()
@@ -278,7 +278,7 @@ fn backups(facts: &Facts) -> BackupTable {
     table
 }
 
-/// The one with the best recovery point among those whose archivers report to a member.
+/// Returns the backup with the newest recovery point among the archivers that report to member `id`.
 fn backup(facts: &Facts, id: u64) -> Option<Backup> {
     let table = backups(facts);
     let own = table.active().filter(|it| it.member_id == id);

@@ -80,7 +80,7 @@ impl Plan for Rotation {
     }
 }
 
-/// Its ID. Another host may have rotated at the same time.
+/// Returns the active archive key's ID. Fails if a concurrent rotation on another host has set other recovery keys.
 fn active_key(host: &Host, recovery_keys: &BTreeSet<String>) -> Outcome<String> {
     match host.store.state()?.registry.active_archive_key() {
         Some((_, key)) if key.recovery_keys == *recovery_keys => Ok(key.id.clone()),
@@ -132,7 +132,7 @@ async fn await_archivers(host: &Host) -> Outcome {
             }
         }
         if outdated.is_empty() && Instant::now() >= settled_at {
-            // No error: the removal of a host is the usual reason for a rotation.
+            // An archiver that has stopped reporting is not an error, because a rotation usually follows the removal of a host.
             if !absent.is_empty() {
                 host.report.note(format!("the archivers on {} have stopped reporting, and had an old key: restart any that still run", absent.join(", ")));
             }
@@ -221,7 +221,7 @@ impl Host {
         self.store.update(now(), |state| {
             Ok(state.add_archive_key(key, private.expose()))
         })?;
-        // Each exchange may tell of a host that has just joined.
+        // The registry is read again after each exchange, which may reveal a host that has just joined.
         let mut informed = BTreeSet::from([self.store.state()?.host_key.id().to_owned()]);
         loop {
             let registry = self.store.state()?.registry;

@@ -28,16 +28,16 @@ use etcd_utl::BUMP_MARGIN;
 /// The journal entry with the [`EarlierBackups`], until the new settings have been proved.
 const JOURNAL: &str = "archive";
 const STATE_DIRECTORY: &str = "/var/lib/etcd-backup";
-/// A later upload is not the earlier archiver's.
+/// The longest time that a switch of settings is assumed to take. A later upload must have used the new settings.
 const SWITCH_MAX: Duration = Duration::from_secs(600);
 const LISTING_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) enum ArchivingHost<'a> {
     Member {
         config: &'a Config,
-        /// Those on the command line.
+        /// The recovery keys given on the command line.
         recovery_keys: &'a BTreeSet<String>,
-        /// Whether the command replaces it with the member of a new cluster.
+        /// Whether the command replaces this host's member with the member of a new cluster.
         is_replaced: bool,
     },
     /// The cluster's ID and archive key are only known after the enrollment.
@@ -50,7 +50,7 @@ pub(crate) struct Archiving {
     /// Whether the settings change.
     differs: bool,
     creates_key: bool,
-    /// `None`: none were running, so an archiver that is only slow may as well continue.
+    /// The state to roll back to. It is `None` if the settings stay the same or no backups were running; a slow archiver is then left running.
     earlier: Option<EarlierBackups>,
 }
 
@@ -64,7 +64,7 @@ struct EarlierBackups {
 }
 
 impl EarlierBackups {
-    /// Whether the archiver has gone on to work after the command was interrupted.
+    /// Whether the archiver has kept uploading since the command was interrupted, which makes this record obsolete.
     fn is_outdated(&self, host: &Host) -> bool {
         let last_sent = host.path(STATE_DIRECTORY).join(LAST_SENT).metadata();
         let sent = last_sent.and_then(|file| file.modified()).ok();
@@ -162,7 +162,7 @@ impl Archiving {
         Ok(())
     }
 
-    /// An archiver that resumes from its queue is ready without having reached the store.
+    /// Waits until the location has a snapshot of this cluster. The unit's readiness is not enough: an archiver that resumes from its queue is ready before it reaches the store.
     async fn await_snapshot(&self, host: &Host) -> Outcome {
         let metadata = data::metadata(&host.service_config()?.config);
         let cluster_id = metadata
@@ -177,7 +177,7 @@ impl Archiving {
         };
         let path = host.path(STATE_DIRECTORY).join(LAST_SENT);
         let last_sent = || files::read(&path);
-        // Those of another host, or from an earlier use of the location, do not prove that this archiver can write.
+        // Existing snapshots, from another host or an earlier use of the location, do not prove that this archiver can write.
         let needs_upload = self.earlier.is_some()
             && has_snapshot(&self.catalog)
             && path.parent().is_some_and(|queue| queue.exists());
@@ -246,7 +246,7 @@ fn foreign(catalog: &Catalog, own: Option<ClusterId>) -> Option<&Timeline> {
     timelines.rfind(|timeline| !is_own && !timeline.snapshots.is_empty())
 }
 
-/// A restored copy must not take over the archive of the running original. Even an idle cluster keeps adding files.
+/// Whether a cluster still writes to `timeline`, as even an idle one does. A restored copy must not take over the archive of the running original.
 async fn is_growing(host: &Host, location: &str, timeline: &Timeline) -> Outcome<bool> {
     let variables = config::variables(&host.backup_settings(location)?)?;
     let now = Timestamp::now();
@@ -280,7 +280,7 @@ async fn check_owner(
     location: &str,
     catalog: &Catalog,
 ) -> Outcome {
-    // The package's member has the same ID on every host, so only an archive without keys can be that of an unused one.
+    // The member that the package starts has the same ID on every host. If that member is unused, an archive with keys must belong to another cluster.
     let has_keys = catalog
         .timelines
         .iter()

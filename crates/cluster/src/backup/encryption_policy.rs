@@ -16,7 +16,7 @@ async fn has_role(client: &Client) -> Result<bool, Error> {
 }
 
 impl Host {
-    /// `false` also if this host has no running member of the cluster yet.
+    /// Whether the cluster requires encrypted backups. Returns false if this host does not run a member of the cluster yet.
     pub(crate) async fn is_encryption_required(&self) -> Outcome<bool> {
         let Some(state) = self.store.load()? else {
             return Ok(false);
@@ -51,7 +51,7 @@ impl Host {
         Ok(earlier.is_some())
     }
 
-    /// A restore brings the requirement of its data, whatever the host's keys are.
+    /// Adds a note if the restored data and this host's backup settings disagree about encryption. The requirement is stored in the data, so a restore can change it.
     pub(crate) async fn compare_encryption(&self) -> Outcome {
         if self.backup_location()?.is_none() {
             return Ok(());

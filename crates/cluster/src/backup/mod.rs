@@ -25,7 +25,7 @@ pub(super) const SETTINGS: &str = "/etc/etcd/backup.conf";
 pub(super) const ARCHIVER: &str = "etcd-backup.service";
 pub(super) const TIMER: &str = "etcd-backup.timer";
 const LOCATION: &str = "ETCD_BACKUP_TO";
-/// The variables of each kind of object store.
+/// The URL scheme of each kind of object store, and the prefix of its environment variables.
 const CREDENTIALS: [(&str, &str); 3] =
     [("s3://", "AWS_"), ("gs://", "GOOGLE_"), ("az://", "AZURE_")];
 /// Variables whose values expire.
@@ -62,7 +62,7 @@ pub(super) async fn list(location: &str, variables: &[(String, String)]) -> Opti
     catalog(location, variables, LISTING_TIMEOUT).await.ok()
 }
 
-/// A directory that does not exist is empty, because the archiver creates it.
+/// Lists an archive. A missing directory counts as empty, because the archiver creates it.
 pub(super) async fn catalog(
     location: &str,
     variables: &[(String, String)],
@@ -77,7 +77,7 @@ pub(super) async fn catalog(
         .map(Catalog::new)
 }
 
-/// Writes an object that readers ignore. A directory must not be read-only; the rest only shows in the archiver's sandbox.
+/// Tests an object store by writing an object that readers ignore. A directory is only checked for a read-only file system, because its other faults show only in the archiver's sandbox.
 pub(super) async fn test_write(
     location: &str,
     variables: &[(String, String)],
@@ -245,7 +245,7 @@ impl Steps<'_> {
             .for_each(|unit| self.start(unit));
     }
 
-    /// For a host that gives up its copy of the cluster's key.
+    /// Removes the cluster's archive key from the backup settings, before the host gives up its copy of the key.
     pub(super) fn forget_cluster_key(&mut self) -> Outcome {
         let host = self.host;
         if host.uses_cluster_key()? {

@@ -88,7 +88,7 @@ pub(crate) async fn run(host: &Host) -> Outcome {
         return Err("the agent is already running: see systemctl status etcd-pki".into());
     }
     agent.announce_instance(&host.root)?;
-    // Before the member starts, whose certificates may have expired while the host was off.
+    // Renew before the member starts, because the certificates may have expired while the host was off.
     if let Err(error) = agent.renew() {
         let line = logging::Line::warn("failed to renew the certificates; retrying");
         logging::emit(line.display("error", error));

@@ -68,7 +68,7 @@ pub(crate) fn list(host: &Host) -> Outcome {
 pub(crate) async fn revoke(host: &Host, which: String) -> Outcome {
     host.begin()?;
     host.enrolled()?;
-    // Another host may have issued it.
+    // Synchronize first, because another host may have issued the certificate.
     host.announce().await?;
     let serial = which.replace(':', "").to_ascii_lowercase();
     let is_meant = |(number, it): (&String, &Issued)| *number == serial || it.name == which;
@@ -106,7 +106,7 @@ pub(crate) async fn revoke(host: &Host, which: String) -> Outcome {
         host.report.note(format!("the password of {name} still works with another certificate: replace it with etcd cert issue {name} --for json --reset-password"));
     }
     if !host.is_dry_run() {
-        // From the data, so that it needs no quorum.
+        // The members are read from the local data, so that a revocation needs no quorum.
         let stored = data::stored(&host.service_config()?.config)?
             .ok_or("this host's member has no data")?;
         let replicated = host.replicate(&others(&stored)).await;

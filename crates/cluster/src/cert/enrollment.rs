@@ -77,7 +77,7 @@ pub(crate) fn generate_authorities() -> Outcome<(Authority, Authority)> {
     ))
 }
 
-/// Whether these are the CAs that sign.
+/// Whether the given CAs are the ones that currently sign certificates.
 pub(crate) fn are_active(
     state: &PkiState,
     (peer, client): &(Authority, Authority),
@@ -341,16 +341,16 @@ impl Host {
         Ok(())
     }
 
-    /// Prepares the creation of new keys, and returns the members.
+    /// Stops trusting hosts that are not members, so that they get no new keys. Returns the members.
     pub(crate) async fn trust_only_members(&self) -> Outcome<Vec<ClusterMember>> {
         let members = self.require_all_members().await?;
         self.trust_only(&members, &[], true).await?;
         Ok(members)
     }
 
-    /// [`Self::trust_only_members`] without a valid CA, when no quorum can be asked. The stored membership may be outdated, and the
-    /// removal of a host is final, so that needs `force`. So does leaving out unreachable members, which nobody can replace
-    /// without a quorum. Returns the others.
+    /// Like [`Self::trust_only_members`], but uses the stored membership, because no quorum can be asked once the CAs have expired.
+    /// Removing a host needs `force`, because the removal is final and the stored membership may be outdated.
+    /// Skipping unreachable members, which cannot be replaced without a quorum, needs `force` too. Returns the reachable members.
     pub(crate) async fn trust_only_stored_members(
         &self,
         force: bool,
@@ -389,7 +389,7 @@ impl Host {
         Ok(present)
     }
 
-    /// Only the hosts that belong to the members get the new keys, however the others have left.
+    /// Removes the hosts that belong to neither `members` nor `absent` from the registry, so that they get no new keys. Without `may_remove`, such a host is an error.
     async fn trust_only(
         &self,
         members: &[ClusterMember],
@@ -422,7 +422,7 @@ impl Host {
             .await
     }
 
-    /// Replicates a change that may arrive later: the agents keep retrying.
+    /// Synchronizes the PKI state with the other hosts. Failures are ignored, because the agents keep retrying.
     pub(crate) async fn announce(&self) -> Outcome {
         if !self.is_dry_run() {
             let state = self.store.state()?;
@@ -437,7 +437,7 @@ impl Host {
     }
 }
 
-/// One host for each URL: of two that are enrolled at one address, one has been replaced.
+/// Returns at most one host ID per URL: if two hosts are enrolled at one address, one of them has been replaced.
 fn hosts_at(registry: &Registry, urls: &[String]) -> Vec<String> {
     let host_at = |url: &String| {
         let mut hosts = registry.current_hosts();

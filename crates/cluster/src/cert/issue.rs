@@ -247,7 +247,7 @@ async fn grant(
                 if api.add_user(name, password.as_deref()).await? || !has_password {
                     return Ok(());
                 }
-                // Another host has been faster, and may have chosen another password.
+                // Another host has just created the user, perhaps with another password.
                 if !api.is_auth_enabled().await? {
                     return Err(format!(
                         "another host has just created it: copy the password from there to {}",
@@ -333,7 +333,7 @@ async fn check_password(
                 password: password.clone(),
             };
             match client.authenticate(request, deadline()).await {
-                // It cannot be verified then, and is not needed.
+                // With authentication disabled, the password cannot be verified and is not needed.
                 Err(error) if error.is(text::AUTH_NOT_ENABLED) => Ok(true),
                 Err(error) if error.is(text::AUTH_FAILED) => Ok(false),
                 result => result.map(|_| true),
@@ -368,7 +368,7 @@ Err("the user was created for certificates only, and cannot have a password: cho
     }
 }
 
-/// That of the certificate in the directory, or else of the application's that expires last.
+/// Returns the validity period, in seconds, of the certificate in the directory, or else of the application's certificate that expires last.
 fn earlier_validity(
     state: &PkiState,
     output: &CredentialDirectory,
@@ -386,7 +386,7 @@ fn earlier_validity(
     let (created, not_after) = leaf
         .map(|it| (it.created(), it.not_after))
         .or(own.and_then(|it| Some((it.created?, it.not_after))))?;
-    // The end of its CA was not the operator's choice.
+    // If the CA's expiry cut the period short, the period is not the one that the operator chose.
     let was_cut_short = registry
         .generations
         .values()

@@ -28,7 +28,7 @@ pub(crate) struct Restart {
     changes: Changes,
     /// The member's ID and new peer URLs.
     update: Option<(u64, Vec<String>)>,
-    /// Whether a serving member is stopped. One that is down has to return first, so it waits for nobody.
+    /// Whether the restart stops a serving member. A member that is already down restarts without waiting for the others.
     interrupts: bool,
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn is_plaintext(member: &ClusterMember) -> bool {
 
 async fn in_turn(host: &Host, config: &Config, restart: Action<'_>) -> Outcome {
     let lock = Api::of_others(host, &host.store.state()?).with_long_timeout();
-    // The first host has no competitor: no host has a token yet.
+    // No lock is needed while no other host is prepared.
     if lock.is_empty() {
         return restart.await;
     }
@@ -168,7 +168,7 @@ async fn is_turn_taken(host: &Host) -> bool {
     matches!(held, Ok(Ok(lease)) if lease.granted_ttl > 0)
 }
 
-/// Each host uses another TTL, by which it recognizes the lease of its own interrupted run.
+/// Takes the restart lock. Each host uses a different TTL, by which it recognizes a lease left by its own interrupted run.
 async fn acquire(client: &Client, ttl: i64) -> Result<(), etcd_client::Error> {
     let id = RESTART_LEASE;
     let Err(rejected) = client
@@ -193,7 +193,7 @@ async fn resign_leadership(host: &Host, state: &PkiState, config: &Config) -> Ou
     let (own, others) = membership(config)?;
     let client = api::connect(&host.store, &state.own()?.details.client_url).await?;
     let status = client.status(pb::StatusRequest {}, deadline()).await?;
-    // Preferably to a member that has switched, so that it does not move again.
+    // Prefer a member that has already switched to TLS, so that the leadership need not move again.
     let voters = others.iter().filter(|it| !it.is_learner);
     if let Some(next) = voters
         .min_by_key(|it| is_plaintext(it))

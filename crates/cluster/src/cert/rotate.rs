@@ -14,7 +14,7 @@ const REPETITION_SECONDS: i64 = 3600;
 pub(crate) async fn run(host: &Host, options: Rotate) -> Outcome {
     host.begin()?;
     let supplied = options.authorities.import(host)?;
-    // Validity decides what is issued, and which applications count.
+    // Check the clocks first, because the time decides which CAs and certificates count as valid.
     let clocks = Box::pin(etcd_pki::check_clock(&host.store.state()?, now())).await?;
     let members = if host.store.state()?.check_unexpired(now()).is_ok() {
         host.trust_only_members().await?
@@ -77,7 +77,7 @@ pub(crate) async fn run(host: &Host, options: Rotate) -> Outcome {
     }
 }
 
-/// A host keeps its old certificates while the new CAs are not valid by its clock.
+/// Fails unless the newest CAs are valid by each of the clocks. Otherwise a host would keep its old certificates.
 fn require_valid(registry: &Registry, clocks: &[(String, i64)]) -> Outcome {
     let newest = registry.generations.values().next_back();
     let own = ("this host".to_owned(), now());

@@ -23,7 +23,7 @@ use etcd_platform::net::Url;
 const CAS_WITH_TOKEN: &str =
     "pass CAs on the first member only: the others get them with the token";
 
-/// Whether the others are prepared is only known to an enrolled host, so the [`Switch`] is planned afterwards.
+/// The first stage of `secure`. The [`Switch`] is planned afterwards, because only an enrolled host knows whether the others are prepared.
 pub(crate) struct Preparation {
     details: HostDetails,
     pki: Pki,
@@ -41,7 +41,7 @@ enum Pki {
 }
 
 enum Switch {
-    /// `token_uses`: on the first host, for how many others it offers a token.
+    /// Other members are not prepared yet. The first host offers them a token with `token_uses` uses.
     Postponed {
         token_uses: Option<usize>,
     },
@@ -277,7 +277,7 @@ fn check_plaintext(
     Err(problem.into())
 }
 
-/// The client ports serve plaintext and TLS side by side.
+/// Returns the settings with which the client ports serve both plaintext and TLS.
 fn prepare_settings(host: &Host, config: &Config) -> Outcome<Changes> {
     let both =
         |urls: &[Url]| url_list(urls.iter().flat_map(|url| [url.to_string(), with_tls(url)]));
@@ -341,7 +341,7 @@ fn switch_settings(
     changes
 }
 
-/// Both kinds of clients share the ports. Those with a certificate are known to the member by its name.
+/// Reports the clients that may still use plaintext. TLS shares their ports, so a client is left out only if its user name matches an issued certificate.
 async fn name_plaintext_clients(host: &Host, listening: &[Url]) {
     let mut clients = connected_clients(listening);
     let loads = async {

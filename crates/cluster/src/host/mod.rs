@@ -29,7 +29,7 @@ pub(super) struct Host {
     pub(super) root: PathBuf,
     pub(super) store: PkiStore,
     pub(super) report: Report,
-    /// `--restart-now`
+    /// Whether `--restart-now` was given.
     pub(super) restarts_now: bool,
     timeout: Option<Duration>,
     lock: OnceCell<File>,
@@ -173,7 +173,7 @@ impl Host {
     pub(super) fn write_journal(&self, name: &str, entry: &impl Serialize) -> Outcome {
         debug_assert!(!self.is_dry_run(), "only steps write the journal");
         let (directory, access) = (self.path(JOURNAL), FileAccess::of(&self.path("/var/lib"))?);
-        // systemd gives it the agent's group.
+        // An existing directory is left alone, because systemd assigns it to the agent's group.
         if !directory.exists() {
             files::create_directory(&directory, access.with_mode(0o700))?;
         }

@@ -81,8 +81,8 @@ pub(crate) fn only_address() -> Result<String, String> {
     }
 }
 
-/// Where `host:port` leads.
-async fn places(address: &str) -> Result<Vec<SocketAddr>, String> {
+/// Resolves `host:port` to socket addresses.
+async fn socket_addresses(address: &str) -> Result<Vec<SocketAddr>, String> {
     match Address::parse(address)? {
         Address::Tcp(host, port) => resolve(&host, port).await.map_err(|it| it.to_string()),
         Address::Unix(_) => Ok(Vec::new()),
@@ -91,7 +91,7 @@ async fn places(address: &str) -> Result<Vec<SocketAddr>, String> {
 
 /// The address from which this host connects to the first `host:port` that resolves and has a route.
 pub(crate) async fn source_address(remotes: &[String]) -> Option<IpAddr> {
-    let mut lookups: FuturesUnordered<_> = remotes.iter().map(|it| places(it)).collect();
+    let mut lookups: FuturesUnordered<_> = remotes.iter().map(|it| socket_addresses(it)).collect();
     while let Some(found) = lookups.next().await {
         if let Some(source) = source_for(found.unwrap_or_default()) {
             return Some(source);
@@ -100,7 +100,7 @@ pub(crate) async fn source_address(remotes: &[String]) -> Option<IpAddr> {
     None
 }
 
-/// Connecting a UDP socket sends nothing.
+/// Returns the source address for the first of `remotes` that has a route. Connecting a UDP socket sends no packet.
 fn source_for(remotes: Vec<SocketAddr>) -> Option<IpAddr> {
     remotes.into_iter().find_map(|remote| {
         let socket = UdpSocket::bind(if remote.is_ipv4() {
@@ -120,7 +120,7 @@ pub(crate) async fn listen(address: &str, remotes: &[String]) -> Option<TcpListe
     let (host, port) = address.rsplit_once(':')?;
     let is_literal = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     // Debian resolves the host's own name to a loopback address.
-    let resolved = places(address).await.unwrap_or_default();
+    let resolved = socket_addresses(address).await.unwrap_or_default();
     let is_usable = |it: &IpAddr| (is_literal || !it.is_loopback()) && is_local(*it);
     let local = resolved.iter().map(SocketAddr::ip).find(is_usable);
     let ip = match local {
@@ -133,7 +133,7 @@ pub(crate) async fn listen(address: &str, remotes: &[String]) -> Option<TcpListe
 
 /// Fails unless a member could listen on `host:port`.
 pub(crate) async fn require_free(address: &str) -> Result<(), String> {
-    let resolved = places(address).await?;
+    let resolved = socket_addresses(address).await?;
     TcpListener::bind(&resolved[..])
         .map(drop)
         .map_err(|error| error.to_string())
@@ -144,7 +144,9 @@ pub(crate) async fn require_own(address: &str) -> Result<(), String> {
     let reject = |reason: &dyn std::fmt::Display| {
         format!("{address} does not lead to this host ({reason}): correct --address")
     };
-    let resolved = places(address).await.map_err(|error| reject(&error))?;
+    let resolved = socket_addresses(address)
+        .await
+        .map_err(|error| reject(&error))?;
     if resolved.iter().any(|it| is_local(it.ip())) {
         return Ok(());
     }

@@ -40,7 +40,7 @@ pub(crate) struct Progress {
     pub(crate) command: Option<String>,
     pub(crate) time: i64,
     pub(crate) details: Option<Details>,
-    /// The restore that the old data is from, until that is set aside.
+    /// The restore that created the old data. It is recorded until the old data is set aside.
     pub(crate) previous: Option<Box<Progress>>,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Details {
     pub(crate) state: RestoredState,
     pub(crate) bump_revision: Option<u64>,
     pub(crate) again: bool,
-    /// Whether an earlier state was accepted.
+    /// Whether the restore ended before its target, as `--accept-earlier` allows.
     pub(crate) is_short: bool,
     /// The IDs of the clusters that this restore and those before it have replaced.
     pub(crate) predecessors: Vec<u64>,
@@ -130,7 +130,7 @@ pub(crate) fn abandon(host: &Host) -> Outcome {
     }
 }
 
-/// After a recovery, the members for which a restore has printed its command are gone.
+/// Forgets the command that the last restore printed for the other members, because a recovery removes those members.
 pub(crate) fn forget_command(host: &Host) -> Outcome {
     match completed(host)? {
         Some(completed) => host.write_journal(

@@ -39,7 +39,7 @@ impl StartWait {
         }
     }
 
-    /// Whether the status line has changed within `timeout`. That of a member that catches up does.
+    /// Whether the status line has changed within `timeout`. A member that is catching up keeps changing its status line.
     fn has_progress(&mut self, now: Instant, status: &str, timeout: Duration) -> bool {
         if self.status.0 != status {
             self.status = (status.to_owned(), now);
@@ -47,7 +47,7 @@ impl StartWait {
         now - self.status.1 <= timeout
     }
 
-    /// The wait outlasts `timeout` for as long as the same `start` makes progress, and by `grace` for what follows it.
+    /// Whether to stop waiting. `start` is the systemd invocation that is making progress, if any. An invocation seen before `timeout` extends the wait until `grace` after its last progress.
     fn is_over(
         &mut self,
         now: Instant,
@@ -120,7 +120,7 @@ pub(crate) async fn journal(unit: &str) -> String {
             .output();
         tokio::time::timeout(JOURNAL_TIMEOUT, output)
     };
-    // The error stands without these lines.
+    // Failures of journalctl are ignored, because the log only adds detail to an error.
     let _ = run(&["--sync"]).await;
     let Ok(Ok(output)) = run(&["--quiet", "--output=cat", "--lines=8", "--unit", unit]).await
     else {
@@ -232,9 +232,9 @@ impl Host {
         Ok(())
     }
 
-    /// One round of a wait for a starting unit: fails if it has, or if the timeout has expired.
+    /// Polls a starting unit once. Fails if the unit has failed or the timeout has expired.
     pub(crate) async fn check_start(&self, unit: &str, wait: &mut StartWait) -> Outcome {
-        // Before the state, which changes when the job ends.
+        // Read the job before the state. Otherwise a job that ends in between would look like a failed start.
         let has_job = !property(unit, "Job").await?.is_empty();
         let (mut state, status) = (
             property(unit, "ActiveState").await?,
@@ -273,7 +273,7 @@ journal(unit).await
         Ok(())
     }
 
-    /// Recorded before the settings change, so that an interruption cannot lose the restart.
+    /// Records that the member needs a restart. Call this before changing the settings, so that an interruption cannot lose the restart.
     pub(crate) fn request_restart(&self) -> Outcome {
         self.write_journal(RESTART, &())
     }

@@ -30,7 +30,7 @@ pub(crate) const METRICS: &str = "ETCD_LISTEN_METRICS_URLS";
 pub(crate) const CLUSTER_STATE: &str = "ETCD_INITIAL_CLUSTER_STATE";
 
 pub(crate) const CLIENT_CRL: &str = "ETCD_CLIENT_CRL_FILE";
-/// What an operator can set to reject certificates of a trusted CA.
+/// The settings with which an operator can reject certificates of a trusted CA.
 const RESTRICTIONS: [&str; 6] = [
     CLIENT_CRL,
     "ETCD_CLIENT_CERT_ALLOWED_CN",
@@ -48,7 +48,7 @@ pub(crate) struct SettingsEdit {
 }
 
 impl SettingsEdit {
-    /// As a step; `None`: nothing changes.
+    /// Describes the edit for the command's list of steps. Returns `None` if nothing changes.
     pub(crate) fn summary(&self) -> Option<String> {
         match &self.changed[..] {
             [] => None,
@@ -140,7 +140,7 @@ impl Host {
         Ok(true)
     }
 
-    /// Keeps a file's owner and mode, and a link that leads to it. `mode` is for a new file.
+    /// Replaces a file's contents, following symbolic links and keeping the owner and mode. `mode` applies only to a new file.
     pub(crate) fn replace_file(&self, path: &str, contents: &[u8], mode: u32) -> Outcome {
         let path = self.path(path);
         let (path, access): (PathBuf, _) = match path.canonicalize() {
@@ -153,7 +153,7 @@ impl Host {
         Ok(files::write(&path, contents, access).map(drop)?)
     }
 
-    /// Those of [`Self::tls_settings`] that would lift a restriction of the operator's, and the others.
+    /// Splits [`Self::tls_settings`] into the changes that would override one of the operator's [`RESTRICTIONS`], and the rest.
     fn split_tls_settings(&self) -> Outcome<(Changes, Changes)> {
         let service = self.service_config()?;
         let lifts = |(name, value): &(&str, String)| {
@@ -165,7 +165,7 @@ impl Host {
         Ok(self.tls_settings().into_iter().partition(lifts))
     }
 
-    /// For a host that is about to be enrolled: its restrictions were made for other certificates than the cluster's.
+    /// Fails if enrolling this host would override one of the operator's [`RESTRICTIONS`], and so admit certificates that are rejected now.
     pub(crate) fn require_unrestricted(&self) -> Outcome {
         let names: Vec<_> = self
             .split_tls_settings()?
@@ -187,7 +187,7 @@ impl Host {
     /// [`Self::tls_settings`], keeping the operator's restrictions. A member has only one client CRL, and needs the cluster's.
     pub(crate) fn tls_changes(&self) -> Outcome<Changes> {
         let (lifting, mut changes) = self.split_tls_settings()?;
-        // They were made for other certificates, and may reject the cluster's.
+        // Restrictions from before the enrollment were meant for other certificates, and may reject the cluster's.
         if !self.is_configured(&self.service_config()?.config)
             && let Some((name, _)) = lifting.iter().find(|(name, _)| *name != CLIENT_CRL)
         {
@@ -310,7 +310,7 @@ pub(crate) fn address_settings(config: &Config, details: &HostDetails) -> Outcom
     ])
 }
 
-/// `name=url,…`
+/// Formats the members as `name=url,…`.
 pub(crate) fn initial_cluster<'a>(
     members: impl IntoIterator<Item = (&'a str, &'a [String])>,
 ) -> String {

@@ -27,19 +27,19 @@ use etcd_pki::{Authority, DAY, HostDetails, Role, now};
 /// The journal entry of a host that has left its cluster deliberately.
 pub(super) const LEFT: &str = "left";
 const OBSERVATION: Duration = Duration::from_secs(3);
-/// So many calls from one address within that time are no health check.
+/// This many connections from one address within [`OBSERVATION`] are too many for a health check.
 const CALLS_MIN: usize = 8;
 const RAFT_REQUEST: &[u8] = b"GET /raft/stream/";
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// Fails if members call this host. `is_unused`: whether a member that has the peer port may be stopped meanwhile.
+/// Fails if members of a cluster connect to this host's peer port. With `is_unused`, the local member may be stopped briefly to free the port.
 pub(super) async fn reject(
     host: &Host,
     config: &Config,
     own: &HostDetails,
     is_unused: bool,
 ) -> Outcome {
-    // Up to 0.5.0, only the data that was set aside shows this.
+    // Releases up to 0.5.0 write no `LEFT` entry, so only the data that was set aside shows that the host has left.
     let earlier = data::earlier(&config.member.member_dir());
     if host.read_journal::<()>(LEFT)?.is_some()
         || earlier

@@ -38,19 +38,19 @@ pub(crate) struct InitPlan {
     replaces_member: bool,
     is_serving: bool,
     changes: Changes,
-    /// Unknown, and assumed, unless the member serves with TLS already.
+    /// Whether authentication is disabled. This is assumed unless the member already serves with TLS and can be asked.
     lacks_auth: bool,
     /// The recovery keys, if the cluster gets its first archive key.
     new_archive_key: Option<BTreeSet<String>>,
     archiving: Option<Archiving>,
-    /// Whether the members are yet to refuse archivers that do not encrypt.
+    /// Whether this command must make the members refuse archivers that do not encrypt.
     requires_encryption: bool,
     has_archiver: bool,
     token_uses: usize,
 }
 
 enum Pki {
-    /// With the operator's CAs, or generated ones.
+    /// Creates the PKI with the operator's CAs, or else with generated ones.
     Create(Option<Box<(Authority, Authority)>>),
     AddNames(Vec<String>),
 }
@@ -102,7 +102,7 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
     } else if !is_configured {
         name_affected_clients(host, &config);
     }
-    // After an interruption, it may still run with other settings than the file's.
+    // After an interrupted command, the member may still run with settings that differ from the file's.
     let is_serving =
         !replaces_member && !host.needs_restart()? && service::is_ready(MEMBER).await?;
     let mut archiving = None;
@@ -126,7 +126,7 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
             host.require_all_members().await?;
         }
     }
-    // Provisioning may repeat the command that has enabled encryption during a rolling upgrade.
+    // A provisioning tool may repeat this command during a rolling upgrade, which must not lock out archivers of an earlier release.
     let requires_encryption = !recovery_keys.is_empty()
         && !host.is_encryption_required().await?
         && (needs_key || !is_configured || !is_serving || !host.has_earlier_archiver().await?);
@@ -181,7 +181,7 @@ impl Plan for InitPlan {
         let expected = self.lacks_auth.then(|| ENABLE_AUTH.to_owned());
         steps.expect(expected, finish_cluster(host, &self.details));
         steps.configure(vec![(CLUSTER_STATE, "existing".to_owned())], false)?;
-        // A running archiver has the plaintext URL.
+        // Restart the archiver, which may still use the member's plaintext URL.
         if is_changed && self.has_archiver {
             steps.stop(ARCHIVER);
             steps.start(ARCHIVER);
@@ -323,7 +323,7 @@ async fn finish_cluster(host: &Host, details: &HostDetails) -> Outcome {
     .await
 }
 
-/// Authentication would lock plaintext clients out.
+/// Fails if a member still serves plaintext clients, which authentication would lock out.
 fn require_tls_only(members: &[ClusterMember]) -> Outcome {
     if let Some(member) = members
         .iter()

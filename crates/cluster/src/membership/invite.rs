@@ -17,7 +17,7 @@ const CREATE: &str = "create a token";
 
 pub(crate) enum InvitePlan {
     List,
-    /// `issuer`: the host that redeems the token, if that is another.
+    /// Revokes a token. `issuer` is the host that redeems the token, unless that is this host.
     Revoke {
         id: String,
         issuer: Option<HostDetails>,
@@ -40,7 +40,7 @@ pub(crate) async fn plan(host: &Host, options: Invite) -> Outcome<InvitePlan> {
     if let Some(which) = &options.revoke {
         return plan_revocation(host, which).await;
     }
-    // Only this member redeems the token, so it has to work.
+    // Only this host can redeem the token, so check that it is a member of a working cluster.
     let members = Api::new(host, &state).members().await?;
     let own = &state.own()?.details.peer_address;
     if !members
@@ -138,7 +138,7 @@ impl Steps<'_> {
     /// Prints this host's open token, so that a repeated command prints the same. Without one, creates one unless `uses` is 0.
     pub(crate) fn offer_token(&mut self, verb: &'static str, uses: usize) -> Outcome {
         let host = self.host;
-        // An earlier step may revoke it.
+        // An earlier step may revoke the open token, so the step checks again when it runs.
         let is_needed = move || Outcome::Ok(uses > 0 && host.open_token()?.is_none());
         self.expect(is_needed()?.then(|| CREATE.to_owned()), async move {
             if is_needed()? {
@@ -162,7 +162,7 @@ impl Steps<'_> {
 }
 
 impl Host {
-    /// Returns its ID.
+    /// Creates a token, tells the other hosts, and returns the token's ID.
     async fn create_token(&self, uses: usize, validity: Duration) -> Outcome<String> {
         let expires = now().saturating_add_unsigned(validity.as_secs());
         let id = self

@@ -120,7 +120,7 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
         }
     };
 
-    // After the member list, because an interrupted join may have left the member starting.
+    // Read the data again after listing the members, because an interrupted join may have left the member starting.
     let stored = data::stored(&service.config)?;
     let own = members
         .iter()
@@ -170,7 +170,7 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
         }
         _ => {}
     }
-    // The leader promotes a learner, or does not, according to the request that has added it.
+    // The request that added a learner decides whether the leader promotes it, so a repeated command cannot change `--learner`.
     let is_added = matches!(role, Role::Learner)
         || own.is_some_and(|it| it.is_learner && it.name.is_empty()) && enrollment.is_none();
     if is_added && options.learner != host.read_journal::<()>(STANDBY)?.is_some() {
@@ -238,7 +238,7 @@ impl Plan for JoinPlan {
             }
             self.become_learner(steps)?;
         } else if !host.is_configured(config) {
-            // Its settings have been overwritten.
+            // The host has already joined, but its settings have been overwritten since.
             steps.configure(settings(host, config, details, &self.members, &[])?, true)?;
         }
         steps.await_turn_if_outdated();
@@ -272,7 +272,7 @@ impl Plan for JoinPlan {
 impl JoinPlan {
     fn remove<'a>(&'a self, dead: &'a ClusterMember, steps: &mut Steps<'a>) {
         let (host, name) = (steps.host, label(dead));
-        // First, because a repeated command no longer finds the member.
+        // Update the PKI first, because a repeated command cannot find the member once it is removed.
         steps.change_pki(format!("stop trusting the host of {name}"), |state| {
             let key = state.host_key.id().to_owned();
             let is_dead = |it: &HostDetails| {
@@ -328,7 +328,7 @@ async fn warn_of_two_voters(host: &Host, config: &Config) -> Outcome {
     Ok(())
 }
 
-/// Only an enrolled host can ask.
+/// Fails if the cluster has a witness. The check uses the peer ports, so this host must be enrolled already.
 async fn require_no_witness(host: &Host, config: &Config, members: &[ClusterMember]) -> Outcome {
     let voters = members.iter().filter(|it| !it.is_learner);
     let voters = Vec::from_iter(voters.map(|it| Member {
@@ -450,7 +450,7 @@ async fn preflight(
     {
         let name = label(member);
         let address = member.peer_urls.first().map_or("", |url| authority_of(url));
-        // Another dead member is no obstacle while the cluster has a quorum. One that only this host cannot reach is.
+        // A second dead member is acceptable while the cluster has a quorum. A member counts as dead only if the inviter cannot reach it either.
         if replaced.is_some()
             && reach(&member.peer_urls).await.is_err()
             && Box::pin(etcd_pki::check(&inviter.address, token, key, address))
@@ -471,7 +471,7 @@ async fn preflight(
         if address != inviter.address {
             match Box::pin(etcd_pki::check(address, token, key, &own.peer_address)).await {
                 Ok(checked) => judge(&name, &checked, own)?,
-                // It may have no agent, or not know the token yet.
+                // The member's host may have no agent, or may not know the token yet.
                 Err(error @ (Error::Unreachable(_) | Error::Invalid(_))) => {
                     host.report.note(format!("the clock of {name} and its connection to this host were not checked: {error}"));
                 }
@@ -482,7 +482,7 @@ async fn preflight(
     Ok(inviter)
 }
 
-/// Other hosts run their commands against this member's client port.
+/// Fails unless the inviter can reach this host's client port, which commands on other hosts will use.
 async fn check_client_port(
     inviter: &Inviter,
     token: &Token,
@@ -593,7 +593,7 @@ async fn catch_up(host: &Host, config: &Config, own: &HostDetails, is_standby: b
         if is_standby && service::is_ready(MEMBER).await? {
             return Ok(());
         }
-        // Its own view lags behind the leader's, and a learner rejects most requests.
+        // Ask the member itself too: it learns of its promotion after the leader, and rejects most requests until then.
         let serves =
             async || api::members(&api::connect(&host.store, &own.client_url).await?).await;
         if !member.is_learner && Box::pin(serves()).await.is_ok() {

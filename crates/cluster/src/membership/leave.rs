@@ -32,7 +32,7 @@ enum Departure {
 struct Removal {
     state: PkiState,
     members: Vec<ClusterMember>,
-    /// `None`: it has been removed already.
+    /// This host's member, or `None` if it has been removed already.
     member: Option<ClusterMember>,
 }
 
@@ -169,7 +169,7 @@ async fn plan_removal(host: &Host, config: &Config, state: PkiState) -> Outcome<
             .await
             .map_err(|error| format!("{error}. If the cluster is gone, pass --force"))?;
         let is_own = |url: &String| authority_of(url) == own.details.peer_address;
-        // Another host may have reused the address.
+        // Match by ID if possible, because another host may have reused the address.
         let id = data::stored(config)
             .ok()
             .flatten()

@@ -160,7 +160,7 @@ impl Plan for DataRepair {
             "have the next start set the database aside, and rebuild it"
         };
         let request = async move {
-            // The member may have begun one since the diagnosis.
+            // The member may have begun a replacement since the diagnosis, and that request must not be overwritten.
             if !matches!(
                 RepairRequest::load(&RealDisk, member_dir),
                 Ok(Some(RepairRequest::Replacement(_)))

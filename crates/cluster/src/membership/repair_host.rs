@@ -1,6 +1,6 @@
 //! Repairs an enrolled host: its PKI after `/etc` was restored, its settings after they were overwritten, and its address.
 //!
-//! The member's data says who and where it is. What agrees with it is left as the operator has set it.
+//! The member's data is the authority on its identity and address. Settings that agree with the data are left as the operator has set them.
 
 use std::net::IpAddr;
 
@@ -58,7 +58,7 @@ pub(crate) async fn plan(host: &Host, options: &Repair) -> Outcome<Option<HostRe
             .as_ref()
             .is_some_and(|stored| stored.member_id.0 == it.id)
     });
-    // With plaintext, etcd cluster init or secure is unfinished.
+    // A plaintext peer URL means that `etcd cluster init` or `secure` has not finished.
     let Some(own) = own.filter(|it| it.peer_urls.iter().all(|url| url.starts_with("https://")))
     else {
         if options.address.is_some() || options.token.is_some() {
@@ -102,7 +102,7 @@ pub(crate) async fn plan(host: &Host, options: &Repair) -> Outcome<Option<HostRe
         let mut changes =
             join::settings(host, &moved, &details, &members_without(&members, own), &[])?;
         if host.is_configured(&config) {
-            // The first is the old address.
+            // The first advertised URL has the old address, so only the others are kept.
             let others = config
                 .cluster
                 .advertise_client_urls
@@ -135,11 +135,11 @@ impl HostRepair {
         !matches!(self.pki, PkiRepair::None)
     }
 
-    /// A repair of the `data` needs working settings, and the rest needs a running member.
+    /// Lists the host's repair around the `data` steps, which need working settings. The steps that need a running member come last.
     pub(crate) fn list_around<'a>(&'a self, data: Steps<'a>, steps: &mut Steps<'a>) -> Outcome {
         let (host, details) = (steps.host, &self.details);
         if self.changes.is_some() || self.repairs_pki() {
-            // It would describe the host by the old settings, and its sandbox may have a directory that was replaced.
+            // A running agent would register the host with the old settings, and its sandbox may still hold a directory that was replaced.
             steps.stop(AGENT);
         }
         self.list_pki(steps);
@@ -158,7 +158,7 @@ impl HostRepair {
         steps.start_member();
         let urls = [peer_url(details)];
         if !self.member.peer_urls.contains(&urls[0]) {
-            // Raft works while only this member can open connections, so the others need no quorum of their own.
+            // Raft works even if only this member can open connections, so this member counts towards the quorum for the update.
             steps.change(
                 format!("change the member's peer URL to {}", urls[0]),
                 async move {
@@ -332,7 +332,7 @@ fn moved(config: &Config, details: &HostDetails) -> Outcome<Config> {
     Ok(moved)
 }
 
-/// Also returns the state after the repair, unless that needs an enrollment.
+/// Decides how to repair the PKI. Also returns the repaired state, unless the repair is a new enrollment.
 async fn plan_pki(
     host: &Host,
     known: Option<PkiState>,

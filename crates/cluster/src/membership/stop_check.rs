@@ -18,11 +18,11 @@ use etcd_core::membership::Member;
 use etcd_doctor::prometheus::Metrics;
 use etcd_doctor::{StopVerdict, is_cut, judge_stop, seconds_now};
 
-/// The rest of a slot covers the error of the clock, the probes and the time until the member stops responding.
+/// The length of a voter's time slot. The time after [`DECISION_SECONDS`] allows for clock error, the probes and the member's shutdown.
 const SLOT_SECONDS: f64 = 8.0;
 const DECISION_SECONDS: f64 = 3.0;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Much longer than an election.
+/// How long no member must serve reads before the quorum counts as lost. An election takes much less.
 const OUTAGE_MIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(250);
 
@@ -61,7 +61,7 @@ async fn await_turn_to_restart(host: &Host) -> Outcome {
     else {
         return Ok(());
     };
-    // No member that serves means no quorum to lose, or a host that is cut off.
+    // If no voter serves reads, there is no quorum to lose or this host is cut off, so the restart does not wait.
     let probes = join_all(stored.membership.voters().map(|voter| peers.probe(voter))).await;
     if probes.iter().any(Result::is_ok) {
         let waited = Box::pin(wait_for_turn(host, service::MEMBER, &config)).await;
@@ -74,7 +74,7 @@ fn unknown(error: impl std::fmt::Display) -> String {
     format!("cannot tell whether the cluster needs this member: {error}")
 }
 
-/// Returns why the member of a unit can stop now.
+/// Waits until the unit's member can stop, and returns the reason why it can.
 pub(crate) async fn wait_for_turn(
     host: &Host,
     unit: &str,
@@ -95,7 +95,7 @@ pub(crate) async fn wait_for_turn(
     peers.timeout = PROBE_TIMEOUT;
     let (mut quorum_seen, mut witness_probed) = (Instant::now(), None);
     let mut response_seen = quorum_seen;
-    // By ID, so that all hosts agree on the slots.
+    // The voters are ordered by ID, so all hosts agree on the slots.
     let voters: Vec<_> = stored.membership.voters().collect();
     let wire: Vec<_> = voters.iter().copied().map(Member::to_wire).collect();
     let rank = voters.iter().position(|it| it.id == own).unwrap_or(0);
@@ -178,7 +178,7 @@ async fn require_stopped(host: &Host, unit: &str) -> Outcome {
     .into())
 }
 
-/// It is unknown which links the `dependents` lack, so none of theirs counts.
+/// Whether the link between two members counts as broken. All links from `dependents` do, because it is unknown which ones they lack.
 fn lacks_link(metrics: &HashMap<u64, Metrics>, dependents: &[u64], from: u64, to: u64) -> bool {
     (from != to && dependents.contains(&from))
         || metrics.get(&from).is_some_and(|it| is_cut(it, to))

@@ -21,10 +21,10 @@ use etcd_doctor::StopVerdict;
 use etcd_member::node::{WitnessCommand, witness_record_name, witness_test_name};
 use etcd_pki::now;
 
-/// For the membership change that follows the tests of the store, and for learning its outcome.
+/// The extra time, after the tests of the store, for making the membership change and learning its outcome.
 const CHANGE_MARGIN: Duration = Duration::from_secs(30);
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a member's reads and writes at a slow store, and for how long their success counts.
+/// The timeout for a member's probe of a slow store. A successful probe stays valid for the same time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 const EXPERIMENTAL: &str = "the witness is experimental: it has been tested against MinIO and against models of S3, GCS, Azure and \
     R2, but not against those services";
@@ -83,7 +83,7 @@ impl NewCredentials {
         let missing = || format!("{} is missing: check the endpoint", self.record);
         bucket.get(&self.record).await?.ok_or_else(missing)?;
         let (_, version) = bucket.get_beside(name, &self.record).await?.unzip();
-        // A conflict with the member's own test shows the permission too.
+        // A conflict with the member's own test is fine, because it also proves the permission to write.
         bucket.put(name, now().to_string().into(), version).await?;
         Ok(())
     }
@@ -97,7 +97,7 @@ pub(crate) async fn plan(host: &Host, action: WitnessAction) -> Outcome<WitnessP
     let own = stored.membership.member(stored.member_id);
     let own = own.ok_or("this host is no longer a member: run this command on a member")?;
     let peers = PeerPorts::new(host, &config)?;
-    // `None`: the operator provides the file on each host.
+    // The hosts share no credentials if the operator provides the file on each host.
     let state = host
         .store
         .load()?
@@ -184,7 +184,7 @@ async fn plan_renewal(
     })
 }
 
-/// Without a quorum, the membership may be outdated, so no host is removed by it.
+/// Notes the enrolled hosts that are not members. They are not removed, because the membership may be outdated without a quorum.
 fn note_former_hosts(host: &Host, stored: &StoredMember) -> Outcome {
     let urls = Vec::from_iter(stored.membership.members().flat_map(|it| &it.peer_urls));
     for (_, other) in host.enrolled()?.registry.current_hosts() {
@@ -227,7 +227,7 @@ impl Plan for WitnessPlan {
                 if let Some(credentials) = credentials {
                     steps.change("test the new credentials", credentials.test());
                 }
-                // It changes nothing then, and members of 0.2.0+d6e76ab know it too.
+                // `Add` changes nothing if the witness exists, and members of 0.2.0+d6e76ab understand it too.
                 let command = WitnessCommand::Add(location.clone());
                 self.set_up(
                     steps,
@@ -308,7 +308,7 @@ impl WitnessPlan {
     }
 }
 
-/// Whether the other member can continue without this one. `probed`: when it last used the witness on request.
+/// Whether the other member can continue without this one. `probed` is the time of the other member's last successful probe of the witness.
 pub(crate) async fn judge_stop(
     peers: &PeerPorts,
     stored: &StoredMember,
@@ -330,14 +330,14 @@ pub(crate) async fn judge_stop(
             StopVerdict::Waiting(vec![other.name.clone()])
         };
     }
-    // The verdict for two voters, if no report has shown the witness.
+    // If no report has shown the witness, two voters get the verdict `Impossible`, so wait for the other member's report.
     if verdict == StopVerdict::Impossible && facts.metrics_of(other.id).is_none() {
         return StopVerdict::Waiting(vec![other.name.clone()]);
     }
     if verdict != StopVerdict::Safe || probed.is_some_and(|at| at.elapsed() < PROBE_TIMEOUT) {
         return verdict;
     }
-    // Its metrics may be a minute old.
+    // The other member's metrics may be a minute old, so have it probe the witness now.
     let patient = peers.with_timeout(PROBE_TIMEOUT);
     match patient.command_witness(other, &WitnessCommand::Probe).await {
         Ok(_) => {
@@ -375,7 +375,7 @@ fn credentials(host: &Host, variables: &[(String, String)], earlier: &str) -> Ou
 
 async fn share(host: &Host, credentials: String) -> Outcome {
     if credentials.is_empty() {
-        // A host whose join the witness has blocked stays enrolled.
+        // Deleting credentials removes no host from the PKI, so a host whose join the witness has blocked stays enrolled.
         let members = Api::new(host, &host.enrolled()?).members().await?;
         host.replicate_or_advise(&members).await?;
     } else {

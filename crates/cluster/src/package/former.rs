@@ -14,11 +14,11 @@ use crate::host::service::{has_systemd, systemctl};
 use crate::host::{Host, Outcome};
 use crate::report::say;
 
-/// Has the saved files under their paths. An empty one did not exist.
+/// The directory with the saved files, each under its original path. An empty file means that the original did not exist.
 pub(super) const STATE: &str = "/var/lib/etcd-package";
 /// `etcd.service` does not start while this exists.
 pub(super) const UNFINISHED: &str = "/var/lib/etcd-package/unfinished";
-/// Has the operator's files that the package has replaced, until its removal.
+/// The directory that keeps the operator's replaced files until the package is removed.
 const KEPT: &str = "/var/lib/etcd-package.kept";
 pub(super) const PROGRAM: &str = "/usr/bin/etcd";
 /// Overrides the packaged unit. It is a copy of the previous one if it starts with [`COPY_HEADER`].
@@ -47,7 +47,7 @@ pub(super) fn installation(host: &Host) -> Outcome<Installation> {
     Ok(former)
 }
 
-/// What has shown `preinst` an etcd that no package has installed, if this is a first installation beside one.
+/// Returns the evidence of an unpackaged etcd that `preinst` found during a first installation, if any.
 pub(super) fn other_etcd(host: &Host) -> Outcome<Option<String>> {
     let kind = files::read_text(&host.path(STATE).join("kind"))?.unwrap_or_default();
     Ok(kind.trim().strip_prefix("other ").map(str::to_owned))
@@ -72,7 +72,7 @@ pub(super) fn replaces_program(host: &Host) -> bool {
 pub(super) fn member_units(host: &Host) -> Outcome<Vec<String>> {
     let paths = files::read_text(&host.path(STATE).join("units"))?.unwrap_or_default();
     let names = paths.lines().filter_map(|it| it.rsplit('/').next());
-    // That is an alias of etcd.service.
+    // etcd2.service is an alias of etcd.service.
     let names = names.filter(|it| *it != "etcd2.service");
     Ok(names.map(|it| it.replace("@.", "@*.")).collect())
 }
@@ -85,7 +85,7 @@ pub(super) fn has_own_unit(host: &Host) -> bool {
 }
 
 /// Executes the program that an unfinished installation has replaced, so that no start converts data before the checks have
-/// passed. Returns `None` if there is none, or if the arguments are for this one.
+/// passed. Returns `None` if there is no such program, or if the new program handles these arguments.
 pub fn run_previous_program() -> Option<ExitCode> {
     let below_root = |path: &str| host_root().join(path.trim_start_matches('/'));
     let previous = below_root(&format!("{STATE}{PROGRAM}"));
@@ -111,7 +111,7 @@ pub fn run_previous_program() -> Option<ExitCode> {
     Some(ExitCode::FAILURE)
 }
 
-/// Runs a command with the packaged unit in effect. If that refuses, the previous unit is in effect again.
+/// Runs `command` with the packaged unit in effect. If the command fails while the previous program is still saved, the previous unit is restored.
 pub(super) async fn without_previous_unit(
     host: &Host,
     command: impl Future<Output = Outcome>,
@@ -128,7 +128,7 @@ pub(super) async fn without_previous_unit(
     }
     let outcome = command.await;
     if inactive.exists() && outcome.is_err() && replaces_program(host) {
-        // First, because that unit may find its data only with its own drop-in.
+        // Restore the drop-in first, because the previous unit may need it to find its data.
         let saved = files::read_text(&host.path(&format!("{STATE}{DROP_IN}")))?;
         write_drop_in(host, &saved.unwrap_or_default()).await?;
         files::rename(&inactive, &unit)?;
@@ -157,7 +157,7 @@ pub(super) async fn block_starts(host: &Host) -> Outcome {
 pub(super) fn forget(host: &Host) -> Outcome {
     let (state, obsolete) = (host.path(STATE), host.path(&format!("{STATE}.obsolete")));
     if !host.is_dry_run() && state.exists() {
-        // Atomically: a part of the files would describe a unit that never existed.
+        // Rename first to make the removal atomic: a subset of the files would describe a unit that never existed.
         files::remove(&obsolete)?;
         files::rename(&state, &obsolete)?;
         files::remove(&obsolete)?;
@@ -165,7 +165,7 @@ pub(super) fn forget(host: &Host) -> Outcome {
     Ok(())
 }
 
-/// Removes it if `contents` is empty.
+/// Writes the drop-in, or removes it if `contents` is empty, and reloads systemd.
 pub(super) async fn write_drop_in(host: &Host, contents: &str) -> Outcome {
     let path = host.path(DROP_IN);
     if files::read_text(&path)?.unwrap_or_default() != contents {

@@ -17,7 +17,7 @@ use crate::host::{Host, Outcome};
 use crate::membership::stop_check;
 use crate::peers::PeerPorts;
 
-/// Upstream etcd may overwrite pages while they are read.
+/// The check of a migration is retried, because a running upstream etcd may overwrite pages while they are read.
 const READ_ATTEMPTS: usize = 3;
 const READ_PAUSE: Duration = Duration::from_millis(300);
 const GUIDE: &str = "/usr/share/doc/etcd-server/migration.md";
@@ -69,7 +69,7 @@ pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outc
     Ok(())
 }
 
-/// After a failed check, no start may do what the installation has refused.
+/// If the check has failed, blocks starts of `etcd.service`, which would do what the installation has refused.
 async fn or_refuse<T>(host: &Host, checked: Outcome<T>) -> Outcome<T> {
     if checked.is_err() {
         former::block_starts(host).await?;
@@ -88,7 +88,7 @@ async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<Stri
         Err(error) if former.is_upstream() && !former::has_own_unit(host) => {
             return Err(format!("{error}. {way_out}").into());
         }
-        // Our units read the same files, so the new one cannot start with these either.
+        // The new unit reads the same invalid settings and cannot start either, so the drop-in stays as it is.
         Err(_) => return Ok(None),
     };
     for unit in running::expand(host, [MEMBER, INSTANCES]).await? {
@@ -133,7 +133,7 @@ async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<Stri
     }
     let drop_in = match carry_over(&old, &[current]) {
         Ok(drop_in) => drop_in,
-        // It has never run. Elsewhere, the disk may only be unmounted.
+        // The member has never run, so there is nothing to carry over. Outside /var/lib/etcd, missing data could mean an unmounted disk.
         Err(_)
             if old.program.is_some()
                 && old.config.member.data_dir.starts_with("/var/lib/etcd")
@@ -256,7 +256,7 @@ async fn check(
     Ok(config)
 }
 
-/// In another process, because it switches to the unit's user.
+/// Runs `etcd config check` in a child process, because the check switches to the unit's user.
 async fn check_configuration(unit: &str) -> Outcome {
     let mut command = Command::new(std::env::current_exe()?);
     let output = command

@@ -40,7 +40,7 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
     }];
     // If dpkg is interrupted, this package's unit stays.
     installations.extend((!is_unpacked && !former::is_unfinished(host)).then_some(current));
-    // First, because upstream etcd refuses unconverted data, but starts empty in another directory.
+    // Write the drop-in before converting. After an interruption, upstream etcd then refuses the unconverted data instead of starting empty in another directory.
     let drop_in = carry_over(&old, &installations)?;
     former::write_drop_in(host, &drop_in).await?;
     let process = MainProcess::of(host, MEMBER).await?;
@@ -196,7 +196,7 @@ async fn convert(
     converted
 }
 
-/// What can be known about the conversion while the member runs.
+/// Makes the checks of the conversion that are possible while the member runs.
 async fn check(host: &Host, config: &Config, minor: u64) -> Outcome {
     let member_dir = config.member.member_dir();
     let needed_bytes = locate(&RealDisk, &member_dir).metadata()?.blocks() * 512;
@@ -233,10 +233,10 @@ async fn check(host: &Host, config: &Config, minor: u64) -> Outcome {
     Ok(())
 }
 
-/// Runs as the owner of the data, who could otherwise redirect root's writes with links.
+/// Runs `etcdutl migrate` as the owner of the data, who could otherwise redirect root's writes with links.
 async fn migrate(config: &Config, minor: u64) -> Outcome {
     let member = &config.member;
-    // During a downgrade of the cluster, the stop has converted it.
+    // During a downgrade of the cluster, the member has converted its data when it stopped.
     if !Store::exists(&RealDisk, &member.member_dir()) {
         return Ok(());
     }

@@ -33,7 +33,7 @@ impl MainProcess {
         format!("/proc/{}/{name}", self.0.pid).into()
     }
 
-    /// Whether it was started from the packages' path.
+    /// Whether the process was started from the packaged program's path or from its saved copy.
     pub(super) fn is_packaged(&self, host: &Host) -> Outcome<bool> {
         let path = self.0.exe()?.display().to_string();
         Ok(
@@ -50,7 +50,7 @@ impl MainProcess {
         Ok(Installation::current(&host.root).config_of_process(self.0.pid)?)
     }
 
-    /// Fails if its open database or WAL is not that of `config`, as after an edit that no restart has followed.
+    /// Fails if the process has another database or WAL open than `config` names, as when the settings were edited without a restart.
     pub(super) fn require_same_data(&self, config: &Config) -> Outcome {
         let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
         for descriptor in self.0.fd()?.flatten() {
@@ -64,7 +64,7 @@ impl MainProcess {
                 _ => continue,
             };
             let open = self.entry(&format!("fd/{}", descriptor.fd));
-            // The member may have closed or replaced it meanwhile.
+            // The member may have closed or replaced the file since the descriptors were listed.
             if !is_same_file(&open, &expected) && open.read_link().is_ok_and(|it| it == path) {
                 let (path, expected) = (path.display(), expected.display());
                 return Err(format!("it has {path} open, but its next start would use another file, {expected}: correct the settings").into());
@@ -81,7 +81,7 @@ pub(crate) async fn is_restart_pending(host: &Host, next: &Config) -> Outcome<bo
     };
     let current = process.config(host)?;
     let rows = current.settings.rows().iter().zip(next.settings.rows());
-    // `etcd cluster` updates the settings of the first start while the member runs.
+    // Ignore the bootstrap settings, which `etcd cluster` updates while the member runs.
     let mut rows = OPTIONS
         .iter()
         .zip(rows)
@@ -133,7 +133,7 @@ fn is_same_file(a: &Path, b: &Path) -> bool {
 
 /// Whether a unit is known to run an etcd that no package owns, such as that of a tarball.
 pub(super) fn runs_other_program(host: &Host, service: &Service) -> bool {
-    // systemd's search path. An absolute program replaces the directory.
+    // These directories are systemd's search path. `join` ignores them if the program's path is absolute.
     let path = |program: &PathBuf| {
         let paths = ["/usr/local/bin", "/usr/bin"]
             .map(|it| host.path(&Path::new(it).join(program).to_string_lossy()));

@@ -9,7 +9,7 @@ use crate::host::restore_journal::{Phase, Progress, RestoredState};
 /// For this long after a restore, the same relative time is taken for a repetition of that command.
 const RELATIVE_TIME_SECONDS: i64 = 3600;
 
-/// What the arguments name.
+/// The kind of restore target that the arguments name.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Wanted {
     Latest,
@@ -22,9 +22,9 @@ pub(crate) enum Wanted {
 #[derive(Clone)]
 pub(crate) struct Earlier {
     pub(crate) progress: Progress,
-    /// Whether it had this command's source and target, as they were typed.
+    /// Whether the earlier restore had this command's source and target, as they were typed.
     pub(crate) has_same_arguments: bool,
-    /// The time that this command's `--at` named then.
+    /// The time that this command's `--at`, which may be relative, meant during the earlier restore.
     pub(crate) named_time: Option<Timestamp>,
 }
 
@@ -35,9 +35,9 @@ pub(crate) struct Facts<'a> {
     pub(crate) now: i64,
     /// The restore that the member's data comes from.
     pub(crate) completed: Option<Earlier>,
-    /// One that was interrupted or abandoned.
+    /// A restore that was interrupted or abandoned.
     pub(crate) unfinished: Option<Earlier>,
-    /// Whether the data that it has created is there, and current.
+    /// Whether the data that the unfinished restore has created still exists and is current.
     pub(crate) is_resumable: bool,
     pub(crate) has_others: bool,
     pub(crate) are_others_stopped: bool,
@@ -51,12 +51,12 @@ pub(crate) enum RestoreVerdict {
     Resume,
     /// The member runs on that state already: keep its data.
     Repeat,
-    /// Find the state in the source, and decide again. With a time: that of the unfinished restore replaces the target.
+    /// Find the state in the source, and decide again. A given time is the unfinished restore's target, and replaces this command's.
     LookUp(Option<Timestamp>),
     New,
     /// A repetition that would leave the other members stopped, because the completed restore printed no command for them.
     RejectStoppedOthers,
-    /// The arguments of the completed restore, which named this time then, name another one now.
+    /// The arguments repeat the completed restore, but `--at` now means another time. The value is the time that was restored.
     RejectMovedTime(Timestamp),
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn decide(facts: &Facts<'_>) -> RestoreVerdict {
         let (progress, has_token) = (&completed.progress, options.initial_cluster_token.is_some());
         let former = moved_from(completed, wanted);
         let is_own_printed_command = has_token && progress.is_first;
-        // This needs no archive, whose retention may have removed the target since.
+        // Comparing the arguments needs no archive, whose retention may have removed the target since.
         let names_same_state =
             completed.has_same_arguments && former.is_none() && wanted != Wanted::Latest;
         let found_same_state = progress
@@ -129,7 +129,7 @@ fn moved_from(earlier: &Earlier, wanted: Wanted) -> Option<Timestamp> {
         .filter(|it| it.as_millisecond() != time.as_millisecond())
 }
 
-/// Whether the options ask for other data than an unfinished restore has created. Until that replaces the old, it can follow them.
+/// Whether the options ask for other data than an unfinished restore has created. Except for `--again`, changed options count only while the old data is in place.
 fn needs_other_data(options: &Restore, earlier: &Progress) -> bool {
     let details = earlier.details.as_ref();
     let differs = earlier.alone != options.alone

@@ -210,7 +210,7 @@ impl SavedStandby {
         )
     }
 
-    /// This precedes the first change that [`EndPlan`] has to undo.
+    /// Writes this record to the journal. Call this before the first change that [`EndPlan`] has to undo.
     pub(super) fn save(&self, host: &Host) -> Outcome {
         self.record(host, self.phase)
     }
@@ -228,7 +228,7 @@ impl SavedStandby {
     }
 }
 
-/// Neither a drill nor a failover may begin with half of a standby.
+/// Fails if `end-drill` was interrupted, because neither a drill nor a failover may begin on a partly restored standby.
 pub(super) fn reject_ending(host: &Host) -> Outcome {
     let phase = host
         .read_journal::<SavedStandby>(JOURNAL)?
@@ -331,7 +331,7 @@ impl Plan for EndPlan {
         for unit in [MEMBER, SOCKET, AGENT, TIMER] {
             steps.set_enabled(unit, has(&saved.enabled, unit));
         }
-        // The agent refuses to run during a drill.
+        // Clear the drill's journal entries first, because the agent refuses to run during a drill.
         steps.then(async {
             [RECOVERY, DRILL]
                 .iter()
@@ -377,7 +377,7 @@ impl EndPlan {
             let what = format!("move {} back to {}", aside.display(), directory.display());
             steps.change(what, async move {
                 data::replace(aside, directory, "end-drill")?;
-                // It is left, and empty, if the directory is a mount point.
+                // If `directory` is a mount point, only the contents have moved, and `aside` remains as an empty directory.
                 Ok(files::remove(aside)?)
             });
         }

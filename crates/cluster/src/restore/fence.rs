@@ -11,7 +11,7 @@ use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_member::node::{CLAIM_INTERVAL, REVOKED_TOKEN, WitnessCommand};
 
-/// For a renewal that is late, or has to be repeated.
+/// The extra wait for a renewal of a claim that is late or has to be retried.
 const CLAIM_MARGIN: Duration = Duration::from_secs(15);
 const CLAIM_POLL: Duration = Duration::from_secs(3);
 /// How long reads of the store must fail before the recovery continues without it.
@@ -22,7 +22,7 @@ const OVERRIDE: &str =
 pub(crate) struct Fence {
     peers: PeerPorts,
     own: Member,
-    /// With the name of each claim's member.
+    /// The commands that revoke the other voters' claims, each with the voter's name.
     revocations: Vec<(String, WitnessCommand)>,
 }
 
@@ -93,7 +93,7 @@ impl Fence {
         }
     }
 
-    /// A member that has recovered renews no claim, so only its revocation shows that it runs.
+    /// Fails if the other host has run `recover`. A recovered member renews no claim, so the only sign is that it has revoked this member's claim.
     async fn require_own_claim(&self) -> Outcome {
         if self.read_claim(self.own.id).await? != REVOKED_TOKEN {
             return Ok(());

@@ -58,7 +58,7 @@ enum Work {
     New(Box<Staging>),
     /// An interrupted run has staged the data.
     Resume,
-    /// The member runs on that restore. `units`: those that an abandoned one has stopped.
+    /// The member already runs on the requested restore. `units` are the units that an abandoned restore has stopped.
     Repetition {
         units: Vec<String>,
         has_token: bool,
@@ -69,7 +69,7 @@ pub(super) async fn plan(host: &Host, options: Restore) -> Outcome<RestorePlan> 
     host.begin()?;
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
-    // The report says what is done.
+    // The restore's log is not needed, because the command's report lists the steps.
     etcd_admin::log::disable();
     let source = RestoreSource::new(host, &options)?;
     if options.prepare {
@@ -323,7 +323,7 @@ fn id_of(progress: &Progress) -> Outcome<ClusterId> {
     )
 }
 
-/// A dry run only notes them, so that a target can be checked before the quorum is given up.
+/// Fails if other members are running. A dry run only adds a note, so that a target can be checked before the quorum is given up.
 async fn require_stopped(
     host: &Host,
     config: &Config,
@@ -398,7 +398,7 @@ impl Plan for Restoration {
                     "Nothing was changed: this was restored at {time}. To roll back once more, {how}."
                 ));
                 let is_alone = others(config).is_empty();
-                // Otherwise its cluster may have been recovered without it.
+                // A member that was not stopped by `--prepare` stays stopped, because the other members may have recovered without it.
                 if is_alone || host.read_journal::<()>(PREPARED)?.is_some() {
                     steps.resume_member();
                 }
@@ -413,7 +413,7 @@ impl Plan for Restoration {
             Work::New(staging) => {
                 let (mut stage, mut rollback) = (Steps::new(host), Steps::new(host));
                 stage.then(async move {
-                    // Both commands stage their data in the same place.
+                    // Forget an unfinished `recover`, which stages its data in the same place as `restore`.
                     host.clear_journal(standby::RECOVERY)?;
                     host.clear_journal(PREPARED)?;
                     advance(Phase::Begun).await
@@ -490,7 +490,7 @@ impl Restoration {
     }
 }
 
-/// A larger cluster is only ready once a quorum has been restored.
+/// Waits for the member to start. Readiness needs a quorum, so it is awaited only once enough members have been restored.
 async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outcome {
     let (members, own) = (
         members_of(&progress.cluster)?,

@@ -45,7 +45,7 @@ impl Staging {
             Some(member) => member.revision,
             // An unfinished restore has recorded a revision that no client has seen.
             None if follows_unfinished => 0,
-            // Clients may have written since.
+            // Add one, because clients may have written since the revision was recorded.
             None => revisions::recorded(host)?
                 .map(|start| start.saturating_add(1))
                 .max(database_revision(&config.member.member_dir()))
@@ -97,7 +97,7 @@ impl Staging {
             };
             *option = directory.display().to_string();
         }
-        // For the new revision, the margin covers the writes since the plan.
+        // The member may have accepted writes since the plan was made. The bump's margin covers those, so its revision is read again only if it was unknown or the latest state is wanted.
         let is_stale = self.is_running
             && (self.member.is_none()
                 || self.source.is_latest
@@ -147,7 +147,7 @@ impl Staging {
         let unbumped = restored
             .recovered
             .map_or(*self.found.revisions.end(), |(revision, _)| revision);
-        // File names only bound the revision of an entry.
+        // Check again with the exact revision, because the plan knew only a range from the archive's file names.
         if let Some(member) = member
             .as_ref()
             .filter(|it| self.source.would_lose(&self.found, it, unbumped))
@@ -178,7 +178,7 @@ impl Staging {
     }
 }
 
-/// Only rejects what certainly does not fit.
+/// Fails if the restored data certainly does not fit on the disk. An unknown size passes.
 pub(crate) fn check_space(config: &Config, bytes: Option<u64>) -> Outcome {
     let member_dir = config.member.member_dir();
     let disk = member_dir.ancestors().find_map(|path| capacity(path).ok());
@@ -211,7 +211,7 @@ fn check_bump(options: &Restore, revisions: &RangeInclusive<i64>, seen: i64) -> 
         )
         .into());
     }
-    // The first member chooses a multiple. A member that has begun the same restore by mistake has it too, without any write.
+    // An automatic bump leads to a multiple of `BUMP_MARGIN`. Having exactly that revision is allowed: a member that began the same restore by mistake has it without any write.
     let chosen = highest - highest % BUMP_MARGIN;
     let is_automatic = chosen >= revisions.start().saturating_add_unsigned(amount);
     let chosen = if is_automatic { chosen } else { highest };

@@ -51,7 +51,7 @@ struct Progress {
     phase: Phase,
     /// Index and term of the last entry that the new data includes.
     last_entry: (u64, u64),
-    /// What an abandoned restore has stopped.
+    /// The units that an abandoned restore has stopped.
     units: Vec<String>,
     is_drill: bool,
 }
@@ -70,7 +70,7 @@ pub(crate) struct RecoverPlan {
 
 struct DataCopy {
     fence: Option<Fence>,
-    /// The names of what is removed.
+    /// The names of the members, and of any witness, that the recovery removes.
     without: Vec<String>,
     /// The highest revision that clients are known to have seen.
     seen: i64,
@@ -108,7 +108,7 @@ pub(crate) async fn plan(host: &Host, options: Recover) -> Outcome<RecoverPlan> 
             }
         }
     };
-    // Only resumed and completed recoveries can differ.
+    // Only a resumed or completed recovery can disagree with `--drill`.
     let is_drill = progress
         .as_ref()
         .map_or(standby::is_in_drill(host)?, |it| it.is_drill);
@@ -162,7 +162,7 @@ impl Plan for RecoverPlan {
             }
             let (mut stage, mut rollback) = (Steps::new(host), Steps::new(host));
             stage.then(async move {
-                // Both commands stage their data in the same place.
+                // Abandon an unfinished `restore`, which stages its data in the same place as `recover`.
                 restore_journal::abandon(host)?;
                 host.write_journal(RECOVERY, progress)
             });
@@ -240,7 +240,7 @@ impl Plan for RecoverPlan {
     }
 }
 
-/// Clients may only know the members that are lost.
+/// Reports this member's client URLs, because clients may know only the lost members.
 fn describe_endpoint(host: &Host, config: &Config) -> Outcome {
     let urls = url_list(
         config
@@ -275,7 +275,7 @@ fn undo_uncommitted_removals(stored: &mut StoredMember) {
     }
 }
 
-/// The commit index on disk may lag, but a member with a quorum has committed its log.
+/// Undoes removals that look uncommitted, unless the member has a quorum. With a quorum, its log is committed, and only the commit index on disk lags.
 pub(crate) async fn settle_removals(
     host: &Host,
     config: &Config,
@@ -292,7 +292,7 @@ async fn has_quorum(host: &Host, config: &Config, stored: &StoredMember) -> Outc
     let Some(own) = stored.membership.member(stored.member_id) else {
         return Ok(Some(false));
     };
-    // The advertised URL may not lead here.
+    // Try the listen URLs too, because the advertised URL may not lead to this host.
     let listening = config.listen.peer_urls.iter().map(ToString::to_string);
     let own = Member {
         peer_urls: own.peer_urls.iter().cloned().chain(listening).collect(),
@@ -316,7 +316,7 @@ async fn await_quorum(host: &Host, config: &Config) -> Outcome {
         let stored = data::stored(config)?.ok_or("this host's member has no data")?;
         match has_quorum(host, config, &stored).await? {
             Some(true) => return Ok(()),
-            // Its readiness has shown that it leads.
+            // A single member that has reported readiness is the leader, so a note is enough.
             None => return Ok(host.report.note("the member is ready, but its peer port is unreachable from here: check etcdctl endpoint health")),
             Some(false) => {}
         }
@@ -359,11 +359,11 @@ async fn plan_copy(
     // Even a single member needs its witness.
     let is_alone_with_witness = has_witness && others.iter().all(|it| it.is_learner);
     let is_counted = !own.is_learner && !is_alone_with_witness;
-    // A drill harms no member that runs.
+    // A drill does not affect running members, so it needs no proof that they are lost.
     if !options.drill
         && let Err(error) = prove_loss(host, &others, is_counted, observation).await
     {
-        // The member that runs may be the one that has recovered.
+        // A running member may already have recovered without this one, which is the more useful error.
         Box::pin(PeerPorts::new(host, config)?.require_membership(stored)).await?;
         return Err(error);
     }
@@ -398,7 +398,7 @@ async fn plan_copy(
 
 impl DataCopy {
     fn create(&self, host: &Host, config: &Config, progress: &Progress) -> Outcome {
-        // Its log may have grown until it stopped.
+        // Read the data again, because the member's log may have grown between the plan and the stop.
         let mut stored = data::salvaged(config)?.ok_or("this host's member has no data")?;
         undo_uncommitted_removals(&mut stored);
         clear(config)?;

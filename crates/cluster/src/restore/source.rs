@@ -34,40 +34,40 @@ use etcd_utl::restore::{RestorePoint, snapshot_revision};
 
 /// Interval between listings while an archiver may still be sending the target.
 const LISTING_INTERVAL: Duration = Duration::from_secs(1);
-/// Archivers are often stopped before a restore. The timeline of an older report may have expired.
+/// Older reports of archivers are ignored, because their timelines may have expired. The limit is long, because archivers are often stopped before a restore.
 const REPORT_AGE_MILLISECONDS_MAX: u64 = 24 * 3_600_000;
-/// Ends the token of a restore that must lose no member's writes. Unlike a flag, members of earlier releases accept it.
+/// The token suffix of a restore that must lose no member's writes. A new flag would be rejected by earlier releases.
 const LATEST_SUFFIX: &str = "-latest";
-/// Likewise, followed by the revision up to which the operator has accepted their loss on the first member, with a flag or by
+/// The token suffix of a restore that may lose writes up to the revision after the suffix. The operator has accepted that loss on the first member, with a flag or by
 /// selecting an earlier timeline.
 const ACCEPTED_SUFFIX: &str = "-upto";
 
 pub(crate) struct RestoreSource {
     /// Whether the latest state was asked for, here or on the first member.
     pub(crate) is_latest: bool,
-    /// A member whose revision is at most this may lose writes nevertheless.
+    /// The revision up to which the operator has accepted the loss of writes, despite `is_latest`.
     accepted_revision: i64,
     pub(crate) point: RestorePoint,
     pub(crate) keys: ReaderKeys,
-    /// As they were given; the first names the file or the location.
+    /// The arguments as they were given. The first names the file or the location.
     pub(crate) arguments: Vec<String>,
     pub(crate) sha256: Option<String>,
 }
 
 pub(crate) struct FoundState {
     pub(crate) state: RestoredState,
-    /// Includes the revision of that state.
+    /// A range that contains the revision of `state`.
     pub(crate) revisions: RangeInclusive<i64>,
     /// The least space that its restore needs, if that is known.
     pub(crate) bytes: Option<u64>,
     /// The archived cluster, if it is in this host's own archive, or a restore here has replaced it.
     predecessor: Option<ClusterId>,
-    /// The archived cluster, if the state must include all writes that this host's member has of it.
+    /// The archived cluster, if `state` must include all of that cluster's writes on this host's member.
     compared_cluster: Option<ClusterId>,
 }
 
 impl FoundState {
-    /// A restored member succeeds that cluster even if it was restored from elsewhere, so its writes are later ones.
+    /// Marks a restored member as a successor of the archived cluster, even if it was restored from elsewhere, so that its writes count as later than the archive's.
     pub(crate) fn as_successor(&self, member: MemberRevision) -> MemberRevision {
         let predecessor = self.predecessor.filter(|_| member.revision >= BUMP_MARGIN);
         MemberRevision {
@@ -139,7 +139,7 @@ impl RestoreSource {
         self.sha256 == earlier.sha256 && (self.sha256.is_some() || self.arguments == earlier.source)
     }
 
-    /// For `--prepare`. Returns the least space that a restore needs, if it is known.
+    /// Checks for `--prepare` that this host can read the backup. Returns the least space that a restore needs, if that is known.
     pub(crate) async fn check_readable(
         &self,
         host: &Host,
@@ -188,13 +188,13 @@ impl RestoreSource {
                 "this host can only read a part of the archive: {missing}"
             ));
         }
-        // An earlier target needs less, and can be passed to this command too.
+        // Assume the newest snapshot. The operator can pass an earlier target, which needs less space, to `--prepare` too.
         Ok(snapshots
             .max_by_key(|name| name.time)
             .and_then(|name| needed_bytes(location, name)))
     }
 
-    /// Fails unless the source has the state. `member`: this host's, whose writes the latest state must include.
+    /// Finds the wanted state in the source. The latest state must include the writes of `member`, which is this host's member.
     pub(crate) async fn find(
         &self,
         host: &Host,
@@ -262,7 +262,7 @@ impl RestoreSource {
                 sha256: self.sha256.clone().unwrap_or_default(),
             },
             revisions: revision..=revision,
-            // That of upstream etcd includes free pages.
+            // The file's size is not a lower bound, because a snapshot of upstream etcd includes free pages.
             bytes: None,
             predecessor: None,
             compared_cluster: None,
@@ -270,14 +270,14 @@ impl RestoreSource {
     }
 }
 
-/// Each host may have a directory of its own at that path, and the printed command names the first host's timeline.
+/// Fails if the location lacks a timeline that an archiver reports. Each host may have its own directory at that path, but must read the timeline that the first host restores.
 async fn require_all_timelines(
     host: &Host,
     config: &Config,
     location: &str,
     catalog: &Catalog,
 ) -> Outcome {
-    // Without a working member, there is no vote to give up.
+    // Skip the check if the member does not work, because stopping it then costs the cluster no vote.
     let (Ok(Some(stored)), Ok(peers)) = (data::stored(config), PeerPorts::new(host, config)) else {
         return Ok(());
     };
@@ -532,7 +532,7 @@ fn arguments(host: &Host, options: &Restore) -> Outcome<Vec<String>> {
         ("at", options.at.clone()),
         ("revision", number(options.revision)),
         ("index", number(options.index)),
-        // Compared with the journals of earlier releases.
+        // The old name of `--timeline` is kept, because these arguments are compared with the journals of earlier releases.
         ("chain", options.timeline.clone()),
     ];
     Ok(flags

@@ -71,7 +71,7 @@ impl<'a> Steps<'a> {
         }
     }
 
-    /// Removes the other hosts from the PKI.
+    /// Removes the other hosts from the PKI, revokes the open tokens with them, and starts the agent.
     pub(crate) fn continue_alone(&mut self) {
         let what = "stop trusting the other hosts, and revoke open tokens";
         self.change_pki(what, |state| {
