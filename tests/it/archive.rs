@@ -248,11 +248,7 @@ fn an_archiver_survives_a_store_outage_before_its_first_upload() {
     fs::rename(&to, directory.path().join("away")).expect("rename");
     std::os::unix::fs::symlink(&to, &to).expect("link");
     let again = archiver(&[], &endpoints, place_text, &scratch);
-    member
-        .etcdctl()
-        .args(["put", "a", "b"])
-        .capture()
-        .expect_success();
+    member.ctl_ok(&["put", "a", "b"]);
     until("a change that waits", || {
         !files(&scratch.join("queue"), ".log.gz").is_empty()
     });

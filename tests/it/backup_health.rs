@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use etcd_harness::{Capture, Member, until};
+use etcd_harness::{Member, until};
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
@@ -12,15 +12,6 @@ use crate::http;
 const CONTINUOUS: &str = "etcd_backup_recovery_point_age_seconds{kind=\"continuous\"} ";
 const SNAPSHOT: &str = "etcd_backup_snapshot_age_seconds{kind=\"snapshot\"} ";
 const FILE: &str = "member/backup-reports";
-
-/// Runs etcdctl; returns whether it succeeded, and its output.
-fn etcdctl(member: &Member, arguments: &str) -> (bool, String) {
-    member
-        .etcdctl()
-        .args(arguments.split(' '))
-        .capture()
-        .combined()
-}
 
 /// The status line and body of the response to a call of the Archive service.
 fn call(member: &Member, method: &str, request: &Value) -> (String, String) {
@@ -49,7 +40,7 @@ fn a_dead_archiver_shows_on_every_member_until_it_is_forgotten() {
     let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let mut members = Member::start_cluster(&[binary; 3], &[]);
     assert_eq!(metric(&members[0], CONTINUOUS), None);
-    assert!(etcdctl(&members[0], "doctor").1.contains("[backup-none]"));
+    assert!(members[0].ctl("doctor").text().contains("[backup-none]"));
 
     members[2].terminate();
     let last = json!({ "archiver": "vault", "recovery_point_age_milliseconds": 600_000, "error": "503 \u{1b}[2J" });
@@ -80,7 +71,7 @@ fn a_dead_archiver_shows_on_every_member_until_it_is_forgotten() {
             .log()
             .contains("failed to read the state of backups")
     );
-    let (is_healthy, said) = etcdctl(&members[2], "doctor");
+    let (is_healthy, said) = members[2].ctl("doctor").combined();
     assert!(
         !is_healthy && said.contains("critical continuous backup on vault"),
         "{said}"
@@ -93,14 +84,26 @@ fn a_dead_archiver_shows_on_every_member_until_it_is_forgotten() {
         metric(&members[0], CONTINUOUS) == Some(f64::INFINITY)
     });
 
-    assert!(etcdctl(&members[1], "snapshot report --snapshot-age=1h").0);
-    assert!(!etcdctl(&members[1], "snapshot report --forget --archiver=valut").0);
-    assert!(etcdctl(&members[1], "snapshot report --forget --archiver=vault").0);
+    assert!(
+        members[1]
+            .ctl("snapshot report --snapshot-age=1h")
+            .is_success
+    );
+    assert!(
+        !members[1]
+            .ctl("snapshot report --forget --archiver=valut")
+            .is_success
+    );
+    assert!(
+        members[1]
+            .ctl("snapshot report --forget --archiver=vault")
+            .is_success
+    );
     for member in &members {
         until("forgotten", || metric(member, CONTINUOUS).is_none());
         assert!(metric(member, SNAPSHOT).is_some_and(|age| age >= 3600.0));
     }
-    assert!(!etcdctl(&members[0], "doctor").1.contains("backup"));
+    assert!(!members[0].ctl("doctor").text().contains("backup"));
 
     let barrier = |member: &Member| call(member, "barrier", &json!({})).1;
     for member in &members {

@@ -4,7 +4,6 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use etcd_harness::{Capture, Member};
 
@@ -29,18 +28,6 @@ pub fn etcdctl(member: &Member, arguments: &[&str]) -> String {
         ETCDCTL,
         &[&["--endpoints", &member.endpoint], arguments].concat(),
     )
-}
-
-pub fn wait_for_line(member: &Member, text: &str) -> String {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        let log = member.log();
-        if let Some(line) = log.lines().find(|line| line.contains(text)) {
-            return line.to_owned();
-        }
-        assert!(Instant::now() < deadline, "no {text:?} in:\n{log}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }
 
 #[test]
@@ -147,8 +134,8 @@ fn any_authority_is_served_and_what_a_library_rejects_is_logged_once() {
         );
     }
     http::exchange(&member.endpoint, "GET / HTTP/1.1\r\nno colon\r\n\r\n");
-    wait_for_line(&member, "the HTTP/1 request is malformed");
-    assert!(wait_for_line(&member, "PROTOCOL_ERROR").contains("127.0.0.1"));
+    member.wait_for_line("the HTTP/1 request is malformed");
+    assert!(member.wait_for_line("PROTOCOL_ERROR").contains("127.0.0.1"));
     assert_eq!(member.log().matches("rejected a request").count(), 2);
 }
 

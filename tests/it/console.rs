@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use etcd_harness::{Capture, Member, free_port, until};
+use etcd_harness::{Member, free_port, until};
 use etcd_platform::tls::{Client, ClientOptions};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
@@ -13,11 +13,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::browser::Browser;
 use crate::http;
-
-/// Runs etcdctl; returns its output.
-fn etcdctl(member: &Member, arguments: &[&str]) -> String {
-    member.etcdctl().args(arguments).capture().expect_success()
-}
 
 const MARKUP: &str = "/config/shop/<img src=x onerror=document.title='bad'>";
 
@@ -81,7 +76,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
     // A browser that opens the address is redirected to the console.
     browser.open(&format!("http://{}/", member.endpoint));
     browser.shows("The cluster has a single member and no fault tolerance.");
-    let listed = etcdctl(&member, &["member", "list", "-w", "json"]);
+    let listed = member.ctl_ok(&["member", "list", "-w", "json"]);
     let listed: serde_json::Value = serde_json::from_str(&listed).expect("JSON");
     let cluster = listed["header"]["cluster_id"].as_u64().expect("cluster ID");
     browser.until(&format!(
@@ -134,16 +129,13 @@ fn a_visitor_finds_reads_and_changes_keys() {
     );
     browser.shows("+   \"order_total\": 6000");
     let theirs = "{\n  \"cart_items\": 80,\n  \"order_total\": 5000\n}";
-    etcdctl(&member, &["put", "/config/shop/limits.json", theirs]);
+    member.ctl_ok(&["put", "/config/shop/limits.json", theirs]);
     browser.shows("Another client changed this key");
     browser.picture("conflict");
     browser.click("Merge changes");
     browser.click("Save");
     browser.shows("Written at revision");
-    let written = etcdctl(
-        &member,
-        &["get", "--print-value-only", "/config/shop/limits.json"],
-    );
+    let written = member.ctl_ok(&["get", "--print-value-only", "/config/shop/limits.json"]);
     assert!(
         written.contains("80") && written.contains("6000"),
         "{written}"
@@ -161,7 +153,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
     // What changes elsewhere is seen at once.
     browser.evaluate("location.hash = '#keys/' + encodeURIComponent('/service/orders/status')");
     browser.until("document.querySelector('pre')?.innerText === '1'");
-    etcdctl(&member, &["put", "/service/orders/status", "2"]);
+    member.ctl_ok(&["put", "/service/orders/status", "2"]);
     browser.until("document.querySelector('pre')?.innerText === '2'");
     for scheme in ["dark", "light"] {
         browser.looks(1280, 900, scheme);
@@ -180,7 +172,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
     }
     browser.evaluate("document.querySelector('button.danger').click()");
     browser.shows("You deleted this key.");
-    assert_eq!(etcdctl(&member, &["get", "/service/orders/status"]), "");
+    assert_eq!(member.ctl_ok(&["get", "/service/orders/status"]), "");
 
     // A new key starts with the prefix of the open one, and never overwrites another.
     browser.click("New key");
@@ -199,13 +191,10 @@ fn a_visitor_finds_reads_and_changes_keys() {
         ("/config/billing/currency", "EUR\n"),
         ("/new/currency", "CHF\n"),
     ] {
-        assert_eq!(etcdctl(&member, &["get", "--print-value-only", key]), value);
+        assert_eq!(member.ctl_ok(&["get", "--print-value-only", key]), value);
     }
 
-    etcdctl(
-        &member,
-        &["quota", "set", "/registry/", "--keys=125", "--bytes=1MB"],
-    );
+    member.ctl_ok(&["quota", "set", "/registry/", "--keys=125", "--bytes=1MB"]);
     browser.click("Space");
     browser.shows("is under /registry/events/ci/");
     browser.shows("Largest keys");
@@ -217,12 +206,9 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.pictures("clients");
     browser.click("Leases");
     browser.shows("No leases.");
-    let lease = etcdctl(&member, &["lease", "grant", "600"]);
+    let lease = member.ctl_ok(&["lease", "grant", "600"]);
     let lease = lease.split(' ').nth(1).expect("id");
-    etcdctl(
-        &member,
-        &["put", "--lease", lease, "/service/orders/leader", "a"],
-    );
+    member.ctl_ok(&["put", "--lease", lease, "/service/orders/leader", "a"]);
     browser.click("Users");
     browser.shows("Authentication is disabled");
     browser.click("Leases");
@@ -237,7 +223,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.evaluate("{ const field = document.activeElement; field.value += 'c'; field.dispatchEvent(new Event('input')) }");
     browser.click("Save");
     browser.shows("Written at revision");
-    let written = etcdctl(&member, &["get", "--print-value-only", "windows"]);
+    let written = member.ctl_ok(&["get", "--print-value-only", "windows"]);
     assert_eq!(written, "\u{feff}a\r\nunix\nmac\rbc\n");
     // The command to copy has no word that a shell would run.
     put(
@@ -248,7 +234,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.evaluate("location.hash = '#keys/pod'");
     browser.shows("kubectl get pod 'a;b' -o yaml");
     // Keys that share no prefix, and a value that only looks like a Kubernetes object.
-    etcdctl(&member, &["put", "--lease", lease, "other", "a"]);
+    member.ctl_ok(&["put", "--lease", lease, "other", "a"]);
     put(&member, b"broken", b"k8s\0\xff");
     browser.evaluate("location.hash = '#keys/broken'");
     browser.shows("6b 38 73 00");
@@ -312,7 +298,7 @@ fn a_visitor_sees_what_the_user_may_see() {
         "quota set /config/billing/ --keys=77",
         "auth enable",
     ] {
-        etcdctl(&member, &command.split(' ').collect::<Vec<_>>());
+        member.ctl(command).expect_success();
     }
     let Some(mut browser) = Browser::start() else {
         return;
@@ -364,7 +350,7 @@ fn a_visitor_sees_what_the_user_may_see() {
 #[test]
 fn the_first_login_keeps_unsaved_input() {
     let member = Member::start(&[]);
-    let run = |command: &str| etcdctl(&member, &command.split(' ').collect::<Vec<_>>());
+    let run = |command: &str| member.ctl(command).expect_success();
     for command in [
         "put diary a",
         "user add root:secret",
@@ -450,7 +436,7 @@ fn a_user_with_a_certificate_can_switch_users_but_not_log_out() {
         "put diary a",
         "auth enable",
     ] {
-        etcdctl(&member, &command.split(' ').collect::<Vec<_>>());
+        member.ctl(command).expect_success();
     }
     let Some(mut browser) = Browser::start() else {
         return;
@@ -617,7 +603,7 @@ fn only_browsers_are_redirected_to_the_console_unless_it_is_off() {
 #[test]
 fn a_large_tree_is_shown_without_reading_values() {
     let member = Member::start(&[]);
-    let tree = || etcdctl(&member, &["get", "--tree"]);
+    let tree = || member.ctl_ok(&["get", "--tree"]);
     put(&member, b"/a/b/small", b"1");
     put(&member, b"/a/b/", b"named like its level");
     assert_eq!(tree().lines().count(), 3, "{}", tree());

@@ -15,7 +15,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use prost::encoding::{WireType, decode_key, decode_varint};
 use tonic::{Request, Response, Status};
 
-use crate::compatibility::{etcdctl, wait_for_line};
+use crate::compatibility::etcdctl;
 use crate::http;
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
@@ -141,7 +141,7 @@ fn a_hanging_or_absent_collector_blocks_no_request() {
         // More spans than the queue and an export hold.
         (0..600).for_each(|_| put(member, ""));
     }
-    wait_for_line(&members[1], "cannot export traces");
+    members[1].wait_for_line("cannot export traces");
     for member in &mut members {
         assert!(member.terminate().success());
     }

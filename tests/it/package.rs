@@ -72,11 +72,7 @@ impl Host {
 
 fn used_member() -> Member {
     let member = Member::start(&[]);
-    member
-        .etcdctl()
-        .args(["put", "a", "1"])
-        .capture()
-        .expect_success();
+    member.ctl_ok(&["put", "a", "1"]);
     member
 }
 
@@ -220,14 +216,7 @@ fn a_rollback_converts_the_configured_directory_in_place() {
         );
     }
     member.restart();
-    assert_eq!(
-        member
-            .etcdctl()
-            .args(["get", "a"])
-            .capture()
-            .expect_success(),
-        "a\n1\n"
-    );
+    assert_eq!(member.ctl_ok(&["get", "a"]), "a\n1\n");
 }
 
 #[test]
@@ -316,14 +305,7 @@ fn data_that_an_earlier_package_has_moved_is_reported() {
     );
     assert!(!check("ETCD_DATA_DIR", &data.join("default")).contains("client writes"));
     let found = wait_for("the finding", || {
-        Some(
-            member
-                .etcdctl()
-                .args(["doctor", "-w", "json"])
-                .capture()
-                .stdout,
-        )
-        .filter(|it| it.contains("second-data-directory"))
+        Some(member.ctl("doctor -w json").stdout).filter(|it| it.contains("second-data-directory"))
     });
     assert!(
         found.contains("at revision 1,") && found.contains("/default/member, with cluster"),

@@ -18,10 +18,6 @@ pub fn run(program: &str, arguments: &[&str]) -> String {
         .expect_success()
 }
 
-fn etcdctl(member: &Member, arguments: &[&str]) -> String {
-    member.etcdctl().args(arguments).capture().expect_success()
-}
-
 /// Restores a snapshot to the data directory of member `number`.
 pub fn restore(members: &[Member], number: usize, snapshot: &str) {
     let url = |member: &Member| format!("http://{}", member.peer_endpoint);
@@ -57,9 +53,9 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     let directory = tempfile::tempdir().expect("temporary directory");
     let snapshot = directory.path().join("snapshot");
     let snapshot = snapshot.to_str().expect("path");
-    etcdctl(&members[0], &["put", "k", "saved"]);
-    etcdctl(&members[0], &["snapshot", "save", snapshot]);
-    etcdctl(&members[0], &["put", "k", "later"]);
+    members[0].ctl_ok(&["put", "k", "saved"]);
+    members[0].ctl_ok(&["snapshot", "save", snapshot]);
+    members[0].ctl_ok(&["put", "k", "later"]);
 
     // The others keep running while one is restored.
     members[2].terminate();
@@ -69,7 +65,7 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     let log = is_rejected(&mut members[2], 1);
     assert!(log.contains("is still running at"), "{log}");
     assert!(log.contains("etcdctl member replace m2 m2"), "{log}");
-    assert!(etcdctl(&members[0], &["get", "k"]).contains("later"));
+    assert!(members[0].ctl_ok(&["get", "k"]).contains("later"));
 
     // Two are restored, and the third one comes back with its old data.
     for member in &mut members[..2] {
@@ -92,23 +88,15 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     assert!(log.contains("etcdutl snapshot restore"), "{log}");
 
     // With the same snapshot it belongs to them, however late it comes.
-    etcdctl(&members[0], &["put", "k2", "new"]);
+    members[0].ctl_ok(&["put", "k2", "new"]);
     let _ = fs::remove_dir_all(members[2].data_dir());
     fs::rename(&restored_data, members[2].data_dir()).expect("rename");
     members[2].restart();
     let deadline = Instant::now() + TIMEOUT;
     for (key, value) in [("k", "saved"), ("k2", "new")] {
-        while !etcdctl(&members[2], &["get", key]).contains(value) {
+        while !members[2].ctl_ok(&["get", key]).contains(value) {
             assert!(Instant::now() < deadline, "{key} is not {value}");
         }
-    }
-}
-
-fn wait_for_line(member: &Member, line: &str) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !member.log().contains(line) {
-        assert!(Instant::now() < deadline, "no {line}: {}", member.log());
-        std::thread::sleep(Duration::from_millis(10));
     }
 }
 
@@ -117,18 +105,18 @@ fn wait_for_line(member: &Member, line: &str) {
 #[test]
 fn a_member_that_lost_its_data_cannot_vote_even_if_it_starts_first() {
     let mut members = Member::start_cluster(&[env!("CARGO_BIN_EXE_etcd").as_ref(); 3], &[]);
-    etcdctl(&members[1], &["put", "k", "old"]);
+    members[1].ctl_ok(&["put", "k", "old"]);
     members[1].terminate();
-    etcdctl(&members[0], &["put", "k", "new"]);
+    members[0].ctl_ok(&["put", "k", "new"]);
     members[0].kill();
     members[2].kill();
     fs::remove_dir_all(members[2].data_dir()).expect("remove");
     members[2].start_again();
-    wait_for_line(&members[2], "serving peer traffic");
+    members[2].wait_for_line("serving peer traffic");
     members[1].start_again();
-    wait_for_line(&members[1], "rejected a member that has lost its data");
+    members[1].wait_for_line("rejected a member that has lost its data");
     members[0].restart();
-    assert!(etcdctl(&members[1], &["get", "k"]).contains("new"));
+    assert!(members[1].ctl_ok(&["get", "k"]).contains("new"));
     let status = members[2].wait();
     let log = members[2].log();
     assert_eq!(status.code(), Some(EXIT_CONFIG), "{log}");

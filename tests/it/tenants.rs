@@ -21,14 +21,6 @@ fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
         .into_result()
 }
 
-fn etcdctl(member: &Member, line: &str) -> Result<String, String> {
-    member
-        .etcdctl()
-        .args(line.split(' '))
-        .capture()
-        .into_result()
-}
-
 #[track_caller]
 fn fails(result: Result<String, String>, text: &str) {
     let error = result.expect_err(text);
@@ -42,7 +34,7 @@ fn words(text: &str) -> String {
 #[test]
 fn a_quota_holds_at_every_member_and_after_a_restore() {
     let mut members = Member::start_cluster(&[Path::new(ETCD); 3], &[]);
-    let first = |line: &str| etcdctl(&members[0], line);
+    let first = |line: &str| members[0].ctl(line).into_result();
     for (line, problem) in [
         ("quota set /a/", "requires --bytes or --keys"),
         ("quota set /a/ --bytes 1GiG", "--bytes=1GiG: give a number"),
@@ -83,8 +75,8 @@ fn a_quota_holds_at_every_member_and_after_a_restore() {
     let exceeded = r#"quota of prefix "/a/" exceeded: the limit is 2 keys"#;
     for member in &members {
         // The list waits until this member has applied the puts.
-        assert!(words(&etcdctl(member, "quota list").unwrap()).contains("/a/ 2 of 2"));
-        fails(etcdctl(member, "put /a/3 x"), exceeded);
+        assert!(words(&member.ctl("quota list").expect_success()).contains("/a/ 2 of 2"));
+        fails(member.ctl("put /a/3 x").into_result(), exceeded);
     }
     assert!(words(&first("usage /a").unwrap()).contains("WITH HISTORY /a/ 2 of 2"));
     assert!(!first("usage /b").unwrap().contains("QUOTA"));
@@ -111,12 +103,12 @@ fn a_quota_holds_at_every_member_and_after_a_restore() {
     )
     .unwrap();
     restored.restart();
-    fails(etcdctl(&restored, "put /a/3 x"), exceeded);
-    etcdctl(&restored, "del /a/1").unwrap();
+    fails(restored.ctl("put /a/3 x").into_result(), exceeded);
+    restored.ctl("del /a/1").expect_success();
     restored.kill();
     restored.restart();
-    etcdctl(&restored, "put /a/3 x").unwrap();
-    fails(etcdctl(&restored, "put /a/4 x"), exceeded);
+    restored.ctl("put /a/3 x").expect_success();
+    fails(restored.ctl("put /a/4 x").into_result(), exceeded);
 }
 
 #[test]
@@ -135,9 +127,13 @@ fn top_shows_clients_to_root_and_the_audit_log_is_complete_after_a_stop() {
         "user add \x1b[2Jweb:w",
         "auth enable",
     ] {
-        etcdctl(&member, line).unwrap();
+        member.ctl(line).expect_success();
     }
-    let top = |more: &str| etcdctl(&member, &format!("top --clients --interval=200ms {more}"));
+    let top = |more: &str| {
+        member
+            .ctl(&format!("top --clients --interval=200ms {more}"))
+            .into_result()
+    };
     fails(top("--user=\x1b[2Jweb:w"), "requires the root role");
     let screen = top("--user=root:r").unwrap();
     assert!(
@@ -161,7 +157,7 @@ fn top_shows_clients_to_root_and_the_audit_log_is_complete_after_a_stop() {
             .contains("etcd_server_admission_memory_budget_bytes 2e+07")
     );
 
-    etcdctl(&member, "--user=root:r put k secret").unwrap();
+    member.ctl("--user=root:r put k secret").expect_success();
     assert!(member.terminate().success());
     let text = std::fs::read_to_string(&path).unwrap();
     let records = text
@@ -237,7 +233,7 @@ async fn requests_of_a_deleted_user_are_audited_as_denied() {
         "user add ann:a",
         "auth enable",
     ] {
-        etcdctl(&member, line).unwrap();
+        member.ctl(line).expect_success();
     }
     let mut client = AuthClient::connect(format!("http://{}", member.endpoint))
         .await
@@ -247,10 +243,16 @@ async fn requests_of_a_deleted_user_are_audited_as_denied() {
         password: "a".to_owned(),
     };
     let token = client.authenticate(login).await.unwrap().into_inner().token;
-    etcdctl(&member, "--user=root:r user delete ann").unwrap();
-    fails(etcdctl(&member, "--user=root:r user get ann"), "not found");
+    member.ctl("--user=root:r user delete ann").expect_success();
+    fails(
+        member.ctl("--user=root:r user get ann").into_result(),
+        "not found",
+    );
     for line in ["get k", "put k v", "user list"] {
-        etcdctl(&member, &format!("--auth-jwt-token={token} {line}")).unwrap_err();
+        member
+            .ctl(&format!("--auth-jwt-token={token} {line}"))
+            .into_result()
+            .unwrap_err();
     }
     assert!(member.terminate().success());
     let text = std::fs::read_to_string(&path).unwrap();

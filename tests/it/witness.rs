@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use etcd_harness::{Capture, Member, free_port, wait_for};
+use etcd_harness::{Member, free_port, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -71,7 +71,7 @@ impl Pair {
     }
 
     fn id(&self, at: usize) -> u64 {
-        let status = ctl(&self.members[at], "endpoint status -w json").1;
+        let status = self.members[at].ctl("endpoint status -w json").text();
         let status: Value = serde_json::from_str(&status).unwrap();
         status[0]["Status"]["header"]["member_id"].as_u64().unwrap()
     }
@@ -98,17 +98,9 @@ impl Pair {
     }
 }
 
-fn ctl(member: &Member, arguments: &str) -> (bool, String) {
-    member
-        .etcdctl()
-        .args(arguments.split(' '))
-        .capture()
-        .combined()
-}
-
 fn put(member: &Member, key: &str) {
     wait_for("write", || {
-        ctl(member, &format!("put {key} 1")).0.then_some(())
+        member.ctl(&format!("put {key} 1")).is_success.then_some(())
     });
 }
 
@@ -130,12 +122,12 @@ fn either_member_continues_alone_unless_it_lacks_entries() {
     let Some(mut pair) = Pair::with_witness() else {
         return;
     };
-    assert_eq!(ctl(&pair.members[0], "member list").1.lines().count(), 2);
+    assert_eq!(pair.members[0].ctl("member list").text().lines().count(), 2);
     let (first, second) = pair.await_redundancy();
     pair.members[first].kill();
     put(&pair.members[second], "alone");
     assert_eq!(states(&pair.members[second]), "available single_copy");
-    let findings = ctl(&pair.members[second], "doctor").1;
+    let findings = pair.members[second].ctl("doctor").text();
     assert!(
         findings.contains("[single-copy]") && !findings.contains("[quorum-lost]"),
         "{findings}"
@@ -155,7 +147,7 @@ fn either_member_continues_alone_unless_it_lacks_entries() {
     pair.members[second].kill();
     put(&pair.members[first], "last");
     assert_eq!(
-        ctl(&pair.members[first], "get --prefix --keys-only ").1,
+        pair.members[first].ctl("get --prefix --keys-only ").text(),
         "alone\n\nlast\n\nprobe\n\nrestarted\n\n"
     );
 }
@@ -186,7 +178,7 @@ fn a_store_that_ignores_a_condition_is_rejected_and_an_outage_only_warns() {
     ] {
         // At first, a member is rejected because the others have not been connected for long enough.
         let output = wait_for(rejected, || {
-            Some(ctl(&pair.members[0], rejected))
+            Some(pair.members[0].ctl(rejected).combined())
                 .filter(|(_, it)| !it.contains("unhealthy cluster"))
         });
         assert!(
@@ -199,7 +191,7 @@ fn a_store_that_ignores_a_condition_is_rejected_and_an_outage_only_warns() {
     let port = free_port();
     let add = format!("member add learner --learner --peer-urls=http://127.0.0.1:{port}");
     let added = wait_for("learner", || {
-        Some(ctl(&pair.members[0], &add)).filter(|it| it.0)
+        Some(pair.members[0].ctl(&add).combined()).filter(|it| it.0)
     })
     .1;
     let peers = [0, 1]
@@ -211,7 +203,9 @@ fn a_store_that_ignores_a_condition_is_rejected_and_an_outage_only_warns() {
         added.split_whitespace().nth(1).unwrap()
     );
     wait_for("rejection", || {
-        ctl(&pair.members[follower], &promote)
+        pair.members[follower]
+            .ctl(&promote)
+            .combined()
             .1
             .find("witness remove first")
     });
@@ -314,10 +308,15 @@ fn a_stopped_member_is_replaced() {
     };
     let port = free_port();
     let replace = format!("member replace m1 joined --peer-urls=http://127.0.0.1:{port}");
-    assert!(ctl(&pair.members[0], &replace).1.contains("stop it first"));
+    assert!(
+        pair.members[0]
+            .ctl(&replace)
+            .text()
+            .contains("stop it first")
+    );
     pair.members[1].kill();
     put(&pair.members[0], "alone");
-    let (is_done, output) = ctl(&pair.members[0], &replace);
+    let (is_done, output) = pair.members[0].ctl(&replace).combined();
     assert!(is_done, "{output}");
     put(&pair.members[0], "replaced");
     let cluster = format!(
@@ -340,15 +339,16 @@ fn the_setting_adds_a_witness_and_a_lost_object_is_not_recreated() {
             .contains("ETCD_WITNESS would add it again")
     );
     pair.store.delete(&pair.names(".json")[0]);
-    let (is_removed, output) = ctl(
-        &pair.members[leader],
-        &format!("member remove {:x}", pair.id(follower)),
-    );
+    let (is_removed, output) = pair.members[leader]
+        .ctl(&format!("member remove {:x}", pair.id(follower)))
+        .combined();
     assert!(!is_removed, "{output}");
     // At first, it is rejected because the members have not been connected for long enough.
     wait_for("rejection", || {
         let remove = format!("member remove {:x}", pair.id(leader));
-        ctl(&pair.members[leader], &remove)
+        pair.members[leader]
+            .ctl(&remove)
+            .combined()
             .1
             .find("witness remove first")
     });
@@ -356,9 +356,13 @@ fn the_setting_adds_a_witness_and_a_lost_object_is_not_recreated() {
     pair.members[follower].kill();
     await_log(&pair.members[leader], ".json is missing");
     // The entry would be committed when that member returns.
-    let (_, output) = ctl(&pair.members[leader], &remove);
+    let (_, output) = pair.members[leader].ctl(&remove).combined();
     assert!(output.contains("witness remove first"), "{output}");
-    assert!(!ctl(&pair.members[leader], "--command-timeout=1s put a 1").0);
+    assert!(
+        !pair.members[leader]
+            .ctl("--command-timeout=1s put a 1")
+            .is_success
+    );
     assert!(pair.names(".json").is_empty());
 }
 
@@ -389,14 +393,19 @@ fn the_data_and_the_witness_of_d6e76ab_are_continued() {
     };
     let reported = std::fs::read_to_string(stored.path().join("hashkv.json")).unwrap();
     assert_eq!(
-        hash(&ctl(survivor, "endpoint hashkv -w json").1),
+        hash(&survivor.ctl("endpoint hashkv -w json").text()),
         hash(&reported)
     );
     assert_eq!(
-        ctl(survivor, "user list").1 + &ctl(survivor, "role list").1,
+        survivor.ctl("user list").text() + &survivor.ctl("role list").text(),
         "u\nr\n"
     );
-    assert!(ctl(survivor, "lease list").1.starts_with("found 1 leases"));
+    assert!(
+        survivor
+            .ctl("lease list")
+            .text()
+            .starts_with("found 1 leases")
+    );
     put(survivor, "new");
 }
 
@@ -413,7 +422,7 @@ fn a_failover_works_with_each_providers_minimal_policy_and_slow_writes() {
             pair.members[leader].kill();
             // On a busy machine, the leader may have engaged the witness before it was killed.
             let has_written = wait_for("write", || {
-                let has_written = ctl(&pair.members[follower], "put alone 1").0;
+                let has_written = pair.members[follower].ctl("put alone 1").is_success;
                 (has_written || pair.record()["holder"] == leader_id).then_some(has_written)
             });
             if has_written {
@@ -488,7 +497,11 @@ fn a_member_that_runs_alone_steps_down_after_a_revocation() {
         }
         await_log(&pair.members[leader], "steps down");
         await_log(&pair.members[leader], "has revoked the witness");
-        assert!(!ctl(&pair.members[leader], "--command-timeout=1s put a 1").0);
+        assert!(
+            !pair.members[leader]
+                .ctl("--command-timeout=1s put a 1")
+                .is_success
+        );
     }
 }
 
@@ -503,7 +516,7 @@ fn after_a_clean_shutdown_the_member_that_stopped_first_starts_alone() {
     await_log(&pair.members[leader], "has engaged the witness");
     pair.members[leader].terminate();
     pair.members[follower].restart();
-    assert_eq!(ctl(&pair.members[follower], "get kept").1, "kept\n1\n");
+    assert_eq!(pair.members[follower].ctl("get kept").text(), "kept\n1\n");
 }
 
 #[test]
@@ -548,7 +561,7 @@ fn a_member_keeps_its_data_if_the_other_leads_from_a_disk_image() {
     pair.members[leader].add_flag("--force-new-cluster");
     pair.members[follower].kill();
     pair.members[leader].restart();
-    let keys = ctl(&pair.members[leader], "get --prefix --keys-only ").1;
+    let keys = pair.members[leader].ctl("get --prefix --keys-only ").text();
     assert_eq!(keys, "acknowledged\n\nlast\n\nprobe\n\n");
 }
 
@@ -564,12 +577,14 @@ fn a_member_that_joins_after_the_removal_never_sees_the_location() {
     pair.members[1].restart();
     let port = free_port();
     let add = format!("member add joined --learner --peer-urls=http://127.0.0.1:{port}");
-    wait_for("learner", || ctl(&pair.members[0], &add).0.then_some(()));
+    wait_for("learner", || {
+        pair.members[0].ctl(&add).is_success.then_some(())
+    });
     let peers = [0, 1].map(|at| format!("m{at}=http://{}", pair.members[at].peer_endpoint));
     let cluster = format!("{},joined=http://127.0.0.1:{port}", peers.join(","));
     let joined = Member::join(port, &cluster);
     wait_for("data", || {
-        ctl(&joined, "get probe --consistency=s").1.find("probe")
+        joined.ctl("get probe --consistency=s").text().find("probe")
     });
     let has_location = |member: &Member| {
         let mut grep = Command::new("grep");
@@ -611,7 +626,9 @@ fn neither_a_corrupt_claim_file_nor_a_removal_stops_a_member_that_runs_alone() {
 
     let record = pair.names(".json").remove(0);
     let witness = record.rsplit(['-', '.']).nth(1).unwrap();
-    let (is_removed, output) = ctl(&pair.members[leader], &format!("member remove {witness}"));
+    let (is_removed, output) = pair.members[leader]
+        .ctl(&format!("member remove {witness}"))
+        .combined();
     assert!(!is_removed, "{output}");
     put(&pair.members[leader], "still");
 }

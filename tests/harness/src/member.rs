@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::{Bootstrap, etcdctl_at, free_port, program};
+use crate::{Bootstrap, Capture, Captured, TIMEOUT, etcdctl_at, free_port, program};
 
 /// Maximum time for a start on a busy machine.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -93,6 +93,31 @@ impl Member {
     /// `etcdctl` with this member as its endpoint.
     pub fn etcdctl(&self) -> Command {
         etcdctl_at(&self.endpoint)
+    }
+
+    /// Runs `etcdctl` with the arguments in `line`, which single spaces separate.
+    pub fn ctl(&self, line: &str) -> Captured {
+        self.etcdctl().args(line.split(' ')).capture()
+    }
+
+    /// Runs `etcdctl` and returns its standard output. Panics if it fails.
+    #[track_caller]
+    pub fn ctl_ok(&self, arguments: &[&str]) -> String {
+        self.etcdctl().args(arguments).capture().expect_success()
+    }
+
+    /// Waits for a line of the log that contains `text`, and returns that line.
+    #[track_caller]
+    pub fn wait_for_line(&self, text: &str) -> String {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let log = self.log();
+            if let Some(line) = log.lines().find(|line| line.contains(text)) {
+                return line.to_owned();
+            }
+            assert!(Instant::now() < deadline, "no {text:?} in:\n{log}");
+            std::thread::sleep(Duration::from_millis(10));
+        }
     }
 
     /// The log output of the running process.

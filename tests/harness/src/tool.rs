@@ -62,6 +62,11 @@ impl Captured {
 
     /// Whether the command succeeded, and standard output followed by standard error.
     pub fn combined(self) -> (bool, String) {
-        (self.is_success, self.stdout + &self.stderr)
+        (self.is_success, self.text())
+    }
+
+    /// Returns standard output followed by standard error.
+    pub fn text(self) -> String {
+        self.stdout + &self.stderr
     }
 }

@@ -100,11 +100,7 @@ impl Fixture {
     }
 
     fn doctor_finds(&self, code: &str) -> bool {
-        let doctor = self
-            .member
-            .etcdctl()
-            .args(["doctor", "-w", "json"])
-            .capture();
+        let doctor = self.member.ctl("doctor -w json");
         doctor.stdout.contains(code)
     }
 

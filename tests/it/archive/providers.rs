@@ -118,11 +118,7 @@ fn an_archive_is_written_to_an_immutable_bucket_then_pruned_verified_and_restore
         let snapshots =
             || Vec::from_iter(store.names().into_iter().filter(|it| it.ends_with(".db")));
         let put = |value| {
-            member
-                .etcdctl()
-                .args(["put", store.profile, value])
-                .capture()
-                .expect_success();
+            member.ctl_ok(&["put", store.profile, value]);
         };
 
         store.set(json!({"immutable": true, "page_size": 2}));

@@ -4,12 +4,8 @@ use std::os::unix::fs::{MetadataExt, chown};
 
 use super::*;
 
-fn etcdctl(member: &Member, arguments: &[&str]) -> Result<String, String> {
-    member.etcdctl().args(arguments).capture().into_result()
-}
-
 fn put(member: &Member, key: &str) {
-    etcdctl(member, &["put", key, "value"]).expect("put");
+    member.ctl_ok(&["put", key, "value"]);
 }
 
 fn keys(archive: &str, arguments: &[&str]) -> String {
@@ -93,7 +89,7 @@ fn each_restore_of_the_same_point_starts_a_timeline() {
     let mut member = Member::start(&[]);
     archiving(&member, directory.path(), || {
         put(&member, "good/1");
-        etcdctl(&member, &["del", "good/1"]).expect("deleted");
+        member.ctl_ok(&["del", "good/1"]);
     });
     for (key, bump) in [("abandoned", "0"), ("real", "0"), ("bumped", "auto")] {
         member.terminate();
@@ -145,11 +141,8 @@ fn each_restore_of_the_same_point_starts_a_timeline() {
         "--revision=3",
         "--yes",
     ];
-    etcdctl(&member, &online).expect("restored");
-    assert_eq!(
-        etcdctl(&member, &["get", "abandoned"]).expect("get"),
-        "abandoned\nvalue\n"
-    );
+    member.ctl_ok(&online);
+    assert_eq!(member.ctl_ok(&["get", "abandoned"]), "abandoned\nvalue\n");
 }
 
 #[test]
@@ -158,7 +151,7 @@ fn the_commands_printed_for_other_members_restore_the_same_state() {
     let member = Member::start(&[]);
     put(&member, "a\x1b[31m\nb");
     let to = format!("{}/my archive", directory.path().display());
-    etcdctl(&member, &["snapshot", "archive", &to, "--once"]).expect("saved");
+    member.ctl_ok(&["snapshot", "archive", &to, "--once"]);
     assert_eq!(files(Path::new(&to), "-kept.db").len(), 1);
 
     let data = directory.path().join("data");
@@ -228,7 +221,12 @@ fn one_snapshot_fails_with_the_cause() {
     let mut member = Member::start(&[]);
     member.terminate();
     let to = directory.path().to_str().expect("path");
-    let rejected = etcdctl(&member, &["snapshot", "archive", to, "--once"]).expect_err("no member");
+    let rejected = member
+        .etcdctl()
+        .args(["snapshot", "archive", to, "--once"])
+        .capture()
+        .into_result()
+        .expect_err("no member");
     assert!(rejected.contains("connection refused"), "{rejected}");
 }
 
