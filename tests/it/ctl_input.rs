@@ -13,7 +13,6 @@ fn etcdctl(member: &Member, line: &[u8], input: &[u8], error: &str) {
     stdin.write_all_at(input, 0).expect("input");
     let output = member
         .etcdctl()
-        .args(["--dial-timeout=60s", "--command-timeout=60s"])
         .args(line.split(|byte| *byte == b' ').map(OsStr::from_bytes))
         .stdin(stdin)
         .output()

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use etcd_base::pb::etcdserverpb as pb;
-use etcd_harness::{Capture, Member, etcdctl_at, free_port};
+use etcd_harness::{Capture, Member, etcdctl_at, free_port, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pb::kv_client::KvClient;
@@ -15,6 +15,8 @@ use pb::maintenance_client::MaintenanceClient;
 use tokio_stream::{Stream, StreamExt};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
+
+use crate::failover::leads;
 
 async fn channel(endpoint: &str) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("endpoint");
@@ -85,7 +87,6 @@ fn a_second_process_on_the_same_data_is_rejected() {
 fn etcdctl(members: &[Member], arguments: &[&str]) -> (bool, String) {
     let endpoints: Vec<_> = members.iter().map(|member| &*member.endpoint).collect();
     etcdctl_at(&endpoints.join(","))
-        .arg("--command-timeout=60s")
         .args(arguments)
         .capture()
         .combined()
@@ -284,7 +285,9 @@ fn check_ttl_at_a_deposed_leader(is_confirmation_in_flight: bool) {
             tokio::time::sleep(Duration::from_millis(50)).await;
             signal(followers, Signal::SIGCONT);
             let age_at_pause = granted.elapsed();
+            // The paused leader's deadline must become stale enough for the TTL to show it.
             tokio::time::sleep(Duration::from_secs(4)).await;
+            until("a successor", || followers.iter().any(leads));
             let mut other = LeaseClient::new(channel(&members[1].endpoint).await);
             let renewed = Instant::now();
             let mut renewals = other.lease_keep_alive(renewal()).await.expect("a stream");

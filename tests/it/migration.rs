@@ -77,8 +77,6 @@ impl Server {
     fn ask(&self, command: &str) -> String {
         etcdctl_at(&self.endpoint)
             .arg("--user=root:pw")
-            // Upstream's data has the default bcrypt cost, which takes long on a busy machine.
-            .args(["--dial-timeout=60s", "--command-timeout=60s"])
             .args(command.split(' '))
             .capture()
             .combined()

@@ -12,9 +12,6 @@ use serde_json::Value;
 
 fn command(member: &Member, line: &str) -> Command {
     let mut command = member.etcdctl();
-    command
-        .arg("--command-timeout=60s")
-        .arg("--dial-timeout=60s");
     command.args(line.split(' '));
     command
 }

@@ -98,9 +98,13 @@ impl Pair {
     }
 }
 
+/// A write can be lost during a failover, so one attempt must not use up the whole wait.
 fn put(member: &Member, key: &str) {
     wait_for("write", || {
-        member.ctl(&format!("put {key} 1")).is_success.then_some(())
+        member
+            .ctl(&format!("--command-timeout=5s put {key} 1"))
+            .is_success
+            .then_some(())
     });
 }
 
@@ -127,7 +131,9 @@ fn either_member_continues_alone_unless_it_lacks_entries() {
     pair.members[first].kill();
     put(&pair.members[second], "alone");
     assert_eq!(states(&pair.members[second]), "available single_copy");
-    let findings = pair.members[second].ctl("doctor").text();
+    let findings = pair.members[second]
+        .ctl("--command-timeout=5s doctor")
+        .text();
     assert!(
         findings.contains("[single-copy]") && !findings.contains("[quorum-lost]"),
         "{findings}"
@@ -422,7 +428,9 @@ fn a_failover_works_with_each_providers_minimal_policy_and_slow_writes() {
             pair.members[leader].kill();
             // On a busy machine, the leader may have engaged the witness before it was killed.
             let has_written = wait_for("write", || {
-                let has_written = pair.members[follower].ctl("put alone 1").is_success;
+                let has_written = pair.members[follower]
+                    .ctl("--command-timeout=5s put alone 1")
+                    .is_success;
                 (has_written || pair.record()["holder"] == leader_id).then_some(has_written)
             });
             if has_written {

@@ -304,6 +304,15 @@ async fn a_call_without_a_server_ends_at_its_deadline() {
     let error = client.put(Default::default(), deadline).await.unwrap_err();
     assert_eq!(error, Error::DeadlineExceeded);
     let balancer = &client.inner.balancer;
+    // On a busy machine, the refusal may arrive after the deadline.
+    let refused = async {
+        while balancer.last_error().is_none() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), refused)
+        .await
+        .unwrap();
     let why = balancer.last_error().unwrap().text;
     assert!(why.contains("connect: connection refused"), "{why}");
 }

@@ -5,10 +5,14 @@ use std::process::{Command, Stdio};
 use crate::program;
 
 /// `etcdctl` for these endpoints, without the caller's environment and input.
+///
+/// Its timeouts only detect hangs. They are flags, so that a test can override them with later
+/// ones: `etcdctl` rejects a variable that a flag shadows.
 pub fn etcdctl_at(endpoints: &str) -> Command {
     let mut command = Command::new(program("etcdctl"));
     command.env_clear().stdin(Stdio::null());
     command.arg(format!("--endpoints={endpoints}"));
+    command.args(["--dial-timeout=60s", "--command-timeout=60s"]);
     command
 }
 

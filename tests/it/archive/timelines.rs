@@ -223,6 +223,8 @@ fn one_snapshot_fails_with_the_cause() {
     let to = directory.path().to_str().expect("path");
     let rejected = member
         .etcdctl()
+        // The member is stopped, so long timeouts could only delay the failure.
+        .args(["--dial-timeout=2s", "--command-timeout=5s"])
         .args(["snapshot", "archive", to, "--once"])
         .capture()
         .into_result()
