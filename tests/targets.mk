@@ -86,6 +86,12 @@ x509: deps
 		X509_SEEDS=$(or $(SEED),0)..$$(($(or $(SEED),0) + $(CHAINS))) \
 		$(CARGO) test --quiet --package etcd-platform --lib go_library -- --nocapture
 
+## stores     test the archive and the witness with Azurite and with Ceph's gateway; needs root and npm
+stores: deps
+	@packaging/deps stores
+	$(CARGO) test --test it --no-run
+	tests/stores $(CARGO) test --offline --test it --
+
 ## crash      kill a member $(KILLS) times under load from 64 writers; nothing may be lost
 crash: deps
 	$(BUILD_RELEASE) etcd

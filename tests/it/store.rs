@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
+use etcd_harness::Running;
 use serde::Deserialize;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -18,7 +19,8 @@ pub const PROFILES: [&str; 4] = ["s3", "gcs", "azure", "r2"];
 
 /// `None` without Go, which is reported.
 static PROGRAM: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
-    if Command::new("go").arg("version").output().is_err() {
+    let has_go = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/has-go")).status();
+    if !has_go.expect("tests/has-go").success() {
         skip("profiles of object stores", "install Go");
         return None;
     }
@@ -61,8 +63,8 @@ pub struct Store {
     /// Those granted at the start.
     pub permissions: Vec<String>,
     address: String,
-    process: Child,
-    _directory: TempDir,
+    /// `None`: the store is [external](Store::external).
+    _server: Option<(Running, TempDir)>,
 }
 
 impl Store {
@@ -86,8 +88,25 @@ impl Store {
             variables: announced.variables.into_iter().collect(),
             permissions: announced.permissions,
             address: announced.address,
-            process,
-            _directory: directory,
+            _server: Some((Running(process), directory)),
+        })
+    }
+
+    /// A prefix in the store that `tests/stores` has started, if any. Tests cannot control or inspect such a store.
+    pub fn external(prefix: &str) -> Option<Self> {
+        let description = std::env::var("EXTERNAL_STORE").ok()?;
+        let (bucket, variables) = description.split_once(' ').expect("a bucket and variables");
+        let variables = variables.split(' ').map(|variable| {
+            let (name, value) = variable.split_once('=').expect("a value");
+            (name.to_owned(), value.to_owned())
+        });
+        Some(Self {
+            profile: "external",
+            location: format!("{bucket}/{prefix}"),
+            variables: variables.collect(),
+            permissions: Vec::new(),
+            address: String::new(),
+            _server: None,
         })
     }
 
@@ -144,12 +163,5 @@ impl Store {
         let (head, response) = http::exchange(&self.address, &request);
         assert!(head[0].contains(" 200 "), "{path}: {head:?} {response}");
         response
-    }
-}
-
-impl Drop for Store {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

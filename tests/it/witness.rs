@@ -24,7 +24,8 @@ struct Pair {
 impl Pair {
     /// `None`: the test is skipped.
     fn start(flags: &[&str]) -> Option<Self> {
-        Some(Self::beside(Store::start("s3", "witness")?, flags))
+        let store = Store::external("witness").or_else(|| Store::start("s3", "witness"))?;
+        Some(Self::beside(store, flags))
     }
 
     fn beside(store: Store, flags: &[&str]) -> Self {
@@ -159,18 +160,35 @@ fn either_member_continues_alone_unless_it_lacks_entries() {
 }
 
 #[test]
+fn a_store_that_rejects_quoted_tags_can_be_the_witness() {
+    let Some(mut pair) = Pair::start(&[]) else {
+        return;
+    };
+    pair.store.set(json!({"rejects_quotes": true}));
+    assert_eq!(pair.add(0), "");
+    let (leader, follower) = pair.await_redundancy();
+    pair.members[leader].kill();
+    put(&pair.members[follower], "alone");
+}
+
+#[test]
 fn a_store_that_ignores_a_condition_is_rejected_and_an_outage_only_warns() {
     let Some(pair) = Pair::start(&[]) else { return };
     for (header, expected) in [
-        ("if-match", "accepts 5 writes"),
         ("if-none-match", "ignores the condition"),
+        ("if-match", "are not atomic"),
+        // The store keeps the proof.
+        ("", "are not atomic"),
     ] {
         pair.store.set(json!({"ignored_header": header}));
         let response = pair.add(0);
         assert!(response.contains(expected), "{response}");
         assert_eq!(states(&pair.members[0]), "");
     }
-    pair.store.set(json!({"ignored_header": ""}));
+    pair.store
+        .names()
+        .iter()
+        .for_each(|name| pair.store.delete(name));
     assert_eq!(pair.add(0), "");
     pair.await_redundancy();
     assert_eq!(pair.add(1), "");

@@ -121,6 +121,9 @@ func (b *bucket) condition(r *request) (creates bool, replaced string) {
 		}
 		return r.Header.Get(name)
 	}
+	if tag := header("if-match"); tag != "" && b.settings.RejectsQuotes {
+		return false, `"` + tag + `"`
+	}
 	if !b.hasGenerations {
 		return header("if-none-match") == "*", header("if-match")
 	}

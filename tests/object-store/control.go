@@ -24,6 +24,8 @@ type settings struct {
 	Permissions []string `json:"permissions"`
 	// A condition that has no effect, as in some S3-compatible stores.
 	IgnoredHeader string `json:"ignored_header"`
+	// If-Match takes an entity tag only without its quotes, as in Ceph 16.
+	RejectsQuotes bool `json:"rejects_quotes"`
 	// How far the store's clock is ahead, when it checks the time of a request.
 	ClockOffsetSeconds int `json:"clock_offset_s"`
 	// This many of the next writes of whole objects take effect, but their connections are closed instead of a response.

@@ -219,3 +219,42 @@ fn a_rejected_clock_is_diagnosed() {
         assert_fails(client.list(), "access denied");
     });
 }
+
+#[test]
+#[ignore = "needs the servers of make stores"]
+fn an_external_store_keeps_lists_and_deletes_files() {
+    let client = Client::of(&Store::external("files").expect("EXTERNAL_STORE"));
+    let content = Vec::from_iter((0..=250).cycle().take(PART_BYTES + 1));
+    client.upload(SNAPSHOT, &content).expect("upload");
+    client.put(LOG, "entries").expect("put");
+    assert!(client.get(SNAPSHOT).expect("get") == content);
+    assert_eq!(client.size(SNAPSHOT).expect("size"), content.len() as u64);
+    client.delete(&[SNAPSHOT]).expect("delete");
+    assert_eq!(client.list().expect("list"), [(LOG.to_owned(), 7)]);
+}
+
+#[test]
+#[ignore = "needs the servers of make stores"]
+fn an_external_store_holds_an_archive_that_is_verified_and_restored() {
+    let store = Store::external("archive").expect("EXTERNAL_STORE");
+    let variables = store.variables.iter();
+    let variables: Vec<_> = variables.map(|(name, value)| (&**name, &**value)).collect();
+    let member = Member::start(&[]);
+    let endpoints = [member.endpoint.clone()];
+    let scratch = tempfile::tempdir().expect("temporary directory");
+    let log = || fs::read_to_string(scratch.path().join("log")).unwrap_or_default();
+    let running = Running(archiver_with(
+        &variables,
+        &endpoints,
+        &[&store.location],
+        scratch.path(),
+    ));
+    until("a snapshot", || log().contains("saved "));
+    member.ctl_ok(&["put", "key", "after the snapshot"]);
+    assert!(running.terminate().success(), "{}", log());
+
+    let from = format!("--from={}", store.location);
+    etcdutl(&variables, &["backup", "verify", &from]).expect("verified");
+    let restored = restored(&variables, &from, &[]).expect("restored");
+    assert_eq!(restored["key"], "after the snapshot");
+}

@@ -33,6 +33,7 @@ pub struct ConditionalBucket {
     prefix: Path,
     explainer: Explainer,
     timeout: Duration,
+    is_s3: bool,
 }
 
 impl ConditionalBucket {
@@ -57,6 +58,7 @@ impl ConditionalBucket {
                 .map_err(|error| explainer.unavailable(&error.to_string()).to_string())?,
             explainer,
             timeout: STALL_TIMEOUT,
+            is_s3: url.starts_with("s3"),
         })
     }
 
@@ -109,10 +111,34 @@ impl ConditionalBucket {
         content: Bytes,
         replaced: Option<ObjectVersion>,
     ) -> Result<Option<ObjectVersion>, String> {
+        let mut written = self.write(name, &content, replaced.clone()).await;
+        if let (Err(failure), Some(replaced)) = (&written, &replaced)
+            && self.is_s3
+            && matches!(failure.response(), Some((412, _)))
+            && let Ok(Some((_, [Some(tag), version]))) = self.read(name).await
+            && replaced[0].as_ref() == Some(&tag)
+        {
+            // The store has rejected the object's current tag. Ceph 16 accepts it only without its quotes.
+            let unquoted = [Some(tag.trim_matches('"').to_owned()), version];
+            written = self.write(name, &content, Some(unquoted)).await;
+        }
+        match written {
+            Ok(version) => Ok(Some(version)),
+            Err(failure) if failure.is_conflict() => Ok(None),
+            Err(failure) => Err(self.explain("write", name, &failure)),
+        }
+    }
+
+    async fn write(
+        &self,
+        name: &str,
+        content: &Bytes,
+        replaced: Option<ObjectVersion>,
+    ) -> Result<ObjectVersion, AttemptError> {
         let mode = &replaced.map_or(PutMode::Create, |[e_tag, version]| {
             PutMode::Update(UpdateVersion { e_tag, version })
         });
-        let (path, content) = (&self.path(name), &content);
+        let path = &self.path(name);
         let put = |extensions| async move {
             let options = PutOptions {
                 extensions,
@@ -121,11 +147,8 @@ impl ConditionalBucket {
             let written = self.client.put_opts(path, content.clone().into(), options);
             Ok(written.await?)
         };
-        match self.retrying(put).await {
-            Ok(written) => Ok(Some([written.e_tag, written.version])),
-            Err(failure) if failure.is_conflict() => Ok(None),
-            Err(failure) => Err(self.explain("write", name, &failure)),
-        }
+        let written = self.retrying(put).await?;
+        Ok([written.e_tag, written.version])
     }
 
     /// Repeats a request whose connection has failed, or that has met a rate limit.
