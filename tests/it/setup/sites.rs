@@ -51,6 +51,8 @@ fn an_interrupted_drill_leaves_production_alone_and_a_mistaken_failover_can_be_u
     let (a, b, join) = sites("");
     put(&a, "production", &b);
     assert!(b.etcdctl("get /k").contains("not supported for learner"));
+    // Without a hash, the standby's archive cannot be verified.
+    assert!(b.etcdctl("endpoint hashkv -w json").contains(r#""hash":"#));
     assert_eq!(
         a.etcd("cert issue web --prefix /")["endpoints"]
             .as_array()

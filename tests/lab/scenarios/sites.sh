@@ -145,11 +145,12 @@ scenario_drills() {
     boot m2 2
     at_once "$dpkg_install" 1 2
     quietly m2 'systemctl stop etcd; rm -r /var/lib/etcd/member; chown etcd: /wal; echo ETCD_WAL_DIR=/wal >>/etc/etcd/config/etcd.conf'
-    follow m1 "sites limit"
     follow m1 "cluster init"
+    follow m1 "sites limit"
     follow m2 "sites join" "$(with_token)"
     assert_sample "sites join"
     quietly m1 'etcd cert issue web --prefix /web/'
+    quietly m2 'systemctl start etcd-archive-verify'
     id=$(member_id 2)
     for round in plain reboot interruption; do
         follow m2 "sites drill"

@@ -188,7 +188,7 @@ rpcs! {
         Status User admitting(status, slow::other);
         Defragment Root unary(defragment);
         Hash Root unary(hash);
-        HashKv "HashKV" Root admitting(hash_kv, slow::other, admit_replica);
+        HashKv "HashKV" Root admitting(hash_kv, slow::other, admit_learner);
         Snapshot Root server_stream(snapshot, leader_guard);
         MoveLeader Root unary(move_leader);
         Downgrade Root unary(downgrade);
