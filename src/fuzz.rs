@@ -1,7 +1,9 @@
-//! Entry points for the fuzzers in `fuzz/`: every decoder of untrusted bytes as a function of bytes. None may panic.
+//! Entry points for the fuzzers in `fuzz/`: every decoder of untrusted bytes as a function of
+//! bytes. None may panic.
 //!
-//! `make test` replays the corpus in `fuzz/corpus/`, which has a few seeds of each kind and every input that once
-//! caused a failure. If there are several decoders or states, the first bytes of an input select one.
+//! `make test` replays the corpus in `fuzz/corpus/`, which has a few seeds of each kind and every
+//! input that once caused a failure. If there are several decoders or states, the first bytes of an
+//! input select one.
 
 use std::path::Path;
 
@@ -41,9 +43,9 @@ pub const TARGETS: &[Target] = &[
     ("chain", certificate_chain),
 ];
 
-/// A segment of the log. After a zero byte it is used as is, and read up to the first bad checksum. After any other
-/// byte the input consists of records, each with one byte for its type and one for its length, and their checksums are
-/// computed here.
+/// A segment of the log. After a zero byte it is used as is, and read up to the first bad checksum.
+/// After any other byte the input consists of records, each with one byte for its type and one for
+/// its length, and their checksums are computed here.
 pub fn wal_segment(input: &[u8]) {
     let segment = match input {
         [] => Vec::new(),
@@ -95,8 +97,9 @@ pub fn bbolt_file(input: &[u8]) {
     let _ = walk().map_err(|error| error.to_string());
 }
 
-/// Messages from peers, passed through the validation in front of `raft`. The first byte selects the member's state.
-/// Each message is preceded by two bytes: its length, and what the member does in the meantime.
+/// Messages from peers, passed through the validation in front of `raft`. The first byte selects
+/// the member's state. Each message is preceded by two bytes: its length, and what the member does
+/// in the meantime.
 pub fn raft_messages(input: &[u8]) {
     let Some((&situation, mut rest)) = input.split_first() else {
         return;
@@ -191,8 +194,8 @@ fn drive(core: &mut Core) {
     }
 }
 
-/// The body of a call: framed messages, validated and formatted as by handler and log. The first byte selects the
-/// method, the second how the body is split, with the top bit for compression.
+/// The body of a call: framed messages, validated and formatted as by handler and log. The first
+/// byte selects the method, the second how the body is split, with the top bit for compression.
 pub fn grpc_requests(input: &[u8]) {
     let Some((&[method, cut], body)) = input.split_first_chunk::<2>() else {
         return;
@@ -241,8 +244,8 @@ pub fn grpc_requests(input: &[u8]) {
     }
 }
 
-/// A stream from another member. The first byte selects the kind of stream, the second how it is split, which must make
-/// no difference.
+/// A stream from another member. The first byte selects the kind of stream, the second how it is
+/// split, which must make no difference.
 pub fn peer_stream(input: &[u8]) {
     let Some((&[kind, cut], stream)) = input.split_first_chunk::<2>() else {
         return;
@@ -252,8 +255,8 @@ pub fn peer_stream(input: &[u8]) {
     assert!(read(cut.into()) == whole, "it depends on how it is cut");
 }
 
-/// The body of a JSON request. The first byte selects the rpc, the second how the body is split, which must make no
-/// difference.
+/// The body of a JSON request. The first byte selects the rpc, the second how the body is split,
+/// which must make no difference.
 pub fn json_requests(input: &[u8]) {
     let Some((&[rpc, cut], body)) = input.split_first_chunk::<2>() else {
         return;
@@ -269,7 +272,8 @@ pub fn websocket_frames(input: &[u8]) {
     let _ = read_websocket(input);
 }
 
-/// An authentication token. The first byte selects its type: simple, signed, or header and claims to sign.
+/// An authentication token. The first byte selects its type: simple, signed, or header and claims
+/// to sign.
 pub fn tokens(input: &[u8]) {
     let _ = etcd_pki::Token::parse(&String::from_utf8_lossy(input));
     let Some((&kind, text)) = input.split_first() else {
@@ -296,8 +300,9 @@ pub fn key_file(input: &[u8]) {
     }
 }
 
-/// DER certificates, each after its length in two bytes: the trusted ones, the peer's, and intermediates. Bit 0 of the
-/// first byte selects a server instead of a client, bit 1 two trusted certificates instead of one.
+/// DER certificates, each after its length in two bytes: the trusted ones, the peer's, and
+/// intermediates. Bit 0 of the first byte selects a server instead of a client, bit 1 two trusted
+/// certificates instead of one.
 pub fn certificate_chain(input: &[u8]) {
     is_trusted(input);
 }

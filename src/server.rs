@@ -1,7 +1,8 @@
-//! The server process: connects configuration, node, listeners and service manager, and shuts them down in order. No
-//! decisions about data are made here.
+//! The server process: connects configuration, node, listeners and service manager, and shuts them
+//! down in order. No decisions about data are made here.
 //!
-//! A process passes through `startup`, [`join`], [`supervise`] and `shutdown`. During a downgrade, it then converts its data.
+//! A process passes through `startup`, [`join`], [`supervise`] and `shutdown`. During a downgrade,
+//! it then converts its data.
 
 mod announce;
 mod backup_metrics;
@@ -70,8 +71,8 @@ use shutdown::StopCause;
 use signals::{SignalRequest, Signals};
 use startup::{Aborted, OpenedMember, QUORUM_TIMEOUT};
 
-/// Number of threads for blocking calls, and for workers that wait for the disk. Long reads and name lookups have their
-/// own threads. A failpoint can delay any number of tasks.
+/// Number of threads for blocking calls, and for workers that wait for the disk. Long reads and
+/// name lookups have their own threads. A failpoint can delay any number of tasks.
 const BLOCKING_THREADS_MAX: usize = if cfg!(feature = "failpoints") {
     512
 } else {
@@ -82,8 +83,8 @@ const TASKS_MAX: Duration = Duration::from_millis(500);
 /// The same before a conversion, which fails while a task uses the database.
 const CONVERSION_TASKS_MAX: Duration = Duration::from_secs(25);
 
-/// The server program: reads the configuration, sets up logging, runs a member. `other_commands` are for its man page and
-/// completions.
+/// The server program: reads the configuration, sets up logging, runs a member. `other_commands`
+/// are for its man page and completions.
 pub(crate) fn main(other_commands: fn() -> Vec<clap::Command>) -> ExitCode {
     let first = std::env::args_os().nth(1).unwrap_or_default();
     if first.to_str().is_some_and(proxy::is_command) {
@@ -142,7 +143,8 @@ fn runtime() -> std::io::Result<Runtime> {
     } else {
         let mut runtime = Builder::new_multi_thread();
         runtime.worker_threads(threads::workers());
-        // The first miss of a database that was warm may hit a worker. Later reads go to the read pool.
+        // The first miss of a database that was warm may hit a worker. Later reads go to the read
+        // pool.
         runtime.on_thread_start(|| set_wait_handler(|read| tokio::task::block_in_place(read)));
         runtime
     };

@@ -109,8 +109,8 @@ fn middle(values: &[f64]) -> f64 {
     values[values.len() / 2]
 }
 
-/// Runs the command from an intermediate process: peak memory includes the process it was forked from, and this one is
-/// large.
+/// Runs the command from an intermediate process: peak memory includes the process it was forked
+/// from, and this one is large.
 fn apart(this: &Path, binary: &Path, endpoint: &str, arguments: &[&str]) -> Result<Taken> {
     let output = Command::new(this)
         .arg("once")

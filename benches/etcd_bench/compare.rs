@@ -226,8 +226,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     show(options, &rows, &contestants)
 }
 
-/// Runs every row once. All servers run at the same time and take turns row by row, so that a temporarily slower
-/// machine affects both.
+/// Runs every row once. All servers run at the same time and take turns row by row, so that a
+/// temporarily slower machine affects both.
 fn measure_rows(
     rows: &[&Row],
     contestants: &mut [Contestant],

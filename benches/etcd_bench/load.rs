@@ -172,8 +172,8 @@ pub(crate) async fn run(endpoint: &str, shape: &Shape, workload: &Workload) -> R
     }
 }
 
-/// Opens this number of connections, in turn to each of the endpoints, which are separated by commas. Like those of etcd's
-/// own client, they send a request's head and message together.
+/// Opens this number of connections, in turn to each of the endpoints, which are separated by
+/// commas. Like those of etcd's own client, they send a request's head and message together.
 pub(crate) async fn connect(endpoints: &str, count: usize) -> Result<Vec<Channel>> {
     connect_with(endpoints, count, |endpoint| endpoint).await
 }

@@ -1,9 +1,9 @@
 //! `etcd-bench`: puts load on one endpoint, or compares two servers on the same disk.
 //!
-//! With an endpoint it runs one workload and prints throughput and latency. `compare` runs our server and an etcd
-//! binary, each pinned to one core with the client on the other, alternates between them for every row, and prints
-//! ratios. On shared machines absolute numbers vary by a factor of two from hour to hour; only the ratios of one
-//! interleaved run are meaningful.
+//! With an endpoint it runs one workload and prints throughput and latency. `compare` runs our
+//! server and an etcd binary, each pinned to one core with the client on the other, alternates
+//! between them for every row, and prints ratios. On shared machines absolute numbers vary by a
+//! factor of two from hour to hour; only the ratios of one interleaved run are meaningful.
 
 mod client;
 mod compare;
@@ -109,7 +109,8 @@ fn main() -> ExitCode {
 }
 
 fn run(endpoint: &str, shape: &Shape, workload: &load::Workload) -> anyhow::Result<()> {
-    // On a single core the simple scheduler is fair to all clients; with the other one, some may wait for long.
+    // On a single core the simple scheduler is fair to all clients; with the other one, some may
+    // wait for long.
     let mut runtime = match std::thread::available_parallelism()?.get() {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),

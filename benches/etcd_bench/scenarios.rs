@@ -1,5 +1,5 @@
-//! Scenarios that closed loops of clients do not cover: mass expiry of leases, memory per watcher, the cost of a large
-//! store, restarts, and stalls during maintenance.
+//! Scenarios that closed loops of clients do not cover: mass expiry of leases, memory per watcher,
+//! the cost of a large store, restarts, and stalls during maintenance.
 
 mod watch_events;
 
@@ -348,7 +348,8 @@ fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// Stops the server and restarts it on its data; returns the time until it responds to a linearizable read.
+/// Stops the server and restarts it on its data; returns the time until it responds to a
+/// linearizable read.
 fn restart(
     site: &Site<'_>,
     server: Server,

@@ -1,4 +1,5 @@
-//! A server under test, or a cluster: started on an empty directory and pinned to a core, with its resource usage.
+//! A server under test, or a cluster: started on an empty directory and pinned to a core, with its
+//! resource usage.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -94,7 +95,8 @@ impl Server {
         Ok(server)
     }
 
-    /// Starts `gateway` or `grpc-proxy` in front of another server, and waits until clients reach that server.
+    /// Starts `gateway` or `grpc-proxy` in front of another server, and waits until clients reach
+    /// that server.
     pub(crate) fn start_proxy(
         binary: &Path,
         parent: &Path,

@@ -1,4 +1,5 @@
-//! Compresses the files of the console and writes the constant `FILES` of `src/endpoints/console.rs`.
+//! Compresses the files of the console and writes the constant `FILES` of
+//! `src/endpoints/console.rs`.
 
 use std::fmt::Write as _;
 use std::io::Write as _;

@@ -56,7 +56,8 @@ fn add_default_methods(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
     Ok(std::fs::write(path, source)?)
 }
 
-/// Edits the generated code, because prost-build would put the attribute before the derive that defines it.
+/// Edits the generated code, because prost-build would put the attribute before the derive that
+/// defines it.
 fn use_codec(out: &Path, message: &str) -> Result<(), Box<dyn std::error::Error>> {
     let (package, name) = message.split_once('.').ok_or(message)?;
     let path = out.join(format!("{package}.rs"));
@@ -66,7 +67,8 @@ fn use_codec(out: &Path, message: &str) -> Result<(), Box<dyn std::error::Error>
     Ok(std::fs::write(path, source)?)
 }
 
-/// The messages that use `src/pb/codec.rs`: transactions, and whatever holds strings from log entries.
+/// The messages that use `src/pb/codec.rs`: transactions, and whatever holds strings from log
+/// entries.
 fn lenient_messages(pool: &DescriptorPool) -> Option<Vec<String>> {
     let entry = pool.get_message_by_name("etcdserverpb.InternalRaftRequest")?;
     let with_strings = entry
@@ -86,7 +88,8 @@ fn lenient_messages(pool: &DescriptorPool) -> Option<Vec<String>> {
     Some(with_strings.chain(others.map(str::to_owned)).collect())
 }
 
-/// The methods of all services and the messages they exchange, as constants of the types in `src/pb/schema.rs`.
+/// The methods of all services and the messages they exchange, as constants of the types in
+/// `src/pb/schema.rs`.
 fn schema(pool: &DescriptorPool) -> Result<String, Box<dyn std::error::Error>> {
     let mut source = String::new();
     let is_served = |package: &str| package != "grpc.health.v1";

@@ -1,7 +1,8 @@
-//! Members listed in DNS: the SRV records `_etcd-server-ssl._tcp` and `_etcd-server._tcp` of a domain.
+//! Members listed in DNS: the SRV records `_etcd-server-ssl._tcp` and `_etcd-server._tcp` of a
+//! domain.
 //!
-//! A record is about this member if its host has the address of a URL that the member advertises. All others get
-//! numbers for names, until they publish their own.
+//! A record is about this member if its host has the address of a URL that the member advertises.
+//! All others get numbers for names, until they publish their own.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -247,8 +248,8 @@ impl Listed {
     }
 }
 
-/// For people: the records found, which one is this member, and why the others are not. The error says the same, and
-/// why the member would not start.
+/// For people: the records found, which one is this member, and why the others are not. The error
+/// says the same, and why the member would not start.
 pub(super) async fn explain(
     resolver: &Resolver,
     query: Query<'_>,

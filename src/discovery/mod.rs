@@ -1,8 +1,9 @@
-//! How the members of a new cluster find each other: through DNS, through another etcd (`service`), or through a
-//! discovery URL (`by_url`).
+//! How the members of a new cluster find each other: through DNS, through another etcd (`service`),
+//! or through a discovery URL (`by_url`).
 //!
-//! Each yields what `--initial-cluster` would say, once, before a member has a log. `etcd discovery check` shows DNS
-//! records and discovery URLs without registering. Texts of errors and log lines are etcd's.
+//! Each yields what `--initial-cluster` would say, once, before a member has a log.
+//! `etcd discovery check` shows DNS records and discovery URLs without registering. Texts of errors
+//! and log lines are etcd's.
 
 mod backoff;
 mod by_url;

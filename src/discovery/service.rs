@@ -1,8 +1,9 @@
-//! Bootstrap through a discovery service: each member writes its URLs there, and waits until there are enough.
+//! Bootstrap through a discovery service: each member writes its URLs there, and waits until there
+//! are enough.
 //!
-//! The keys are etcd's, below `/_etcd/registry/<token>`: `_config/size` says how many members the cluster will have,
-//! and `members/<id>` holds `name=url,…` of each. The first members to register form the cluster. An unresponsive
-//! service is retried indefinitely.
+//! The keys are etcd's, below `/_etcd/registry/<token>`: `_config/size` says how many members the
+//! cluster will have, and `members/<id>` holds `name=url,…` of each. The first members to register
+//! form the cluster. An unresponsive service is retried indefinitely.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -93,7 +93,8 @@ impl<'a> V2Client<'a> {
         Ok(created.is_some())
     }
 
-    /// Returns when a key may have changed after this index. Errors are left to the read that follows.
+    /// Returns when a key may have changed after this index. Errors are left to the read that
+    /// follows.
     pub(super) async fn wait(&self, index: u64) {
         let target = format!(
             "?wait=true&recursive=true&waitIndex={}",

@@ -7,7 +7,8 @@ use etcd_platform::logging::{self, HumanBytes, Level, Line};
 /// The name of the component with a quota.
 const QUOTA_NAME: &str = "v3-applier";
 
-/// Logs whether there is existing data, and repeats the warnings about the configuration, as etcd does.
+/// Logs whether there is existing data, and repeats the warnings about the configuration, as etcd
+/// does.
 pub(super) fn initializing(config: &Config) {
     let (directory_type, text) = if config.member.member_dir().exists() {
         ("member", "server has already been initialized")

@@ -1,4 +1,5 @@
-//! The metrics `etcd_backup_*`. Each kind of backup has its own series, which only exist once an archiver of that kind is known.
+//! The metrics `etcd_backup_*`. Each kind of backup has its own series, which only exist once an
+//! archiver of that kind is known.
 
 use etcd_member::node::BackupTable;
 use etcd_platform::metrics::Metrics;
@@ -10,7 +11,8 @@ pub(super) fn gather(table: &BackupTable, metrics: &Metrics) {
                 .active()
                 .filter(|it| it.is_snapshot_only == is_snapshot_only)
         };
-        // 0 distinguishes backups that were forgotten from those of which a restore has left no trace.
+        // 0 distinguishes backups that were forgotten from those of which a restore has left no
+        // trace.
         if table
             .all()
             .iter()

@@ -1,7 +1,7 @@
 //! Bootstraps a member without data: it creates a new cluster or joins an existing one.
 //!
-//! The checks, their order and their texts are etcd's; each error also says what to do. Nothing is written before all
-//! checks have passed.
+//! The checks, their order and their texts are etcd's; each error also says what to do. Nothing is
+//! written before all checks have passed.
 
 use std::time::Duration;
 
@@ -115,8 +115,8 @@ fn failure(text: impl Into<String>, fix: impl Into<String>) -> StartRejection {
     }
 }
 
-/// The initial cluster as it is configured, or listed in DNS. With a discovery service it is this member alone, until the
-/// service names the others.
+/// The initial cluster as it is configured, or listed in DNS. With a discovery service it is this
+/// member alone, until the service names the others.
 pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, StartRejection> {
     let cluster = &config.cluster;
     let text = |error: String| format!("error setting up initial cluster: {error}");
@@ -205,7 +205,8 @@ fn with_ids(config: &Config, cluster: &InitialCluster) -> Result<Vec<Member>, St
     })
 }
 
-/// Checks that both lists of URLs lead to the same addresses. Resolving host names may take a while.
+/// Checks that both lists of URLs lead to the same addresses. Resolving host names may take a
+/// while.
 async fn check_advertised(config: &Config, cluster: InitialCluster) -> Result<(), StartRejection> {
     let name = config.member.name.clone();
     let advertised = config.cluster.advertise_peer_urls.clone();
@@ -458,7 +459,8 @@ pub(super) mod tests {
     use etcd_config::{Sources, Start, start};
     use etcd_platform::net::HttpOptions;
 
-    /// The responses of a running member: the member list, the cluster version, and whether a downgrade is in progress.
+    /// The responses of a running member: the member list, the cluster version, and whether a
+    /// downgrade is in progress.
     struct Responses {
         members: String,
         cluster_version: &'static str,
@@ -619,7 +621,8 @@ pub(super) mod tests {
         assert_eq!(urls, [&url, "http://127.0.0.1:1"]);
     }
 
-    /// It may have voted, and acknowledged entries. The member that responds first need not know yet that it has run.
+    /// It may have voted, and acknowledged entries. The member that responds first need not know
+    /// yet that it has run.
     #[tokio::test]
     async fn a_voter_that_lost_its_data_does_not_join_again() {
         for (client_urls, is_learner, is_rejected) in [

@@ -1,4 +1,5 @@
-//! Which client certificates the operator has meant for browsers. Only these name the user of a JSON request (ADR 28).
+//! Which client certificates the operator has meant for browsers. Only these name the user of a
+//! JSON request (ADR 28).
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,9 @@
 //! `etcd config check`: whether a member would start on this host.
 //!
-//! It takes the steps of a start up to the first write, by the functions that a start calls, so both agree. Unlike a start
-//! it does not stop at the first error, and it leaves nothing behind. Ports and files of a member that is running with the
-//! same data, or as the same unit, are its own: it would be stopped before the next start.
+//! It takes the steps of a start up to the first write, by the functions that a start calls, so
+//! both agree. Unlike a start it does not stop at the first error, and it leaves nothing behind.
+//! Ports and files of a member that is running with the same data, or as the same unit, are its
+//! own: it would be stopped before the next start.
 
 use std::ffi::CString;
 use std::fs;
@@ -105,7 +106,8 @@ fn replacement_problems(
     found
 }
 
-/// Opens the log's outputs with `open`. Those of the old option `log-output` fall back to the default.
+/// Opens the log's outputs with `open`. Those of the old option `log-output` fall back to the
+/// default.
 pub(super) fn open_log(
     config: &Config,
     open: fn(&logging::Options) -> Result<(), LogError>,
@@ -343,7 +345,8 @@ async fn startup_errors(
     (found, of_peers)
 }
 
-/// Looks for the cluster that the member would bootstrap or join. Sets how it would connect, and to whom.
+/// Looks for the cluster that the member would bootstrap or join. Sets how it would connect, and to
+/// whom.
 async fn cluster(
     config: &Config,
     options: &mut Option<HttpOptions>,
@@ -386,7 +389,8 @@ fn become_user(unit: &Unit) -> Result<(), Problem> {
     };
     let is_static = !user.is_empty()
         && matches!(&known, Ok(Some(known)) if !DYNAMIC_USERS.contains(&known.uid.as_raw()));
-    // The user exists only while the unit runs, and reaches its state directory only inside the sandbox.
+    // The user exists only while the unit runs, and reaches its state directory only inside the
+    // sandbox.
     if unit.has_dynamic_user && !is_static {
         let text = "files, ports and data are not checked: the unit has DynamicUser=yes";
         return Err(Problem::warning(text.to_owned()));
@@ -494,7 +498,8 @@ fn check_audit(check: &Check, config: &Config) -> Result<(), Stop> {
     settings::audit(config).map(drop)
 }
 
-/// Whether systemd creates this directory, or makes it belong to the unit's user, before the member starts.
+/// Whether systemd creates this directory, or makes it belong to the unit's user, before the member
+/// starts.
 fn is_made_by_systemd(directory: &Path, unit: &Unit) -> bool {
     let mut made = unit
         .state_directories
@@ -503,8 +508,8 @@ fn is_made_by_systemd(directory: &Path, unit: &Unit) -> bool {
     made.any(|made| fs::metadata(made).map_or(true, |found| found.uid() != geteuid().as_raw()))
 }
 
-/// Whether a restart would leave the data of the running member behind, as after a typo. It is an error if an empty store would
-/// replace its keys.
+/// Whether a restart would leave the data of the running member behind, as after a typo. It is an
+/// error if an empty store would replace its keys.
 fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Option<Problem> {
     let (unit, open_wal) = (check.unit.as_ref()?, running.wal_dir.as_ref()?);
     let base = match unit.working_directory.as_deref() {

@@ -1,7 +1,8 @@
 //! Converts the data for the older upstream etcd on shutdown, while a downgrade is enabled.
 //!
-//! Upstream etcd needs no conversion step in a downgrade, so operators expect to simply start the older binary. The
-//! last checkpoint decides: it has the older cluster version before the member logs that it is ready to downgrade.
+//! Upstream etcd needs no conversion step in a downgrade, so operators expect to simply start the
+//! older binary. The last checkpoint decides: it has the older cluster version before the member
+//! logs that it is ready to downgrade.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -54,7 +55,8 @@ fn stored_members(member_dir: &Path) -> Result<Option<Membership>, ExportError> 
     exists.then(read).transpose()
 }
 
-/// Whether the data is in etcd's format, with a downgrade enabled. Errors are left to the startup, which reads the same file.
+/// Whether the data is in etcd's format, with a downgrade enabled. Errors are left to the startup,
+/// which reads the same file.
 fn is_converted(member_dir: &Path) -> bool {
     let read = || {
         let file = bbolt::File::open(&RealDisk, &store::database_path(member_dir)).ok()?;
@@ -63,12 +65,14 @@ fn is_converted(member_dir: &Path) -> bool {
         let (_, value) = rows.next().ok()?.filter(|(key, _)| *key == b"downgrade")?;
         serde_json::from_slice::<Downgrade>(value).ok()
     };
-    // In our own database, bbolt would search for a meta page with 16 reads, which on a slow disk outlast the start timeout.
+    // In our own database, bbolt would search for a meta page with 16 reads, which on a slow disk
+    // outlast the start timeout.
     !store::Store::exists(&RealDisk, member_dir)
         && read().is_some_and(|downgrade| downgrade.enabled)
 }
 
-/// Converts the data of a member that is stopping, if it is ready for that. `release` returns when no thread uses the data.
+/// Converts the data of a member that is stopping, if it is ready for that. `release` returns when
+/// no thread uses the data.
 pub(super) fn convert(config: &Config, release: impl FnOnce()) -> Result<(), Stop> {
     let notifier = Notifier::default();
     notifier.extend_timeout(EXTENSION);

@@ -16,7 +16,8 @@ use etcd_platform::{metrics, tls};
 
 const METRICS_BYTES_MAX: usize = 4 << 20;
 
-/// Exports the drills, and returns a problem for each. Their members no longer count as unconnected.
+/// Exports the drills, and returns a problem for each. Their members no longer count as
+/// unconnected.
 pub(super) async fn diagnose(config: &Config, state: &mut MemberState) -> Vec<Problem> {
     let asked = state.membership.members().map(async |member| {
         let is_absent = member.is_learner && state.unconnected.contains(&MemberId(member.id));
@@ -72,7 +73,8 @@ fn client(config: &Config) -> Option<HttpClient> {
     };
     let tls = tls::Client::load(tls::ClientOptions {
         certificate,
-        // No setting names the CA of other members' client ports. The response only selects a warning.
+        // No setting names the CA of other members' client ports. The response only selects a
+        // warning.
         insecure_skip_verify: true,
         ..tls::ClientOptions::default()
     });

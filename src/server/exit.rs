@@ -1,7 +1,8 @@
 //! The exit status of a member, and what it reports to the log and the service manager.
 //!
-//! Status 78 prevents a restart by the service manager. It is used for errors that persist until an operator intervenes. Data
-//! corruption is not one of them, because the cause may be transient, such as a loose cable.
+//! Status 78 prevents a restart by the service manager. It is used for errors that persist until an
+//! operator intervenes. Data corruption is not one of them, because the cause may be transient,
+//! such as a loose cable.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -27,9 +28,11 @@ const REJOIN: &str = "to rejoin, run etcd cluster leave --force, then etcd clust
 /// Why a member stopped or did not start.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// A restart cannot help unless something is changed: exits with status 78, on which service managers do not retry.
+    /// A restart cannot help unless something is changed: exits with status 78, on which service
+    /// managers do not retry.
     Configuration(String),
-    /// A restart may help, for example once a disk has space or a name resolves: exits with status 1.
+    /// A restart may help, for example once a disk has space or a name resolves: exits with
+    /// status 1.
     Failure(String),
     /// A running member failed: exits with status 1, like [`Stop::Failure`].
     Ended(String),
@@ -104,7 +107,8 @@ impl Stop {
         }
     }
 
-    /// On an enrolled host, replaces advice to use `etcdctl member`, which would leave the PKI behind.
+    /// On an enrolled host, replaces advice to use `etcdctl member`, which would leave the PKI
+    /// behind.
     fn for_host(self, config: &Config) -> Self {
         if config.is_enrolled() {
             self.for_enrolled_host()
@@ -175,7 +179,8 @@ impl Stop {
         remedy::explain(config, self.for_host(config).account().problem())
     }
 
-    /// Reports to log and service manager why the member stopped or did not start. Returns the exit status.
+    /// Reports to log and service manager why the member stopped or did not start. Returns the exit
+    /// status.
     pub(super) fn report(self, config: &Config) -> ExitCode {
         if let Self::Rejected(rejection) = &self {
             logging::emit(Line::error("bootstrap failed").with("error", rejection.text.as_str()));
@@ -210,8 +215,8 @@ mod tests {
     use super::*;
     use etcd_base::types::MemberId;
 
-    /// Each way in which a member can end other than on request: whether the next start may go better, and what the status
-    /// text of the unit has to name.
+    /// Each way in which a member can end other than on request: whether the next start may go
+    /// better, and what the status text of the unit has to name.
     #[test]
     fn only_transient_failures_allow_a_restart() {
         let text = str::to_owned;

@@ -1,4 +1,5 @@
-//! `etcd config check --hardened`: repeats the check in a transient unit with the drop-in's namespaces.
+//! `etcd config check --hardened`: repeats the check in a transient unit with the drop-in's
+//! namespaces.
 //!
 //! Unlike a model of the sandbox, that covers symbolic links, mounts, and hosts without namespaces.
 
@@ -67,7 +68,8 @@ fn systemd_run(unit: &Unit) -> io::Result<Output> {
         .output()
 }
 
-/// What the member could not see, or would create in its private `/tmp`. In the sandbox, such a path just seems to be missing.
+/// What the member could not see, or would create in its private `/tmp`. In the sandbox, such a
+/// path just seems to be missing.
 pub(super) fn hidden_paths(unit: &Unit, config: &Config, outputs: &[PathBuf]) -> Vec<Problem> {
     let mut paths = written_paths(config, outputs);
     paths.extend(
@@ -94,7 +96,8 @@ pub(super) fn hidden_paths(unit: &Unit, config: &Config, outputs: &[PathBuf]) ->
     paths.into_iter().filter_map(problem).collect()
 }
 
-/// In the sandbox: what the member could not write. The ordinary check leaves the files of a running member alone.
+/// In the sandbox: what the member could not write. The ordinary check leaves the files of a
+/// running member alone.
 pub(super) fn read_only_paths(unit: &Unit, config: &Config, outputs: &[PathBuf]) -> Vec<Problem> {
     let paths = written_paths(config, outputs).into_iter();
     // systemd creates these before the first start.

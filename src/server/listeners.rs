@@ -24,8 +24,8 @@ use etcd_platform::systemd;
 use etcd_platform::tls;
 use etcd_storage::wal;
 
-/// Long-lived streams continue for this time after clients have been asked to leave, so that writes move to other
-/// members first, and thousands of watches do not delay them there.
+/// Long-lived streams continue for this time after clients have been asked to leave, so that writes
+/// move to other members first, and thousands of watches do not delay them there.
 const STREAMS_NOTICE: Duration = Duration::from_millis(200);
 /// Name of client sockets inherited from the service manager.
 pub(super) const CLIENT_SOCKET_NAME: &str = "client";
@@ -62,8 +62,8 @@ pub(super) struct Serving {
 }
 
 impl Listeners {
-    /// Binds all sockets. `connection_limits` limits the number of connections. Errors have etcd's texts. Addresses, certificates
-    /// and names may become available after this start.
+    /// Binds all sockets. `connection_limits` limits the number of connections. Errors have etcd's
+    /// texts. Addresses, certificates and names may become available after this start.
     pub(super) fn bind(config: &Config, connection_limits: ConnectionLimits) -> Result<Self, Stop> {
         let listen = &config.listen;
         tracing::info!(
@@ -71,7 +71,8 @@ impl Listeners {
             "configuring peer listeners"
         );
         let peer_tls = peer_tls(config)?;
-        // Production still lists these URLs, and its members and commands would take the responses for their own cluster's.
+        // Production still lists these URLs, and its members and commands would take the responses
+        // for their own cluster's.
         let peer = if wal::metadata(&RealDisk, &config.member.wal_dir())
             .is_ok_and(|it| it.cluster_id.is_drill())
         {
@@ -277,7 +278,8 @@ impl Serving {
         }
     }
 
-    /// Reloads certificates, keys, CAs and CRLs; an unusable file leaves its old content in use. Returns a line for each error.
+    /// Reloads certificates, keys, CAs and CRLs; an unusable file leaves its old content in use.
+    /// Returns a line for each error.
     pub(super) fn reload_certificates(&self) -> String {
         let errors = self.tls.iter().filter_map(|tls| tls.reload().err());
         errors
@@ -285,7 +287,8 @@ impl Serving {
             .collect()
     }
 
-    /// Stops accepting clients and drains the connected ones. Calls that they send before they notice are still served.
+    /// Stops accepting clients and drains the connected ones. Calls that they send before they
+    /// notice are still served.
     pub(super) fn drain_clients(&self) {
         self.client.lock().clear();
         self.serving.shutdown.begin();
@@ -485,8 +488,8 @@ const SHARE_MIN: u64 = 50;
 /// If there are fewer connections for clients, the log says how to get more.
 const CLIENTS_FEW: usize = 1000;
 
-/// Raises the limit of file descriptors to the maximum, like Go programs do, and divides them. The error says how to
-/// get more.
+/// Raises the limit of file descriptors to the maximum, like Go programs do, and divides them. The
+/// error says how to get more.
 pub(super) fn connection_limits() -> Result<ConnectionLimits, String> {
     let limit = getrlimit(Resource::RLIMIT_NOFILE);
     let (soft, hard) = limit.map_err(|error| format!("file descriptor limit: {error}"))?;

@@ -20,9 +20,11 @@ pub(super) fn lock_if_configured(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-/// Locks all current and future pages when they are first used; memory that is only reserved costs nothing.
+/// Locks all current and future pages when they are first used; memory that is only reserved costs
+/// nothing.
 ///
-/// With a limit, some later allocation would fail and end the process, so a limit is an error at startup.
+/// With a limit, some later allocation would fail and end the process, so a limit is an error at
+/// startup.
 fn lock() -> Result<(), String> {
     let unlimited = RLIM_INFINITY;
     // Raise the limit in case the process is allowed to.

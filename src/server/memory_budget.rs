@@ -25,7 +25,8 @@ pub(super) fn derive() -> u64 {
     ceiling.budget_bytes().max(MEMORY_BUDGET_BYTES_MIN)
 }
 
-/// The lowest limit of a cgroup and its ancestors. Inside a container only some of them are visible.
+/// The lowest limit of a cgroup and its ancestors. Inside a container only some of them are
+/// visible.
 fn cgroup_limit(root: &Path, group: &str) -> Option<u64> {
     let groups = Path::new(group.trim_start_matches('/')).ancestors();
     let files = groups.flat_map(|group| {

@@ -1,4 +1,5 @@
-//! The checks of `etcd config check` before a member moves to the packaged unit, or to another data directory.
+//! The checks of `etcd config check` before a member moves to the packaged unit, or to another data
+//! directory.
 //!
 //! They run while the member still serves, and change nothing.
 
@@ -99,7 +100,8 @@ pub(super) fn differences(replaced: &str, packaged: &Unit, config: &Config) -> V
     problems
 }
 
-/// What this process, as the packaged unit's user, cannot use. The data changes its owner only after the stop.
+/// What this process, as the packaged unit's user, cannot use. The data changes its owner only
+/// after the stop.
 pub(super) fn access_problems(config: &Config, user: &str) -> Vec<Problem> {
     let mut problems = Vec::new();
     let files = OPTIONS
@@ -163,7 +165,8 @@ pub(super) fn access_problems(config: &Config, user: &str) -> Vec<Problem> {
     problems
 }
 
-/// Before the copy: whether the data fits into `new`. Afterwards: whether the member would use the copy.
+/// Before the copy: whether the data fits into `new`. Afterwards: whether the member would use the
+/// copy.
 pub(super) fn data_dir_problem(
     unit: &Unit,
     running: &RunningUnit,

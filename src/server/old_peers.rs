@@ -1,6 +1,7 @@
 //! Keeps this member out of a cluster in which etcd 3.4 or older runs.
 //!
-//! Those versions panic at the entry with which a member publishes itself, and again at each of their starts.
+//! Those versions panic at the entry with which a member publishes itself, and again at each of
+//! their starts.
 
 use std::time::Duration;
 

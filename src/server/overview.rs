@@ -1,4 +1,5 @@
-//! The cluster overview for the console: the status of all members, and the findings of `etcdctl doctor`.
+//! The cluster overview for the console: the status of all members, and the findings of
+//! `etcdctl doctor`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

@@ -1,10 +1,12 @@
 //! Whether this member and the peers that are running accept each other's certificates and names.
 //!
-//! A member that rejects its peers still works while they run upstream etcd and accept it, so without this check a
-//! migration would only fail at its last member. Every verdict is that of the code that handles real connections.
+//! A member that rejects its peers still works while they run upstream etcd and accept it, so
+//! without this check a migration would only fail at its last member. Every verdict is that of the
+//! code that handles real connections.
 //!
-//! A peer's client certificate cannot be seen from here. It is taken to be the one on its peer port, unless something
-//! shows that there are two. What is certain is an error; what is not is a warning.
+//! A peer's client certificate cannot be seen from here. It is taken to be the one on its peer
+//! port, unless something shows that there are two. What is certain is an error; what is not is a
+//! warning.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,7 +27,8 @@ use etcd_http::listener::verify_client_address;
 use etcd_platform::net::{ConnectErrorKind, HttpClient, HttpOptions, Stream, Url};
 use etcd_platform::tls::{self, CertificateDer};
 
-/// For each of the three steps with a peer: connecting, its response and its names, and its names with other addresses.
+/// For each of the three steps with a peer: connecting, its response and its names, and its names
+/// with other addresses.
 const PEER_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Further addresses that are connected to the peer port are not tried.
 const SOURCES_MAX: usize = 16;
@@ -143,7 +146,8 @@ impl PeerCheck {
                 "the names in its certificate are not resolved in time".to_owned(),
             ),
         };
-        // A peer may connect from another address than the one it listens on. Only a running member shows which.
+        // A peer may connect from another address than the one it listens on. Only a running member
+        // shows which.
         let ports = self.ports.clone();
         let sources = tokio::task::spawn_blocking(move || sources(&ports)).await;
         match sources.ok().flatten() {

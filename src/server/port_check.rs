@@ -1,8 +1,9 @@
 //! Whether a member could listen on its URLs once the running member has stopped.
 //!
-//! Addresses are bound as in a start. For those that the running member or its socket unit holds, the result is predicted:
-//! binding them would fail, or with `SO_REUSEPORT` take connections away from the member. So it is for privileged
-//! ports if the unit has the capability for them, which this process loses when it changes its user.
+//! Addresses are bound as in a start. For those that the running member or its socket unit holds,
+//! the result is predicted: binding them would fail, or with `SO_REUSEPORT` take connections away
+//! from the member. So it is for privileged ports if the unit has the capability for them, which
+//! this process loses when it changes its user.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -52,7 +52,8 @@ impl Problems {
         });
     }
 
-    /// The problems in the order of `etcd config check`, without risks that an operator may have accepted.
+    /// The problems in the order of `etcd config check`, without risks that an operator may have
+    /// accepted.
     pub(super) fn current(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.0.borrow().values().flatten().cloned());
         let risks = [

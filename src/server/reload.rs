@@ -1,4 +1,5 @@
-//! `systemctl reload`: reads the TLS files again, and reports the changed settings that it does not apply.
+//! `systemctl reload`: reads the TLS files again, and reports the changed settings that it does not
+//! apply.
 
 use super::listeners::Serving;
 use super::problems::{ProblemSource, Problems};

@@ -58,7 +58,8 @@ pub(super) fn errno(text: &str) -> Option<Errno> {
         .find_map(|(part, errno)| text.contains(part).then_some(errno))
 }
 
-/// Adds the setting and the fix to the reason for a failed start. It has to run as the member's user.
+/// Adds the setting and the fix to the reason for a failed start. It has to run as the member's
+/// user.
 pub(super) fn explain(config: &Config, mut problem: Problem) -> Problem {
     let text = &problem.text;
     let found = listener(config, text)

@@ -1,7 +1,8 @@
-//! Queries that a member without data sends to running members: the member list and the versions of their cluster.
+//! Queries that a member without data sends to running members: the member list and the versions of
+//! their cluster.
 //!
-//! All members are queried at the same time, so that unreachable ones delay the start only once. As in etcd, the first
-//! usable response in the order of their URLs counts. The log lines are etcd's.
+//! All members are queried at the same time, so that unreachable ones delay the start only once. As
+//! in etcd, the first usable response in the order of their URLs counts. The log lines are etcd's.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,10 +63,11 @@ impl std::fmt::Display for RunningCluster {
     }
 }
 
-/// Queries the members behind these URLs. Only a joining member needs a response, and learns which members did not respond.
+/// Queries the members behind these URLs. Only a joining member needs a response, and learns which
+/// members did not respond.
 ///
-/// A member that lags behind may not know yet which members have run, and etcd does not know the restore ID. Those that respond
-/// soon after the first one are therefore considered as well.
+/// A member that lags behind may not know yet which members have run, and etcd does not know the
+/// restore ID. Those that respond soon after the first one are therefore considered as well.
 pub(super) async fn ask_members(
     http: &HttpClient,
     urls: &[Url],
@@ -150,14 +152,15 @@ struct Versions {
 }
 
 impl RunningCluster {
-    /// Whether this member has voted, or acknowledged entries, so that it must not start without its data. A learner never has.
+    /// Whether this member has voted, or acknowledged entries, so that it must not start without
+    /// its data. A learner never has.
     pub(super) fn has_participated(&self, id: MemberId) -> bool {
         let member = self.members.iter().find(|member| member.id == id.0);
         member.is_some_and(|member| !member.is_learner) && self.published.contains(&id)
     }
 
-    /// Whether a member of this version may join: at least one member must report a compatible cluster version, and
-    /// none an incompatible one.
+    /// Whether a member of this version may join: at least one member must report a compatible
+    /// cluster version, and none an incompatible one.
     pub(super) async fn accepts_this_version(
         &self,
         own: MemberId,
@@ -228,8 +231,8 @@ impl RunningCluster {
     }
 }
 
-/// The cluster versions that a member of this release can join. During a downgrade, only the next higher version is
-/// accepted, so that members of the version being left cannot join.
+/// The cluster versions that a member of this release can join. During a downgrade, only the next
+/// higher version is accepted, so that members of the version being left cannot join.
 fn version_window(is_downgrading: bool) -> (Version, Version) {
     let own = Version::parse(COMPATIBLE_VERSION).unwrap_or(CLUSTER_VERSION_MIN);
     if is_downgrading {

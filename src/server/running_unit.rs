@@ -1,7 +1,7 @@
 //! What a unit holds at the moment, according to systemd and `/proc`.
 //!
-//! The configured data directory does not reveal a member that is still looking for its cluster, or that was started with
-//! another directory.
+//! The configured data directory does not reveal a member that is still looking for its cluster, or
+//! that was started with another directory.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -100,13 +100,15 @@ pub(super) fn load_problem(unit: &Unit) -> Option<Problem> {
     };
     if let Some((reason, fix)) = unit.load_error() {
         return Some(Problem {
-            // No restart depends on a unit that systemd does not manage, as while an image is built.
+            // No restart depends on a unit that systemd does not manage, as while an image is
+            // built.
             is_error: !matches!(&*state, "" | "not-found"),
             ..error(reason, fix)
         });
     }
     let has_failed = matches!(&*state, "bad-setting" | "error" | "masked");
-    // For a unit that has failed to load, NeedDaemonReload does not say whether its files have changed.
+    // For a unit that has failed to load, NeedDaemonReload does not say whether its files have
+    // changed.
     let is_outdated = if has_failed {
         verifies(&service)
     } else {

@@ -1,6 +1,8 @@
-//! Detects a `member` directory both in a directory and in the subdirectory where a distribution's etcd keeps it.
+//! Detects a `member` directory both in a directory and in the subdirectory where a distribution's
+//! etcd keeps it.
 //!
-//! The packages up to 0.3.0 moved data between the two, after which a service could bootstrap an empty cluster at the old path.
+//! The packages up to 0.3.0 moved data between the two, after which a service could bootstrap an
+//! empty cluster at the old path.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -23,7 +25,8 @@ pub(super) struct SecondDirectory {
 }
 
 impl SecondDirectory {
-    /// Ignores a member that no client has written to, such as the one that Debian's package starts.
+    /// Ignores a member that no client has written to, such as the one that Debian's package
+    /// starts.
     pub(super) fn find(config: &Config) -> Option<Self> {
         let [own, wal_dir] = config.member.canonical_dirs();
         let data_dir = own.parent()?;
@@ -70,7 +73,8 @@ impl SecondDirectory {
     }
 }
 
-/// Refuses to bootstrap in a unit's default directory beside the data, as after `systemctl revert` or a restore into the other one.
+/// Refuses to bootstrap in a unit's default directory beside the data, as after `systemctl revert`
+/// or a restore into the other one.
 pub(super) fn reject_bootstrap(config: &Config) -> Result<(), Stop> {
     if config.member.member_dir().exists() || config.settings.is_explicit("data-dir") {
         return Ok(());
@@ -81,7 +85,8 @@ pub(super) fn reject_bootstrap(config: &Config) -> Result<(), Stop> {
     })
 }
 
-/// What a member directory holds, and whether clients may have written to it. It may be in use, so nothing is locked.
+/// What a member directory holds, and whether clients may have written to it. It may be in use, so
+/// nothing is locked.
 fn describe(config: &Config, member_dir: &Path, wal_dir: &Path) -> Option<(String, bool)> {
     let file = database_path(member_dir).metadata().ok()?;
     let modified = jiff::Timestamp::from_second(file.mtime()).ok()?;

@@ -148,7 +148,8 @@ fn texts(urls: &[etcd_platform::net::Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
 }
 
-/// Creates the data directory if necessary. Rejects one that is not writable or has data that is not from this server.
+/// Creates the data directory if necessary. Rejects one that is not writable or has data that is
+/// not from this server.
 pub(super) fn check_data_dir(config: &Config) -> Result<(), Stop> {
     let directory = &config.member.data_dir;
     touch(directory).map_err(|error| unusable(directory, &error))?;
@@ -159,7 +160,8 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), Stop> {
     second_directory::reject_bootstrap(config)
 }
 
-/// Rejects directories that systemd deletes when the unit stops, because the next start would serve an empty store.
+/// Rejects directories that systemd deletes when the unit stops, because the next start would serve
+/// an empty store.
 pub(super) fn check_persistence(unit: &Unit, config: &Config) -> Result<(), Stop> {
     for path in config.member.canonical_dirs() {
         if let Some((setting, remedy)) = unit.discards(&path) {
@@ -174,8 +176,8 @@ pub(super) fn check_persistence(unit: &Unit, config: &Config) -> Result<(), Stop
     Ok(())
 }
 
-/// Whether `snap/db` is an empty file that counts as missing, as in etcd. Without a WAL, it may be what a failed restore has left,
-/// and no new cluster may start.
+/// Whether `snap/db` is an empty file that counts as missing, as in etcd. Without a WAL, it may be
+/// what a failed restore has left, and no new cluster may start.
 fn has_empty_database(config: &Config) -> bool {
     let member_dir = config.member.member_dir();
     let file = database_path(&member_dir).symlink_metadata();
@@ -218,8 +220,8 @@ pub(super) fn unusable(directory: &Path, error: &io::Error) -> Stop {
     Stop::Failure(text)
 }
 
-/// Creates a directory accessible only to its owner, or warns if an existing one is accessible to others, and checks
-/// that it is writable.
+/// Creates a directory accessible only to its owner, or warns if an existing one is accessible to
+/// others, and checks that it is writable.
 fn touch(directory: &Path) -> io::Result<()> {
     match std::fs::metadata(directory) {
         Ok(found) => warn_of_mode(directory, &found),

@@ -17,8 +17,8 @@ use etcd_platform::systemd::Notifier;
 
 /// Timeout for draining clients when the process stops. Most take milliseconds.
 const CLIENT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The drain ends after this time without calls and writes. Long enough for a busy client that has not yet read the
-/// request to leave and sends its next call here.
+/// The drain ends after this time without calls and writes. Long enough for a busy client that has
+/// not yet read the request to leave and sends its next call here.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Interval for checking for calls and writes during a drain.
 const SILENCE_POLL: Duration = Duration::from_millis(10);
@@ -28,8 +28,8 @@ const REMOVAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const CALLS_PAUSE: Duration = Duration::from_millis(50);
 /// A drained member that has not been removed after this time serves clients again.
 const REMOVAL_MAX: Duration = Duration::from_secs(5);
-/// After a leadership transfer this member keeps running for this time, because others send requests here until they know
-/// the new leader.
+/// After a leadership transfer this member keeps running for this time, because others send
+/// requests here until they know the new leader.
 const LEADERSHIP_TRANSFER_GRACE: Duration = Duration::from_millis(200);
 /// How long a stop during a downgrade waits for the replay. Below the unit's `TimeoutStopSec=`.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -104,8 +104,8 @@ async fn leave_service(node: &NodeHandle, serving: &Serving) {
     node.release_witness().await;
 }
 
-/// Drains clients to other members before this one is removed, and reports when their calls have ended. They may return
-/// if it is not removed.
+/// Drains clients to other members before this one is removed, and reports when their calls have
+/// ended. They may return if it is not removed.
 pub(super) async fn drain(clients: Shutdown, done: oneshot::Sender<()>) {
     clients.start_drain();
     let _ = tokio::time::timeout(REMOVAL_DRAIN_TIMEOUT, silence(CALLS_PAUSE)).await;
@@ -127,7 +127,8 @@ async fn silence(length: Duration) {
     }
 }
 
-/// Transfers leadership if this member is the leader and another one can take it. Returns whether it did.
+/// Transfers leadership if this member is the leader and another one can take it. Returns whether
+/// it did.
 async fn transfer_leadership(node: &NodeHandle) -> bool {
     let own = node.identity().member_id;
     let leader = MemberId(node.status().leader);

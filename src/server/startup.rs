@@ -1,7 +1,8 @@
-//! The phases before a member runs: settings, disk space, ports, repair, discovery, and opening the data.
+//! The phases before a member runs: settings, disk space, ports, repair, discovery, and opening the
+//! data.
 //!
-//! A stop signal ends each of them at once, which is as safe as a crash. Only during a downgrade it waits for the data to open,
-//! because the data must be converted afterwards.
+//! A stop signal ends each of them at once, which is as safe as a crash. Only during a downgrade it
+//! waits for the data to open, because the data must be converted afterwards.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,8 +28,8 @@ use etcd_platform::traces;
 const START_EXTENSION: Duration = Duration::from_secs(30);
 /// Interval between timeout extensions during startup.
 const START_EXTENSION_INTERVAL: Duration = Duration::from_secs(10);
-/// After this time a startup that only waits for other members or for disk space no longer extends the timeout, so that
-/// the unit's start job ends.
+/// After this time a startup that only waits for other members or for disk space no longer extends
+/// the timeout, so that the unit's start job ends.
 pub(super) const QUORUM_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a resumed repair may wait for other members without using the disk.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
@@ -132,7 +133,8 @@ fn repairer(config: &Config, settings: &Settings, notifier: &Arc<Notifier>) -> R
 }
 
 impl Startup<'_> {
-    /// Runs a phase until it ends or a stop is requested. See [`waiting`] for `timeout` and `progress`.
+    /// Runs a phase until it ends or a stop is requested. See [`waiting`] for `timeout` and
+    /// `progress`.
     async fn phase<T, P: PartialEq>(
         &mut self,
         timeout: Duration,
@@ -257,8 +259,8 @@ fn without_conversion(aborted: Aborted) -> Aborted {
     }
 }
 
-/// Waits for a part of the startup and extends the service manager's timeout as long as `progress` changes, and for up
-/// to `timeout` afterwards. A startup that hangs exceeds the manager's timeout.
+/// Waits for a part of the startup and extends the service manager's timeout as long as `progress`
+/// changes, and for up to `timeout` afterwards. A startup that hangs exceeds the manager's timeout.
 pub(super) async fn waiting<T, P: PartialEq>(
     notifier: &Notifier,
     timeout: Duration,

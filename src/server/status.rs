@@ -163,7 +163,8 @@ impl Line {
     /// The number of reachable members, the number of all, and the state of each other member.
     async fn members(&self, membership: &Membership) -> ((usize, usize), Vec<String>) {
         let own = self.node.identity().member_id;
-        // Only the leader knows the progress of the others. A raft thread that hangs must not stop the status line.
+        // Only the leader knows the progress of the others. A raft thread that hangs must not stop
+        // the status line.
         let progress = tokio::time::timeout(INTERVAL, self.node.replication()).await;
         let progress = progress.ok().and_then(Result::ok).unwrap_or_default();
         let mut missing = 0;

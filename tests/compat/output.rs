@@ -1,4 +1,5 @@
-//! Exit statuses, and the fields of `-w json` and `-w fields`, of the commands in `probes/output.txt`.
+//! Exit statuses, and the fields of `-w json` and `-w fields`, of the commands in
+//! `probes/output.txt`.
 
 use std::fs::{self, File};
 use std::thread;

@@ -1,4 +1,5 @@
-//! The history as seen by the watchers: one event per revision, since each request in this test changes one key.
+//! The history as seen by the watchers: one event per revision, since each request in this test
+//! changes one key.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,5 @@
-//! Clients that grant leases, attach keys to them and revoke some, and checks of these leases after a kill.
+//! Clients that grant leases, attach keys to them and revoke some, and checks of these leases after
+//! a kill.
 
 use std::time::{Duration, Instant};
 
@@ -22,8 +23,8 @@ const SHORT_TTL: i64 = 3;
 /// How long after its TTL a lease may take to expire on a busy machine.
 const EXPIRY_MAX: Duration = Duration::from_secs(60);
 
-/// The expected state of a lease. If a call was interrupted by the kill, its result is unknown, and the lease is not
-/// checked.
+/// The expected state of a lease. If a call was interrupted by the kill, its result is unknown, and
+/// the lease is not checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Known {
     Nothing,

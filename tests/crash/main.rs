@@ -1,20 +1,21 @@
-//! Kills a member repeatedly under load. After each restart, it must still have everything it has acknowledged.
+//! Kills a member repeatedly under load. After each restart, it must still have everything it has
+//! acknowledged.
 //!
 //! ```text
 //! cargo test --test crash                                                 short version
 //! cargo test --test crash -- --kills 300 --writers 64 [--binary PATH]     long version
 //! ```
 //!
-//! Writers put ascending numbers, each into its own key; other clients grant, use and revoke leases; watchers of all
-//! keys continue where they stopped. The member is killed while it works, and sometimes while it starts. After each
-//! kill:
+//! Writers put ascending numbers, each into its own key; other clients grant, use and revoke
+//! leases; watchers of all keys continue where they stopped. The member is killed while it works,
+//! and sometimes while it starts. After each kill:
 //!
-//! - Watchers receive every revision since the first exactly once, in order and with identical events (`history.rs`):
-//!   there are no gaps or duplicates, and no revision is reused.
+//! - Watchers receive every revision since the first exactly once, in order and with identical
+//!   events (`history.rs`): there are no gaps or duplicates, and no revision is reused.
 //! - Every acknowledged put is in that history, with its revision and value.
 //! - The contents of the store match the history, including revisions and leases.
-//! - Granted leases exist, and revoked ones are gone with their keys. None has expired early, and at the end all that
-//!   should have expired have.
+//! - Granted leases exist, and revoked ones are gone with their keys. None has expired early, and
+//!   at the end all that should have expired have.
 
 #![allow(unreachable_pub)] // Modules of one test binary.
 
@@ -225,7 +226,8 @@ impl Trial {
         Ok(())
     }
 
-    /// Reads the whole store at a moment without changes and compares it with the history. Returns the revision.
+    /// Reads the whole store at a moment without changes and compares it with the history. Returns
+    /// the revision.
     async fn check_store(&self, kv: &mut KvClient<Channel>) -> Result<i64, String> {
         loop {
             let everything = pb::RangeRequest {

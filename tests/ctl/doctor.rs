@@ -1,8 +1,9 @@
-//! Tests `etcdctl doctor`: for each fault, the right finding must be reported with its severity and a fix, in JSON and
-//! as text, together with the correct exit code, and nothing else.
+//! Tests `etcdctl doctor`: for each fault, the right finding must be reported with its severity and
+//! a fix, in JSON and as text, together with the correct exit code, and nothing else.
 //!
-//! Faults that can be caused in a real member are tested with one; for the others there are stubs (`stub.rs`). Findings
-//! about latency depend on the speed of this machine and are ignored except in their own tests.
+//! Faults that can be caused in a real member are tested with one; for the others there are stubs
+//! (`stub.rs`). Findings about latency depend on the speed of this machine and are ignored except
+//! in their own tests.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -183,7 +184,8 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Runs the program for each fault with its arguments; a single-member cluster is also expected.
+    /// Runs the program for each fault with its arguments; a single-member cluster is also
+    /// expected.
     async fn look_for(
         &self,
         faults: impl IntoIterator<Item = (Expected, Vec<String>)>,
@@ -596,7 +598,8 @@ const FAULTS: &[(&Expected, fn(&mut Cluster))] = &[
         },
     ),
     (
-        // The member that responds has a leader: the others are up, and only cannot be reached from here.
+        // The member that responds has a leader: the others are up, and only cannot be reached from
+        // here.
         &expect(
             "advertised-unreachable",
             "warning",

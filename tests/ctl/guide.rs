@@ -1,4 +1,5 @@
-//! Runs the commands of `docs/auth.md` in their order, as its reader would, and compares the output shown there.
+//! Runs the commands of `docs/auth.md` in their order, as its reader would, and compares the output
+//! shown there.
 
 use std::fs::File;
 use std::io::Write;

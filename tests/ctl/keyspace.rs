@@ -1,5 +1,6 @@
-//! Tests the commands that show which prefixes there are. This server reports them; with upstream etcd, `get` and `top`
-//! find out by other calls, without reporting the rejection, and `usage` says once that it cannot.
+//! Tests the commands that show which prefixes there are. This server reports them; with upstream
+//! etcd, `get` and `top` find out by other calls, without reporting the rejection, and `usage` says
+//! once that it cannot.
 
 use std::process::{Command, Output, Stdio};
 

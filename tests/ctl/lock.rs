@@ -1,11 +1,13 @@
-//! Tests `etcdctl lock`: holders never overlap, even if some are killed while they hold the lock or wait for it.
+//! Tests `etcdctl lock`: holders never overlap, even if some are killed while they hold the lock or
+//! wait for it.
 //!
-//! The command run by a holder appends its start and end to a shared journal. An end must directly follow its start,
-//! unless the holder was killed. A watch of the lock's keys verifies fencing: when a holder starts, the key of the
-//! previous one must have been deleted at or before the revision at which the new one got the lock.
+//! The command run by a holder appends its start and end to a shared journal. An end must directly
+//! follow its start, unless the holder was killed. A watch of the lock's keys verifies fencing:
+//! when a holder starts, the key of the previous one must have been deleted at or before the
+//! revision at which the new one got the lock.
 //!
-//! A holder is killed together with its command, as if its machine had failed: a command that outlives its `etcdctl` is
-//! not protected.
+//! A holder is killed together with its command, as if its machine had failed: a command that
+//! outlives its `etcdctl` is not protected.
 
 use std::collections::HashMap;
 use std::os::unix::process::CommandExt;
@@ -30,10 +32,12 @@ use crate::{Options, ensure, words};
 const WORKERS: u64 = 6;
 /// Time until the lock of a dead holder is released.
 const TTL_SECONDS: u64 = 2;
-/// One in this many holders kills itself, and one in this many processes is killed at a random time.
+/// One in this many holders kills itself, and one in this many processes is killed at a random
+/// time.
 const HOLDER_KILL_RATE: u32 = 20;
 const ANY_KILL_RATE: u32 = 40;
-/// Milliseconds after the start of a process at which it may be killed, whether or not it holds the lock.
+/// Milliseconds after the start of a process at which it may be killed, whether or not it holds the
+/// lock.
 const ANY_KILL_MS: std::ops::Range<u64> = 1..200;
 /// Maximum time without a change of lock holder.
 const STALL_MAX: Duration = Duration::from_secs(60);
@@ -240,7 +244,8 @@ impl Keys {
         })
     }
 
-    /// When a holder has the lock, the previous holder's key must be gone, and must have been older than its own.
+    /// When a holder has the lock, the previous holder's key must be gone, and must have been older
+    /// than its own.
     async fn check(mut self, begins: &[Begin]) -> Result<(), String> {
         let (mut created, mut deleted) = (HashMap::new(), HashMap::new());
         let last = begins.last().map_or(0, |begin| begin.revision);

@@ -11,7 +11,8 @@
 //! cargo test --test ctl -- scripts                  what scripts for upstream's etcdctl rely on
 //! ```
 //!
-//! `--etcdctl PATH`, `--etcdutl PATH` and `--server PATH` select other binaries, such as release builds or etcd's.
+//! `--etcdctl PATH`, `--etcdutl PATH` and `--server PATH` select other binaries, such as release
+//! builds or etcd's.
 
 #![allow(unreachable_pub)] // Modules of one test binary.
 

@@ -1,7 +1,8 @@
-//! A stub server with configurable responses: serves calls of etcd's API over gRPC and HTTP/1 on one port.
+//! A stub server with configurable responses: serves calls of etcd's API over gRPC and HTTP/1 on
+//! one port.
 //!
-//! A real member cannot be made to have a slow disk, a wrong clock or a quota that is nearly exceeded, and always has the calls that
-//! etcd lacks.
+//! A real member cannot be made to have a slow disk, a wrong clock or a quota that is nearly
+//! exceeded, and always has the calls that etcd lacks.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -88,7 +89,8 @@ async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, responses: Arc<M
     }
 }
 
-/// Serves a connection. Peers that only probe it, or do not trust the certificate, disconnect silently.
+/// Serves a connection. Peers that only probe it, or do not trust the certificate, disconnect
+/// silently.
 async fn converse(stream: TcpStream, tls: Option<TlsAcceptor>, responses: Arc<Mutex<Responses>>) {
     let service = service_fn(move |request| {
         let responses = responses

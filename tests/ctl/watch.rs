@@ -1,8 +1,9 @@
-//! Tests `etcdctl watch` across server restarts: it prints every revision exactly once and in order, including every
-//! acknowledged write.
+//! Tests `etcdctl watch` across server restarts: it prints every revision exactly once and in
+//! order, including every acknowledged write.
 //!
-//! Writers put ascending numbers, each into its own key. There are no other writes, so the watch must print consecutive
-//! revisions. A write whose response was lost in a restart may or may not be included.
+//! Writers put ascending numbers, each into its own key. There are no other writes, so the watch
+//! must print consecutive revisions. A write whose response was lost in a restart may or may not be
+//! included.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read};
@@ -53,7 +54,8 @@ struct Event {
     revision: i64,
 }
 
-/// Restarts the server repeatedly and compares the acknowledged writes with the output of the watch.
+/// Restarts the server repeatedly and compares the acknowledged writes with the output of the
+/// watch.
 pub fn check(options: &Options) -> Result<String, String> {
     let began = Instant::now();
     let mut member = Member::start_binary(&options.server, &[]);

@@ -1,4 +1,5 @@
-//! The state of backups reaches every member, outlasts restarts, and shows in metrics, `doctor` and the console.
+//! The state of backups reaches every member, outlasts restarts, and shows in metrics, `doctor` and
+//! the console.
 
 use std::fs;
 use std::path::Path;

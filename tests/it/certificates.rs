@@ -15,7 +15,8 @@ use tokio::net::TcpStream;
 
 const REVOKED: u8 = 2;
 
-/// Writes the certificates of an authority, a server and two clients, and a list that revokes the second client.
+/// Writes the certificates of an authority, a server and two clients, and a list that revokes the
+/// second client.
 fn write_certificates(directory: &Path) {
     let write = |name: &str, text: String| fs::write(directory.join(name), text).expect("file");
     let mut params = CertificateParams::default();

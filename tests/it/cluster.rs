@@ -84,7 +84,8 @@ impl Cluster {
         }
     }
 
-    /// How often these members lost their leader. Only that starts a pre-vote; a leadership transfer does not.
+    /// How often these members lost their leader. Only that starts a pre-vote; a leadership
+    /// transfer does not.
     fn election_timeouts(&self, members: &[usize]) -> usize {
         let logs = members.iter().map(|member| self.members[*member].log());
         logs.map(|log| log.matches("became pre-candidate").count())
@@ -214,8 +215,8 @@ async fn the_leader_compares_what_is_compacted(cluster: &Cluster) {
     }
 }
 
-/// No request through the remaining members fails or waits for an election timeout. The simulation limits their
-/// latency, in virtual time (`leaders_stop`).
+/// No request through the remaining members fails or waits for an election timeout. The simulation
+/// limits their latency, in virtual time (`leaders_stop`).
 async fn stopping_the_leader_fails_no_request(cluster: &mut Cluster) {
     let leader = cluster.leader(&[0, 1, 2]).await;
     let others: Vec<_> = (0..3).filter(|member| *member != leader).collect();
@@ -269,8 +270,8 @@ async fn a_leader_that_is_killed_is_replaced(cluster: &mut Cluster) {
     assert_eq!(found.as_deref(), Some(&b"without it"[..]));
 }
 
-/// Only one of the others can become the leader. A member that waits until it leads itself uses up its request timeout in
-/// every attempt, whereas a stalled machine only spoils single attempts.
+/// Only one of the others can become the leader. A member that waits until it leads itself uses up
+/// its request timeout in every attempt, whereas a stalled machine only spoils single attempts.
 #[test]
 fn a_leader_that_hangs_can_be_removed_through_any_member() {
     let runtime = tokio::runtime::Runtime::new().expect("runtime");

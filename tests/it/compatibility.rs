@@ -100,7 +100,8 @@ fn a_copied_database_and_a_dead_members_directory_are_backups() {
     );
 }
 
-/// Sends a request without a body, whose HPACK block ends with these fields. Returns the type of the first frame of its stream.
+/// Sends a request without a body, whose HPACK block ends with these fields. Returns the type of
+/// the first frame of its stream.
 fn first_frame(member: &Member, fields: &[u8]) -> u8 {
     let block = [b"\x83\x86\x84", fields].concat();
     let mut stream = TcpStream::connect(&member.endpoint).expect("connect");

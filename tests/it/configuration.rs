@@ -230,7 +230,8 @@ fn etcd() -> Command {
     etcd
 }
 
-/// Starts a member. Returns what it reports to the service manager before it ends; `None` if it starts.
+/// Starts a member. Returns what it reports to the service manager before it ends; `None` if it
+/// starts.
 fn rejection(flags: &[String], directory: &Path) -> Option<String> {
     let manager = UnixDatagram::bind(directory.join("notify")).expect("socket");
     manager.set_nonblocking(true).expect("socket");

@@ -397,7 +397,8 @@ fn write_certificates(directory: &Path) {
     }
 }
 
-/// Forwards connections to `port` over TLS. Headless Chromium selects a client certificate only by a system-wide policy.
+/// Forwards connections to `port` over TLS. Headless Chromium selects a client certificate only by
+/// a system-wide policy.
 async fn tunnel(listener: TcpListener, client: std::sync::Arc<Client>, port: u16) {
     while let Ok((mut browser, _)) = listener.accept().await {
         let stream = TcpStream::connect(("127.0.0.1", port))
@@ -523,7 +524,8 @@ fn an_outage_is_dated_from_its_start_not_from_the_first_visit() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
-    // Members check their connections once a second. Asking whether they have would itself be a visit.
+    // Members check their connections once a second. Asking whether they have would itself be a
+    // visit.
     std::thread::sleep(Duration::from_secs(3));
     members[1].kill();
     members[2].kill();

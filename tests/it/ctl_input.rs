@@ -47,7 +47,8 @@ fn adding_a_member_again_fails_with_the_error_of_the_server() {
     etcdctl(&member, line.as_bytes(), b"", "Peer URLs already exists");
 }
 
-/// Runs a script in an empty directory. `save` saves a snapshot, through the command in `$wrapper` if that is set.
+/// Runs a script in an empty directory. `save` saves a snapshot, through the command in `$wrapper`
+/// if that is set.
 fn with_save(member: &Member, script: &str) {
     let directory = tempfile::tempdir().expect("directory");
     let save = r#"save() { $wrapper "$0" --dial-timeout=60s snapshot save "$@"; }"#;

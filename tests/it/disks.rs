@@ -241,7 +241,8 @@ fn a_member_with_a_corrupt_log_only_returns_under_a_new_id() {
     assert_eq!(ctl(member, "member list").unwrap().lines().count(), 3);
 }
 
-/// The other members must have each request confirmed at the peer URL, also before the corrupt member has started.
+/// The other members must have each request confirmed at the peer URL, also before the corrupt
+/// member has started.
 #[test]
 fn repairs_work_with_authentication_and_a_plain_peer_port() {
     let mut members = filled_cluster(&[

@@ -1,4 +1,5 @@
-//! What survives stops, a full database and a leader that hangs; exclusive access to the data directory.
+//! What survives stops, a full database and a leader that hangs; exclusive access to the data
+//! directory.
 
 use std::path::Path;
 use std::process::{Command, Stdio};

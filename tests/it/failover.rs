@@ -23,7 +23,8 @@ pub fn leads(member: &Member) -> bool {
 fn a_killed_leader_is_noticed_by_its_connections() {
     let mut members = start(&["--election-timeout=2000"]);
     let leader = wait_for("leader", || members.iter().position(leads));
-    // Members refused connections while they started, and that is remembered for an election timeout.
+    // Members refused connections while they started, and that is remembered for an election
+    // timeout.
     std::thread::sleep(Duration::from_secs(3));
     members.swap_remove(leader).kill();
     let next = wait_for("next leader", || {

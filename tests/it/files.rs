@@ -1,6 +1,6 @@
-//! Every kind of text that people provide, saved as their editors do it: the result is that of the clean file, or a message
-//! names the cause. Snapshots, which are no text, are in `crates/utl/src/tests.rs`, and more forms of keys in
-//! `crates/platform/src/tls/tests`.
+//! Every kind of text that people provide, saved as their editors do it: the result is that of the
+//! clean file, or a message names the cause. Snapshots, which are no text, are in
+//! `crates/utl/src/tests.rs`, and more forms of keys in `crates/platform/src/tls/tests`.
 
 use std::fs;
 use std::path::Path;
@@ -27,8 +27,8 @@ const VARIANTS: &[Variant] = &[
     ("blanks behind", |text| text.replace('\n', " \n").into()),
 ];
 
-/// A kind of file: its name in the directory of the test, the command that reads it as `$F`, and what that says of variants
-/// with another result.
+/// A kind of file: its name in the directory of the test, the command that reads it as `$F`, and
+/// what that says of variants with another result.
 type Kind = (
     &'static str,
     &'static str,

@@ -1,9 +1,10 @@
-//! Replays HTTP/1.1 requests recorded from etcd 3.7.1 (`http.jsonl` and `gateway.jsonl` in `tests/golden`) and compares
-//! the raw responses: status line, headers and body, except for `Date` and `Connection`.
+//! Replays HTTP/1.1 requests recorded from etcd 3.7.1 (`http.jsonl` and `gateway.jsonl` in
+//! `tests/golden`) and compares the raw responses: status line, headers and body, except for `Date`
+//! and `Connection`.
 //!
-//! Each line of the recording is a request with its response, a WebSocket session, or a gRPC call that affects later
-//! responses. IDs, tokens and addresses are replaced by names; `Content-Length` and `Transfer-Encoding` are only
-//! recorded if they are constant.
+//! Each line of the recording is a request with its response, a WebSocket session, or a gRPC call
+//! that affects later responses. IDs, tokens and addresses are replaced by names; `Content-Length`
+//! and `Transfer-Encoding` are only recorded if they are constant.
 
 use etcd_harness::{Member, flag_for_alarms, free_port};
 use prost_reflect::DynamicMessage;

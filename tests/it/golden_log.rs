@@ -1,7 +1,8 @@
-//! Compares the log of a first start and a stop with one recorded from etcd 3.7.1 (`tests/golden/startup-log.jsonl`):
-//! level, logger, text and fields of every line.
+//! Compares the log of a first start and a stop with one recorded from etcd 3.7.1
+//! (`tests/golden/startup-log.jsonl`): level, logger, text and fields of every line.
 //!
-//! The order is only compared where it is significant, since both programs log from several threads.
+//! The order is only compared where it is significant, since both programs log from several
+//! threads.
 
 use etcd_harness::Member;
 use serde_json::Value;

@@ -1,11 +1,13 @@
-//! Replays scenarios recorded from etcd 3.7.1 (`tests/golden/requests`, and failing requests in `tests/golden/errors`),
-//! each with a new member.
+//! Replays scenarios recorded from etcd 3.7.1 (`tests/golden/requests`, and failing requests in
+//! `tests/golden/errors`), each with a new member.
 //!
-//! Each line is one step: a call with etcd's response, or an action on a stream with the messages that followed.
-//! `cluster_id`, `member_id` and `raft_term` are not compared, nor are fields that a line marks as volatile.
+//! Each line is one step: a call with etcd's response, or an action on a stream with the messages
+//! that followed. `cluster_id`, `member_id` and `raft_term` are not compared, nor are fields that a
+//! line marks as volatile.
 //!
-//! The times in a recording are those of the machine that made it, so a replay does not take them as limits: it waits for
-//! expected messages, repeats reads of asynchronous results, and renews short leases until the scenario lets them expire.
+//! The times in a recording are those of the machine that made it, so a replay does not take them
+//! as limits: it waits for expected messages, repeats reads of asynchronous results, and renews
+//! short leases until the scenario lets them expire.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -61,7 +63,8 @@ struct Runner {
 }
 
 fn replay(name: &str) {
-    // As in etcd, a timer lowers the cluster version after a downgrade is enabled. It may fire between two steps, but not every time.
+    // As in etcd, a timer lowers the cluster version after a downgrade is enabled. It may fire
+    // between two steps, but not every time.
     let retries = if name == "errors/03-maintenance" {
         2
     } else {
@@ -137,7 +140,8 @@ fn differences(name: &str) -> Vec<String> {
     })
 }
 
-/// Whether an unexpected outcome may only mean that the member is not that far yet. Such steps change nothing.
+/// Whether an unexpected outcome may only mean that the member is not that far yet. Such steps
+/// change nothing.
 fn may_be_early(step: &Map<String, Value>, outcome: &Outcome, follows_pause: bool) -> bool {
     match text(step, "rpc") {
         Some("KV/Range") => follows_pause,
@@ -293,7 +297,8 @@ impl Runner {
             }
             _ => {}
         }
-        // A recorded timeout only applies where it is the expected outcome, which a slow machine cannot change.
+        // A recorded timeout only applies where it is the expected outcome, which a slow machine
+        // cannot change.
         let expects_timeout = text(step, "message").is_some_and(|text| text.starts_with('('));
         let limit = number(step, "timeout_ms").filter(|_| expects_timeout);
         let limit = limit.map_or(TIMEOUT, Duration::from_millis);
@@ -317,7 +322,8 @@ impl Runner {
         }
     }
 
-    /// Receives one message of a stream. Returns false if there is none, or if the stream has ended.
+    /// Receives one message of a stream. Returns false if there is none, or if the stream has
+    /// ended.
     async fn receive(
         &mut self,
         step: &Map<String, Value>,
@@ -413,8 +419,8 @@ impl Runner {
         }
     }
 
-    /// A response in the format of the recording: without volatile fields, and with known values replaced by their
-    /// names.
+    /// A response in the format of the recording: without volatile fields, and with known values
+    /// replaced by their names.
     fn normal(&mut self, step: &Map<String, Value>, message: &DynamicMessage) -> Value {
         let mut value = rpc::to_json(message);
         for (name, field) in step
@@ -467,7 +473,8 @@ impl Runner {
     fn request(&self, step: &Map<String, Value>, descriptor: MessageDescriptor) -> DynamicMessage {
         let mut json = step.get("request").cloned().unwrap_or(json!({}));
         if text(step, "rpc") == Some("KV/Compact") {
-            // The following steps expect the history to be gone; the response is the same, only later.
+            // The following steps expect the history to be gone; the response is the same, only
+            // later.
             json["physical"] = json!(true);
         }
         self.expand(&mut json, &descriptor);

@@ -1,7 +1,9 @@
-//! Compares `/metrics` of a member after one call of everything with those of etcd 3.7.1 after the same calls.
+//! Compares `/metrics` of a member after one call of everything with those of etcd 3.7.1 after the
+//! same calls.
 //!
-//! `tests/golden/metrics.txt` contains the values; types, labels and bounds are in `crates/platform/src/metrics/testdata/families.txt`.
-//! With `ETCD=path` the test runs with etcd instead, which is how the values were recorded.
+//! `tests/golden/metrics.txt` contains the values; types, labels and bounds are in
+//! `crates/platform/src/metrics/testdata/families.txt`. With `ETCD=path` the test runs with etcd
+//! instead, which is how the values were recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Migrates directories of upstream etcd, and rolls them back. `tests/data/upstream-data` has the directories.
+//! Migrates directories of upstream etcd, and rolls them back. `tests/data/upstream-data` has the
+//! directories.
 
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
@@ -106,7 +107,8 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&both).into_owned()
 }
 
-/// Migration and rollback: keys, users and alarms stay, and so does the member. `ETCD=path` starts etcd 3.5 in between.
+/// Migration and rollback: keys, users and alarms stay, and so does the member. `ETCD=path` starts
+/// etcd 3.5 in between.
 #[test]
 fn upstream_data_is_migrated_served_and_rolled_back() {
     let directory = unpack("3.5.36-plain");
@@ -137,7 +139,8 @@ fn upstream_data_is_migrated_served_and_rolled_back() {
     let output = migrate(directory.path(), &["--to=3.5"]);
     assert!(output.status.success(), "{}", text(&output));
     assert!(member.join("snap/db").exists() && !member.join("state.redb").exists());
-    // etcd must replay no earlier segment, where it would revive replaced entries. Both names end with an index.
+    // etcd must replay no earlier segment, where it would revive replaced entries. Both names end
+    // with an index.
     let last_index = |directory: &str, extension: &str| {
         let files = std::fs::read_dir(member.join(directory)).expect("directory");
         let names = files.map(|file| file.expect("file").file_name().into_string().expect("name"));
@@ -189,7 +192,8 @@ fn the_database_stays_on_the_volume_of_the_snap_directory() {
     assert!(member.join("state.redb").symlink_metadata().is_err());
 }
 
-/// An operator who downgrades etcd starts the older program on the same data, without any other step.
+/// An operator who downgrades etcd starts the older program on the same data, without any other
+/// step.
 #[test]
 fn during_a_downgrade_a_member_that_stops_leaves_data_for_the_older_version() {
     let directory = unpack("3.7.1-downgrade");
@@ -389,7 +393,8 @@ fn v2_keys_beside_an_unused_database_need_consent() {
     assert!(server.log().contains("dropping the keys"));
 }
 
-/// A snapshot of a single member named `before` in the format of 3.7, restored as `m1` by etcdctl 3.4.23.
+/// A snapshot of a single member named `before` in the format of 3.7, restored as `m1` by etcdctl
+/// 3.4.23.
 #[test]
 fn a_restore_by_etcd_3_4_has_the_members_of_the_new_cluster() {
     let directory = unpack_file("3.4/restored");
@@ -415,7 +420,8 @@ fn a_restore_by_etcd_3_4_has_the_members_of_the_new_cluster() {
     }
 }
 
-/// A member of two has run etcd 3.5 once, which has stored that configuration. Under 3.4 again, a third member has joined.
+/// A member of two has run etcd 3.5 once, which has stored that configuration. Under 3.4 again, a
+/// third member has joined.
 #[test]
 fn a_configuration_from_an_aborted_upgrade_is_ignored() {
     let directory = unpack_file("3.4/aborted-upgrade");

@@ -1,5 +1,5 @@
-//! A single connection that carries everything, like that of a Kubernetes API server: many calls of each kind at the
-//! same time.
+//! A single connection that carries everything, like that of a Kubernetes API server: many calls of
+//! each kind at the same time.
 
 use std::time::Duration;
 
@@ -158,7 +158,8 @@ async fn a_client_that_learns_late_that_the_member_stops_loses_no_write() {
     for (at, (response, _request)) in writes.into_iter().enumerate() {
         match status(response).await {
             Ok(status) => assert_eq!(status, "0"),
-            // Begun in the moment in which the client learned of the stop. Clients repeat such a call themselves.
+            // Begun in the moment in which the client learned of the stop. Clients repeat such a
+            // call themselves.
             Err(error) if at + 1 == count && is_rejected(&error) => break,
             Err(error) => panic!("write {at} of {count}: {error}"),
         }
@@ -189,8 +190,9 @@ async fn revision(member: &Member) -> i64 {
     response.header.expect("header").revision
 }
 
-/// A stopping member waits 5 s for clients that still send requests, but disconnects silent ones after 1 s. A write
-/// between the two shows which applied. A stalled member can accept it once; one that waits for silent clients always does.
+/// A stopping member waits 5 s for clients that still send requests, but disconnects silent ones
+/// after 1 s. A write between the two shows which applied. A stalled member can accept it once; one
+/// that waits for silent clients always does.
 #[tokio::test]
 async fn a_stopping_member_does_not_wait_for_a_silent_client() {
     for _ in 0..5 {

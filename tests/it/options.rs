@@ -14,7 +14,8 @@ use crate::skip::skip;
 #[test]
 fn memory_is_locked_or_the_start_fails() {
     const REFUSED: i32 = 78;
-    // Check whether this host permits it: without a usable directory, the process exits after locking its memory.
+    // Check whether this host permits it: without a usable directory, the process exits after
+    // locking its memory.
     let words = ["--memory-mlock", "--data-dir=/proc/none"];
     let tried = Command::new(env!("CARGO_BIN_EXE_etcd"))
         .args(words)

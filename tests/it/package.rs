@@ -1,4 +1,5 @@
-//! `etcd package` on a host that is a directory, and hosts with two data directories. `tests/lab` has dpkg, rpm and systemd.
+//! `etcd package` on a host that is a directory, and hosts with two data directories. `tests/lab`
+//! has dpkg, rpm and systemd.
 
 use std::fs;
 use std::os::unix::fs::symlink;

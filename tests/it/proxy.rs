@@ -133,7 +133,8 @@ fn gateway_threads_use_batch_scheduling() {
     for thread in std::fs::read_dir(threads).expect("threads") {
         let path = thread.expect("thread").path().join("stat");
         let stat = std::fs::read_to_string(path).expect("stat");
-        // Its name is in parentheses and may contain spaces; the policy is the 39th field behind it.
+        // Its name is in parentheses and may contain spaces; the policy is the 39th field behind
+        // it.
         let (_, fields) = stat.rsplit_once(") ").expect("name");
         let policy = fields.split(' ').nth(38);
         assert_eq!(policy, Some("3"), "SCHED_BATCH: {stat}");
@@ -197,7 +198,8 @@ fn watchers_behind_a_proxy_share_a_watch_and_miss_nothing() {
     // The watch resumes at the next revision, and no event is repeated.
     member.kill();
     member.restart();
-    // A write is not retried if it finds the broken connection. The health check gives up after a second.
+    // A write is not retried if it finds the broken connection. The health check gives up after a
+    // second.
     wait_for("healthy proxy", || {
         let request = "GET /proxy/health HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
         let (_, health) = exchange(address, request);

@@ -4,15 +4,15 @@ use std::process::Command;
 
 use etcd_harness::{Capture, Member};
 
-/// What a cluster of two members of d6e76ab has left: the data directories `m0` and `m1`, the objects in `witness`, an encrypted
-/// `archive` and its `recovery.key`. After the archiver and `m1` had stopped, `m0` wrote the key `alone`, reported
-/// `hashkv.json`, and was killed.
+/// What a cluster of two members of d6e76ab has left: the data directories `m0` and `m1`, the
+/// objects in `witness`, an encrypted `archive` and its `recovery.key`. After the archiver and `m1`
+/// had stopped, `m0` wrote the key `alone`, reported `hashkv.json`, and was killed.
 pub fn d6e76ab() -> tempfile::TempDir {
     unpack("d6e76ab")
 }
 
-/// What a single member of 7f3e35d0 has left: its `data`, and a compressed `archive`. After the archiver had stopped, it wrote
-/// the key `last`, reported `hashkv.txt`, and was killed.
+/// What a single member of 7f3e35d0 has left: its `data`, and a compressed `archive`. After the
+/// archiver had stopped, it wrote the key `last`, reported `hashkv.txt`, and was killed.
 pub fn v0_3_0() -> tempfile::TempDir {
     unpack("7f3e35d0")
 }

@@ -100,8 +100,9 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     }
 }
 
-/// After a power failure, a member may start first, and without the disk that was to be mounted. It has acknowledged a write that
-/// the next one to start does not have, so these two must not continue without the third.
+/// After a power failure, a member may start first, and without the disk that was to be mounted. It
+/// has acknowledged a write that the next one to start does not have, so these two must not
+/// continue without the third.
 #[test]
 fn a_member_that_lost_its_data_cannot_vote_even_if_it_starts_first() {
     let mut members = Member::start_cluster(&[env!("CARGO_BIN_EXE_etcd").as_ref(); 3], &[]);

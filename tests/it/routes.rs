@@ -1,5 +1,6 @@
-//! Every route of every listener, with every kind of caller. The routes come from the routers' tables, and `routes.txt` has the
-//! decision for each, so a route cannot be added without one. `docs/reference/threat-model.md` gives the reasons.
+//! Every route of every listener, with every kind of caller. The routes come from the routers'
+//! tables, and `routes.txt` has the decision for each, so a route cannot be added without one.
+//! `docs/reference/threat-model.md` gives the reasons.
 //!
 //! The PKI agent does not speak HTTP; `crates/pki/src/tests/callers.rs` does the same for it.
 
@@ -392,7 +393,8 @@ impl World {
                     http2::handshake(TokioExecutor::new(), io).await.ok()?;
                 tokio::spawn(connection);
                 let response = sender.send_request(request.map(Full::new));
-                // A request that is queued while the connection closes only fails once its sender is gone.
+                // A request that is queued while the connection closes only fails once its sender
+                // is gone.
                 drop(sender);
                 return Some(first_part(response.await.ok()?).await);
             }

@@ -1,4 +1,5 @@
-//! gRPC calls by name with JSON messages, based on the project's proto files, for scripted scenarios.
+//! gRPC calls by name with JSON messages, based on the project's proto files, for scripted
+//! scenarios.
 
 use std::path::Path;
 use std::sync::LazyLock;

@@ -1,4 +1,5 @@
-//! What large databases need, shown on small ones: cheap compactions that end no reader, and cold reads that delay nobody else.
+//! What large databases need, shown on small ones: cheap compactions that end no reader, and cold
+//! reads that delay nobody else.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

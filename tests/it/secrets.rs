@@ -1,4 +1,5 @@
-//! Passwords, tokens and keys are not written anywhere, and failed logins are logged without flooding the log.
+//! Passwords, tokens and keys are not written anywhere, and failed logins are logged without
+//! flooding the log.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,5 +1,5 @@
-//! `etcd cluster` and `etcd cert` on simulated hosts. Commands are killed after each of their steps; `tests/lab` runs them
-//! under systemd.
+//! `etcd cluster` and `etcd cert` on simulated hosts. Commands are killed after each of their
+//! steps; `tests/lab` runs them under systemd.
 
 mod automation;
 mod day_two;

@@ -25,7 +25,8 @@ static PROGRAM: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
         return None;
     }
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("store");
-    // Each test may be a process of its own. The first one builds, and Go leaves a current program alone.
+    // Each test may be a process of its own. The first one builds, and Go leaves a current program
+    // alone.
     let lock = File::create(program.with_extension("lock")).expect("lock file");
     lock.lock().expect("lock");
     let built = Command::new("go")
@@ -68,7 +69,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// `policy`: `backup` or `witness` for the manual's minimal one, or `all`. `None`: the test is skipped.
+    /// `policy`: `backup` or `witness` for the manual's minimal one, or `all`. `None`: the test is
+    /// skipped.
     pub fn start(profile: &'static str, policy: &str) -> Option<Self> {
         let directory = tempfile::tempdir().expect("temporary directory");
         let mut process = Command::new(PROGRAM.as_ref()?)
@@ -92,7 +94,8 @@ impl Store {
         })
     }
 
-    /// A prefix in the store that `tests/stores` has started, if any. Tests cannot control or inspect such a store.
+    /// A prefix in the store that `tests/stores` has started, if any. Tests cannot control or
+    /// inspect such a store.
     pub fn external(prefix: &str) -> Option<Self> {
         let description = std::env::var("EXTERNAL_STORE").ok()?;
         let (bucket, variables) = description.split_once(' ').expect("a bucket and variables");
@@ -122,7 +125,8 @@ impl Store {
         });
     }
 
-    /// Changes the settings that an object names, such as `{"down": true}`. `tests/object-store/control.go` lists them.
+    /// Changes the settings that an object names, such as `{"down": true}`.
+    /// `tests/object-store/control.go` lists them.
     pub fn set(&self, settings: Value) {
         self.control("POST", "settings", &settings.to_string());
     }

@@ -11,7 +11,8 @@ use crate::skip::skip;
 
 const IN_USE: &str = "address already in use";
 
-/// Checks a unit whose properties are given as shell assignments. Expects the error, or success if that is empty.
+/// Checks a unit whose properties are given as shell assignments. Expects the error, or success if
+/// that is empty.
 fn check(properties: &str, client: &str, flags: &str, error: &str) -> String {
     check_with("", properties, client, flags, error)
 }

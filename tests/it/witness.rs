@@ -200,7 +200,8 @@ fn a_store_that_ignores_a_condition_is_rejected_and_an_outage_only_warns() {
         "member add m2 --peer-urls=http://127.0.0.1:1 --promote",
         "downgrade enable 3.6",
     ] {
-        // At first, a member is rejected because the others have not been connected for long enough.
+        // At first, a member is rejected because the others have not been connected for long
+        // enough.
         let output = wait_for(rejected, || {
             Some(pair.members[0].ctl(rejected).combined())
                 .filter(|(_, it)| !it.contains("unhealthy cluster"))

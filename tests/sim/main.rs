@@ -14,18 +14,20 @@
 //! cargo test --test sim -- --witness --seeds 1000    two members and a witness; also with one seed, or --planted
 //! ```
 //!
-//! A member is the server's own pipeline on a simulated disk (`member.rs`). The world schedules the steps of its threads.
+//! A member is the server's own pipeline on a simulated disk (`member.rs`). The world schedules the
+//! steps of its threads.
 //!
-//! A run has three phases. First everything may fail: messages are lost, repeated, delayed and reordered, links break
-//! in one direction, disks stall and tear what was not synced, members crash, freeze, join, leave and lag. Then one
-//! quorum heals, and must serve although the faults of the others are permanent (`world/liveness.rs`). At last the whole
-//! world heals, and the cluster must agree and serve within a time limit. The checks in `checks/` watch throughout.
+//! A run has three phases. First everything may fail: messages are lost, repeated, delayed and
+//! reordered, links break in one direction, disks stall and tear what was not synced, members
+//! crash, freeze, join, leave and lag. Then one quorum heals, and must serve although the faults of
+//! the others are permanent (`world/liveness.rs`). At last the whole world heals, and the cluster
+//! must agree and serve within a time limit. The checks in `checks/` watch throughout.
 //!
 //! In every fourth run, a minority of the disks also lose data and fill up (`world/corruption.rs`).
 //! In every sixteenth, all disks are small (`world/space.rs`).
 //!
-//! Which kinds of failure a run has, and how often, is drawn from its seed too: a run with all of them at
-//! once rarely gets far enough to break anything interesting.
+//! Which kinds of failure a run has, and how often, is drawn from its seed too: a run with all of
+//! them at once rarely gets far enough to break anything interesting.
 
 mod checks;
 mod client;
@@ -303,7 +305,8 @@ fn reaches((path, first): (&'static str, u64)) -> Trial {
     })
 }
 
-/// The expected checker finds a planted fault, and the same run passes without it. A release build has no planted faults.
+/// The expected checker finds a planted fault, and the same run passes without it. A release build
+/// has no planted faults.
 fn planted(fault: Fault) -> Trial {
     let trial = Trial::test(format!("planted_{fault:?}"), move || {
         let (checker, first) = expectation(fault);

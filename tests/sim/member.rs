@@ -255,7 +255,8 @@ impl Member {
         Ok(restored)
     }
 
-    /// Queued reads keep the database open, and nothing else would drop them: no process exits here.
+    /// Queued reads keep the database open, and nothing else would drop them: no process exits
+    /// here.
     pub(crate) fn finish_background_work(&mut self) {
         let Some(up) = &mut self.up else { return };
         let _context = RUNTIME.enter();

@@ -12,8 +12,8 @@ pub(crate) fn faults() -> impl Iterator<Item = Fault> {
         .chain(Fault::OF_WITNESS)
 }
 
-/// The checker's part of the violation, and the seed at which the search starts. A change to the order of random draws only
-/// makes the search longer; `--planted` prints the new seeds.
+/// The checker's part of the violation, and the seed at which the search starts. A change to the
+/// order of random draws only makes the search longer; `--planted` prints the new seeds.
 pub(crate) fn expectation(fault: Fault) -> (&'static str, u64) {
     match fault {
         Fault::SkipFsync => ("durable:", 72),

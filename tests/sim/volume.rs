@@ -1,4 +1,5 @@
-//! A small file system on a simulated disk: files are sparse, and another program competes for the free blocks.
+//! A small file system on a simulated disk: files are sparse, and another program competes for the
+//! free blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

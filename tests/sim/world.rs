@@ -189,7 +189,8 @@ pub(crate) struct World {
     /// The new ID of each member that is being replaced.
     replacements: BTreeMap<u64, u64>,
     replicas: Arc<corruption::Replicas>,
-    /// The sender and its incarnation, for each member that is receiving a snapshot. It takes one at a time.
+    /// The sender and its incarnation, for each member that is receiving a snapshot. It takes one
+    /// at a time.
     receiving: BTreeMap<u64, (u64, u64)>,
     /// Their indexes.
     password_changes: BTreeSet<u64>,
@@ -225,7 +226,8 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Some faults get a scenario in which they show more often. It does not depend on whether the fault is planted.
+    /// Some faults get a scenario in which they show more often. It does not depend on whether the
+    /// fault is planted.
     pub(crate) fn new(seed: u64, fault: Option<Fault>, is_verbose: bool) -> Self {
         let mut random = Random::new(seed);
         let mut swarm = Swarm::draw(&mut random);
@@ -284,7 +286,8 @@ impl World {
                 (swarm.faults, swarm.overtakes_checkpoints) = (vec![FaultKind::Lag], true);
             }
             Some(Fault::ConfigureAfterSnapshot) => {
-                // A change must wait for a stalled apply thread, while a snapshot with a later one arrives.
+                // A change must wait for a stalled apply thread, while a snapshot with a later one
+                // arrives.
                 swarm.stress_pipeline();
                 (swarm.other, swarm.clients) = (Implementation::Current, 2);
                 swarm.faults = vec![FaultKind::Lag];

@@ -52,7 +52,8 @@ impl Site {
 
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// The call with this number at a site fails. If the fault persists, so do all later calls that can have this error.
+    /// The call with this number at a site fails. If the fault persists, so do all later calls that
+    /// can have this error.
     Error {
         site: Site,
         number: u64,
@@ -123,7 +124,8 @@ fn is_open(call: &Call, path: &Path) -> bool {
 struct Writeback {
     file: File,
     dirty: BTreeMap<u64, Vec<u8>>,
-    /// Those of a failed sync. Linux marks them clean, so they stay lost unless they are written again.
+    /// Those of a failed sync. Linux marks them clean, so they stay lost unless they are written
+    /// again.
     lost: BTreeMap<u64, Vec<u8>>,
 }
 

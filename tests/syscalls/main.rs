@@ -7,8 +7,9 @@
 //! cargo test --test syscalls -- downgrade_stops --stops 100 --older /path/to/etcd-3.6
 //! ```
 //!
-//! A run without faults lists an operation's calls. After each fault, a failed write or sync must have been reported, and a later
-//! start must have everything that was acknowledged. Pages whose sync has failed are lost before that start.
+//! A run without faults lists an operation's calls. After each fault, a failed write or sync must
+//! have been reported, and a later start must have everything that was acknowledged. Pages whose
+//! sync has failed are lost before that start.
 
 mod downgrade;
 mod injector;

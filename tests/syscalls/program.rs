@@ -19,7 +19,8 @@ use crate::seccomp;
 pub const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
 pub const ETCDCTL: &str = env!("CARGO_BIN_EXE_etcdctl");
 pub const ETCDUTL: &str = env!("CARGO_BIN_EXE_etcdutl");
-/// How long an operation may go on after a fault, before it counts as waiting for the disk to recover.
+/// How long an operation may go on after a fault, before it counts as waiting for the disk to
+/// recover.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// One run of an operation. Faults hit the files below its working directory.

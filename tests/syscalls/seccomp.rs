@@ -1,4 +1,5 @@
-//! Intercepts the file system calls of a child with seccomp's user notifications, which need no privileges.
+//! Intercepts the file system calls of a child with seccomp's user notifications, which need no
+//! privileges.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,7 +1,7 @@
 //! Files do not import each other in cycles, nor do the top-level modules of a crate.
 //!
-//! A file imports another if it names something defined there, whether by its full path or through a re-export. What a
-//! `mod.rs` only re-exports is its table of contents and no import.
+//! A file imports another if it names something defined there, whether by its full path or through
+//! a re-export. What a `mod.rs` only re-exports is its table of contents and no import.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -158,7 +158,8 @@ fn uses(code: &str) -> impl Iterator<Item = (bool, &str)> {
     })
 }
 
-/// A path of this crate as seen from its root; `None` for those of other crates and of names in scope.
+/// A path of this crate as seen from its root; `None` for those of other crates and of names in
+/// scope.
 fn absolute(
     module: &[String],
     path: &str,

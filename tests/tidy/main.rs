@@ -10,7 +10,8 @@ mod wings;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What `etcd-core` must not use of the standard library and of `etcd-base`. Its manifest keeps out the rest.
+/// What `etcd-core` must not use of the standard library and of `etcd-base`. Its manifest keeps out
+/// the rest.
 const IMPURE: &[&str] = &[
     "time::Instant",
     "SystemTime",
@@ -32,7 +33,8 @@ const EXCUSED: &[(&str, &str, &str)] = &[(
 
 const FILE_LINES_MAX: usize = 900;
 
-/// The source directories of the workspace, except for `raft-proto`, which mirrors another project's crate.
+/// The source directories of the workspace, except for `raft-proto`, which mirrors another
+/// project's crate.
 fn roots() -> Vec<PathBuf> {
     let crates = fs::read_dir("crates").unwrap();
     let mut roots: Vec<_> = crates.map(|it| it.unwrap().path().join("src")).collect();
@@ -99,7 +101,8 @@ fn is_test_file(path: &Path) -> bool {
         || path.ends_with("mvcc/model.rs")
 }
 
-/// The source with whole paths in place of groups: `a::{b, c::{d, e}}` becomes `a::b, a::c::d, a::c::e`.
+/// The source with whole paths in place of groups: `a::{b, c::{d, e}}` becomes
+/// `a::b, a::c::d, a::c::e`.
 fn without_groups(code: &str) -> String {
     let mut flat = String::new();
     let mut prefixes = Vec::new();

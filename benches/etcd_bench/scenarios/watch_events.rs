@@ -67,8 +67,8 @@ pub(super) fn run(site: &Site<'_>) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// etcd sends each event in its own frame, and h2 closes a connection when the overhead of unread frames exceeds half of the
-/// connection window. The stream windows must fill first.
+/// etcd sends each event in its own frame, and h2 closes a connection when the overhead of unread
+/// frames exceeds half of the connection window. The stream windows must fill first.
 fn for_stalling(endpoint: Endpoint) -> Endpoint {
     endpoint
         .initial_stream_window_size(64 << 10)
@@ -134,7 +134,8 @@ async fn receive((_, responses): &mut OpenWatch, count: u64) -> Result<()> {
     Ok(())
 }
 
-/// The p99 delay of a key's only watcher, while key 0 is busy and its `stalled` watchers have filled their buffers.
+/// The p99 delay of a key's only watcher, while key 0 is busy and its `stalled` watchers have
+/// filled their buffers.
 async fn delay_milliseconds(server: &Server, channel: &Channel, stalled: u64) -> Result<f64> {
     let mut kv = KvClient::new(channel.clone());
     let busy = tokio::spawn(async move {

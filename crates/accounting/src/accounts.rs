@@ -1,8 +1,8 @@
 //! Counters per user and connection, over a sliding window and in bounded memory.
 //!
-//! Counters only grow: the window is their difference to the totals saved when its oldest interval began. When a table is full, a
-//! new client is counted by its host, and then with all others, so no count is lost. An account stays while a call or a lease refers
-//! to it.
+//! Counters only grow: the window is their difference to the totals saved when its oldest interval
+//! began. When a table is full, a new client is counted by its host, and then with all others, so
+//! no count is lost. An account stays while a call or a lease refers to it.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -143,7 +143,8 @@ impl Accounts {
             .unwrap_or_default()
     }
 
-    /// Starts the next interval, and forgets clients that have nothing in the window and nothing open.
+    /// Starts the next interval, and forgets clients that have nothing in the window and nothing
+    /// open.
     pub(super) fn advance(&self) {
         for table in self.tables() {
             table.lock().retain(|_, account| {

@@ -1,7 +1,9 @@
-//! The memory of waiting requests that has already arrived. Flow control cannot hold it back, so it has a limit of its own.
+//! The memory of waiting requests that has already arrived. Flow control cannot hold it back, so it
+//! has a limit of its own.
 //!
-//! Each share is in three sums until it is dropped: the member's, its connection's and its account's. A connection may hold a multiple
-//! of what is still free, so the largest holder is rejected first. Its minimum is granted even if the backlog is full.
+//! Each share is in three sums until it is dropped: the member's, its connection's and its
+//! account's. A connection may hold a multiple of what is still free, so the largest holder is
+//! rejected first. Its minimum is granted even if the backlog is full.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -16,7 +18,8 @@ const CONNECTION_FACTOR: u64 = 7;
 const CONNECTION_BYTES_MIN: u64 = 1 << 20;
 /// See [`Backlog::takes_whole`].
 const FIRST_BYTES_MAX: u64 = 2 << 20;
-/// The windows of waiting requests must not fill that of their connection, which would stall the requests that have memory.
+/// The windows of waiting requests must not fill that of their connection, which would stall the
+/// requests that have memory.
 const WINDOWS_BYTES_MAX: u64 = 192 << 20;
 
 pub(super) struct Backlog {
@@ -71,8 +74,9 @@ impl Backlog {
                 .max(CONNECTION_BYTES_MIN)
     }
 
-    /// Whether a request that does not fit the budget is received at once. A connection's first few are, while the backlog is
-    /// small: until a write has been received, all later ones wait for it.
+    /// Whether a request that does not fit the budget is received at once. A connection's first few
+    /// are, while the backlog is small: until a write has been received, all later ones wait for
+    /// it.
     pub(super) fn takes_whole(&self, connection: &Connection, bytes: u64) -> bool {
         let by_connection = connection.backlog_bytes().load(Relaxed);
         let is_among_first =

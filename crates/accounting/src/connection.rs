@@ -86,7 +86,8 @@ impl Connection {
         self.0.has_input_ended.store(true, Ordering::Relaxed);
     }
 
-    /// Whether an HTTP/1 client has closed or half-closed. It may still wait for a response, or have sent its next write elsewhere.
+    /// Whether an HTTP/1 client has closed or half-closed. It may still wait for a response, or
+    /// have sent its next write elsewhere.
     pub fn has_input_ended(&self) -> bool {
         self.0.has_input_ended.load(Ordering::Relaxed)
     }

@@ -1,7 +1,8 @@
-//! Wakes the streams of a large fan-out in batches, so that other calls do not queue behind all of them (ADR 60).
+//! Wakes the streams of a large fan-out in batches, so that other calls do not queue behind all of
+//! them (ADR 60).
 //!
-//! Between two batches the runtime polls its sockets and runs the tasks that are ready. A stream that waits for its turn collects
-//! further events, and sends them together.
+//! Between two batches the runtime polls its sockets and runs the tasks that are ready. A stream
+//! that waits for its turn collects further events, and sends them together.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -88,7 +89,8 @@ impl FanOut {
         FAN_OUTS.fetch_add(1, Relaxed);
         let mut credited = COMPETING_NANOS.load(Relaxed);
         loop {
-            // Grows with the other ready tasks, so that deliveries keep their share of a saturated runtime.
+            // Grows with the other ready tasks, so that deliveries keep their share of a saturated
+            // runtime.
             let count = BATCH_STREAMS * runtime.num_workers() + runtime.global_queue_depth() / 4;
             let before = std::mem::replace(&mut credited, COMPETING_NANOS.load(Relaxed));
             let count = count.max(((credited - before) / NANOS_PER_STREAM) as usize);
@@ -99,7 +101,8 @@ impl FanOut {
                 done => break *done = None,
             }
             batch.drain(..).for_each(Waker::wake);
-            // A task that wakes itself goes to the end of the run queue, behind this batch. `yield_now` only waits for the sockets.
+            // A task that wakes itself goes to the end of the run queue, behind this batch.
+            // `yield_now` only waits for the sockets.
             poll_fn(|context| Poll::Ready(context.waker().wake_by_ref())).await;
             futures_util::pending!();
             tokio::task::yield_now().await;

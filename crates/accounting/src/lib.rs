@@ -1,6 +1,7 @@
 //! The clients of a member: what each one costs, and its share of the memory budget (ADR 35).
 //!
-//! Every call has a [`Meter`], which travels with the work done for it and charges its client's account.
+//! Every call has a [`Meter`], which travels with the work done for it and charges its client's
+//! account.
 
 #![forbid(unsafe_code)]
 

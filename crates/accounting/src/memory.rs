@@ -1,9 +1,11 @@
 //! The memory budget for requests, responses and watch buffers.
 //!
-//! [`Budget`] decides who gets memory and who loses it. This module adds the lock, the wake-ups and the signs of progress.
+//! [`Budget`] decides who gets memory and who loses it. This module adds the lock, the wake-ups and
+//! the signs of progress.
 //! * Every change is followed by a round of grants under the same lock, so no waiter is forgotten.
 //! * A [`Reservation`] owns its share, waiting or granted, and releases it when it is dropped.
-//! * Reclaimers run and released owners are dropped without the lock, because both can release further shares.
+//! * Reclaimers run and released owners are dropped without the lock, because both can release
+//!   further shares.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -52,7 +54,8 @@ struct Owner {
 pub(super) struct Memory {
     budget: Mutex<MemoryState>,
     live_events: OnceLock<Footprint>,
-    /// When memory last overflowed, was reclaimed or was waited for too long, in seconds since 1970; 0: never.
+    /// When memory last overflowed, was reclaimed or was waited for too long, in seconds since
+    /// 1970; 0: never.
     pub(super) exhausted_at: AtomicI64,
     log_limit: RateLimit<String>,
 }
@@ -237,7 +240,8 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         if let Some((memory, id)) = &self.0 {
             let mut budget = memory.budget.lock();
-            // A round of grants visits every waiting connection, and live events free nothing for them.
+            // A round of grants visits every waiting connection, and live events free nothing for
+            // them.
             let frees_memory = !budget.is_live(*id);
             let _owner = budget.release(*id);
             if frees_memory {
@@ -263,7 +267,8 @@ impl Reservation {
         }
     }
 
-    /// Keeps the reservation until the last reference to these bytes is dropped, which is when they have been sent.
+    /// Keeps the reservation until the last reference to these bytes is dropped, which is when they
+    /// have been sent.
     pub fn attach_to(self, bytes: Vec<u8>) -> Bytes {
         struct Reserved {
             bytes: Vec<u8>,

@@ -49,7 +49,8 @@ impl Limit {
     }
 }
 
-/// Cheap to clone. The default one is for a member's own work, which is neither counted nor limited.
+/// Cheap to clone. The default one is for a member's own work, which is neither counted nor
+/// limited.
 #[derive(Clone, Default)]
 pub struct Meter(pub(super) Option<Arc<Call>>);
 
@@ -62,7 +63,8 @@ pub(super) struct Call {
     certificate_name: Option<Arc<str>>,
     user: OnceLock<Arc<str>>,
     account: OnceLock<Arc<Account>>,
-    /// Usage that is not charged yet, because the user is only known once the first request has been handled.
+    /// Usage that is not charged yet, because the user is only known once the first request has
+    /// been handled.
     pending: Counters,
     used_nanoseconds: AtomicU64,
     times: Mutex<CallTimes>,
@@ -137,8 +139,8 @@ impl Drop for Call {
 }
 
 impl Meter {
-    /// Creates the meter for a call of the RPC with the path `method`. One that `is_endless` is never listed as an expensive
-    /// request.
+    /// Creates the meter for a call of the RPC with the path `method`. One that `is_endless` is
+    /// never listed as an expensive request.
     pub fn new(
         clients: &Arc<Clients>,
         method: &'static str,
@@ -327,7 +329,8 @@ impl Meter {
         Overloaded
     }
 
-    /// Counts a wait, which fails once the call's connection has not been served for `timeout`. A burst is only slowed down.
+    /// Counts a wait, which fails once the call's connection has not been served for `timeout`. A
+    /// burst is only slowed down.
     pub async fn wait<T>(
         &self,
         limit: Limit,
@@ -380,7 +383,8 @@ impl Meter {
         }
     }
 
-    /// How much of a response may be passed to the transport at once. Small frames show that a slow client still reads.
+    /// How much of a response may be passed to the transport at once. Small frames show that a slow
+    /// client still reads.
     pub fn frame_bytes_max(&self) -> Option<usize> {
         let call = self.0.as_ref()?;
         call.has_response_memory

@@ -21,10 +21,12 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const EXPENSIVE_MAX: usize = 20;
 const EXPENSIVE_AGE_MAX: Duration = Duration::from_secs(300);
 
-/// The range of a stream's HTTP/2 flow-control window. The largest request fits into the upper end by default.
+/// The range of a stream's HTTP/2 flow-control window. The largest request fits into the upper end
+/// by default.
 pub const STREAM_WINDOW_BYTES_MIN: u32 = 256 << 10;
 const STREAM_WINDOW_BYTES_MAX: u32 = 1600 << 10;
-/// The window is this fraction of the memory budget, so that the backlog has room for as many waiting requests on any machine.
+/// The window is this fraction of the memory budget, so that the backlog has room for as many
+/// waiting requests on any machine.
 const STREAM_WINDOW_PART: u64 = 1024;
 
 pub struct Clients {
@@ -83,7 +85,8 @@ impl Clients {
     /// Reclaims memory, and moves the window. Never ends.
     pub async fn run(self: Arc<Self>) {
         loop {
-            // Measured by sleeping, so that a pause of this process does not count as a stall of its clients.
+            // Measured by sleeping, so that a pause of this process does not count as a stall of
+            // its clients.
             for _ in 0..INTERVAL.as_millis() / TICK.as_millis() {
                 tokio::time::sleep(TICK).await;
                 self.memory.tick();
@@ -143,8 +146,8 @@ impl Clients {
         }
     }
 
-    /// Assigns leases to a client. `exists` is called with the lock held, so that a lease cannot be claimed after
-    /// [`Clients::lease_revoked`].
+    /// Assigns leases to a client. `exists` is called with the lock held, so that a lease cannot be
+    /// claimed after [`Clients::lease_revoked`].
     pub(super) fn claim_leases(
         &self,
         account: &Arc<Account>,
@@ -167,7 +170,8 @@ impl Clients {
         self.leases.lock().remove(&lease);
     }
 
-    /// Forgets the owners of leases after a snapshot, which does not report which leases have ended.
+    /// Forgets the owners of leases after a snapshot, which does not report which leases have
+    /// ended.
     pub fn forget_leases(&self) {
         self.leases.lock().clear();
     }

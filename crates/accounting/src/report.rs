@@ -10,12 +10,14 @@ use super::accounts::{Account, AccountKey, Count, Source};
 use etcd_base::pb::inspectpb::ClientLoad;
 
 const ROWS_MAX: usize = 100;
-/// Connections with less than this part of all time are combined by user and host, so that many short ones add up.
+/// Connections with less than this part of all time are combined by user and host, so that many
+/// short ones add up.
 const OWN_ROW_PART: u64 = 20;
 /// An estimate for the kernel, TLS and HTTP/2, which do not work within a call.
 const NANOSECONDS_PER_BYTE: u64 = 1;
 
-/// Returns the rows, and the number of further ones. `shares` has the account, size and stall time of each share of the memory budget.
+/// Returns the rows, and the number of further ones. `shares` has the account, size and stall time
+/// of each share of the memory budget.
 pub(super) fn rows(
     accounts: Vec<(AccountKey, Arc<Account>)>,
     shares: &[(Arc<Account>, u64, Duration)],

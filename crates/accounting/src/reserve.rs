@@ -1,8 +1,10 @@
 //! How a call reserves memory for its request, its response and its events.
 //!
-//! A call that cannot get its share waits, and what it already holds counts as backlog. It is rejected if its connection has too much
-//! backlog, or has not been served for [`MEMORY_TIMEOUT`]; watch events are never rejected. Two rules prevent deadlocks:
-//! * The large writes of a connection enter the budget's queue and the write order in the same sequence.
+//! A call that cannot get its share waits, and what it already holds counts as backlog. It is
+//! rejected if its connection has too much backlog, or has not been served for [`MEMORY_TIMEOUT`];
+//! watch events are never rejected. Two rules prevent deadlocks:
+//! * The large writes of a connection enter the budget's queue and the write order in the same
+//!   sequence.
 //! * A call moves its request out of the budget before it waits for the memory of its response.
 
 use std::sync::Arc;
@@ -19,7 +21,8 @@ use crate::Overloaded;
 use etcd_base::footprint::Footprint;
 use etcd_core::admission::{KeySet, Purpose};
 
-/// Smaller requests and responses are only counted if they have to wait, which spares ordinary calls a lock.
+/// Smaller requests and responses are only counted if they have to wait, which spares ordinary
+/// calls a lock.
 pub const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
 /// The memory of a waiting call besides its request.
 pub const CALL_BYTES: usize = 4096;
@@ -109,7 +112,8 @@ impl Meter {
         }
     }
 
-    /// Waits until a request of this size may be received. Meanwhile flow control holds back its sender.
+    /// Waits until a request of this size may be received. Meanwhile flow control holds back its
+    /// sender.
     pub async fn expect_request(&self, bytes: usize) -> Result<RequestMemory, Overloaded> {
         let mut memory = RequestMemory {
             meter: self.clone(),
@@ -121,7 +125,8 @@ impl Meter {
         };
         let may_write = matches!(call.operation(), "Put" | "Txn" | "DeleteRange");
         let granted = {
-            // A write must not wait for one that waits for its memory, so both queues need the same order.
+            // A write must not wait for one that waits for its memory, so both queues need the same
+            // order.
             let _arrival = call.connection.lock_arrivals();
             let (reservation, mut granted) =
                 self.reserve(Purpose::Request, bytes as u64, cancel_of_current_task());
@@ -134,7 +139,8 @@ impl Meter {
                 None => memory.reservation = reservation,
             }
             if may_write {
-                // Its keys are unknown. As in etcd, others may overtake it while it is only being transmitted.
+                // Its keys are unknown. As in etcd, others may overtake it while it is only being
+                // transmitted.
                 let keys = granted
                     .as_ref()
                     .map_or_else(KeySet::default, |_| KeySet::all());
@@ -164,7 +170,8 @@ impl Meter {
             .inspect(|_| self.note_response_memory())
     }
 
-    /// Reserves memory for the response of a long read. The backlog limits how many calls wait for it.
+    /// Reserves memory for the response of a long read. The backlog limits how many calls wait for
+    /// it.
     pub async fn reserve_response(&self, bytes: u64) -> Result<Reservation, Overloaded> {
         self.reserve_to_send(Purpose::Response, bytes).await
     }
@@ -196,8 +203,8 @@ impl Meter {
         Ok(reservation)
     }
 
-    /// Before a call waits for other calls' responses, moves its request from the budget to the backlog. Otherwise waiting
-    /// requests could take all the memory that those responses need.
+    /// Before a call waits for other calls' responses, moves its request from the budget to the
+    /// backlog. Otherwise waiting requests could take all the memory that those responses need.
     pub fn set_request_aside(&self) {
         if let Some(call) = &self.0
             && let Some((id, bytes)) = call.request.get()
@@ -210,7 +217,8 @@ impl Meter {
         }
     }
 
-    /// Makes live events subject to retraction while `all` of them exceed the overflow. They never wait for memory.
+    /// Makes live events subject to retraction while `all` of them exceed the overflow. They never
+    /// wait for memory.
     pub fn register_events(
         &self,
         bytes: usize,
@@ -230,8 +238,8 @@ impl Meter {
         self.try_reserve(Purpose::Events, bytes, retract.clone())
     }
 
-    /// Reserves memory for watch events, which stay in the history meanwhile. After the timeout they are sent without a share,
-    /// since a watch must not fail.
+    /// Reserves memory for watch events, which stay in the history meanwhile. After the timeout
+    /// they are sent without a share, since a watch must not fail.
     pub async fn reserve_events(self, bytes: usize, retract: Reclaimer) -> Reservation {
         let (reservation, granted) = self.reserve(Purpose::Events, bytes as u64, retract);
         if let Some(granted) = granted

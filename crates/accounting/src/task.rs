@@ -1,6 +1,7 @@
 //! Cancels the task of a call or a connection from outside.
 //!
-//! hyper does not poll a response while its client does not read, so only dropping the task resets the stream.
+//! hyper does not poll a response while its client does not read, so only dropping the task resets
+//! the stream.
 
 use std::cell::OnceCell;
 use std::pin::Pin;

@@ -1,7 +1,8 @@
 //! The order of waiting writes, by client (ADR 42).
 //!
-//! A write waits for its tenant's earlier writes to the same keys, so a delayed write is not overtaken. It only ever waits for an
-//! earlier position, so there is no cycle. Dropping an [`OrderedWrite`] wakes those behind it; a tenant without writes has no entry.
+//! A write waits for its tenant's earlier writes to the same keys, so a delayed write is not
+//! overtaken. It only ever waits for an earlier position, so there is no cycle. Dropping an
+//! [`OrderedWrite`] wakes those behind it; a tenant without writes has no entry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -139,7 +139,8 @@ impl ReaderKeys {
         })
     }
 
-    /// This host's default keys, if they can be read. With them, a listing also compares the files of several archivers.
+    /// This host's default keys, if they can be read. With them, a listing also compares the files
+    /// of several archivers.
     pub fn for_listing(variables: &[(String, String)]) -> Self {
         let keys = Self::new(&[], true, variables).ok();
         keys.filter(|it| it.keyring.is_ok()).unwrap_or_default()
@@ -149,7 +150,8 @@ impl ReaderKeys {
         self.keyring.clone().unwrap_or_default()
     }
 
-    /// Fails if an archive needs a key that could not be read, or has files that anybody with access to it could have written.
+    /// Fails if an archive needs a key that could not be read, or has files that anybody with
+    /// access to it could have written.
     pub fn check(&self, catalog: &Catalog) -> Result<(), String> {
         if catalog.find_data(true).is_some() {
             self.keyring.clone()?;
@@ -171,7 +173,8 @@ impl ReaderKeys {
         ))
     }
 
-    /// Whether a snapshot file has to be decrypted or decompressed. An unencrypted one is only rejected together with `--identity`.
+    /// Whether a snapshot file has to be decrypted or decompressed. An unencrypted one is only
+    /// rejected together with `--identity`.
     pub fn needs_decoding(&self, snapshot: &Path) -> Result<bool, String> {
         let is_encrypted = is_encrypted(snapshot);
         if !is_encrypted && self.is_explicit && snapshot.is_file() {

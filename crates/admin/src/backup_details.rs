@@ -1,7 +1,9 @@
-//! What an archiver reports about its archive: the location, the encryption and the last verification.
+//! What an archiver reports about its archive: the location, the encryption and the last
+//! verification.
 //!
-//! `etcd-archive-verify.service` leaves its result in the archiver's state directory. It then needs neither a reachable member nor a
-//! writable archive, whose failures are what it may have to report.
+//! `etcd-archive-verify.service` leaves its result in the archiver's state directory. It then needs
+//! neither a reachable member nor a writable archive, whose failures are what it may have to
+//! report.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! The global flags, the `ETCDCTL_*` variables, and the client they configure.
 //!
-//! The environment is read when a client is created, not earlier: commands that compute their deadline before that
-//! ignore `ETCDCTL_COMMAND_TIMEOUT`, and commands without a client ignore the environment entirely. This is etcd's
-//! behaviour, and scripts rely on it.
+//! The environment is read when a client is created, not earlier: commands that compute their
+//! deadline before that ignore `ETCDCTL_COMMAND_TIMEOUT`, and commands without a client ignore the
+//! environment entirely. This is etcd's behaviour, and scripts rely on it.
 
 use super::print::{Display, Format, eprint};
 use super::{local_member, prompt};
@@ -148,7 +148,8 @@ impl Spec {
     }
 }
 
-/// Whether watches ask for fragments. Only with a receive limit: etcd takes quadratic time to fragment a response.
+/// Whether watches ask for fragments. Only with a receive limit: etcd takes quadratic time to
+/// fragment a response.
 pub fn needs_fragments(flags: &Flags) -> bool {
     let limit = usize::try_from(flags.int("max-recv-bytes"));
     matches!(limit, Ok(1..ClientConfig::RESPONSE_BYTES_MAX))

@@ -1,7 +1,8 @@
 //! Standard input, line by line.
 //!
-//! Files come from many editors: a byte order mark is skipped, and the last line need not be terminated. Line endings of
-//! Windows are left to the callers, which ignore white space at the end of a line.
+//! Files come from many editors: a byte order mark is skipped, and the last line need not be
+//! terminated. Line endings of Windows are left to the callers, which ignore white space at the end
+//! of a line.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Error, ErrorKind, IsTerminal, Read};
@@ -20,15 +21,17 @@ pub(super) fn require_utf8(text: &[u8]) -> std::io::Result<()> {
     }
 }
 
-/// Reads standard input line by line with its own buffer. A `put` inside a transaction that reads its value from
-/// standard input therefore continues after this buffer, which is usually the end of input.
+/// Reads standard input line by line with its own buffer. A `put` inside a transaction that reads
+/// its value from standard input therefore continues after this buffer, which is usually the end of
+/// input.
 pub struct Lines<R = File> {
     input: BufReader<R>,
     /// Whether the input is interactive; ending the input then aborts.
     pub is_terminal: bool,
     /// Number of lines read.
     pub count: usize,
-    /// Whether a read has met the end of input. If it returned a line, that was unterminated and may have been cut off.
+    /// Whether a read has met the end of input. If it returned a line, that was unterminated and
+    /// may have been cut off.
     pub has_ended: bool,
 }
 

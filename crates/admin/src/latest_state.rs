@@ -1,4 +1,5 @@
-//! Compares the latest state of an archive with what members show, since a partial copy of an archive can look complete.
+//! Compares the latest state of an archive with what members show, since a partial copy of an
+//! archive can look complete.
 
 use std::time::Duration;
 
@@ -38,7 +39,8 @@ pub struct MemberRevision {
 }
 
 impl MemberRevision {
-    /// Whether a restore is of this member's history. The operator may have selected a timeline that has ended.
+    /// Whether a restore is of this member's history. The operator may have selected a timeline
+    /// that has ended.
     pub fn is_selected(&self, catalog: &Catalog, selector: Option<&str>) -> bool {
         let mut timelines = catalog.timelines.iter();
         let newest = timelines.rfind(|timeline| timeline.id.cluster_id == self.cluster_id);
@@ -65,15 +67,16 @@ impl MemberRevision {
         newest.is_some_and(|it| it.highest_revision() < self.revision)
     }
 
-    /// Whether it has changes that came after a cluster's revision. An automatic bump at a restore is no change.
+    /// Whether it has changes that came after a cluster's revision. An automatic bump at a restore
+    /// is no change.
     pub fn is_later_than(&self, cluster_id: ClusterId, revision: i64, bump_unit: i64) -> bool {
         let is_successor = self.origin == Some(cluster_id) && self.revision % bump_unit != 0;
         (self.cluster_id == cluster_id || is_successor) && self.revision > revision
     }
 }
 
-/// Queries the members in `ETCDCTL_ENDPOINTS`, or this host's own if `etcd cluster` has set it up. The default endpoint is not
-/// used: an unrelated member there could have the same cluster ID.
+/// Queries the members in `ETCDCTL_ENDPOINTS`, or this host's own if `etcd cluster` has set it up.
+/// The default endpoint is not used: an unrelated member there could have the same cluster ID.
 pub async fn reachable_members(defaults: &[(String, String)]) -> Vec<MemberRevision> {
     let mut variables = defaults.to_vec();
     if variable("ETCDCTL_ENDPOINTS", defaults).is_none() {

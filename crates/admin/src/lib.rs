@@ -1,5 +1,5 @@
-//! What `etcdctl`, `etcdutl` and `etcd cluster` share: connection and recovery flags, archive keys, output formats, prompts and
-//! progress bars.
+//! What `etcdctl`, `etcdutl` and `etcd cluster` share: connection and recovery flags, archive keys,
+//! output formats, prompts and progress bars.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,5 @@
-//! The default connection on a host that `etcd cluster` has set up: to its own member, as the user `root`.
+//! The default connection on a host that `etcd cluster` has set up: to its own member, as the user
+//! `root`.
 
 use std::fs::File;
 
@@ -17,7 +18,8 @@ const CHOSEN: [&str; 6] = [
     "insecure-skip-tls-verify",
 ];
 
-/// The endpoints and TLS files, if the caller can read them and has not asked for another cluster or other files.
+/// The endpoints and TLS files, if the caller can read them and has not asked for another cluster
+/// or other files.
 pub fn connection(invocation: &Invocation, given: &[String]) -> Option<(Vec<String>, TlsOptions)> {
     if CHOSEN.iter().any(|flag| invocation.flags.is_given(flag)) {
         return None;

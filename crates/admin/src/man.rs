@@ -1,4 +1,5 @@
-//! The hidden command `__man DIRECTORY`, which generates man pages from the command tables for packagers.
+//! The hidden command `__man DIRECTORY`, which generates man pages from the command tables for
+//! packagers.
 
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation, clap};

@@ -10,7 +10,8 @@ use etcd_config::{ServiceConfig, host_root};
 /// Subvolumes and datasets of one pool are different devices with about the same free space.
 const SAME_POOL_BYTES_MAX: u64 = 16 << 20;
 
-/// The directories of the data and the WAL, or the closest that this user can see. `None`: they are unknown.
+/// The directories of the data and the WAL, or the closest that this user can see. `None`: they are
+/// unknown.
 static DIRECTORIES: LazyLock<Option<[PathBuf; 2]>> = LazyLock::new(|| {
     let member = ServiceConfig::read(&host_root(), None).ok()?.config.member;
     let visible = |path: PathBuf| {
@@ -22,7 +23,8 @@ static DIRECTORIES: LazyLock<Option<[PathBuf; 2]>> = LazyLock::new(|| {
     Some([visible(member.member_dir())?, visible(member.wal_dir())?])
 });
 
-/// The file system of a directory as the member sees it, unless the member is known to use others. Blocks.
+/// The file system of a directory as the member sees it, unless the member is known to use others.
+/// Blocks.
 pub fn shared_disk(directory: &Path) -> Option<DiskCapacity> {
     let is_of_root = |path: &PathBuf| path.metadata().is_ok_and(|found| found.uid() == 0);
     let capacity = match &*DIRECTORIES {

@@ -1,7 +1,8 @@
 //! Progress bars on stderr.
 //!
-//! On a terminal they are drawn by indicatif. Elsewhere only `check` shows one, like etcd: successive frames on a
-//! single line. Drop the [`Shown`] before printing anything else to the terminal.
+//! On a terminal they are drawn by indicatif. Elsewhere only `check` shows one, like etcd:
+//! successive frames on a single line. Drop the [`Shown`] before printing anything else to the
+//! terminal.
 
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::{IsTerminal, Write};

@@ -1,7 +1,7 @@
 //! Password prompts: the prompt on standard output, the password from standard input without echo.
 //!
-//! If standard input is not a terminal, etcd reads a line from it and reports (through `stty`) that it could not
-//! disable the echo.
+//! If standard input is not a terminal, etcd reads a line from it and reports (through `stty`) that
+//! it could not disable the echo.
 
 use super::input::{BYTE_ORDER_MARK, require_utf8};
 use super::print::eprint;
@@ -44,8 +44,8 @@ fn without_echo<T>(read: impl FnOnce() -> T) -> T {
     response
 }
 
-/// Reads one line byte by byte and without a buffer, so that the rest of the input remains for the next prompt, even
-/// if that is one of another process: scripts can be given all passwords at once.
+/// Reads one line byte by byte and without a buffer, so that the rest of the input remains for the
+/// next prompt, even if that is one of another process: scripts can be given all passwords at once.
 pub fn read_line() -> std::io::Result<Vec<u8>> {
     let mut line = Vec::new();
     let mut byte = [0];
@@ -54,7 +54,8 @@ pub fn read_line() -> std::io::Result<Vec<u8>> {
         line.push(byte[0]);
     }
     require_utf8(&line)?;
-    // A file saved on Windows may start with a byte order mark and end lines with a carriage return.
+    // A file saved on Windows may start with a byte order mark and end lines with a carriage
+    // return.
     while line.starts_with(BYTE_ORDER_MARK) {
         line.drain(..BYTE_ORDER_MARK.len());
     }

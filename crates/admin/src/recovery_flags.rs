@@ -85,8 +85,8 @@ pub fn selector(invocation: &Invocation) -> Option<String> {
     Some(invocation.flags.text("timeline")).filter(|selector| !selector.is_empty())
 }
 
-/// The target that `--at`, `--revision` and `--index` name. An empty value, as of a variable that is not set, never means the
-/// latest state.
+/// The target that `--at`, `--revision` and `--index` name. An empty value, as of a variable that
+/// is not set, never means the latest state.
 pub fn target(
     at: Option<&str>,
     revision: Option<u64>,

@@ -15,7 +15,8 @@ static CREATED: Mutex<Option<Vec<PathBuf>>> = Mutex::new(None);
 /// The command may still be creating files.
 const REMOVAL_ATTEMPTS: usize = 3;
 
-/// Creates a directory that is removed when it is dropped, or when SIGINT, SIGTERM or SIGHUP ends the process.
+/// Creates a directory that is removed when it is dropped, or when SIGINT, SIGTERM or SIGHUP ends
+/// the process.
 pub fn private_scratch(parent: &Path) -> Result<ScratchDirectory, Failure> {
     let mut created = CREATED.lock();
     if created.is_none() {

@@ -1,6 +1,7 @@
 //! What a member serves: the gRPC services, the HTTP endpoints and the console.
 //!
-//! Handlers validate, authenticate and translate. State belongs to `etcd-member`, connections and framing to `etcd-http`.
+//! Handlers validate, authenticate and translate. State belongs to `etcd-member`, connections and
+//! framing to `etcd-http`.
 
 #![forbid(unsafe_code)]
 

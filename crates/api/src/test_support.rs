@@ -94,7 +94,8 @@ impl TestMember {
     }
 }
 
-/// Not `async`: an async function is compiled again in every crate that calls it, and this one contains all services.
+/// Not `async`: an async function is compiled again in every crate that calls it, and this one
+/// contains all services.
 fn serve(listener: tokio::net::TcpListener, services: Services) {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {

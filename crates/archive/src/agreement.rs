@@ -1,7 +1,8 @@
 //! Checks whether independently written files share the same history.
 //!
-//! One archiver's files form a hash chain. Where a chain ends, another archiver's file may span that entry. If it has the same
-//! digest there, all earlier entries match too, so one download per chain end is enough, however long the overlap is.
+//! One archiver's files form a hash chain. Where a chain ends, another archiver's file may span
+//! that entry. If it has the same digest there, all earlier entries match too, so one download per
+//! chain end is enough, however long the overlap is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,8 @@ use super::position::DigestKey;
 use super::storage::Storage;
 use super::timeline::Timeline;
 
-/// How many failed comparisons the search for the earliest possible conflict gets past. Each may have been retried for minutes.
+/// How many failed comparisons the search for the earliest possible conflict gets past. Each may
+/// have been retried for minutes.
 const FAILED_COMPARISONS_MAX: usize = 2;
 
 /// The outcome of a comparison.
@@ -25,8 +27,9 @@ pub(super) enum Agreement {
     Different,
 }
 
-/// Compares the end of a file with the files of a timeline that span or adjoin it. `foreign_key`: the digest key of that file, if
-/// it differs from the timeline's. A comparison that only lacks a key is added to `unchecked`.
+/// Compares the end of a file with the files of a timeline that span or adjoin it. `foreign_key`:
+/// the digest key of that file, if it differs from the timeline's. A comparison that only lacks a
+/// key is added to `unchecked`.
 async fn compare(
     storage: &dyn Storage,
     (end, foreign_key): (&LogName, Option<DigestKey>),
@@ -102,7 +105,8 @@ pub(super) async fn compare_timelines(
     }
 }
 
-/// Where the log stood still while a snapshot had later entries. This shows two clusters even if their files do not overlap.
+/// Where the log stood still while a snapshot had later entries. This shows two clusters even if
+/// their files do not overlap.
 fn find_stalled_log(timeline: &Timeline) -> Option<u64> {
     let is_overtaken = |log: &&LogName| {
         let until = log.time.as_millisecond() - TOLERANCE_MILLISECONDS;
@@ -115,8 +119,8 @@ fn find_stalled_log(timeline: &Timeline) -> Option<u64> {
     logs.map(|log| log.last_index).min()
 }
 
-/// The last entry on which the files of a timeline agree, if they do not agree throughout. Up to `failures_max` comparisons that cannot
-/// fetch a file count as differences.
+/// The last entry on which the files of a timeline agree, if they do not agree throughout. Up to
+/// `failures_max` comparisons that cannot fetch a file count as differences.
 async fn find_conflict(
     storage: &dyn Storage,
     timeline: &Timeline,
@@ -172,8 +176,8 @@ async fn find_conflict(
 }
 
 impl Catalog {
-    /// Finds out whether two clusters wrote to a timeline, as a running clone of a member can with an archiver of its own. What they
-    /// wrote after they diverged becomes unusable.
+    /// Finds out whether two clusters wrote to a timeline, as a running clone of a member can with
+    /// an archiver of its own. What they wrote after they diverged becomes unusable.
     pub async fn check_agreement(
         &mut self,
         storage: &dyn Storage,
@@ -198,7 +202,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Records that [`Self::check_agreement`] has failed, and how far the timeline is one history whatever the unreadable file holds.
+    /// Records that [`Self::check_agreement`] has failed, and how far the timeline is one history
+    /// whatever the unreadable file holds.
     pub(super) async fn record_unreadable(
         &mut self,
         storage: &dyn Storage,

@@ -132,7 +132,8 @@ impl Catalog {
         })
     }
 
-    /// Whether one of a timeline's last two snapshots, or of the log files after them, has been deleted since it was listed.
+    /// Whether one of a timeline's last two snapshots, or of the log files after them, has been
+    /// deleted since it was listed.
     pub(super) fn lacks_recent_files_of(&self, earlier: &Timeline) -> bool {
         let paths: HashSet<_> = self.files().map(|name| name.to_string()).collect();
         let snapshots = &earlier.snapshots[earlier.snapshots.len().saturating_sub(2)..];
@@ -149,8 +150,8 @@ impl Catalog {
         self.files().find(|name| name.is_data(is_encrypted))
     }
 
-    /// Fails if a writer would mix encrypted and unencrypted files. An earlier release would then restore the last unencrypted
-    /// state as the latest.
+    /// Fails if a writer would mix encrypted and unencrypted files. An earlier release would then
+    /// restore the last unencrypted state as the latest.
     pub fn check_writer(&self, is_encrypting: bool) -> Result<(), String> {
         match self.find_data(!is_encrypting) {
             None => Ok(()),
@@ -164,7 +165,8 @@ impl Catalog {
         }
     }
 
-    /// What shows that the history went on after the end of a timeline, as in a partial copy. `selector`: as in a recovery.
+    /// What shows that the history went on after the end of a timeline, as in a partial copy.
+    /// `selector`: as in a recovery.
     pub(super) fn sign_of_later_state(
         &self,
         of: &Timeline,
@@ -201,7 +203,8 @@ impl Catalog {
         Some(format!("{path} is an incomplete copy of a later file"))
     }
 
-    /// The timelines of one cluster: those with its ID, and those that were restored from them or that they were restored from.
+    /// The timelines of one cluster: those with its ID, and those that were restored from them or
+    /// that they were restored from.
     pub fn family(&self, id: TimelineId) -> Vec<&Timeline> {
         let mut clusters = vec![id.cluster_id];
         let forks = self.timelines.iter();
@@ -258,7 +261,8 @@ pub(super) fn nearest(timelines: &[&Timeline], target: Target) -> String {
 pub(super) mod tests {
     use super::*;
 
-    /// Files given as `timeline minute kind`, where a kind is `s5` (a snapshot at entry 5), `6-9`, or the rest of a name.
+    /// Files given as `timeline minute kind`, where a kind is `s5` (a snapshot at entry 5), `6-9`,
+    /// or the rest of a name.
     pub(crate) fn catalog(files: &[&str]) -> Catalog {
         let path = |file: &&str| {
             let [timeline, minute, kind] = file.split(' ').collect::<Vec<_>>()[..] else {

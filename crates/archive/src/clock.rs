@@ -1,16 +1,20 @@
-//! When a change was made, as an interval: clocks disagree or jump, and entries of upstream members carry no time.
+//! When a change was made, as an interval: clocks disagree or jump, and entries of upstream members
+//! carry no time.
 //!
-//! No single clock is trusted. Bounds span what the archiver's and all members' clocks read, so they hold as long as one of these is
-//! right. Two observations narrow them: barriers, which prove that an entry was committed after one and before the next, and the
-//! proposer's timestamp, which counts only where it fits between these and after the entries before it. If all clocks are stepped
-//! together, as on a single machine, the archiver records the times in between as uncertain.
+//! No single clock is trusted. Bounds span what the archiver's and all members' clocks read, so
+//! they hold as long as one of these is right. Two observations narrow them: barriers, which prove
+//! that an entry was committed after one and before the next, and the proposer's timestamp, which
+//! counts only where it fits between these and after the entries before it. If all clocks are
+//! stepped together, as on a single machine, the archiver records the times in between as
+//! uncertain.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use etcd_base::pb::archivepb::BarrierResponse;
 
-/// A restore to a time may lack changes made this shortly before it, if they may also have been made after it.
+/// A restore to a time may lack changes made this shortly before it, if they may also have been
+/// made after it.
 pub const TOLERANCE_MILLISECONDS: i64 = 1000;
 /// By how much a timestamp may precede the commit of its entry and still count as its time.
 const COMMIT_MILLISECONDS_MAX: i64 = 250;
@@ -31,8 +35,8 @@ pub(super) struct Observed {
 }
 
 impl Observed {
-    /// The time of a barrier, given what the archiver's clock read before and after it. That clock may have been stepped
-    /// in between.
+    /// The time of a barrier, given what the archiver's clock read before and after it. That clock
+    /// may have been stepped in between.
     pub(super) fn of_barrier(
         readings: [i64; 2],
         round_trip: i64,
@@ -61,7 +65,8 @@ impl Observed {
                 earliest: own.earliest.min(slowest.saturating_sub(round_trip)),
                 latest: own.latest.max(fastest.saturating_add(round_trip)),
             },
-            // Clocks count as equal unless they provably differ. If they do, the round trip may hide more.
+            // Clocks count as equal unless they provably differ. If they do, the round trip may
+            // hide more.
             skew: match proved {
                 ..=0 => 0,
                 _ => proved.saturating_add(own.latest - own.earliest),
@@ -69,8 +74,8 @@ impl Observed {
         }
     }
 
-    /// The bounds of an entry that was observed like this. `stamp`: its proposer's time; 0: none. `floor`: the earliest time of the
-    /// entry before it.
+    /// The bounds of an entry that was observed like this. `stamp`: its proposer's time; 0: none.
+    /// `floor`: the earliest time of the entry before it.
     pub(super) fn narrow(self, stamp: i64, floor: i64) -> TimeBounds {
         let latest = self.bounds.latest;
         let floor = floor.max(self.bounds.earliest).min(latest);

@@ -1,7 +1,9 @@
-//! Tells without a replay whether an archive covers a recovery target, so that a restore can fail before it stops anything.
+//! Tells without a replay whether an archive covers a recovery target, so that a restore can fail
+//! before it stops anything.
 //!
-//! It goes by file names, and reads only the log files at the end of a recovery window. It never rejects what a replay would restore,
-//! which the simulation checks. Corruption inside a file only shows in the replay.
+//! It goes by file names, and reads only the log files at the end of a recovery window. It never
+//! rejects what a replay would restore, which the simulation checks. Corruption inside a file only
+//! shows in the replay.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -85,7 +87,8 @@ impl Archive {
         }
     }
 
-    /// Whether the files that the keys can read reach the target, although the best ones need another key.
+    /// Whether the files that the keys can read reach the target, although the best ones need
+    /// another key.
     async fn has_readable_way(
         &self,
         timeline: &Timeline,
@@ -107,7 +110,8 @@ impl Archive {
         }
     }
 
-    /// Why the log after a snapshot does not reach the target. `longest`: the timeline that has most of this history.
+    /// Why the log after a snapshot does not reach the target. `longest`: the timeline that has
+    /// most of this history.
     async fn shortfall(
         &self,
         timeline: &Timeline,

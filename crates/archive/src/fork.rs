@@ -1,4 +1,5 @@
-//! Decides whether parallel timelines are one history. Archivers start them when they cannot reach each other's files in time.
+//! Decides whether parallel timelines are one history. Archivers start them when they cannot reach
+//! each other's files in time.
 
 use std::path::Path;
 
@@ -29,8 +30,8 @@ impl Archive {
         }
     }
 
-    /// Retention of earlier releases has deleted the log at the end of `shorter`. Until the next compaction, the following snapshot
-    /// has all of its revisions.
+    /// Retention of earlier releases has deleted the log at the end of `shorter`. Until the next
+    /// compaction, the following snapshot has all of its revisions.
     async fn has_revisions_of(
         &self,
         longer: &Timeline,

@@ -38,7 +38,8 @@ impl fmt::Display for KeyId {
     }
 }
 
-/// The keys that a file is encrypted to: an archive key, then the recovery keys. Any one of them decrypts it.
+/// The keys that a file is encrypted to: an archive key, then the recovery keys. Any one of them
+/// decrypts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySet {
     ids: [KeyId; 1 + RECOVERY_KEYS_MAX],

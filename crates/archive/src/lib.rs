@@ -6,9 +6,11 @@
 //!   Replay ◄── recovery ◄── reader ◄── selection ◄── catalog, agreement
 //! ```
 //!
-//! Files are written once, as a whole, and never changed. Snapshots are in etcd's format, and log files have the entries as they
-//! are in the log, so [`machine::Machine`](etcd_core::machine::Machine) itself restores what lies between two snapshots. Several
-//! archivers may write to one timeline: their files overlap, and any that provably continues the history will do.
+//! Files are written once, as a whole, and never changed. Snapshots are in etcd's format, and log
+//! files have the entries as they are in the log, so
+//! [`machine::Machine`](etcd_core::machine::Machine) itself restores what lies between two
+//! snapshots. Several archivers may write to one timeline: their files overlap, and any that
+//! provably continues the history will do.
 //!
 //! Deliberately absent: an index of files, which could be out of date.
 

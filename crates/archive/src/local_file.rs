@@ -12,7 +12,8 @@ pub(crate) fn begins_with(path: &Path, magic: &[u8]) -> bool {
     path.is_file() && File::open(path).and_then(read).is_ok() && head == magic
 }
 
-/// Creates a file that only its owner can read. An earlier file of this name keeps its content for those who have it open.
+/// Creates a file that only its owner can read. An earlier file of this name keeps its content for
+/// those who have it open.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     let _ = std::fs::remove_file(path);
     let mut options = OpenOptions::new();

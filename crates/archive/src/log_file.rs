@@ -1,4 +1,5 @@
-//! Log files: one protobuf message, compressed with gzip, whose checksum and length show that the file is complete.
+//! Log files: one protobuf message, compressed with gzip, whose checksum and length show that the
+//! file is complete.
 
 use std::io::{Read, Write};
 
@@ -198,8 +199,8 @@ impl DecodedLog {
         self.entries.split_at(at)
     }
 
-    /// The digest of one of its entries, or of the one before them, as in its timeline's names. Format 1 needs an anchor for that,
-    /// or the digest `before` the file.
+    /// The digest of one of its entries, or of the one before them, as in its timeline's names.
+    /// Format 1 needs an anchor for that, or the digest `before` the file.
     pub(super) fn digest_at(&self, index: u64, before: Option<Digest>) -> Option<Digest> {
         Some(
             self.digest_key

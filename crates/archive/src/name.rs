@@ -1,4 +1,5 @@
-//! Names of the files in an archive. Listing, retention and the choice of files need nothing else, so no index can be out of date.
+//! Names of the files in an archive. Listing, retention and the choice of files need nothing else,
+//! so no index can be out of date.
 //!
 //! ```text
 //! CLUSTER-RESTORE-tGENERATION.NONCE/
@@ -9,10 +10,12 @@
 //! verified-KEY.txt
 //! ```
 //!
-//! An encrypted snapshot or log file has `-kKEY.KEY…` before its extension and `.age` after it, and its digests are keyed. A compressed
-//! snapshot has the same name as any other. `SIZE` is that of the stored file.
+//! An encrypted snapshot or log file has `-kKEY.KEY…` before its extension and `.age` after it, and
+//! its digests are keyed. A compressed snapshot has the same name as any other. `SIZE` is that of
+//! the stored file.
 //!
-//! Format 1 has directories `CLUSTER-RESTORE`, and names that end after the entries. Such a directory may be continued in format 2.
+//! Format 1 has directories `CLUSTER-RESTORE`, and names that end after the entries. Such a
+//! directory may be continued in format 2.
 
 use std::fmt;
 use std::str::FromStr;
@@ -77,15 +80,16 @@ impl TimelineId {
         }
     }
 
-    /// Whether a value of `--timeline` selects it: its name, or the part up to the cluster, the restore or the generation.
+    /// Whether a value of `--timeline` selects it: its name, or the part up to the cluster, the
+    /// restore or the generation.
     pub fn is_selected_by(self, timeline_selector: &str) -> bool {
         let selector = self.selector();
         let rest = selector.strip_prefix(timeline_selector);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['-', '.']))
     }
 
-    /// Whether a member with these IDs may have this history. One that joined through an upstream member does not know the
-    /// restore.
+    /// Whether a member with these IDs may have this history. One that joined through an upstream
+    /// member does not know the restore.
     pub(super) fn may_be_of(self, cluster_id: ClusterId, restore_id: RestoreId) -> bool {
         let is_any = [self.restore_id, restore_id].contains(&RestoreId::ANY);
         self.cluster_id == cluster_id && (is_any || self.restore_id == restore_id)
@@ -183,8 +187,8 @@ pub struct LinkName {
     pub timeline: TimelineId,
     pub time: Timestamp,
     pub to: TimelineId,
-    /// The last entry and the revision that both are known to share. `None`: the same archiver followed `to` before, but nothing
-    /// is known to be shared.
+    /// The last entry and the revision that both are known to share. `None`: the same archiver
+    /// followed `to` before, but nothing is known to be shared.
     pub fork: Option<(u64, i64)>,
 }
 

@@ -1,6 +1,8 @@
-//! An archive's retention policy: the longest retention that any of its archivers has recorded there (ADR 59).
+//! An archive's retention policy: the longest retention that any of its archivers has recorded
+//! there (ADR 59).
 //!
-//! A record is a file beside the timelines, `retention-OWNER-24h-7d-5w.txt`. It is empty, so that a full disk still takes it.
+//! A record is a file beside the timelines, `retention-OWNER-24h-7d-5w.txt`. It is empty, so that a
+//! full disk still takes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,8 +67,8 @@ fn is_stateless(owner: &str) -> bool {
     owner.ends_with(&format!(".{}", short_hash(b"")))
 }
 
-/// The records of `known` that are gone without a successor. Archivers and operators only replace records, so a lifecycle rule has
-/// expired these.
+/// The records of `known` that are gone without a successor. Archivers and operators only replace
+/// records, so a lifecycle rule has expired these.
 pub(super) fn expired(known: &[RetentionRecord], catalog: &Catalog) -> Vec<RetentionRecord> {
     let is_new_location = catalog.timelines.iter().all(|it| it.snapshots.is_empty());
     let has_successor = |old: &RetentionRecord| {
@@ -88,8 +90,8 @@ pub fn policy_of<'a>(records: impl IntoIterator<Item = &'a RetentionRecord>) -> 
     retentions.reduce(Retention::longest)
 }
 
-/// A record for the retention that an archive's snapshots show, if that is longer than `least`: an archiver of an earlier release was
-/// configured with it, or the records were lost.
+/// A record for the retention that an archive's snapshots show, if that is longer than `least`: an
+/// archiver of an earlier release was configured with it, or the records were lost.
 pub(super) fn inherited(
     catalog: &Catalog,
     own: TimelineId,

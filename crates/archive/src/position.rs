@@ -1,10 +1,12 @@
 //! Positions in a log, identified by content: indexes, terms and IDs all repeat after a restore.
 //!
-//! Every request has an ID that no other entry has, in any history. An entry with one is an *anchor*: by raft's log matching
-//! property, two logs that share it are equal up to there. The digest of a position covers the last anchor and the entries after it,
-//! so it identifies the whole history, and is the same for all archivers wherever they started.
+//! Every request has an ID that no other entry has, in any history. An entry with one is an
+//! *anchor*: by raft's log matching property, two logs that share it are equal up to there. The
+//! digest of a position covers the last anchor and the entries after it, so it identifies the whole
+//! history, and is the same for all archivers wherever they started.
 //!
-//! An anchor from which a secret was removed keeps the digest of the original, so digests do not depend on who removed it, if anyone.
+//! An anchor from which a secret was removed keeps the digest of the original, so digests do not
+//! depend on who removed it, if anyone.
 
 use std::fmt;
 
@@ -46,8 +48,9 @@ impl fmt::Display for Digest {
     }
 }
 
-/// Keys the digests in the names of an encrypted timeline, with which a reader of the store could otherwise test guesses of an
-/// entry. Every log file of the timeline contains it. The default, for an unencrypted timeline, changes no digest.
+/// Keys the digests in the names of an encrypted timeline, with which a reader of the store could
+/// otherwise test guesses of an entry. Every log file of the timeline contains it. The default, for
+/// an unencrypted timeline, changes no digest.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct DigestKey(Option<[u8; 32]>);
 

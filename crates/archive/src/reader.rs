@@ -1,4 +1,5 @@
-//! Reads a timeline's log in order, prefetching on a separate thread, and verifies that each file continues the previous one.
+//! Reads a timeline's log in order, prefetching on a separate thread, and verifies that each file
+//! continues the previous one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -68,7 +69,8 @@ struct Reading {
     digest: Option<Digest>,
     term: u64,
     floor: i64,
-    /// The last entry of each skipped file that may be intact, and its error. The log does not end before that entry.
+    /// The last entry of each skipped file that may be intact, and its error. The log does not end
+    /// before that entry.
     unfetched: Vec<(u64, String)>,
 }
 

@@ -1,8 +1,10 @@
 //! Point-in-time recovery: replays the log after a snapshot up to a target, exactly or not at all.
 //!
-//! The replay starts at the latest intact snapshot before the target, and stops before the first change that may be after it. A result that
-//! is not provably the target has a *shortfall*, and is returned only if an earlier state was accepted. A corrupt or missing file can cause a
-//! shortfall. A needed file that cannot be fetched or lacks its key fails the recovery instead, because it may be intact.
+//! The replay starts at the latest intact snapshot before the target, and stops before the first
+//! change that may be after it. A result that is not provably the target has a *shortfall*, and is
+//! returned only if an earlier state was accepted. A corrupt or missing file can cause a shortfall.
+//! A needed file that cannot be fetched or lacks its key fails the recovery instead, because it may
+//! be intact.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,8 +27,8 @@ use etcd_base::types::BoxError;
 
 /// A state that entries are applied to.
 pub trait Replayed: Sized {
-    /// Loads a snapshot, with a directory for its own files. The outer error says that the snapshot is corrupt, the inner one that
-    /// this machine failed.
+    /// Loads a snapshot, with a directory for its own files. The outer error says that the snapshot
+    /// is corrupt, the inner one that this machine failed.
     fn load(snapshot: &Path, directory: &Path) -> Result<Result<Self, BoxError>, BoxError>;
     /// The last entry applied, and the revision.
     fn position(&self) -> (u64, i64);
@@ -99,7 +101,8 @@ impl Archive {
         })
     }
 
-    /// The timelines that have a target, the best first. All of them are one history. Needs the directory for itself.
+    /// The timelines that have a target, the best first. All of them are one history. Needs the
+    /// directory for itself.
     pub async fn timelines_of(
         &self,
         wanted: &RecoveryOptions,
@@ -112,7 +115,8 @@ impl Archive {
             }
         }
         for timeline in &timelines {
-            // Several count as one history because of their last files, which a conflict would make unusable.
+            // Several count as one history because of their last files, which a conflict would make
+            // unusable.
             if let Some((agreed, why)) = &timeline.unreadable
                 && (timelines.len() > 1 || !timeline.passes_by(wanted.target, *agreed))
             {
@@ -149,7 +153,8 @@ impl Archive {
         let is_usable = |it: &&Timeline| it.snapshots.iter().any(|it| wanted.target.is_after(it));
         let mut attempts: Vec<_> = timelines.into_iter().filter(is_usable).collect();
         if wanted.accepts_earlier && attempts.len() > 1 {
-            // There is room for one state at a time, so the best is replayed again if none is exact.
+            // There is room for one state at a time, so the best is replayed again if none is
+            // exact.
             attempts.push(attempts[0]);
         }
         let mut rejection = None;
@@ -223,7 +228,8 @@ impl Archive {
         }
     }
 
-    /// Gets as close to the target as a timeline allows. `last_index`: where the history is known to end.
+    /// Gets as close to the target as a timeline allows. `last_index`: where the history is known
+    /// to end.
     pub(super) async fn replay<S: Replayed>(
         &self,
         timeline: &Timeline,
@@ -333,7 +339,8 @@ struct Replaying<'a, S> {
     timeline: &'a Timeline,
     target: Target,
     found: Recovered<S>,
-    /// Entries that change nothing. They are applied only before a change, so the result does not depend on how many follow it.
+    /// Entries that change nothing. They are applied only before a change, so the result does not
+    /// depend on how many follow it.
     deferred: Vec<ArchivedEntry>,
     /// The last entry that was applied or deferred.
     read_index: u64,
@@ -369,7 +376,8 @@ impl<S: Replayed> Replaying<'_, S> {
         if let Target::Time(time) = self.target {
             let doubt = self.timeline.uncertainty_at(time);
             let doubt = doubt.map(|(from, to)| uncertain(time, from, to));
-            // The time that is listed for a snapshot stands for that snapshot, even if no log follows it.
+            // The time that is listed for a snapshot stands for that snapshot, even if no log
+            // follows it.
             let mut snapshots = self.timeline.snapshots.iter();
             let is_listed = snapshots.any(|it| it.time == time && it.index <= self.read_index);
             self.found.shortfall = self.found.shortfall.or(doubt).filter(|_| !is_listed);

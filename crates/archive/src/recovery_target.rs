@@ -1,6 +1,8 @@
-//! Parses recovery target times as people type them, and as `date`, journalctl and systemctl print them.
+//! Parses recovery target times as people type them, and as `date`, journalctl and systemctl print
+//! them.
 //!
-//! Nothing is guessed: zone abbreviations are ambiguous, so only those of UTC and of the local zone are accepted.
+//! Nothing is guessed: zone abbreviations are ambiguous, so only those of UTC and of the local zone
+//! are accepted.
 
 use jiff::civil::{Date, Time};
 use jiff::fmt::temporal::DateTimeParser;
@@ -14,12 +16,14 @@ const ADD_OFFSET: &str = "add the offset from UTC, such as +01:00";
 const WEEKDAYS: &str = "Monday Tuesday Wednesday Thursday Friday Saturday Sunday";
 const MONTHS: &str =
     "January February March April May June July August September October November December";
-/// Abbreviations that are also names in the time zone database, where some of them observe daylight saving time.
+/// Abbreviations that are also names in the time zone database, where some of them observe daylight
+/// saving time.
 const ABBREVIATED_ZONES: [&str; 7] = ["CET", "EET", "EST", "HST", "MET", "MST", "WET"];
 /// The longest gap between two leap years.
 const LEAP_YEARS_APART_MAX: i16 = 8;
 
-/// Reads a time, as of `now`, in whose time zone it is unless it names one. Future times are rejected.
+/// Reads a time, as of `now`, in whose time zone it is unless it names one. Future times are
+/// rejected.
 pub fn parse(text: &str, now: &Zoned) -> Result<Timestamp, String> {
     let text = text.trim();
     let time = match epoch(text).or_else(|| relative(text, now)) {

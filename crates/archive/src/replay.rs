@@ -164,7 +164,8 @@ impl Replay {
         self.machine.publish().mvcc.hash_kv(0)?.finish()
     }
 
-    /// Whether the state has this hash; `None` if it cannot be compared, because it has not come as far, or is compacted further.
+    /// Whether the state has this hash; `None` if it cannot be compared, because it has not come as
+    /// far, or is compacted further.
     pub fn compare(&self, known: &KnownHash) -> Result<Option<bool>, MvccError> {
         let view = self.machine.publish().mvcc;
         if view.revision() < known.revision || view.compact_revision() != known.compact_revision {
@@ -174,8 +175,8 @@ impl Replay {
         Ok(Some(found.matches(known.hash)))
     }
 
-    /// The database with the whole state, in the directory given at the beginning, and the snapshot that it was loaded from if no
-    /// entry followed. Nothing of it is durable.
+    /// The database with the whole state, in the directory given at the beginning, and the snapshot
+    /// that it was loaded from if no entry followed. Nothing of it is durable.
     pub fn finish(mut self) -> Result<(Store, Option<bbolt::File>), BoxError> {
         self.checkpoint()?;
         Ok((self.database.take()?, self.unchanged))

@@ -1,8 +1,9 @@
 //! Selects the files of an archive that a retention policy does not keep.
 //!
-//! An archiver prunes its own timeline and those of its cluster that ended before it. Each keeps its latest snapshot, its
-//! latest one in each retained hour, day and week, and the files needed to restore any point within the retained hours. Periods
-//! without a snapshot do not count, so nothing is deleted merely because time has passed.
+//! An archiver prunes its own timeline and those of its cluster that ended before it. Each keeps
+//! its latest snapshot, its latest one in each retained hour, day and week, and the files needed to
+//! restore any point within the retained hours. Periods without a snapshot do not count, so nothing
+//! is deleted merely because time has passed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -67,7 +68,8 @@ impl Retention {
                 .map(period);
             periods.collect::<BTreeSet<_>>().len()
         };
-        // The snapshot before the recovery window adds an hour. The oldest day may also be the last of its week.
+        // The snapshot before the recovery window adds an hour. The oldest day may also be the last
+        // of its week.
         let (hours, days) = (count(hour, day), count(day, week));
         Self {
             hours: if hours.saturating_sub(1) > self.hours {
@@ -106,7 +108,8 @@ impl Retention {
 
     /// The files that the archiver of a timeline deletes.
     pub fn obsolete(&self, catalog: &Catalog, own: TimelineId) -> Vec<String> {
-        // A snapshot from the future would take the place of real ones, so it neither counts nor is deleted.
+        // A snapshot from the future would take the place of real ones, so it neither counts nor is
+        // deleted.
         let now = catalog
             .timeline(own)
             .and_then(Timeline::tip)
@@ -194,7 +197,8 @@ impl Retention {
     }
 }
 
-/// The log file or, failing that, the snapshot after the end of each parallel timeline. It shows whether that is the same history.
+/// The log file or, failing that, the snapshot after the end of each parallel timeline. It shows
+/// whether that is the same history.
 fn fork_proofs(catalog: &Catalog, timeline: &Timeline) -> Vec<Name> {
     let is_parallel = |other: &&Timeline| {
         other.id != timeline.id
@@ -236,7 +240,8 @@ fn lineage(catalog: &Catalog, own: TimelineId) -> Vec<&Timeline> {
             let Some(earlier) = catalog.timeline(link.to) else {
                 continue;
             };
-            // A timeline that continued is another cluster's, such as the original of a restored copy.
+            // A timeline that continued is another cluster's, such as the original of a restored
+            // copy.
             let has_ended = earlier.followed_until() <= Some(link.time);
             let is_new = lineage.iter().all(|it| it.id != earlier.id);
             if earlier.id.cluster_id == own.cluster_id && has_ended && is_new {
@@ -373,7 +378,8 @@ pub(super) mod tests {
             ),
             (1, 1)
         );
-        // Three hours, two days and two weeks that have one. Each of these hours begins after a gap.
+        // Three hours, two days and two weeks that have one. Each of these hours begins after a
+        // gap.
         let files = archive((0..20).map(|number| number * 500));
         assert_eq!(left(&files, KEEP).timelines[0].snapshots.len(), 6);
         // A second snapshot within the first hour.

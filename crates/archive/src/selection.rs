@@ -1,5 +1,5 @@
-//! Selects the timeline that contains a recovery target. If that is ambiguous, the operator must choose with `--timeline`.
-//! Messages also name its alias `--chain`, which scripts look for.
+//! Selects the timeline that contains a recovery target. If that is ambiguous, the operator must
+//! choose with `--timeline`. Messages also name its alias `--chain`, which scripts look for.
 
 use jiff::SignedDuration;
 
@@ -57,7 +57,8 @@ impl Catalog {
         }
     }
 
-    /// The timelines that have a target, the longest first. Unless the others are its prefixes, the target is [`ambiguous`].
+    /// The timelines that have a target, the longest first. Unless the others are its prefixes, the
+    /// target is [`ambiguous`].
     pub(super) fn select(&self, wanted: &RecoveryOptions) -> Result<Vec<&Timeline>, RecoveryError> {
         let mut timelines = self.selected(wanted.selector.as_deref())?;
         timelines.retain(|timeline| timeline.ends().is_some());
@@ -128,10 +129,11 @@ pub(super) fn ambiguous(candidates: &[&Timeline], target: Target) -> RecoveryErr
     RecoveryError::Ambiguous(format!("{what}: {}{remedy}", choices(candidates)))
 }
 
-/// Whether a later cluster has taken a timeline's place although no link says so, as after the restore of a snapshot file.
+/// Whether a later cluster has taken a timeline's place although no link says so, as after the
+/// restore of a snapshot file.
 ///
-/// That cluster began with a restore, at a higher revision, unless the timeline never had a key. Clusters that have written at the same
-/// time are different ones.
+/// That cluster began with a restore, at a higher revision, unless the timeline never had a key.
+/// Clusters that have written at the same time are different ones.
 fn is_superseded(old: &Timeline, timelines: &[&Timeline]) -> bool {
     let others = timelines
         .iter()

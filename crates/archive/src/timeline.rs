@@ -1,14 +1,16 @@
 //! The files of one timeline, and the recovery points derived from their names.
 //!
-//! Log files may overlap and leave gaps. A recovery window is a snapshot and the files that adjoin it without a gap. Unusable files belong to
-//! no window, but count for the last index and the highest revision, so that damage never makes an earlier state look like the latest.
+//! Log files may overlap and leave gaps. A recovery window is a snapshot and the files that adjoin
+//! it without a gap. Unusable files belong to no window, but count for the last index and the
+//! highest revision, so that damage never makes an earlier state look like the latest.
 
 use jiff::Timestamp;
 
 use super::key_id::KeySet;
 use super::name::{LinkName, LogName, Name, SnapshotName, TimelineId};
 
-/// By how much two archivers' snapshots may be out of order: their members lag, and their downloads take time.
+/// By how much two archivers' snapshots may be out of order: their members lag, and their downloads
+/// take time.
 const LAG_SECONDS_MAX: i64 = 10;
 
 /// A snapshot that is dated this much after the present got its time from a wrong clock.
@@ -36,7 +38,8 @@ pub struct Timeline {
     pub unusable: Vec<Name>,
     /// After this entry, two clusters wrote different ones.
     pub conflict: Option<u64>,
-    /// Entries at which the files of two archivers were not compared, each with the error about the missing key.
+    /// Entries at which the files of two archivers were not compared, each with the error about the
+    /// missing key.
     pub unchecked: Vec<(u64, String)>,
     /// After this entry, a file that could not be fetched may show a conflict; with its error.
     pub unreadable: Option<(u64, String)>,
@@ -123,7 +126,8 @@ impl Timeline {
         self.logs.iter().any(|log| log.keys.is_some())
     }
 
-    /// Which keys its files need, oldest first. Periods overlap while archivers switch to a new key.
+    /// Which keys its files need, oldest first. Periods overlap while archivers switch to a new
+    /// key.
     pub fn key_periods(&self) -> Vec<KeyPeriod> {
         let snapshots = self.snapshots.iter().map(|it| (it.keys, it.time));
         let files = snapshots.chain(self.logs.iter().map(|it| (it.keys, it.time)));
@@ -158,7 +162,8 @@ impl Timeline {
         })
     }
 
-    /// This timeline with only the files whose keys are accepted; `None`: all are. The others still show how far the history went.
+    /// This timeline with only the files whose keys are accepted; `None`: all are. The others still
+    /// show how far the history went.
     pub(super) fn restricted(&self, accepts: impl Fn(Option<KeySet>) -> bool) -> Option<Self> {
         let mut timeline = self.clone();
         let snapshots = timeline.snapshots.extract_if(.., |it| !accepts(it.keys));
@@ -224,7 +229,8 @@ impl Timeline {
             .fold(self.highest_revision(), i64::min)
     }
 
-    /// The periods in which it is not known which changes had been made, each with the snapshot that ends it early.
+    /// The periods in which it is not known which changes had been made, each with the snapshot
+    /// that ends it early.
     pub(super) fn uncertainties(
         &self,
     ) -> impl Iterator<Item = (Timestamp, Timestamp, Option<&SnapshotName>)> {
@@ -300,12 +306,13 @@ impl Timeline {
         }
     }
 
-    /// The snapshots to try for a target, the best first. One with an index only counts if it reaches the target before that entry.
+    /// The snapshots to try for a target, the best first. One with an index only counts if it
+    /// reaches the target before that entry.
     pub(super) fn bases(&self, target: Target) -> Vec<(&SnapshotName, Option<u64>)> {
         let snapshots = self.snapshots.iter().filter(|it| target.is_after(it));
         let mut bases = Vec::new();
-        // A snapshot of the target's revision may have later changes without a revision, such as those of roles. Earlier files are
-        // preferred only if they need no other key.
+        // A snapshot of the target's revision may have later changes without a revision, such as
+        // those of roles. Earlier files are preferred only if they need no other key.
         if let Some(latest) = snapshots.clone().next_back()
             && target == Target::Revision(latest.revision)
         {
@@ -376,7 +383,8 @@ impl Timeline {
         }
     }
 
-    /// Whether snapshots of format 1 show that it mixes two histories: a later one has fewer entries.
+    /// Whether snapshots of format 1 show that it mixes two histories: a later one has fewer
+    /// entries.
     pub fn is_mixed(&self) -> bool {
         let is_reversed = |pair: &[SnapshotName]| {
             let is_unproved = pair.iter().all(|snapshot| snapshot.proof.is_none());

@@ -1,4 +1,5 @@
-//! Restores the latest state of an archive, and compares it with the cluster hashes recorded with the snapshots.
+//! Restores the latest state of an archive, and compares it with the cluster hashes recorded with
+//! the snapshots.
 
 use std::path::Path;
 
@@ -32,8 +33,9 @@ pub struct Verified {
     pub keys: Option<KeySet>,
 }
 
-/// Starts over once if a file that it reads is deleted meanwhile. No lock could prevent that: the archivers of other hosts apply
-/// retention, too. Other deletions are no reason, because the second run may start after the fault that the first has found.
+/// Starts over once if a file that it reads is deleted meanwhile. No lock could prevent that: the
+/// archivers of other hosts apply retention, too. Other deletions are no reason, because the second
+/// run may start after the fault that the first has found.
 pub async fn verify(
     archive: &Archive,
     selector: Option<String>,
@@ -70,8 +72,8 @@ async fn latest_timeline<'a>(
     Ok(timeline.ok_or("there is no snapshot")?)
 }
 
-/// Begins at the snapshot before the latest, so that the log that leads from one to the other is verified, too. The latest, which
-/// a restore uses, must equal the state that the log leads to.
+/// Begins at the snapshot before the latest, so that the log that leads from one to the other is
+/// verified, too. The latest, which a restore uses, must equal the state that the log leads to.
 async fn verify_timeline(
     archive: &Archive,
     timeline: &Timeline,
@@ -193,8 +195,8 @@ fn missing(after: u64) -> BoxError {
     format!("entry {} is missing, but there are later ones", after + 1).into()
 }
 
-/// Reads the files after a snapshot that a restore does not need: those of idle times and of other archivers, which may still
-/// have used other keys.
+/// Reads the files after a snapshot that a restore does not need: those of idle times and of other
+/// archivers, which may still have used other keys.
 async fn hashes_beside_path(
     archive: &Archive,
     timeline: &Timeline,
@@ -213,7 +215,8 @@ async fn hashes_beside_path(
     Ok(hashes.try_concat().await?)
 }
 
-/// Compares the state with the hashes for which it has come far enough, and removes these. Returns their number.
+/// Compares the state with the hashes for which it has come far enough, and removes these. Returns
+/// their number.
 fn compare(replay: &Replay, unknown: &mut Vec<KnownHash>) -> Result<usize, BoxError> {
     let mut equal = 0;
     let mut later = Vec::new();

@@ -1,8 +1,9 @@
-//! Failpoints, at which a test can kill or delay the process. They have etcd's names, so that etcd's own tests can
-//! drive this server: see `make robustness`.
+//! Failpoints, at which a test can kill or delay the process. They have etcd's names, so that
+//! etcd's own tests can drive this server: see `make robustness`.
 //!
-//! Only builds with the feature `failpoints` have them; in others [`hit`] does nothing. The replicated state and the
-//! engines have no failpoints: they have no clock and leave no partial state.
+//! Only builds with the feature `failpoints` have them; in others [`hit`] does nothing. The
+//! replicated state and the engines have no failpoints: they have no clock and leave no partial
+//! state.
 
 #[cfg(any(test, feature = "failpoints"))]
 mod gofail;

@@ -1,7 +1,7 @@
 //! Deliberate bugs for the simulation to find: a check that has never failed may not work.
 //!
-//! Each is an `if` in the code it breaks, so the tested code is the production code. In release builds [`is_planted`]
-//! is always `false` and the compiler removes the branch.
+//! Each is an `if` in the code it breaks, so the tested code is the production code. In release
+//! builds [`is_planted`] is always `false` and the compiler removes the branch.
 
 /// A deliberate bug. The simulation must find each within a few seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +95,8 @@ pub enum Fault {
     ForgetExpiredRecords,
     /// Backups take the last free space of a member.
     FillMembersDisk,
-    /// An archiver starts a timeline although another one is about to catch up with its member's log.
+    /// An archiver starts a timeline although another one is about to catch up with its member's
+    /// log.
     ForkGrowingTimeline,
     /// A restore takes a log file that cannot be fetched for the end of the log.
     UnavailableEndsLog,
@@ -114,8 +115,8 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The faults of a member; the others are for the witness, the archive simulation and the memory budget
-    /// model.
+    /// The faults of a member; the others are for the witness, the archive simulation and the
+    /// memory budget model.
     pub const ALL: [Self; 23] = [
         Self::SkipFsync,
         Self::ForgetVote,

@@ -4,11 +4,12 @@
 //! name form a queue: the oldest one holds the lock or leads the election. Every other contender
 //! watches the key created just before its own, so each release wakes one process.
 //!
-//! There are no requests besides reads, transactions and watches, so all clients that do the same exclude each other.
-//! [`Store`] makes these requests: over the network for `etcdctl`, within the member for its Lock and Election services.
+//! There are no requests besides reads, transactions and watches, so all clients that do the same
+//! exclude each other. [`Store`] makes these requests: over the network for `etcdctl`, within the
+//! member for its Lock and Election services.
 //!
-//! Deliberately absent: leases, which are granted and renewed by the callers, and cancellation, which is also up to
-//! them.
+//! Deliberately absent: leases, which are granted and renewed by the callers, and cancellation,
+//! which is also up to them.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -39,7 +40,8 @@ pub trait Store: Sync {
         request: TxnRequest,
     ) -> impl Future<Output = Result<TxnResponse, Self::Error>> + Send;
 
-    /// Watches several ranges at once. The stream ends if events may be missing, so that the caller has to read again.
+    /// Watches several ranges at once. The stream ends if events may be missing, so that the caller
+    /// has to read again.
     fn watch(
         &self,
         requests: Vec<WatchCreateRequest>,
@@ -98,8 +100,8 @@ impl QueuePosition {
         }
     }
 
-    /// Joins the queue of a lock, or of an election with a value. If this lease is already in it, only the value is
-    /// replaced.
+    /// Joins the queue of a lock, or of an election with a value. If this lease is already in it,
+    /// only the value is replaced.
     pub async fn join<S: Store>(
         &mut self,
         store: &S,
@@ -146,8 +148,8 @@ impl QueuePosition {
         Ok((joined, own.map_or(value, |own| own.value)))
     }
 
-    /// Writes the existing key, with a new value or its present one, so that an earlier [`Self::withdrawal`] has no effect.
-    /// `None`: the key is gone.
+    /// Writes the existing key, with a new value or its present one, so that an earlier
+    /// [`Self::withdrawal`] has no effect. `None`: the key is gone.
     pub async fn claim<S: Store>(
         &self,
         store: &S,
@@ -175,8 +177,9 @@ impl QueuePosition {
         }))
     }
 
-    /// The request that leaves the queue unless the key has been written since `joined`, which must have written it.
-    /// `None` if another call with the same lease may have acquired the lock before.
+    /// The request that leaves the queue unless the key has been written since `joined`, which must
+    /// have written it. `None` if another call with the same lease may have acquired the lock
+    /// before.
     pub fn withdrawal(&self, joined: &Joined) -> Option<TxnRequest> {
         let is_unchanged = Compare {
             target: CompareTarget::Mod as i32,
@@ -302,8 +305,9 @@ pub async fn leader<S: Store>(store: &S, name: &[u8]) -> Result<LeaderResponse, 
     Ok(LeaderResponse { header, kv })
 }
 
-/// Reports the leaders of an election: the current one, each of its new values, then its successors. As in etcd, a successor that
-/// resigns quickly may be skipped, but not the first leader after a vacancy.
+/// Reports the leaders of an election: the current one, each of its new values, then its
+/// successors. As in etcd, a successor that resigns quickly may be skipped, but not the first
+/// leader after a vacancy.
 pub struct Observer<S: Store> {
     store: S,
     prefix: Bytes,
@@ -359,7 +363,8 @@ impl<S: Store> Observer<S> {
         }
     }
 
-    /// Starts watching the key of the leader that an event has made. A read could come after its resignation.
+    /// Starts watching the key of the leader that an event has made. A read could come after its
+    /// resignation.
     async fn follow(&mut self, event: Event) -> Result<LeaderResponse, S::Error> {
         let kv = event.into_fields().kv;
         let leader = kv

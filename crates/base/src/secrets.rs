@@ -1,7 +1,9 @@
-//! Redacts secrets from messages that leave the process: log lines, errors, reports, the unit's status.
+//! Redacts secrets from messages that leave the process: log lines, errors, reports, the unit's
+//! status.
 //!
-//! Settings reach messages in many ways, including misplaced secrets: a key instead of its file name, credentials in a
-//! URL. These forms are therefore redacted where messages are written, so that callers need not handle them.
+//! Settings reach messages in many ways, including misplaced secrets: a key instead of its file
+//! name, credentials in a URL. These forms are therefore redacted where messages are written, so
+//! that callers need not handle them.
 
 use std::borrow::Cow;
 

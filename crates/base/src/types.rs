@@ -1,4 +1,5 @@
-//! Identifiers, revisions and the error of a step, used by all layers. Only conversions to text and bytes.
+//! Identifiers, revisions and the error of a step, used by all layers. Only conversions to text and
+//! bytes.
 
 use std::fmt;
 
@@ -30,8 +31,8 @@ impl ClusterId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LeaseId(pub i64);
 
-/// Identifies the snapshot from which a cluster was restored; 0: it began without one. Formatted as lower-case
-/// hexadecimal.
+/// Identifies the snapshot from which a cluster was restored; 0: it began without one. Formatted as
+/// lower-case hexadecimal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RestoreId(pub u64);
 
@@ -73,8 +74,8 @@ hexadecimal!(MemberId ClusterId LeaseId RestoreId);
 
 /// The position of a change in the store's history.
 ///
-/// `main` counts write transactions, starting at 2; `sub` counts the changes within one, starting at 0. The derived
-/// order is that of history.
+/// `main` counts write transactions, starting at 2; `sub` counts the changes within one, starting
+/// at 0. The derived order is that of history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Revision {
     pub main: i64,
@@ -89,7 +90,8 @@ impl Revision {
         Self { main, sub }
     }
 
-    /// etcd's key for this revision in its `key` bucket: both parts in big-endian, separated by `_`.
+    /// etcd's key for this revision in its `key` bucket: both parts in big-endian, separated by
+    /// `_`.
     pub fn to_key(self) -> [u8; Self::KEY_BYTES] {
         let mut key = [0; Self::KEY_BYTES];
         key[..8].copy_from_slice(&self.main.to_be_bytes());
@@ -98,7 +100,8 @@ impl Revision {
         key
     }
 
-    /// Parses a key of the `key` bucket: the revision, and whether it is marked as a tombstone (`t`).
+    /// Parses a key of the `key` bucket: the revision, and whether it is marked as a tombstone
+    /// (`t`).
     pub fn from_key(key: &[u8]) -> Option<(Self, bool)> {
         let (head, tombstone) = match key.len() {
             Self::KEY_BYTES => (key, false),

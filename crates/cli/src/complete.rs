@@ -1,8 +1,8 @@
 //! Shell completion: the hidden commands `__complete` and `__completeNoDesc`.
 //!
-//! The last argument is the word being completed. The output has one candidate per line, with an optional description
-//! after a tab. A final line `:N` tells the script what to do if there are no candidates: 4 nothing, 0 complete file
-//! names.
+//! The last argument is the word being completed. The output has one candidate per line, with an
+//! optional description after a tab. A final line `:N` tells the script what to do if there are no
+//! candidates: 4 nothing, 0 complete file names.
 
 use super::help::{HelpReader, listed_children};
 use super::{Arg, Command, Flag, FlagKind, Flags, Path, find};

@@ -4,8 +4,8 @@ use super::{Arg, Command, FlagKind, Flags, HELP, Path};
 use etcd_base::go::quote;
 use strsim::levenshtein;
 
-/// Follows the arguments down the command tree; returns the command and the remaining arguments. The error has
-/// suggestions.
+/// Follows the arguments down the command tree; returns the command and the remaining arguments.
+/// The error has suggestions.
 pub fn find(root: &'static Command, args: &[Arg]) -> Result<(Path, Vec<Arg>), String> {
     let mut path = Path(vec![root]);
     let mut args = args.to_vec();

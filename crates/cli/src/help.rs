@@ -6,7 +6,8 @@ use super::{Command, Flag, FlagKind, Path};
 /// Minimum width of the command column.
 const NAME_WIDTH_MIN: usize = 11;
 
-/// Who reads a text. Commands and flags that etcd does not have are left out of output that scripts may compare.
+/// Who reads a text. Commands and flags that etcd does not have are left out of output that scripts
+/// may compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HelpReader {
     /// Someone at a terminal.

@@ -1,9 +1,9 @@
 //! Command line parsing and help that behave like Go's cobra and pflag.
 //!
-//! clap cannot do this: scripts depend on unambiguous prefixes of command names, on pflag's rules for where values may
-//! follow, and on the exact errors and help layout. Commands are therefore tables that this module uses to parse
-//! arguments and print help. [`clap`] converts the same tables to a `clap::Command` for man pages and completion
-//! scripts.
+//! clap cannot do this: scripts depend on unambiguous prefixes of command names, on pflag's rules
+//! for where values may follow, and on the exact errors and help layout. Commands are therefore
+//! tables that this module uses to parse arguments and print help. [`clap`] converts the same
+//! tables to a `clap::Command` for man pages and completion scripts.
 
 #![forbid(unsafe_code)]
 
@@ -59,10 +59,11 @@ pub struct Command {
     pub choices: &'static [&'static str],
     /// Not listed anywhere.
     pub hidden: bool,
-    /// A command that etcd does not have. It must be called by its full name, so that abbreviations that work with
-    /// etcd's program stay unambiguous, and is listed only in interactive help.
+    /// A command that etcd does not have. It must be called by its full name, so that abbreviations
+    /// that work with etcd's program stay unambiguous, and is listed only in interactive help.
     pub beyond: bool,
-    /// Its tasks run on a thread of their own, so that they go on while it is blocked on its output.
+    /// Its tasks run on a thread of their own, so that they go on while it is blocked on its
+    /// output.
     pub has_worker_thread: bool,
 }
 

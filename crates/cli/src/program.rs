@@ -75,7 +75,8 @@ impl Program {
             .build()
             .map_err(Failure::error)?;
         let result = runtime.block_on(run(invocation));
-        // Connections need no graceful close, and a thread blocked on standard input would never return.
+        // Connections need no graceful close, and a thread blocked on standard input would never
+        // return.
         runtime.shutdown_background();
         result
     }

@@ -1,7 +1,8 @@
 //! Round-robin over the connections to all endpoints.
 //!
-//! The first call starts one task per endpoint, which connects, waits for the connection to end, and reconnects. Calls
-//! use the established connections in turn and wait while there is none. Dropping the balancer stops the tasks.
+//! The first call starts one task per endpoint, which connects, waits for the connection to end,
+//! and reconnects. Calls use the established connections in turn and wait while there is none.
+//! Dropping the balancer stops the tasks.
 
 use super::connection::{CONNECT_TIMEOUT, Connection, ConnectionOptions, Peer};
 use super::endpoint::Endpoint;
@@ -115,7 +116,8 @@ impl Balancer {
         }
     }
 
-    /// The next connection that is not in `tried`. Waits only for endpoints whose first attempt is in progress.
+    /// The next connection that is not in `tried`. Waits only for endpoints whose first attempt is
+    /// in progress.
     pub(super) async fn next_untried(&self, tried: &[Arc<Peer>]) -> Option<Connection> {
         let mut changes = self.shared.changes.subscribe();
         loop {
@@ -150,7 +152,8 @@ impl Balancer {
         }
     }
 
-    /// Opens one connection to the first endpoint in place of the task that would keep it connected.
+    /// Opens one connection to the first endpoint in place of the task that would keep it
+    /// connected.
     pub(super) async fn connect_once(&self) -> Result<(), String> {
         let endpoint = self.endpoints().into_iter().next();
         let endpoint = endpoint.ok_or("there is no endpoint")?;

@@ -142,8 +142,8 @@ impl Client {
             .unwrap_or_else(|_| Err(self.expired(false)))
     }
 
-    /// Makes a bidirectional streaming call. Requests already in the channel are sent at once, since the server may not
-    /// respond before it has one.
+    /// Makes a bidirectional streaming call. Requests already in the channel are sent at once,
+    /// since the server may not respond before it has one.
     pub(super) async fn streams<Req: WireMessage, Resp: WireMessage>(
         &self,
         method: Method,
@@ -179,7 +179,8 @@ impl Client {
         opened.map(tonic::Response::into_inner).map_err(reworded)
     }
 
-    /// Fetches a token if there is a user to authenticate. A server without authentication needs none.
+    /// Fetches a token if there is a user to authenticate. A server without authentication needs
+    /// none.
     pub(super) async fn log_in(&self, deadline: Deadline) -> Result<(), Error> {
         let Some(request) = self.login() else {
             return Ok(());
@@ -260,7 +261,8 @@ impl Client {
             loop {
                 let connection = self.inner.balancer.next().await.for_one_call();
                 if has_passed(deadline) {
-                    // A timeout polls its work first, also in a process that has been suspended for hours.
+                    // A timeout polls its work first, also in a process that has been suspended for
+                    // hours.
                     std::future::pending::<()>().await;
                 }
                 peer = Some(Arc::clone(&connection.peer));
@@ -360,7 +362,8 @@ impl Client {
     }
 
     fn log_failure(&self, method: Method, attempt: u32, failed: &Failed) {
-        // Callers of an extension that upstream etcd lacks have a fallback, or report that there is none.
+        // Callers of an extension that upstream etcd lacks have a fallback, or report that there is
+        // none.
         if failed.status.code() == Code::Unimplemented && !method.is_of_etcd() {
             return;
         }
@@ -421,8 +424,8 @@ pub(super) fn has_passed(deadline: Deadline) -> bool {
     deadline.is_some_and(|at| at <= Instant::now())
 }
 
-/// Whether the server ended the call because its deadline expired: the server knows the deadline, and its clock may be
-/// slightly ahead.
+/// Whether the server ended the call because its deadline expired: the server knows the deadline,
+/// and its clock may be slightly ahead.
 fn is_deadline_of_server(status: &Status, deadline: Deadline) -> bool {
     status.code() == Code::Cancelled
         && deadline.is_some_and(|at| at <= Instant::now() + DEADLINE_SLACK)

@@ -1,7 +1,8 @@
 //! One HTTP/2 connection to one endpoint.
 //!
-//! A connection counts as established once the server's first frame arrives. Nothing is sent before that, so a wrong
-//! scheme or a TLS mismatch is a failed connection, not a request with an unknown outcome.
+//! A connection counts as established once the server's first frame arrives. Nothing is sent before
+//! that, so a wrong scheme or a TLS mismatch is a failed connection, not a request with an unknown
+//! outcome.
 
 use super::endpoint::Endpoint;
 use super::request_body::RequestBody;
@@ -52,7 +53,8 @@ impl ConnectionOptions {
 /// Timeout for a connection attempt.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Servers close connections that ping more often than every five seconds; gRPC clients use at least ten.
+/// Servers close connections that ping more often than every five seconds; gRPC clients use at
+/// least ten.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// As in grpc-go, a timeout of zero stands for this.
@@ -82,8 +84,8 @@ pub(super) struct Connection {
 /// `None` after the connection has ended.
 type Sender = Mutex<Option<http2::SendRequest<RequestBody>>>;
 
-/// Drops the only sender when the connection ends. A request that is queued at that moment stays in hyper's channel, and its
-/// caller hangs, for as long as a sender exists (hyper issue 4122).
+/// Drops the only sender when the connection ends. A request that is queued at that moment stays in
+/// hyper's channel, and its caller hangs, for as long as a sender exists (hyper issue 4122).
 struct SenderGuard(Weak<Sender>);
 
 impl Drop for SenderGuard {
@@ -195,8 +197,8 @@ impl Connection {
         }
     }
 
-    /// Whether the call failed before any of it was sent, or before the server processed it: even a write may be
-    /// retried.
+    /// Whether the call failed before any of it was sent, or before the server processed it: even a
+    /// write may be retried.
     pub(super) fn was_unsent(&self) -> bool {
         self.unsent.load(Ordering::Relaxed)
     }
@@ -206,8 +208,8 @@ fn during(step: &str, error: ConnectError) -> ConnectError {
     ConnectError::new(error.kind, format!("{step}: {error}"))
 }
 
-/// Why a connection ended before the server's first frame. A server that requires another client certificate reports it
-/// only after the handshake.
+/// Why a connection ended before the server's first frame. A server that requires another client
+/// certificate reports it only after the handshake.
 fn no_preface(ended: hyper::Result<()>, failure: &OnceLock<ConnectErrorKind>) -> ConnectError {
     let error = ended.err();
     let source = error.as_ref().and_then(std::error::Error::source);
@@ -278,8 +280,8 @@ impl tower::Service<http::Request<Body>> for Connection {
     }
 }
 
-/// Whether the server shut the connection down gracefully without processing the call: GOAWAY does not end streams it
-/// has processed.
+/// Whether the server shut the connection down gracefully without processing the call: GOAWAY does
+/// not end streams it has processed.
 fn is_unprocessed(error: &hyper::Error) -> bool {
     let source = std::error::Error::source(error).and_then(|e| e.downcast_ref::<h2::Error>());
     source.is_some_and(|error| {
@@ -306,7 +308,8 @@ fn broken(error: hyper::Error) -> Status {
     }
 }
 
-/// Reports the first frame received: `true` if it is the settings frame that every HTTP/2 server starts with.
+/// Reports the first frame received: `true` if it is the settings frame that every HTTP/2 server
+/// starts with.
 struct FirstFrame {
     stream: Stream,
     head: [u8; 9],
@@ -358,8 +361,8 @@ impl AsyncRead for FirstFrame {
 }
 
 impl FirstFrame {
-    /// A server that rejects the handshake sends the reason and closes. To read that reason even when writing already fails,
-    /// write errors are ignored until the first frame.
+    /// A server that rejects the handshake sends the reason and closes. To read that reason even
+    /// when writing already fails, write errors are ignored until the first frame.
     fn ignore_error_before_first_frame<T>(
         &self,
         polled: Poll<std::io::Result<T>>,

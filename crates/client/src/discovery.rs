@@ -3,7 +3,8 @@
 use super::Error;
 use etcd_platform::net::{Address, Resolver, ServiceRecord};
 
-/// Looks up the endpoints of a domain, encrypted ones first. `suffix` is appended to the service name.
+/// Looks up the endpoints of a domain, encrypted ones first. `suffix` is appended to the service
+/// name.
 pub async fn discover_endpoints(
     resolver: &Resolver,
     domain: &str,

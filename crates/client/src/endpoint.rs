@@ -1,7 +1,7 @@
 //! Server addresses: `host:port`, `http://`, `https://`, `unix:`, `unixs:`.
 //!
-//! An endpoint that cannot be dialled is not rejected here. Like an unreachable one it surfaces when a call exceeds its
-//! deadline, since other endpoints on the list may work.
+//! An endpoint that cannot be dialled is not rejected here. Like an unreachable one it surfaces
+//! when a call exceeds its deadline, since other endpoints on the list may work.
 
 use super::{Error, TlsOptions};
 use etcd_platform::net::{Address, Url, url};

@@ -1,7 +1,7 @@
 //! Errors of client calls and their texts.
 //!
-//! Scripts match these texts, so they are etcd's: errors known to etcd print as their bare text, any other status as
-//! `rpc error: code = … desc = …`, an expired deadline as Go's context error.
+//! Scripts match these texts, so they are etcd's: errors known to etcd print as their bare text,
+//! any other status as `rpc error: code = … desc = …`, an expired deadline as Go's context error.
 
 use tonic::{Code, Status};
 
@@ -12,7 +12,8 @@ pub enum Error {
     /// One of etcd's own errors.
     #[error("{text}")]
     Etcd { code: Code, text: String },
-    /// A status that is not one of etcd's errors: from gRPC itself, a proxy, or with a text this client does not know.
+    /// A status that is not one of etcd's errors: from gRPC itself, a proxy, or with a text this
+    /// client does not know.
     #[error("rpc error: code = {} desc = {text}", grpc_code_name(*code))]
     Rpc { code: Code, text: String },
     /// The caller's deadline expired.

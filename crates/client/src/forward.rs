@@ -17,7 +17,8 @@ pub type ForwardedBody = ResponseBody;
 
 /// How long a refused call waits for a first connection to another server.
 const UNTRIED_WAIT: Duration = Duration::from_secs(2);
-/// How long a server may take to accept or refuse a watch that requires a leader. It may be as unreachable as that leader.
+/// How long a server may take to accept or refuse a watch that requires a leader. It may be as
+/// unreachable as that leader.
 const WATCH_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Client {
@@ -55,8 +56,9 @@ impl Client {
         self.inner.balancer.connected_now().await;
     }
 
-    /// Sends a call to the next server once one is connected. `request` is asked for headers and messages, and again if the
-    /// server has certainly not seen the call; if it has nothing more to give, the call fails.
+    /// Sends a call to the next server once one is connected. `request` is asked for headers and
+    /// messages, and again if the server has certainly not seen the call; if it has nothing more to
+    /// give, the call fails.
     pub async fn forward(
         &self,
         path: &PathAndQuery,
@@ -65,8 +67,8 @@ impl Client {
         self.forward_to_any(path, request, |_| None).await
     }
 
-    /// Like [`Self::forward`], but tries the connected servers in turn while their response is a `refusal`. The error is then the last
-    /// refusal of a voter.
+    /// Like [`Self::forward`], but tries the connected servers in turn while their response is a
+    /// `refusal`. The error is then the last refusal of a voter.
     pub async fn forward_to_any(
         &self,
         path: &PathAndQuery,

@@ -1,7 +1,8 @@
 //! Keep-alives for leases.
 //!
-//! A renewal is a hedged request: while a member does not respond, the next endpoint is asked too, and the stream that
-//! responds first is kept. Earlier attempts go on, so a cluster that is merely slow loses no work (ADR 25).
+//! A renewal is a hedged request: while a member does not respond, the next endpoint is asked too,
+//! and the stream that responds first is kept. Earlier attempts go on, so a cluster that is merely
+//! slow loses no work (ADR 25).
 
 use super::call::{Method, Repeat, is_final, within};
 use super::connection::{Connection, Peer};
@@ -15,12 +16,14 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Code, Status, Streaming};
 
-/// Longest delay after a stream broke or all endpoints failed; also the hedging delay while the TTL is unknown.
+/// Longest delay after a stream broke or all endpoints failed; also the hedging delay while the TTL
+/// is unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Delay after all endpoints failed a single renewal, whose caller waits.
 const RETRY_PAUSE_ONCE: Duration = Duration::from_millis(10);
 
-/// The TTL divided by the hedging delay. A renewal starts with two thirds of the TTL left, enough for seven endpoints.
+/// The TTL divided by the hedging delay. A renewal starts with two thirds of the TTL left, enough
+/// for seven endpoints.
 const HEDGES_PER_TTL: u32 = 10;
 
 /// Longest timer that is set; TTLs may be centuries.
@@ -38,7 +41,8 @@ const KEEP_ALIVE: Method = Method {
 pub type KeepAlive = mpsc::Receiver<LeaseKeepAliveResponse>;
 
 impl Client {
-    /// Keeps a lease alive until the receiver is dropped: sends a request at once, then after every third of the TTL.
+    /// Keeps a lease alive until the receiver is dropped: sends a request at once, then after every
+    /// third of the TTL.
     pub fn keep_alive(&self, id: i64) -> KeepAlive {
         let (responses, receiver) = mpsc::channel(RESPONSES_MAX);
         let mut renewer = Renewer::new(self, id);
@@ -156,7 +160,8 @@ impl Renewer {
         Some(response)
     }
 
-    /// Returns the first response of any endpoint, with at most one attempt per connection in flight.
+    /// Returns the first response of any endpoint, with at most one attempt per connection in
+    /// flight.
     async fn renew(&mut self) -> Result<Renewed, Status> {
         let (client, id, is_once) = (&self.client, self.id, self.is_once);
         let hedging_delay = self.hedging_delay;
@@ -210,8 +215,9 @@ impl Renewer {
 }
 
 impl Client {
-    /// One attempt at one member. It logs in only if the token is rejected, and at the same member: a login takes a write
-    /// and a password hash, and a failover would make all holders log in at once.
+    /// One attempt at one member. It logs in only if the token is rejected, and at the same member:
+    /// a login takes a write and a password hash, and a failover would make all holders log in at
+    /// once.
     async fn renew_at(
         &self,
         connection: Connection,

@@ -8,8 +8,8 @@
 //!   └── session, locks   locks and elections, built on leases and transactions
 //! ```
 //!
-//! Retries follow etcd's rules: reads are retried while the server is unavailable, writes only if they were certainly
-//! not sent. A call without a deadline waits until an endpoint is reachable.
+//! Retries follow etcd's rules: reads are retried while the server is unavailable, writes only if
+//! they were certainly not sent. A call without a deadline waits until an endpoint is reachable.
 //!
 //! Deliberately absent: a cache, automatic membership discovery, output formatting.
 
@@ -53,8 +53,8 @@ use etcd_platform::net::ConnectError;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Shortest timeout for the first connection: it covers a server that is being restarted and a name server that does not
-/// respond, which scripts expect calls without a deadline to survive.
+/// Shortest timeout for the first connection: it covers a server that is being restarted and a name
+/// server that does not respond, which scripts expect calls without a deadline to survive.
 const FIRST_CONNECTION_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// When a call times out; `None`: never.
@@ -119,8 +119,8 @@ impl Client {
         Self::create(config, false).await
     }
 
-    /// Creates a client with a single connection to the only endpoint, or fails with the cause. It never reconnects, so all calls
-    /// reach the same process.
+    /// Creates a client with a single connection to the only endpoint, or fails with the cause. It
+    /// never reconnects, so all calls reach the same process.
     pub async fn connect_once(config: ClientConfig) -> Result<Self, Error> {
         Self::create(config, true).await
     }
@@ -173,8 +173,8 @@ impl Client {
         Some(ConnectError { kind, text })
     }
 
-    /// Waits for the first connection, with a timeout, so that a wrong address is reported. Later on, calls without a deadline
-    /// wait for the servers to return.
+    /// Waits for the first connection, with a timeout, so that a wrong address is reported. Later
+    /// on, calls without a deadline wait for the servers to return.
     pub async fn connected(&self) -> Result<(), Error> {
         let timeout = match self.inner.config.dial_timeout {
             Duration::ZERO => Duration::MAX,

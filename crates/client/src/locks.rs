@@ -26,8 +26,8 @@ impl<'a> Candidate<'a> {
         Self { session, position }
     }
 
-    /// Waits for the lock or to be elected, and returns the revision at which that was the case. Leaves the queue when
-    /// `gave_up` fires first.
+    /// Waits for the lock or to be elected, and returns the revision at which that was the case.
+    /// Leaves the queue when `gave_up` fires first.
     pub async fn campaign(
         &mut self,
         proposal: Option<&[u8]>,
@@ -35,7 +35,8 @@ impl<'a> Candidate<'a> {
     ) -> Result<i64, Error> {
         let client = self.session.client();
         let proposal = proposal.map(Bytes::copy_from_slice);
-        // Once it is sent, the request creates a queue key, which can only be deleted after the response.
+        // Once it is sent, the request creates a queue key, which can only be deleted after the
+        // response.
         let too_late = async {
             gave_up.cancelled().await;
             tokio::time::sleep(JOIN_EXTRA_TIME).await;

@@ -1,7 +1,8 @@
 //! JSON lines on stderr in the format of etcd's clients.
 //!
-//! The client reports failed attempts even when a later one succeeds. Operators grep for these lines, so messages, keys
-//! and their order are etcd's. `ETCD_CLIENT_DEBUG` sets the lowest level printed.
+//! The client reports failed attempts even when a later one succeeds. Operators grep for these
+//! lines, so messages, keys and their order are etcd's. `ETCD_CLIENT_DEBUG` sets the lowest level
+//! printed.
 
 use std::io::IsTerminal;
 use std::io::Write as _;
@@ -52,7 +53,8 @@ impl Logger {
             };
             let write = || drop(std::io::stderr().write_all(text.as_bytes()));
             match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-                // A full pipe must not stop the other tasks of this thread, which may renew a lease.
+                // A full pipe must not stop the other tasks of this thread, which may renew a
+                // lease.
                 Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(write),
                 _ => write(),
             }

@@ -16,7 +16,8 @@ pub struct Probe {
     pub unreachable: Option<ConnectError>,
     /// Whether it speaks TLS; `None`: neither TLS nor any other known protocol.
     pub speaks_tls: Option<bool>,
-    /// Whether it accepts connections but sends nothing, like a server that has yet to start serving.
+    /// Whether it accepts connections but sends nothing, like a server that has yet to start
+    /// serving.
     pub is_silent: bool,
     /// Its certificate in DER.
     pub certificate: Option<Vec<u8>>,
@@ -86,7 +87,8 @@ async fn certificates_of(endpoint: &Endpoint) -> Vec<CertificateDer<'static>> {
         .unwrap_or_default()
 }
 
-/// How a server responds to a plain HTTP request; `None`: not at all. It may also close the connection at once.
+/// How a server responds to a plain HTTP request; `None`: not at all. It may also close the
+/// connection at once.
 async fn probe_http(endpoint: &Endpoint) -> Option<[u8; 5]> {
     let exchange = async {
         let mut head = [0; 5];

@@ -1,6 +1,7 @@
 //! A channel for responses that their consumer has not taken yet, bounded in bytes.
 //!
-//! What a client has not received can be compacted, so etcd's client reads on while its consumer is busy, without a limit.
+//! What a client has not received can be compacted, so etcd's client reads on while its consumer is
+//! busy, without a limit.
 
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -34,7 +35,8 @@ fn capacity_bytes() -> usize {
 }
 
 impl<T> Sender<T> {
-    /// Waits for room. An item above the limit passes alone. Discards the item if the channel is closed.
+    /// Waits for room. An item above the limit passes alone. Discards the item if the channel is
+    /// closed.
     pub async fn send(&self, item: T, heap_bytes: usize) {
         let bytes = heap_bytes.saturating_add(size_of::<(T, OwnedSemaphorePermit)>());
         let bytes = bytes.min(capacity_bytes()) as u32;

@@ -58,8 +58,8 @@ impl Session {
     }
 }
 
-/// Goes on after the lease has to be considered lost: an election extends all leases, and a command that runs under a lock is
-/// not stopped.
+/// Goes on after the lease has to be considered lost: an election extends all leases, and a command
+/// that runs under a lock is not stopped.
 async fn keep_renewing(mut renewer: Renewer, lost: CancellationToken) {
     let _gone = lost.clone().drop_guard();
     loop {

@@ -799,7 +799,8 @@ async fn lock_holders_exclude_each_other() {
     etcd.stop();
 }
 
-/// The race needs a caller that is preempted at the right instruction, so there are more callers than most machines have idle CPUs.
+/// The race needs a caller that is preempted at the right instruction, so there are more callers
+/// than most machines have idle CPUs.
 #[tokio::test]
 async fn a_call_that_starts_while_its_connection_ends_does_not_hang() {
     use super::connection::{Connection, ConnectionOptions};

@@ -1,7 +1,7 @@
 //! TLS configuration for client connections.
 //!
-//! Files are read when the configuration is built, so a wrong path is reported before any request. Plaintext
-//! connections need none of this.
+//! Files are read when the configuration is built, so a wrong path is reported before any request.
+//! Plaintext connections need none of this.
 
 use super::error::Error;
 use etcd_platform::tls::{Client, ClientOptions, TlsError};

@@ -1,11 +1,13 @@
 //! Watches that share one stream, which is reopened when it breaks.
 //!
-//! One task owns the stream and its watchers. For each watcher it keeps the revision from which events are still due,
-//! and a new stream registers the watcher from there, so events are neither lost nor repeated. Watchers are registered
-//! one at a time because the server's `created` responses do not identify the request.
+//! One task owns the stream and its watchers. For each watcher it keeps the revision from which
+//! events are still due, and a new stream registers the watcher from there, so events are neither
+//! lost nor repeated. Watchers are registered one at a time because the server's `created`
+//! responses do not identify the request.
 //!
-//! The task reads ahead of a slow consumer. Once a watcher's [`read_ahead`] channel is full, it stops the stream and, through
-//! HTTP/2 flow control, the server. A consumer that blocks its thread needs a runtime with a worker thread.
+//! The task reads ahead of a slow consumer. Once a watcher's [`read_ahead`] channel is full, it
+//! stops the stream and, through HTTP/2 flow control, the server. A consumer that blocks its thread
+//! needs a runtime with a worker thread.
 
 use super::call::{Method, Repeat, is_final};
 use super::error::{Error, text};
@@ -74,8 +76,8 @@ enum Command {
 }
 
 impl Client {
-    /// Opens a stream for watches. `require_leader`: its watches end when the server loses its leader. Later
-    /// watches reopen it.
+    /// Opens a stream for watches. `require_leader`: its watches end when the server loses its
+    /// leader. Later watches reopen it.
     pub fn watch_stream(&self, require_leader: bool) -> WatchStream {
         let (commands, receiver) = mpsc::channel(REQUESTS_MAX);
         let dropped = Arc::new(Notify::new());
@@ -110,7 +112,8 @@ impl WatchStream {
         watcher
     }
 
-    /// Requests a progress notification for all watchers, including those that are still being created.
+    /// Requests a progress notification for all watchers, including those that are still being
+    /// created.
     pub async fn request_progress(&self) {
         let _ = self.commands.send(Command::Progress).await;
     }
@@ -253,8 +256,8 @@ impl Task {
         }
     }
 
-    /// The watcher whose create request is in flight: the first without an ID. The next `created` response is for it, so it
-    /// keeps its place until then, even if it is dropped.
+    /// The watcher whose create request is in flight: the first without an ID. The next `created`
+    /// response is for it, so it keeps its place until then, even if it is dropped.
     fn pending(&self) -> Option<usize> {
         self.watchers.iter().position(|it| it.id.is_none())
     }
@@ -320,7 +323,8 @@ impl Task {
         let watcher = &mut self.watchers[index];
         watcher.id = Some(response.watch_id);
         if watcher.request.start_revision == 0 {
-            // If the stream breaks before the first event, events in the meantime must not be skipped.
+            // If the stream breaks before the first event, events in the meantime must not be
+            // skipped.
             let now = response.header.unwrap_or_default().revision;
             watcher.request.start_revision = now + 1;
         }

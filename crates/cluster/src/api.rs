@@ -45,7 +45,8 @@ pub(super) async fn connect(store: &PkiStore, endpoint: &str) -> Result<Client, 
     .await
 }
 
-/// Connects to a member, and fails if the member is in a drill. TLS cannot detect a drill, which keeps production's certificates.
+/// Connects to a member, and fails if the member is in a drill. TLS cannot detect a drill, which
+/// keeps production's certificates.
 async fn connect_to_production(store: &PkiStore, endpoint: &str) -> Result<Client, Error> {
     let client = connect(store, endpoint).await?;
     // Every member serves this without a quorum or a permission, except that learners refuse it.
@@ -154,7 +155,8 @@ impl<'a> Api<'a> {
         Self { timeout, ..self }
     }
 
-    /// Tries the members in turn until `request` succeeds or the timeout expires. It must be safe to repeat.
+    /// Tries the members in turn until `request` succeeds or the timeout expires. It must be safe
+    /// to repeat.
     pub(super) async fn call<T>(
         &self,
         what: &str,
@@ -176,7 +178,8 @@ impl<'a> Api<'a> {
                         Err(error) if error.is(text::NOT_SUPPORTED_FOR_LEARNER) => {}
                         Err(error) => response = Some(error),
                     },
-                    // A local error, such as "is in a drill", must not replace an earlier endpoint's error.
+                    // A local error, such as "is in a drill", must not replace an earlier
+                    // endpoint's error.
                     Err(Error::Local(_)) if !matches!(unreachable, Error::NoEndpoints) => {}
                     Err(error) => unreachable = error,
                 }
@@ -216,7 +219,8 @@ impl<'a> Api<'a> {
         .await
     }
 
-    /// Removes a member. On failure, the error names the other voters in `known` that are unreachable.
+    /// Removes a member. On failure, the error names the other voters in `known` that are
+    /// unreachable.
     pub(super) async fn remove_member(&self, id: u64, known: &[ClusterMember]) -> Outcome {
         let remove = async |client: &Client| {
             if members(client).await?.iter().any(|it| it.id == id) {
@@ -276,7 +280,8 @@ impl<'a> Api<'a> {
         .await
     }
 
-    /// Without a password, the user can only authenticate with a certificate. Returns false if the user exists.
+    /// Without a password, the user can only authenticate with a certificate. Returns false if the
+    /// user exists.
     pub(super) async fn add_user(&self, name: &str, password: Option<&str>) -> Outcome<bool> {
         self.call("for a quorum", async |client| {
             let request = pb::AuthUserAddRequest {

@@ -1,7 +1,7 @@
 //! The command lines of `etcd cluster` and `etcd cert`.
 //!
-//! clap waives a `requires` if the required flag conflicts with another that is given. So a flag must repeat the conflicts of
-//! those that it requires; a test checks that.
+//! clap waives a `requires` if the required flag conflicts with another that is given. So a flag
+//! must repeat the conflicts of those that it requires; a test checks that.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -45,7 +45,8 @@ impl Command {
             | ClusterCommand::Repair(Repair { restart, .. }), .. } if restart.restart_now)
     }
 
-    /// Whether it may change the cluster in the name of this host. `repair` looks for clones itself.
+    /// Whether it may change the cluster in the name of this host. `repair` looks for clones
+    /// itself.
     pub(super) fn acts_as_member(&self) -> bool {
         use ClusterCommand::{Leave, OkToStop, Repair, Status};
         match self {
@@ -70,7 +71,8 @@ pub(super) struct Common {
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value = "simple")]
     pub(super) write_out: Format,
-    /// Time limit for each wait [default: 10m for a member or the archiver to start, longer while the member makes progress; otherwise 1m]
+    /// Time limit for each wait [default: 10m for a member or the archiver to start, longer while
+    /// the member makes progress; otherwise 1m]
     #[arg(long, global = true, value_name = "DURATION", value_parser = duration)]
     pub(super) timeout: Option<Duration>,
 }
@@ -113,7 +115,8 @@ pub(super) enum PackageCommand {
 
 #[derive(Subcommand)]
 pub(super) enum ClusterCommand {
-    /// Make this host the first member of a cluster with mutual TLS and authentication, and print a join token
+    /// Make this host the first member of a cluster with mutual TLS and authentication, and print a
+    /// join token
     Init(Init),
     /// Add this host to the cluster that created a token
     Join(Join),
@@ -121,23 +124,27 @@ pub(super) enum ClusterCommand {
     Invite(Invite),
     /// Remove this host's member from its cluster, and set its data aside
     Leave {
-        /// Do not contact the cluster. Use this if the member has been removed already, or if its cluster is gone
+        /// Do not contact the cluster. Use this if the member has been removed already, or if its
+        /// cluster is gone
         #[arg(long)]
         force: bool,
     },
     /// Show the health of all hosts, and how many failures the cluster tolerates
     Status {
-        /// Describe this host for scripts: its state, its cluster, and whether a restart is pending. Also succeeds without a member
+        /// Describe this host for scripts: its state, its cluster, and whether a restart is
+        /// pending. Also succeeds without a member
         #[arg(long)]
         local: bool,
     },
-    /// Wait until this member can stop without costing the quorum. In a cluster that is too small for that, return at once
+    /// Wait until this member can stop without costing the quorum. In a cluster that is too small
+    /// for that, return at once
     OkToStop,
     /// After the permanent loss of quorum, continue with this member alone, and print a join token
     Recover(Recover),
     /// End a drill, and continue as the standby that this host was before
     EndDrill,
-    /// Repair this host's settings, certificates, address or corrupt data, from its data and the other members
+    /// Repair this host's settings, certificates, address or corrupt data, from its data and the
+    /// other members
     Repair(Repair),
     /// Replace this member's data with a recovery point of an archive, or with a snapshot
     Restore(Restore),
@@ -156,7 +163,8 @@ pub(super) enum ClusterCommand {
 
 #[derive(Subcommand)]
 pub(super) enum WitnessAction {
-    /// Add a witness (experimental), with the store's credentials from the environment. Repeat it to test the witness or replace them
+    /// Add a witness (experimental), with the store's credentials from the environment. Repeat it
+    /// to test the witness or replace them
     Add {
         /// An s3://, gs:// or az:// URL that is independent of both hosts
         location: String,
@@ -234,13 +242,15 @@ pub(super) struct TokenSource {
 pub(super) struct Init {
     #[command(flatten)]
     pub(super) identity: Identity,
-    /// Archive continuously to a directory or an s3://, gs:// or az:// URL; credentials are taken from the environment
+    /// Archive continuously to a directory or an s3://, gs:// or az:// URL; credentials are taken
+    /// from the environment
     #[arg(long, value_name = "LOCATION")]
     pub(super) backup_to: Option<String>,
     /// Encrypt the archive, with this public age key as a recovery key; can be repeated
     #[arg(long, value_name = "KEY", requires = "backup_to")]
     pub(super) backup_recipient: Vec<String>,
-    /// Serve /metrics and health checks at a port, ADDRESS:PORT or URL, in plaintext unless it has https://. Hosts that join later do the same
+    /// Serve /metrics and health checks at a port, ADDRESS:PORT or URL, in plaintext unless it has
+    /// https://. Hosts that join later do the same
     #[arg(long, value_name = "ADDRESS", value_parser = metrics_url)]
     pub(super) metrics: Option<String>,
     /// Compact history older than this, such as 8h or 7d. Hosts that join later do the same
@@ -279,7 +289,8 @@ pub(super) struct Recover {
     /// Delete keys whose values are corrupt on disk, and list them
     #[arg(long)]
     pub(super) omit_damaged: bool,
-    /// On a standby: practise a failover on a copy of the data, without affecting the cluster. End it with etcd cluster end-drill
+    /// On a standby: practise a failover on a copy of the data, without affecting the cluster. End
+    /// it with etcd cluster end-drill
     #[arg(long, conflicts_with = "remove_voters")]
     pub(super) drill: bool,
     /// On a standby: fail over, and give up these voting members. The list must name all of them
@@ -295,7 +306,8 @@ pub(super) struct Repair {
     /// Move the member to this IP address or host name
     #[arg(long, value_parser = host)]
     pub(super) address: Option<String>,
-    /// Set the data aside and join again under a new ID, even if no corruption is found. Use this if the data is lost or outdated
+    /// Set the data aside and join again under a new ID, even if no corruption is found. Use this
+    /// if the data is lost or outdated
     #[arg(long)]
     pub(super) replace: bool,
     #[command(flatten)]
@@ -326,7 +338,8 @@ pub(super) struct Restore {
     /// The archive [default: ETCD_BACKUP_TO in /etc/etcd/backup.conf]
     #[arg(long, value_name = "LOCATION")]
     pub(super) from: Option<String>,
-    /// Recovery target as a time, such as '2026-12-23 10:15:30' or '10 minutes ago' [default: the latest state]
+    /// Recovery target as a time, such as '2026-12-23 10:15:30' or '10 minutes ago' [default: the
+    /// latest state]
     #[arg(long, value_name = "TIME", group = "target")]
     pub(super) at: Option<String>,
     /// Recovery target as a revision
@@ -341,7 +354,8 @@ pub(super) struct Restore {
     /// If the archive does not cover the target, restore the nearest earlier point
     #[arg(long, conflicts_with_all = ["snapshot", "prepare"])]
     pub(super) accept_earlier: bool,
-    /// age identity file with the key of an encrypted backup; can be repeated [default: this host's archive key]
+    /// age identity file with the key of an encrypted backup; can be repeated [default: this host's
+    /// archive key]
     #[arg(long, value_name = "FILE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(super) identity: Vec<String>,
     /// Read unencrypted files although a key is configured
@@ -350,7 +364,8 @@ pub(super) struct Restore {
     /// Restore a single-member cluster, because the other hosts are gone
     #[arg(long, conflicts_with = "initial_cluster")]
     pub(super) alone: bool,
-    /// Check that this host can read the backup, and stop its member. Run this on all other hosts before you restore on the first
+    /// Check that this host can read the backup, and stop its member. Run this on all other hosts
+    /// before you restore on the first
     #[arg(long, conflicts_with_all = ["alone", "again", "initial_cluster", "bump_revision"])]
     pub(super) prepare: bool,
     /// Restore although the same recovery target has been restored here before
@@ -370,7 +385,8 @@ pub(super) struct Restore {
     /// The snapshot file's checksum, as printed by the restore on the first member
     #[arg(long, value_name = "HEX", requires = "snapshot", conflicts_with_all = ["from", "target", "timeline", "accept_earlier"])]
     pub(super) sha256: Option<String>,
-    /// Amount by which to raise the revision, as printed by the restore on the first member [default: past all archived revisions]
+    /// Amount by which to raise the revision, as printed by the restore on the first member
+    /// [default: past all archived revisions]
     #[arg(long, value_name = "AMOUNT")]
     pub(super) bump_revision: Option<u64>,
 }
@@ -409,10 +425,12 @@ pub(super) struct Issue {
     /// Validity of the certificate [default: that of the previous one, or 365d]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(super) valid_for: Option<Duration>,
-    /// Issue a new certificate although the current one needs no renewal yet. The current one stays valid
+    /// Issue a new certificate although the current one needs no renewal yet. The current one stays
+    /// valid
     #[arg(long)]
     pub(super) renew: bool,
-    /// With --for json: replace the user's password, which locks out applications that have the old one
+    /// With --for json: replace the user's password, which locks out applications that have the old
+    /// one
     #[arg(long)]
     pub(super) reset_password: bool,
 }
@@ -435,8 +453,9 @@ pub(super) struct Rotate {
     /// Stop accepting the old client CA, after applications have new credentials
     #[arg(long, conflicts_with_all = ["again", "peer_ca_cert", "peer_ca_key", "client_ca_cert", "client_ca_key"])]
     pub(super) finish: bool,
-    /// Proceed although applications would lose access. If the CAs have expired, also proceed without unreachable members, and
-    /// permanently stop trusting hosts that are not in this member's list of members
+    /// Proceed although applications would lose access. If the CAs have expired, also proceed
+    /// without unreachable members, and permanently stop trusting hosts that are not in this
+    /// member's list of members
     #[arg(long)]
     pub(super) force: bool,
     /// Rotate although the CAs were rotated within the last hour

@@ -1,4 +1,5 @@
-//! Detects a host that is a copy of a running member's, so that no command acts in that member's name.
+//! Detects a host that is a copy of a running member's, so that no command acts in that member's
+//! name.
 
 use crate::data;
 use crate::host::service::{self, MEMBER, SOCKET};
@@ -9,14 +10,17 @@ use etcd_pki::is_clone;
 use etcd_storage::wal;
 
 impl Host {
-    /// If this host is a clone, returns the peer address of the original. Read errors give `None`; the command reports them later.
+    /// If this host is a clone, returns the peer address of the original. Read errors give `None`;
+    /// the command reports them later.
     pub(crate) async fn original(&self) -> Option<String> {
         if let Ok(Some(state)) = self.store.load()
             && Box::pin(is_clone(&self.root, &state)).await.ok()?
         {
             return Some(state.own().ok()?.details.peer_address.clone());
         }
-        // Without an agent, this host is a clone if its member is stopped but still answers at its peer URL. The unit is checked before and after the request, because it may be starting or stopping.
+        // Without an agent, this host is a clone if its member is stopped but still answers at its
+        // peer URL. The unit is checked before and after the request, because it may be starting or
+        // stopping.
         let is_stopped = async || {
             let is_down = service::is_down(MEMBER).await.ok()?;
             (is_down && !service::is_started(SOCKET).await.ok()?).then_some(())

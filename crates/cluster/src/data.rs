@@ -15,7 +15,8 @@ use etcd_pki::files::{self, FileAccess};
 use etcd_storage::store::StoreError;
 use etcd_storage::wal;
 
-/// Reads the member's identity and membership from its data. Returns `None` if the member has no data.
+/// Reads the member's identity and membership from its data. Returns `None` if the member has no
+/// data.
 pub(super) fn stored(config: &Config) -> Outcome<Option<StoredMember>> {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     let read = || summarize(&RealDisk, &member_dir, &wal_dir, config.learners_max());
@@ -79,7 +80,8 @@ pub(super) fn directories(config: &Config) -> Vec<PathBuf> {
     wal_dir.into_iter().chain([member_dir]).collect()
 }
 
-/// Lists a directory, except for `lost+found` and hidden names, which hold data that is staged or set aside.
+/// Lists a directory, except for `lost+found` and hidden names, which hold data that is staged or
+/// set aside.
 fn contents(directory: &Path) -> Vec<OsString> {
     let names = directory
         .read_dir()
@@ -173,7 +175,8 @@ pub(super) fn check_movable(config: &Config) -> Outcome {
     check_inner_mounts(config)
 }
 
-/// Fails if `snap` or `wal` is a mount point. The mount would move with the old data, and hide the new data after the next boot.
+/// Fails if `snap` or `wal` is a mount point. The mount would move with the old data, and hide the
+/// new data after the next boot.
 pub(super) fn check_inner_mounts(config: &Config) -> Outcome {
     let member_dir = config.member.member_dir();
     let mut inner = [member_dir.join("snap"), member_dir.join("wal")].into_iter();
@@ -218,7 +221,8 @@ impl<'a> Steps<'a> {
         for directory in directories(config) {
             let aside = aside(&directory, &suffix);
             let what = format!("move {} to {}", directory.display(), aside.display());
-            // A starting member may still create the directory, so the step checks again when it runs.
+            // A starting member may still create the directory, so the step checks again when it
+            // runs.
             self.expect(has_files(&directory).then(|| what.clone()), async move {
                 if !has_files(&directory) {
                     return Ok(());

@@ -1,7 +1,9 @@
-//! `etcd cluster …` and `etcd cert …`: set up, change and recover a cluster from the hosts of its members (ADR 34).
+//! `etcd cluster …` and `etcd cert …`: set up, change and recover a cluster from the hosts of its
+//! members (ADR 34).
 //!
-//! The commands write `ETCD_*` lines and PEM files, and call `systemctl`. Each `etcd cluster` command builds a [`plan::Plan`]
-//! with the steps that the host still lacks, so that repeating a command resumes it.
+//! The commands write `ETCD_*` lines and PEM files, and call `systemctl`. Each `etcd cluster`
+//! command builds a [`plan::Plan`] with the steps that the host still lacks, so that repeating a
+//! command resumes it.
 //!
 //! Exit status: 0 done, 1 failed, 2 invalid command line.
 

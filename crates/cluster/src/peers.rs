@@ -1,4 +1,5 @@
-//! Requests to the members' peer ports, with this member's own credentials. They work on every cluster, whatever its clients need.
+//! Requests to the members' peer ports, with this member's own credentials. They work on every
+//! cluster, whatever its clients need.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -48,7 +49,8 @@ impl PeerPorts {
                 [names::PEER_CERT, names::PEER_KEY, names::PEER_CA]
                     .map(|it| Some(host.store.path(it)));
         }
-        // An unreadable key is ignored: most clusters need no proof of membership, and the others say so when they refuse a request.
+        // An unreadable key is ignored: most clusters need no proof of membership, and the others
+        // say so when they refuse a request.
         let key = ProofKey::load(&RealDisk, &config.member.member_dir());
         let metadata = wal::metadata(&RealDisk, &config.member.wal_dir()).ok();
         let options = peer_http_options(&config)?;
@@ -66,7 +68,8 @@ impl PeerPorts {
         })
     }
 
-    /// Returns a copy with another timeout, for requests that may outlast the usual limit on a peer's silence.
+    /// Returns a copy with another timeout, for requests that may outlast the usual limit on a
+    /// peer's silence.
     pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
         let http = HttpClient::new(HttpOptions {
             pause_max: timeout,
@@ -153,7 +156,8 @@ impl PeerPorts {
         Err(String::from_utf8_lossy(response.body()).trim().to_owned())
     }
 
-    /// Like [`Self::probe`]. etcd 3.4 offers no read on its peer port, so it counts as healthy if it responds.
+    /// Like [`Self::probe`]. etcd 3.4 offers no read on its peer port, so it counts as healthy if
+    /// it responds.
     pub(super) async fn probe_any_version(&self, member: &Member) -> Result<f64, String> {
         let sent = seconds_now();
         let response = self
@@ -171,7 +175,8 @@ impl PeerPorts {
         version_field(&self.get(member, "/version").await.ok()?, "etcdcluster")
     }
 
-    /// A member's report, which is empty for upstream etcd, and how many seconds its clock is ahead.
+    /// A member's report, which is empty for upstream etcd, and how many seconds its clock is
+    /// ahead.
     pub(super) async fn report(
         &self,
         member: &Member,
@@ -200,7 +205,8 @@ impl PeerPorts {
         partner_can_continue(self.http.clone(), stored, metadata, is_eligible).await
     }
 
-    /// See [`dependent_voters`]. Empty unless a report has been withheld, because reports tell more.
+    /// See [`dependent_voters`]. Empty unless a report has been withheld, because reports tell
+    /// more.
     pub(super) async fn dependents(&self, stored: &StoredMember) -> Vec<u64> {
         match self.metadata.filter(|_| self.refusal.get().is_some()) {
             Some(metadata) => Box::pin(dependent_voters(self.http.clone(), stored, metadata)).await,
@@ -264,7 +270,8 @@ fn version_field(response: &Response<Bytes>, name: &str) -> Option<String> {
     Some(versions.get(name)?.as_str()?.to_owned())
 }
 
-/// Returns how many seconds the responder's clock is ahead, as the smallest offset that fits the `Date` header.
+/// Returns how many seconds the responder's clock is ahead, as the smallest offset that fits the
+/// `Date` header.
 fn clock_ahead(response: &Response<Bytes>, sent: f64) -> Option<f64> {
     let date = response.headers().get(http::header::DATE)?;
     let date = jiff::fmt::rfc2822::DateTimeParser::new()

@@ -1,7 +1,8 @@
 //! Plan, then apply (ADR 51).
 //!
-//! A command first builds a [`Plan`]: it reads the host and the cluster, and makes every check that needs no change. The plan lists
-//! its [`Steps`], which are only values until all of them are listed. `--dry-run` prints that list; a real run applies it.
+//! A command first builds a [`Plan`]: it reads the host and the cluster, and makes every check that
+//! needs no change. The plan lists its [`Steps`], which are only values until all of them are
+//! listed. `--dry-run` prints that list; a real run applies it.
 
 use std::collections::HashMap;
 
@@ -37,7 +38,8 @@ pub(super) fn execute<'a>(
 
 pub(super) type Action<'a> = LocalBoxFuture<'a, Outcome>;
 
-/// One step of a plan. A step on a systemd unit does nothing if the unit is already in the wanted state.
+/// One step of a plan. A step on a systemd unit does nothing if the unit is already in the wanted
+/// state.
 enum Step<'a> {
     Enable(&'static str, bool),
     Start(&'static str),
@@ -74,7 +76,8 @@ impl<'a> Steps<'a> {
         self.expect([what.clone()], self.host.step(what, Box::pin(action)));
     }
 
-    /// Adds an action that reports its own changes, because they depend on earlier steps. A dry run prints `changes` instead.
+    /// Adds an action that reports its own changes, because they depend on earlier steps. A dry run
+    /// prints `changes` instead.
     pub(super) fn expect(
         &mut self,
         changes: impl IntoIterator<Item = String>,
@@ -84,12 +87,14 @@ impl<'a> Steps<'a> {
         self.list.push(Step::Run(changes, Box::pin(action)));
     }
 
-    /// Adds an action that a dry run neither runs nor prints, such as a wait or a write to the journal.
+    /// Adds an action that a dry run neither runs nor prints, such as a wait or a write to the
+    /// journal.
     pub(super) fn then(&mut self, action: impl Future<Output = Outcome> + 'a) {
         self.expect([], action);
     }
 
-    /// Adds an action that also runs in a dry run, to report the result or to execute a further plan.
+    /// Adds an action that also runs in a dry run, to report the result or to execute a further
+    /// plan.
     pub(super) fn conclude(&mut self, action: impl Future<Output = Outcome> + 'a) {
         self.list.push(Step::Conclude(Box::pin(action)));
     }
@@ -112,7 +117,8 @@ impl<'a> Steps<'a> {
         });
     }
 
-    /// Adds steps whose execution `guard` wraps, for example to hold a lock. A dry run skips the guard.
+    /// Adds steps whose execution `guard` wraps, for example to hold a lock. A dry run skips the
+    /// guard.
     pub(super) fn guarded(
         &mut self,
         steps: Self,
@@ -185,7 +191,8 @@ impl<'a> Steps<'a> {
         what: impl Into<String>,
         change: impl Fn(&mut PkiState) + 'a,
     ) {
-        // An unreadable PKI state is not an error yet, because an earlier step may create or repair it.
+        // An unreadable PKI state is not an error yet, because an earlier step may create or repair
+        // it.
         let state = self.host.store.load().ok().flatten();
         let has_effect = state.is_none_or(|mut state| {
             let before = state.registry.clone();
@@ -197,7 +204,8 @@ impl<'a> Steps<'a> {
         self.expect(expected, self.host.change_pki(what, change));
     }
 
-    /// Validates the settings, adds a step that writes them, and returns whether they differ. `restart` says whether a running member must restart for them.
+    /// Validates the settings, adds a step that writes them, and returns whether they differ.
+    /// `restart` says whether a running member must restart for them.
     pub(super) fn configure(&mut self, changes: Changes, restart: bool) -> Outcome<bool> {
         let host = self.host;
         let expected = host.edit_settings(&changes)?.summary();
@@ -210,8 +218,8 @@ impl<'a> Steps<'a> {
         Ok(differs)
     }
 
-    /// Runs the member with new settings, and returns whether they differ. If it `is_serving` and fails with them, it gets the
-    /// earlier ones back.
+    /// Runs the member with new settings, and returns whether they differ. If it `is_serving` and
+    /// fails with them, it gets the earlier ones back.
     pub(super) fn reconfigure(&mut self, changes: Changes, is_serving: bool) -> Outcome<bool> {
         let host = self.host;
         let (mut steps, mut rollback) = (Self::new(host), Self::new(host));

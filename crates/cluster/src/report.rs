@@ -1,4 +1,5 @@
-//! The output of a command. Progress goes to standard error; the result goes to standard output, as text or as JSON.
+//! The output of a command. Progress goes to standard error; the result goes to standard output, as
+//! text or as JSON.
 
 use std::cell::RefCell;
 use std::fmt::Display;
@@ -26,7 +27,8 @@ struct Collected {
     last_wait: String,
 }
 
-/// Prints a line to standard error. Control characters are replaced, so that text from other hosts cannot control the terminal.
+/// Prints a line to standard error. Control characters are replaced, so that text from other hosts
+/// cannot control the terminal.
 pub(super) fn say(text: impl Display) {
     let _ = writeln!(std::io::stderr(), "{}", printable(&text.to_string()));
 }

@@ -14,14 +14,16 @@ use etcd_config::{Config, shell_word};
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::ClusterMember;
 
-/// The journal entries of a host that has joined with `--learner`, and of one whose data is that of a drill.
+/// The journal entries of a host that has joined with `--learner`, and of one whose data is that of
+/// a drill.
 pub(super) const STANDBY: &str = "standby";
 pub(super) const DRILL: &str = "drill";
 /// The journal entry of an unfinished `recover`, which may be the start of a drill.
 pub(super) const RECOVERY: &str = "recover";
 const END_DRILL: &str = "run etcd cluster end-drill";
 
-/// Whether this host is a standby or a read replica. Without `stored`, the member is assumed not to have been promoted.
+/// Whether this host is a standby or a read replica. Without `stored`, the member is assumed not to
+/// have been promoted.
 pub(super) fn is_standby(
     host: &Host,
     config: &Config,
@@ -36,7 +38,8 @@ pub(super) fn is_in_drill(host: &Host) -> Outcome<bool> {
     Ok(host.read_journal::<()>(DRILL)?.is_some())
 }
 
-/// Rejects most commands during a drill, because the host still has production's CA keys and archive and must not use them.
+/// Rejects most commands during a drill, because the host still has production's CA keys and
+/// archive and must not use them.
 pub(super) fn check_drill(host: &Host, command: &Command) -> Outcome {
     let is_harmless = match command {
         Command::Cluster { command, .. } => matches!(
@@ -50,7 +53,8 @@ pub(super) fn check_drill(host: &Host, command: &Command) -> Outcome {
         Command::Cert { command, .. } => matches!(command, CertCommand::List),
         Command::Package { .. } => true,
     };
-    // An unreadable journal is ignored here, because each command explains missing privileges itself.
+    // An unreadable journal is ignored here, because each command explains missing privileges
+    // itself.
     if is_harmless || !is_in_drill(host).unwrap_or(false) {
         return Ok(());
     }
@@ -86,7 +90,8 @@ pub(super) fn cost_of_leaving(host: &Host) -> String {
     )
 }
 
-/// Fails unless a new standby leaves room for one more learner, which replacing a member needs. `limit` is the lowest known `ETCD_MAX_LEARNERS`, and `others` are the members that stay.
+/// Fails unless a new standby leaves room for one more learner, which replacing a member needs.
+/// `limit` is the lowest known `ETCD_MAX_LEARNERS`, and `others` are the members that stay.
 pub(super) fn require_place<'a>(
     limit: usize,
     others: impl Iterator<Item = &'a ClusterMember>,
@@ -98,7 +103,8 @@ pub(super) fn require_place<'a>(
     Err(format!("a standby must leave a learner's place for replacements: set ETCD_MAX_LEARNERS={needed} or more on all members, and restart them one at a time").into())
 }
 
-/// Reads the member's revision from its data, or else asks the member, which locks its database while it runs.
+/// Reads the member's revision from its data, or else asks the member, which locks its database
+/// while it runs.
 async fn last_revision(host: &Host, config: &Config, stored: &StoredMember) -> Option<i64> {
     if let Some(data) = revisions::of_data(config) {
         return Some(data.revision);
@@ -108,7 +114,8 @@ async fn last_revision(host: &Host, config: &Config, stored: &StoredMember) -> O
     Some(report.status?.header?.revision)
 }
 
-/// An isolated learner cannot tell a dead site from a broken link, so the operator says which recovery is meant.
+/// An isolated learner cannot tell a dead site from a broken link, so the operator says which
+/// recovery is meant.
 pub(super) async fn check_recovery(
     host: &Host,
     config: &Config,

@@ -278,7 +278,8 @@ fn backups(facts: &Facts) -> BackupTable {
     table
 }
 
-/// Returns the backup with the newest recovery point among the archivers that report to member `id`.
+/// Returns the backup with the newest recovery point among the archivers that report to member
+/// `id`.
 fn backup(facts: &Facts, id: u64) -> Option<Backup> {
     let table = backups(facts);
     let own = table.active().filter(|it| it.member_id == id);

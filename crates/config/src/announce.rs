@@ -1,7 +1,7 @@
 //! The log line `starting an etcd server`, which lists the effective settings under etcd's names.
 //!
-//! It is built from the settings rather than from [`Config`](super::Config): a field read only by this line would look
-//! like an option that has an effect.
+//! It is built from the settings rather than from [`Config`](super::Config): a field read only by
+//! this line would look like an option that has an effect.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -17,8 +17,8 @@ use etcd_platform::logging::{FieldValue, GoDuration, Line};
 use etcd_platform::net::Url;
 
 impl Settings {
-    /// The line, to be logged once it is known whether the member has data. `local_address` is the source address for
-    /// peer connections; empty: any.
+    /// The line, to be logged once it is known whether the member has data. `local_address` is the
+    /// source address for peer connections; empty: any.
     #[track_caller]
     pub fn startup_line(&self, member_initialized: bool, local_address: &str) -> Line {
         let value = |name| match (&self.get(name).value, position(name)) {

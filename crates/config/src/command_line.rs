@@ -1,8 +1,9 @@
 //! Command line parsing, with the grammar of Go's `flag` package.
 //!
-//! `-f v`, `-f=v`, `--f v` and `--f=v` are the same. A bool flag never takes the next argument, the last occurrence of
-//! a flag wins, and the first argument that is not a flag ends the flags. clap follows GNU conventions and cannot be
-//! configured for this, so it only gets the option table for completions and man pages.
+//! `-f v`, `-f=v`, `--f v` and `--f=v` are the same. A bool flag never takes the next argument, the
+//! last occurrence of a flag wins, and the first argument that is not a flag ends the flags. clap
+//! follows GNU conventions and cannot be configured for this, so it only gets the option table for
+//! completions and man pages.
 
 use super::settings::{Origin, Settings};
 use super::table::{OPTIONS, position_of_flag};

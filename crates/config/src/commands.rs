@@ -22,10 +22,12 @@ pub(super) enum Task {
         /// Check the unit as it would be with the drop-in /usr/share/etcd/50-hardening.conf
         #[arg(long, requires = "unit", conflicts_with = "env_file")]
         hardened: bool,
-        /// Check that the packaged etcd.service can replace the running unit, with the same settings and data
+        /// Check that the packaged etcd.service can replace the running unit, with the same
+        /// settings and data
         #[arg(long, requires = "unit", conflicts_with_all = ["env_file", "hardened", "flags"])]
         packaged: bool,
-        /// Check that the unit's data can move to this directory or, once it is copied, that the unit uses it
+        /// Check that the unit's data can move to this directory or, once it is copied, that the
+        /// unit uses it
         #[arg(long, value_name = "DIRECTORY", requires = "unit", conflicts_with_all = ["hardened", "packaged"])]
         new_data_dir: Option<PathBuf>,
         #[command(flatten)]
@@ -96,7 +98,8 @@ pub(super) struct DiscoveryCommand {
 
 #[derive(Subcommand)]
 pub(super) enum DiscoveryTask {
-    /// Show the members that --discovery-srv or --discovery lists, and whether this member can join them
+    /// Show the members that --discovery-srv or --discovery lists, and whether this member can join
+    /// them
     Check(MemberInput),
 }
 

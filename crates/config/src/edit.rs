@@ -1,13 +1,14 @@
 //! Changes variables in an `EnvironmentFile`, and keeps everything else byte for byte.
 //!
-//! An edit works on lines, but a value may span several. So the result is parsed again, and returned only if systemd would
-//! read exactly the intended variables from it.
+//! An edit works on lines, but a value may span several. So the result is parsed again, and
+//! returned only if systemd would read exactly the intended variables from it.
 
 use std::collections::BTreeMap;
 
 use super::environment_file::{Parsed, parse};
 
-/// Returns the file with these variables set or, for `None`, no longer set. A replaced line stays as a comment.
+/// Returns the file with these variables set or, for `None`, no longer set. A replaced line stays
+/// as a comment.
 pub fn edit(file: &[u8], changes: &[(&str, Option<&str>)]) -> Result<Vec<u8>, String> {
     let before = parse(file).map_err(|reason| reason.to_string())?;
     let mut expected = values(&before);

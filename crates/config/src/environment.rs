@@ -1,10 +1,10 @@
 //! `ETCD_*` environment variables.
 //!
-//! envy collects the variables as text; Go's rules for values and etcd's for precedence are applied here. Setting both
-//! a flag and its variable is fatal even if they agree, as in etcd.
+//! envy collects the variables as text; Go's rules for values and etcd's for precedence are applied
+//! here. Setting both a flag and its variable is fatal even if they agree, as in etcd.
 //!
-//! `ETCD_DEFAULT_NAME` replaces the default of `--name`, and so on for every option. A unit uses it for what flags and
-//! variables may still change.
+//! `ETCD_DEFAULT_NAME` replaces the default of `--name`, and so on for every option. A unit uses it
+//! for what flags and variables may still change.
 
 use std::collections::{HashMap, HashSet};
 
@@ -47,9 +47,11 @@ pub(super) enum EnvironmentError {
     },
 }
 
-/// Sets every option not given as a flag from its variable, and logs which variables were used and which were not.
+/// Sets every option not given as a flag from its variable, and logs which variables were used and
+/// which were not.
 ///
-/// Of several errors etcd reports the first conflict, or else the last invalid value; see `failure::reported`.
+/// Of several errors etcd reports the first conflict, or else the last invalid value; see
+/// `failure::reported`.
 pub(super) fn apply(
     variables: &Variables,
     settings: &mut Settings,
@@ -134,7 +136,8 @@ fn note_the_rest(
         if name == "ETCD_VERSION" && !value.is_empty() {
             continue;
         }
-        // Without its value, which may be a password: ETCD_ROOT_PASSWORD is a setting of container images.
+        // Without its value, which may be a password: ETCD_ROOT_PASSWORD is a setting of container
+        // images.
         let line = Line::warn("unrecognized environment variable");
         let line = line.with("environment-variable", name.as_str());
         notes.push(match similar(name) {
@@ -147,7 +150,8 @@ fn note_the_rest(
     conflicts
 }
 
-/// The variable that was probably meant, such as `ETCD_LISTEN_CLIENT_URLS` by one without the last letter.
+/// The variable that was probably meant, such as `ETCD_LISTEN_CLIENT_URLS` by one without the last
+/// letter.
 fn similar(name: &str) -> Option<String> {
     const LETTERS_PER_MISTAKE: usize = 8;
     let variables = OPTIONS

@@ -1,8 +1,9 @@
 //! Parses systemd's `EnvironmentFile` exactly as systemd does.
 //!
-//! The format resembles a shell script but is not one: there is no `export`, nothing is expanded, a `#` after a value is part
-//! of it, and a quote only counts at the beginning of a value or after another quoted part. systemd silently skips lines that
-//! are not assignments; they are kept here, so that [`crate::diagnostics::unintended`] can report them.
+//! The format resembles a shell script but is not one: there is no `export`, nothing is expanded, a
+//! `#` after a value is part of it, and a quote only counts at the beginning of a value or after
+//! another quoted part. systemd silently skips lines that are not assignments; they are kept here,
+//! so that [`crate::diagnostics::unintended`] can report them.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -26,9 +27,11 @@ pub(super) struct Assignment {
     pub(super) value: String,
     /// Line where it starts, counted from 1.
     pub(super) line: usize,
-    /// Whether the value begins with a quote that is never closed, and so takes the rest of the file.
+    /// Whether the value begins with a quote that is never closed, and so takes the rest of the
+    /// file.
     pub(super) is_open: bool,
-    /// Whether a `#` follows a closing quote. The blanks before it are dropped, so the value does not show that.
+    /// Whether a `#` follows a closing quote. The blanks before it are dropped, so the value does
+    /// not show that.
     pub(super) has_comment: bool,
 }
 

@@ -42,8 +42,8 @@ impl Misconfiguration {
         matches!(self, Self::Environment(EnvironmentError::Conflict { .. }))
     }
 
-    /// Ends the process: logs the lines so far and the failure, and exits with status 78 unless a file is unreadable:
-    /// it may not be mounted yet.
+    /// Ends the process: logs the lines so far and the failure, and exits with status 78 unless a
+    /// file is unreadable: it may not be mounted yet.
     pub(super) fn into_done(self, mut lines: Vec<Line>, settings: &Settings) -> Done {
         let problem = self.problem(settings);
         let text = problem.text.as_str();
@@ -193,7 +193,8 @@ fn rejection_advice(rejection: &LocatedFileError) -> (Option<String>, String) {
     (Some(set_by), fix)
 }
 
-/// The end of a process whose log cannot be opened: etcd's message, where the outputs were set, and what to do.
+/// The end of a process whose log cannot be opened: etcd's message, where the outputs were set, and
+/// what to do.
 pub fn log_rejected(settings: &Settings, error: impl fmt::Display) -> Done {
     let option = "log-outputs";
     let set_by = settings.set_by(option);

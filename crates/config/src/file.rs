@@ -1,8 +1,8 @@
 //! The configuration file: YAML or JSON, read without flags and variables.
 //!
-//! etcd converts the file to JSON and decodes that by Go's rules: no conversion between types, keys in any case,
-//! unknown keys ignored. The errors are Go's. Unknown keys cause a warning here, because a misspelt key is a setting
-//! that silently has no effect.
+//! etcd converts the file to JSON and decodes that by Go's rules: no conversion between types, keys
+//! in any case, unknown keys ignored. The errors are Go's. Unknown keys cause a warning here,
+//! because a misspelt key is a setting that silently has no effect.
 
 use std::path::{Path, PathBuf};
 
@@ -66,8 +66,8 @@ const SECTIONS: [(&str, &str); 7] = [
     ("discovery-config.client.auth", "clientv3.AuthConfig"),
 ];
 
-/// Restrictions on certificates that etcd reads under the names of its Go fields, and their options. A file has no other
-/// key for a revocation list.
+/// Restrictions on certificates that etcd reads under the names of its Go fields, and their
+/// options. A file has no other key for a revocation list.
 const GO_FIELDS: [(&str, &str); 6] = [
     ("ClientTLSInfo.CRLFile", "client-crl-file"),
     ("ClientTLSInfo.AllowedCN", "client-cert-allowed-cn"),
@@ -80,7 +80,8 @@ const GO_FIELDS: [(&str, &str); 6] = [
     ("PeerTLSInfo.AllowedHostname", "peer-cert-allowed-hostname"),
 ];
 
-/// Go fields with lists of URLs, and their options. Ignoring them would open the default ports, without TLS.
+/// Go fields with lists of URLs, and their options. Ignoring them would open the default ports,
+/// without TLS.
 const URL_FIELDS: [(&str, &str); 6] = [
     ("ListenPeerUrls", "listen-peer-urls"),
     ("ListenClientUrls", "listen-client-urls"),
@@ -203,7 +204,8 @@ impl File<'_> {
                 applied.push(key);
             }
         }
-        // Common names and host names exclude each other, so a shadowed list yields to the one that etcd reads.
+        // Common names and host names exclude each other, so a shadowed list yields to the one that
+        // etcd reads.
         for (list, other) in NAME_LISTS
             .into_iter()
             .flat_map(|[names, hosts]| [(names, hosts), (hosts, names)])
@@ -335,8 +337,8 @@ impl File<'_> {
             node => value_of(at, path, &resolved, &so_far)
                 .or_else(|error| match self.keys.find(path) {
                     Some(key) if key.is_inline => Err(error),
-                    // Earlier releases accepted `{password: 0123}` as a string, which etcd does not. Behind an alias, it
-                    // is not known whether there are quotes.
+                    // Earlier releases accepted `{password: 0123}` as a string, which etcd does
+                    // not. Behind an alias, it is not known whether there are quotes.
                     _ => value_of(at, path, &node, &so_far),
                 })
                 .map_err(|error| self.reject(error, path))?,

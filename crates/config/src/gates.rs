@@ -132,8 +132,8 @@ impl FeatureGates {
 
     /// Applies the settings in `text` (`A=true,B=false`).
     ///
-    /// etcd iterates over them in random order, so a collective gate may or may not override a gate it covers; here a
-    /// gate set by name keeps its own value.
+    /// etcd iterates over them in random order, so a collective gate may or may not override a gate
+    /// it covers; here a gate set by name keeps its own value.
     pub fn with(&self, text: &str) -> Result<Self, String> {
         let mut named = BTreeMap::new();
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {

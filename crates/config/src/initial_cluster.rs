@@ -1,9 +1,9 @@
-//! The members of a new cluster, or of the cluster that a member joins, and whether they match the member's own
-//! options. All texts are etcd's.
+//! The members of a new cluster, or of the cluster that a member joins, and whether they match the
+//! member's own options. All texts are etcd's.
 //!
-//! Member IDs are computed from URLs, so all members must write every URL in exactly the same way. URLs are therefore
-//! compared as text. Host names are only resolved if the texts differ, since both lists may still lead to the same
-//! addresses.
+//! Member IDs are computed from URLs, so all members must write every URL in exactly the same way.
+//! URLs are therefore compared as text. Host names are only resolved if the texts differ, since
+//! both lists may still lead to the same addresses.
 
 use std::fmt;
 use std::io;
@@ -78,8 +78,8 @@ impl InitialCluster {
         })
     }
 
-    /// Checks that a member advertises the URLs it has here. Resolving host names may take half a minute; `log`
-    /// receives messages about it.
+    /// Checks that a member advertises the URLs it has here. Resolving host names may take half a
+    /// minute; `log` receives messages about it.
     pub fn check_advertised(
         &self,
         name: &str,
@@ -180,8 +180,8 @@ pub fn same_addresses(a: &[Url], b: &[Url], log: &dyn Fn(Line)) -> Result<(), Mi
     }
 }
 
-/// Whether each place of one list has one of its own in the other, with an address in common. A host can have several
-/// addresses, in any order.
+/// Whether each place of one list has one of its own in the other, with an address in common. A
+/// host can have several addresses, in any order.
 fn resolve_to_same_addresses(a: &[Vec<String>], b: &[Vec<String>]) -> bool {
     let mut left: Vec<_> = b.iter().collect();
     a.iter().all(|place| {

@@ -1,7 +1,8 @@
-//! `etcd config …`: checks and shows a configuration without starting a member. `etcd discovery …` reads one the same way.
+//! `etcd config …`: checks and shows a configuration without starting a member. `etcd discovery …`
+//! reads one the same way.
 //!
-//! Exit status of `check`: 0 a member would start, 78 it would not or would leave its keys behind, 2 invalid command line, 1 an
-//! input file cannot be read.
+//! Exit status of `check`: 0 a member would start, 78 it would not or would leave its keys behind,
+//! 2 invalid command line, 1 an input file cannot be read.
 
 use std::path::PathBuf;
 
@@ -27,7 +28,8 @@ use super::{command_line, sample};
 use crate::problem::Problem;
 use etcd_platform::logging::{Level, Line};
 
-/// Reads `etcd discovery check …`: returns what the member would read, and warnings for standard error.
+/// Reads `etcd discovery check …`: returns what the member would read, and warnings for standard
+/// error.
 pub(super) fn discovery<'a>(sources: &Sources<'a>) -> Result<(Sources<'a>, String), Done> {
     let words = sources.words.iter().skip(1);
     let command = DiscoveryCommand::try_parse_from(words).map_err(|error| not_run(&error))?;
@@ -123,7 +125,8 @@ pub struct Check {
     pub unit: Option<Unit>,
     /// Files with settings that the unit does not read.
     pub unread_files: Vec<PathBuf>,
-    /// False if a wrapper program, or a value that only systemd knows, may select another data directory.
+    /// False if a wrapper program, or a value that only systemd knows, may select another data
+    /// directory.
     pub is_data_dir_known: bool,
     /// Whether the unit includes the hardening drop-in because of `--hardened`.
     pub is_hardened: bool,
@@ -381,7 +384,8 @@ pub(super) fn examine(sources: &Sources<'_>) -> (Report, Option<Config>) {
     (report, config)
 }
 
-/// Settings that are ignored: all others if there is a configuration file, and flags without effect.
+/// Settings that are ignored: all others if there is a configuration file, and flags without
+/// effect.
 fn ignored(sources: &Sources<'_>, flags: &Settings) -> Vec<Problem> {
     let path = file_path(sources, flags);
     let beside = format!("only the file {path} is used");

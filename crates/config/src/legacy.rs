@@ -1,8 +1,9 @@
-//! Options of etcd 3.4 to 3.6 that 3.7 removed. This server migrates data from those versions, so it accepts their
-//! configuration.
+//! Options of etcd 3.4 to 3.6 that 3.7 removed. This server migrates data from those versions, so
+//! it accepts their configuration.
 //!
-//! etcd 3.7 ignores them as keys and variables, whatever their values. So one that cannot be used causes a warning, and
-//! never prevents a start. Only flags, which etcd 3.7 rejects, must have a value of the right type.
+//! etcd 3.7 ignores them as keys and variables, whatever their values. So one that cannot be used
+//! causes a warning, and never prevents a start. Only flags, which etcd 3.7 rejects, must have a
+//! value of the right type.
 
 use super::options::Opt;
 use super::settings::{Origin, Setting, Settings};
@@ -20,7 +21,8 @@ pub(super) const VALUES: [(&str, &str, &str); 2] = [
 
 const REMOVED: &str = "option was removed; it has no effect";
 
-/// Gives the values of old options to their successors, with a warning for each. A successor that is set itself wins.
+/// Gives the values of old options to their successors, with a warning for each. A successor that
+/// is set itself wins.
 pub(super) fn translate(settings: &mut Settings, notes: &mut Vec<Line>) -> Result<(), ConfigError> {
     check_proxy(settings, notes)?;
     let mut given: Vec<_> = (OPTIONS.iter().zip(settings.rows().to_vec()))
@@ -81,7 +83,8 @@ pub(super) fn unusable(option: &Opt, origin: &Origin, reason: &str) -> Line {
         .with("reason", reason)
 }
 
-/// If an option has its value from an old one: the warning that replaces an error about it at startup.
+/// If an option has its value from an old one: the warning that replaces an error about it at
+/// startup.
 pub fn unusable_predecessor(settings: &Settings, name: &'static str, error: &str) -> Option<Line> {
     let row = settings.get(name);
     let (option, _) = OPTIONS.iter().zip(settings.rows()).find(|(option, old)| {

@@ -1,5 +1,5 @@
-//! Configuration: one [option table](table), three sources, one typed [`Config`]. Also implements `etcd config` and parses
-//! `etcd discovery`.
+//! Configuration: one [option table](table), three sources, one typed [`Config`]. Also implements
+//! `etcd config` and parses `etcd discovery`.
 //!
 //! ```text
 //! command_line ┐
@@ -7,18 +7,21 @@
 //! file (yaml)  ┘
 //! ```
 //!
-//! Precedence is etcd's. Without a file: flag, then `ETCD_*`, then default, which `ETCD_DEFAULT_*` can replace; a flag and its
-//! variable together are fatal. With `--config-file` or `ETCD_CONFIG_FILE`: the file alone, except for the two
-//! `--raft-*-timeout` flags, which have no key in it. `legacy` maps the options of etcd 3.4 to 3.6 to their replacements.
+//! Precedence is etcd's. Without a file: flag, then `ETCD_*`, then default, which `ETCD_DEFAULT_*`
+//! can replace; a flag and its variable together are fatal. With `--config-file` or
+//! `ETCD_CONFIG_FILE`: the file alone, except for the two `--raft-*-timeout` flags, which have no
+//! key in it. `legacy` maps the options of etcd 3.4 to 3.6 to their replacements.
 //!
-//! `inspect` checks and shows a configuration without starting a member. It can also read a systemd unit with its drop-ins
-//! (`unit`) and environment files (`environment_file`). [`diagnostics`] finds likely mistakes.
+//! `inspect` checks and shows a configuration without starting a member. It can also read a systemd
+//! unit with its drop-ins (`unit`) and environment files (`environment_file`). [`diagnostics`]
+//! finds likely mistakes.
 //!
-//! Exit status: 0 for help and version, 2 for an invalid command line, [`EXIT_CONFIG`] (78) for any other configuration error,
-//! where etcd uses 1. It tells systemd that restarting will not help. A file that cannot be read gives 1.
+//! Exit status: 0 for help and version, 2 for an invalid command line, [`EXIT_CONFIG`] (78) for any
+//! other configuration error, where etcd uses 1. It tells systemd that restarting will not help. A
+//! file that cannot be read gives 1.
 //!
-//! Deliberately absent: includes, and variable expansion in values. Changes take effect at the next start; only the contents of
-//! certificate files are reloaded at run time.
+//! Deliberately absent: includes, and variable expansion in values. Changes take effect at the next
+//! start; only the contents of certificate files are reloaded at run time.
 
 use etcd_platform::logging::{self, Format, Line};
 use failure::Misconfiguration;
@@ -102,7 +105,8 @@ pub fn variables(file: &[u8]) -> Result<Vec<(String, String)>, String> {
         .collect())
 }
 
-/// The assignments in a file of credentials, which systemd does not read. It may have a byte order mark and `export`.
+/// The assignments in a file of credentials, which systemd does not read. It may have a byte order
+/// mark and `export`.
 pub fn credential_variables(file: &[u8]) -> Result<Vec<(String, String)>, String> {
     let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file);
     let lines = file.split_inclusive(|it| *it == b'\n');

@@ -2,8 +2,8 @@
 //!
 //! The server passes each part to the module it is for; no module gets the whole [`Config`].
 //!
-//! A field that is never read is an option without effect. The compiler reports it, and the option table has to say so.
-//! That is why these structs derive only traits that do not count as reads.
+//! A field that is never read is an option without effect. The compiler reports it, and the option
+//! table has to say so. That is why these structs derive only traits that do not count as reads.
 
 #![deny(dead_code)]
 
@@ -57,15 +57,16 @@ pub struct Config {
     /// `None`: no spans are exported.
     pub tracing: Option<TraceOptions>,
     pub feature_gates: FeatureGates,
-    /// Warnings from validation. etcd logs them twice: while it reads its flags (see [`super::Run::notes`]) and again
-    /// after `Initialize and start etcd server`.
+    /// Warnings from validation. etcd logs them twice: while it reads its flags (see
+    /// [`super::Run::notes`]) and again after `Initialize and start etcd server`.
     pub warnings: Vec<logging::Line>,
     /// Every value with its origin, for display.
     pub settings: Settings,
 }
 
 impl Config {
-    /// Resolves the relative paths that commands open on behalf of a service, from its working directory.
+    /// Resolves the relative paths that commands open on behalf of a service, from its working
+    /// directory.
     pub(crate) fn resolve_from(&mut self, directory: &std::path::Path) {
         let (member, tls) = (&mut self.member, &mut self.peer_tls);
         let optional = [
@@ -108,7 +109,8 @@ impl Member {
         self.data_dir.join("member")
     }
 
-    /// The member directory and the WAL directory, with symbolic links resolved as far as they exist.
+    /// The member directory and the WAL directory, with symbolic links resolved as far as they
+    /// exist.
     pub fn canonical_dirs(&self) -> [PathBuf; 2] {
         [self.member_dir(), self.wal_dir()].map(|path| {
             let path = std::path::absolute(&path).unwrap_or(path);
@@ -154,12 +156,14 @@ pub struct Raft {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Storage {
-    /// Database size above which writes are rejected; `None`: no limit. The default of 2 GiB is already applied.
+    /// Database size above which writes are rejected; `None`: no limit. The default of 2 GiB is
+    /// already applied.
     pub quota_bytes: Option<u64>,
     pub quota_is_default: bool,
     /// Lock the process in RAM.
     pub memory_mlock: bool,
-    /// Memory for clients' requests, responses and watch buffers; `None`: derived from the available memory.
+    /// Memory for clients' requests, responses and watch buffers; `None`: derived from the
+    /// available memory.
     pub memory_budget_bytes: Option<u64>,
     /// Defragment at startup if that frees at least this many MiB; 0: never.
     pub bootstrap_defrag_threshold_mib: u64,

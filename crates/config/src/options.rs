@@ -5,7 +5,8 @@ use etcd_base::go::parse_duration_with_days;
 use super::support::Support;
 use super::value::{Kind, Value};
 
-/// An option with everything that flags, environment, configuration file, help, samples and docs need to know about it.
+/// An option with everything that flags, environment, configuration file, help, samples and docs
+/// need to know about it.
 #[derive(Clone, Copy, Debug)]
 pub struct Opt {
     /// The flag without its dashes.

@@ -14,17 +14,18 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bounds of the idle connections kept per member. The upper one is etcd's.
 const IDLE_CONNECTIONS_MIN: u64 = 8;
 const IDLE_CONNECTIONS_MAX: u64 = 1024;
-/// A member accepts one peer connection per 16 file descriptors, so idle ones must leave room for those of all others.
+/// A member accepts one peer connection per 16 file descriptors, so idle ones must leave room for
+/// those of all others.
 const DESCRIPTORS_PER_IDLE_CONNECTION: u64 = 256;
 
-/// Options for all connections to other members. With `--peer-auto-tls`, the listeners must already have generated the
-/// certificate.
+/// Options for all connections to other members. With `--peer-auto-tls`, the listeners must already
+/// have generated the certificate.
 pub fn peer_http_options(config: &Config) -> Result<HttpOptions, tls::TlsError> {
     http_options(config, None)
 }
 
-/// The options for the run in which a member bootstraps or joins. As in etcd, only then must members that are found in DNS,
-/// and have no CA of their own, have certificates for the domain.
+/// The options for the run in which a member bootstraps or joins. As in etcd, only then must
+/// members that are found in DNS, and have no CA of their own, have certificates for the domain.
 pub fn bootstrap_http_options(config: &Config) -> Result<HttpOptions, tls::TlsError> {
     http_options(config, certified_domain(config))
 }
@@ -49,7 +50,8 @@ fn http_options(
         let other = options.client_cert_file.clone();
         other.zip(options.client_key_file.clone()).or(own)
     };
-    // A name in an unverified certificate proves nothing: with both settings, etcd rejects every peer.
+    // A name in an unverified certificate proves nothing: with both settings, etcd rejects every
+    // peer.
     let skips_verification = config.settings.skips_peer_verification
         && options.allowed_cns.is_empty()
         && options.allowed_hostnames.is_empty();
@@ -80,7 +82,8 @@ fn idle_connections_max() -> usize {
     share.clamp(IDLE_CONNECTIONS_MIN, IDLE_CONNECTIONS_MAX) as usize
 }
 
-/// The advertised address, if feature gate `SetMemberLocalAddr` demands that connections come from it.
+/// The advertised address, if feature gate `SetMemberLocalAddr` demands that connections come from
+/// it.
 fn local_address(config: &Config) -> Option<IpAddr> {
     if !config.feature_gates.enabled("SetMemberLocalAddr") {
         return None;

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use super::sources::Sources;
 use super::unit::{self, Unit};
 
-/// Where `/etc`, `/run` and `/var` of this host are. Tests set `ETCDROOT` to run several hosts side by side.
+/// Where `/etc`, `/run` and `/var` of this host are. Tests set `ETCDROOT` to run several hosts side
+/// by side.
 pub fn host_root() -> PathBuf {
     let given = std::env::var_os("ETCDROOT").filter(|it| !it.is_empty());
     given.unwrap_or_else(|| "/".into()).into()
@@ -21,7 +22,8 @@ pub fn unread_files_of_this_process() -> Vec<PathBuf> {
         .unwrap_or_default()
 }
 
-/// The system unit whose main process this is. The descendants of other services, such as a CI runner, have none.
+/// The system unit whose main process this is. The descendants of other services, such as a CI
+/// runner, have none.
 pub fn own_unit() -> Option<Unit> {
     (std::os::unix::process::parent_id() == 1).then(|| unit::of_this_process(&sources()))?
 }
@@ -52,8 +54,8 @@ pub(super) fn sources() -> Sources<'static> {
     sources
 }
 
-/// The source address of the default route. Connecting a UDP socket makes the kernel choose it without sending a
-/// packet.
+/// The source address of the default route. Connecting a UDP socket makes the kernel choose it
+/// without sending a packet.
 fn default_host() -> Result<IpAddr, String> {
     let chosen = |bind: IpAddr, far: IpAddr| -> io::Result<IpAddr> {
         let socket = UdpSocket::bind((bind, 0))?;

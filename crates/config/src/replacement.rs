@@ -1,7 +1,8 @@
 //! What becomes of a member's settings when a package replaces its unit (ADR 55).
 //!
-//! Both units are evaluated with the host's drop-ins, environment files and YAML file. [`carry_over`] then finds the smallest
-//! drop-in with which the new unit has the settings of the old one. Nothing here changes the host.
+//! Both units are evaluated with the host's drop-ins, environment files and YAML file.
+//! [`carry_over`] then finds the smallest drop-in with which the new unit has the settings of the
+//! old one. Nothing here changes the host.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -56,7 +57,8 @@ pub struct Service {
     pub unit: Unit,
     /// With absolute data and WAL directories.
     pub config: Config,
-    /// The path of etcd. `None`: a wrapper or systemd may pass other directories than those in `config`.
+    /// The path of etcd. `None`: a wrapper or systemd may pass other directories than those in
+    /// `config`.
     pub program: Option<PathBuf>,
     flags: Vec<String>,
     variables: Vec<(String, String)>,
@@ -143,7 +145,8 @@ impl Installation {
         })
     }
 
-    /// The configuration with which a running process was started. A YAML file is read as it is now.
+    /// The configuration with which a running process was started. A YAML file is read as it is
+    /// now.
     pub fn config_of_process(&self, pid: i32) -> Result<Config, String> {
         let entry = |name| format!("/proc/{pid}/{name}");
         let failed = |error| format!("cannot read the settings of process {pid}: {error}");
@@ -183,7 +186,8 @@ impl Installation {
 }
 
 impl Service {
-    /// Flags with which upstream etcd 3.`minor` would not start. It ignores unknown variables and YAML keys.
+    /// Flags with which upstream etcd 3.`minor` would not start. It ignores unknown variables and
+    /// YAML keys.
     pub fn unknown_flags(&self, minor: u64) -> Vec<String> {
         let rows = include_str!("earlier-flags.txt")
             .lines()
@@ -328,8 +332,8 @@ fn quoted(word: &str) -> String {
     }
 }
 
-/// The contents of [`DROP_IN`] with which `etcd.service` is `old` in each of the installations; empty if none is needed. The
-/// error names what differs even with the best one.
+/// The contents of [`DROP_IN`] with which `etcd.service` is `old` in each of the installations;
+/// empty if none is needed. The error names what differs even with the best one.
 pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<String, String> {
     let mut directives = old.directives();
     let is_upstream = installations.iter().any(Installation::is_upstream);
@@ -352,7 +356,8 @@ pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<Strin
         ),
     };
     let mut subsets: Vec<u32> = (0..1 << directives.len()).collect();
-    // Of equal sizes, prefer later directives: reading a file is better than copying a value from it.
+    // Of equal sizes, prefer later directives: reading a file is better than copying a value from
+    // it.
     subsets.sort_by_key(|it| (it.count_ones(), u32::MAX - it));
     let mut closest: Option<Result<Vec<String>, String>> = None;
     for subset in subsets {
@@ -436,7 +441,8 @@ fn compare(old: &Service, installation: Installation) -> Result<(Service, Vec<St
         .iter()
         .filter(|it| !old.environment_files.contains(it));
     let newly_read: Vec<_> = newly_read.map(|it| it.display().to_string()).collect();
-    // What the operator has prepared in this server's own file is intended, unless it abandons the data.
+    // What the operator has prepared in this server's own file is intended, unless it abandons the
+    // data.
     let is_prepared = newly_read.iter().any(|it| it == SETTINGS_FILE);
     let unprepared = is_prepared
         .then(|| installation.with(SETTINGS_FILE, "").service("etcd").ok())

@@ -79,9 +79,10 @@ fn clear_initial_cluster(settings: &mut Settings) {
     );
 }
 
-/// Validates the settings, derives the remaining values and builds the configuration. `notes` receives all log lines in
-/// etcd's order, including `Running: ` with the command line in `words`. `path` is the configuration file, if one was
-/// read, and `default_host` determines the host's address.
+/// Validates the settings, derives the remaining values and builds the configuration. `notes`
+/// receives all log lines in etcd's order, including `Running: ` with the command line in `words`.
+/// `path` is the configuration file, if one was read, and `default_host` determines the host's
+/// address.
 pub(super) fn resolve(
     mut settings: Settings,
     path: Option<&str>,
@@ -122,7 +123,8 @@ pub(super) fn running(words: &[String]) -> Line {
     Line::info("Running: ").list("args", &concealed_words(words))
 }
 
-/// Derives advertised URLs of hosts that listen on all addresses, and the cluster of a single member.
+/// Derives advertised URLs of hosts that listen on all addresses, and the cluster of a single
+/// member.
 fn derive_advertised(
     settings: &mut Settings,
     default_host: &dyn Fn() -> Result<IpAddr, String>,
@@ -451,7 +453,8 @@ pub(super) fn auto_compaction(
     })
 }
 
-/// Allows only the suites with these numbers, if there are any. Without a supported one, only TLS 1.3 remains.
+/// Allows only the suites with these numbers, if there are any. Without a supported one, only TLS
+/// 1.3 remains.
 fn restrict_suites(mut tls: Tls, ids: &[u16]) -> Tls {
     if !ids.is_empty() {
         tls.cipher_suites = ids
@@ -488,7 +491,8 @@ fn client_tls(s: &Settings, versions: validate::TlsVersions) -> Tls {
     restrict_suites(tls, &s.client_suites)
 }
 
-/// With a self-signed certificate, etcd does not verify other certificates, whatever the other options say.
+/// With a self-signed certificate, etcd does not verify other certificates, whatever the other
+/// options say.
 fn settle_auto_tls(tls: Tls) -> Tls {
     if !tls.auto_tls || tls.cert_file.is_some() || tls.key_file.is_some() {
         return tls;

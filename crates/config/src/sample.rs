@@ -110,7 +110,8 @@ pub(super) fn yaml_file() -> String {
     text
 }
 
-/// The keys of a section. Its subsections have all their keys, wherever those are in the table, and are `written` once.
+/// The keys of a section. Its subsections have all their keys, wherever those are in the table, and
+/// are `written` once.
 fn keys(
     text: &mut String,
     options: impl Iterator<Item = &'static Opt>,
@@ -154,7 +155,8 @@ fn yaml_default(option: &Opt) -> String {
     }
 }
 
-/// The clap version of the command, which parses no command line; the `command_line` module does that.
+/// The clap version of the command, which parses no command line; the `command_line` module does
+/// that.
 fn command(others: Vec<clap::Command>) -> clap::Command {
     let mut command = clap::Command::new("etcd")
         .about("Distributed reliable key-value store")
@@ -217,7 +219,8 @@ fn list_commands(parent: &clap::Command, path: &str, list: &mut Roff) {
     }
 }
 
-/// An output generated from the definitions of all commands of the program, including those of other crates.
+/// An output generated from the definitions of all commands of the program, including those of
+/// other crates.
 #[derive(Debug)]
 pub enum Description {
     /// The man page in roff.

@@ -1,4 +1,5 @@
-//! The settings of this process as they are saved in files, to tell which ones a restart would change.
+//! The settings of this process as they are saved in files, to tell which ones a restart would
+//! change.
 //!
 //! The files at the start are compared with the files now, and not with the running configuration.
 //! That may include values that only systemd or a wrapper script knows, which would look changed.

@@ -42,7 +42,8 @@ pub fn without_password(user: &str) -> String {
     }
 }
 
-/// The type of authentication tokens and its options. The keys in them are files, but some write the key itself.
+/// The type of authentication tokens and its options. The keys in them are files, but some write
+/// the key itself.
 fn without_key(text: &str) -> String {
     let shown = text.split(',').map(|option| match option.split_once('=') {
         Some((name @ ("sign-method" | "ttl"), value)) => format!("{name}={value}"),
@@ -54,7 +55,8 @@ fn without_key(text: &str) -> String {
     shown.collect::<Vec<_>>().join(",")
 }
 
-/// The command line of this process without the secrets in it, which `ps` shows to users of this host alone.
+/// The command line of this process without the secrets in it, which `ps` shows to users of this
+/// host alone.
 pub fn command_line() -> Vec<String> {
     concealed_words(&super::process::sources().words)
 }

@@ -1,4 +1,5 @@
-//! The configuration of `etcd.service` as its next start would read it, for the commands that manage the service.
+//! The configuration of `etcd.service` as its next start would read it, for the commands that
+//! manage the service.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +19,8 @@ pub struct ServiceConfig {
 }
 
 impl ServiceConfig {
-    /// Reads the unit and its files below `root`. `settings`: the contents to assume for [`SETTINGS_FILE`].
+    /// Reads the unit and its files below `root`. `settings`: the contents to assume for
+    /// [`SETTINGS_FILE`].
     pub fn read(root: &Path, settings: Option<&[u8]>) -> Result<Self, String> {
         with_unit(root, settings, Self::resolve)
     }

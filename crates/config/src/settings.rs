@@ -1,7 +1,8 @@
 //! The effective values and their origins.
 //!
-//! There is one row for each option of the table, at the same index, and its value always has the option's type. The getters
-//! therefore panic only on a wrong name or type in the code, never on input. A derived value does not count as set.
+//! There is one row for each option of the table, at the same index, and its value always has the
+//! option's type. The getters therefore panic only on a wrong name or type in the code, never on
+//! input. A derived value does not count as set.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -51,7 +52,8 @@ pub struct Setting {
 #[derive(Clone, Debug)]
 pub struct Settings {
     rows: Vec<Setting>,
-    /// `CipherSuites` of a file's `ClientTLSInfo`, by number. Like the fields below, it has no option.
+    /// `CipherSuites` of a file's `ClientTLSInfo`, by number. Like the fields below, it has no
+    /// option.
     pub(super) client_suites: Vec<u16>,
     /// `CipherSuites` of `PeerTLSInfo`.
     pub(super) peer_suites: Vec<u16>,

@@ -1,4 +1,5 @@
-//! The option table, the single source for flags, `ETCD_*` variables, file keys, help, samples, man page and docs.
+//! The option table, the single source for flags, `ETCD_*` variables, file keys, help, samples, man
+//! page and docs.
 //!
 //! Help and samples use the same order.
 

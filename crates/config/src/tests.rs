@@ -1,7 +1,8 @@
 //! Compares the option table with etcd's own list, and runs golden scripts of whole configurations.
 //!
-//! Each block of a script is one configuration: `env`, `file` and `host` set up the environment, `etcd` starts a member
-//! in it, `config` inspects it. The error texts are those of etcd 3.7.1 for the same input.
+//! Each block of a script is one configuration: `env`, `file` and `host` set up the environment,
+//! `etcd` starts a member in it, `config` inspects it. The error texts are those of etcd 3.7.1 for
+//! the same input.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -191,8 +192,8 @@ const COMPANIONS: [(&str, &[(&str, &str)]); 2] = [
     ("enable-log-rotation", &[("log-outputs", "/x")]),
 ];
 
-/// Every option either changes the configuration or is mentioned in a log line at startup. Whether the program reads
-/// the configuration is checked by the compiler, which rejects unread fields.
+/// Every option either changes the configuration or is mentioned in a log line at startup. Whether
+/// the program reads the configuration is checked by the compiler, which rejects unread fields.
 #[test]
 fn every_option_has_an_effect_or_logs_that_it_has_none() {
     let started = |given: &[(&'static str, &str)]| {
@@ -467,7 +468,8 @@ impl goldenscript::Runner for Surroundings {
     }
 }
 
-/// The log lines in order, followed by the values that differ from the defaults, or the exit status.
+/// The log lines in order, followed by the values that differ from the defaults, or the exit
+/// status.
 fn described(start: Start) -> String {
     let mut text = String::new();
     match start {

@@ -1,10 +1,12 @@
 //! What systemd passes on to a member: the unit file, its drop-ins and its environment files.
 //!
-//! The files are read rather than `systemctl show` asked, because that needs a running systemd, shows what it read at the
-//! last reload, and keeps the arguments' variables as they are. See ADR 24.
+//! The files are read rather than `systemctl show` asked, because that needs a running systemd,
+//! shows what it read at the last reload, and keeps the arguments' variables as they are. See
+//! ADR 24.
 //!
-//! The order is systemd's: the unit file, then its drop-ins by file name. Environment files override `Environment=`, and
-//! `UnsetEnvironment=` applies last. Only `[Service]` is read. [`Unit::unresolved`] reports what the files do not determine.
+//! The order is systemd's: the unit file, then its drop-ins by file name. Environment files
+//! override `Environment=`, and `UnsetEnvironment=` applies last. Only `[Service]` is read.
+//! [`Unit::unresolved`] reports what the files do not determine.
 
 mod hardening;
 mod supervision;
@@ -109,7 +111,8 @@ pub struct Unit {
     namespace_settings: Vec<String>,
 }
 
-/// Settings that need a namespace. Those for `/proc` are absent, because a check must see the running member.
+/// Settings that need a namespace. Those for `/proc` are absent, because a check must see the
+/// running member.
 const NAMESPACE_SETTINGS: [&str; 14] = [
     "BindPaths",
     "BindReadOnlyPaths",
@@ -127,7 +130,8 @@ const NAMESPACE_SETTINGS: [&str; 14] = [
     "ReadWritePaths",
 ];
 
-/// Settings for directories that systemd creates, the variables in which it passes them, and their parents.
+/// Settings for directories that systemd creates, the variables in which it passes them, and their
+/// parents.
 const MANAGED_DIRECTORIES: [(&str, &str, &str); 5] = [
     ("StateDirectory", "STATE_DIRECTORY", "/var/lib"),
     ("LogsDirectory", "LOGS_DIRECTORY", "/var/log"),
@@ -208,7 +212,8 @@ impl Unit {
         Ok(unit)
     }
 
-    /// The packaged unit as it will be once the files of `replaced` have left `/etc/systemd/system`.
+    /// The packaged unit as it will be once the files of `replaced` have left
+    /// `/etc/systemd/system`.
     pub(super) fn load_replacement(replaced: &str, sources: &Sources<'_>) -> Result<Self, String> {
         let removed = format!(
             "/etc/systemd/system/{}.service",
@@ -423,13 +428,15 @@ impl Unit {
             || is_below(path, self.managed("STATE_DIRECTORY"))
     }
 
-    /// Whether a setting such as `ReadWritePaths=` names a path, which is not in a temporary directory.
+    /// Whether a setting such as `ReadWritePaths=` names a path, which is not in a temporary
+    /// directory.
     pub(super) fn is_declared_writable(&self, path: &Path) -> bool {
         is_below(path, self.writable.iter().chain(&self.state_directories))
             && !is_below(path, TEMPORARY.iter().chain(&["/run", "/dev"]))
     }
 
-    /// Whether a drop-in for the packaged unit relies on the `StateDirectory=` that it had up to 0.3.0.
+    /// Whether a drop-in for the packaged unit relies on the `StateDirectory=` that it had up to
+    /// 0.3.0.
     pub(super) fn lacks_state_directory(&self) -> bool {
         let path = Path::new(lookup(&self.variables, "STATE_DIRECTORY"));
         path.is_absolute()
@@ -441,7 +448,8 @@ impl Unit {
         lookup(&self.directory_variables, variable).split_terminator(':')
     }
 
-    /// The setting that makes systemd delete a path when the service stops, and the one that prevents it. `path` is canonical.
+    /// The setting that makes systemd delete a path when the service stops, and the one that
+    /// prevents it. `path` is canonical.
     pub fn discards(&self, path: &Path) -> Option<(&'static str, &'static str)> {
         let (is_temporary, is_shared_memory) =
             (is_below(path, TEMPORARY), path.starts_with("/dev/shm"));
@@ -486,8 +494,8 @@ impl Unit {
         })
     }
 
-    /// Describes something that affects the member's settings, and whose value only systemd knows. Of etcd's variables, only those
-    /// count for whose name `matters` holds.
+    /// Describes something that affects the member's settings, and whose value only systemd knows.
+    /// Of etcd's variables, only those count for whose name `matters` holds.
     pub(super) fn unresolved(
         &self,
         variables: &[(String, String)],
@@ -545,7 +553,8 @@ impl Unit {
         .collect()
     }
 
-    /// The files of the packaged unit that contain settings, but that this replacement of it does not read.
+    /// The files of the packaged unit that contain settings, but that this replacement of it does
+    /// not read.
     pub(super) fn unread_files(&self, sources: &Sources<'_>) -> Vec<PathBuf> {
         let mut packaged = Self::default();
         packaged.read(PACKAGED, &Names::of("etcd.service", ""));
@@ -588,7 +597,8 @@ impl Unit {
         Ok(variables)
     }
 
-    /// The arguments after the program name, as in the service; `None` if another program starts etcd.
+    /// The arguments after the program name, as in the service; `None` if another program starts
+    /// etcd.
     pub(super) fn flags(&self, variables: &[(String, String)]) -> Option<Vec<String>> {
         self.command_line(variables).map(|(_, flags)| flags)
     }
@@ -629,7 +639,8 @@ fn is_enabled(value: &str) -> bool {
     !["", "0", "no", "n", "false", "f", "off"].contains(&value.to_lowercase().as_str())
 }
 
-/// Updates whether a set has [`BIND_CAPABILITY`]. `~` inverts a list, and an empty list resets the set.
+/// Updates whether a set has [`BIND_CAPABILITY`]. `~` inverts a list, and an empty list resets the
+/// set.
 fn merge_capabilities(binds: &mut Option<bool>, value: &str) {
     let (is_inverted, list) = (value.starts_with('~'), words(value.trim_start_matches('~')));
     if list
@@ -653,7 +664,8 @@ pub(super) fn of_this_process(sources: &Sources<'_>) -> Option<Unit> {
     Unit::load(name, sources).ok()
 }
 
-/// The same, unless the unit is that of another program which has started etcd, such as a CI runner.
+/// The same, unless the unit is that of another program which has started etcd, such as a CI
+/// runner.
 pub(super) fn of_this_member(sources: &Sources<'_>) -> Option<Unit> {
     of_this_process(sources)
         .filter(|unit| unit.stem.contains("etcd") || unit.flags(&sources.variables).is_some())
@@ -771,7 +783,8 @@ impl Names {
     }
 }
 
-/// The drop-ins of a unit in the order in which they apply: by file name, and of equal names only the first found.
+/// The drop-ins of a unit in the order in which they apply: by file name, and of equal names only
+/// the first found.
 fn drop_ins(names: &Names, sources: &Sources<'_>) -> Vec<PathBuf> {
     let mut found: Vec<(String, PathBuf)> = Vec::new();
     let own = [names.files.as_slice(), names.families.as_slice()].concat();

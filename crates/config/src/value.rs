@@ -10,7 +10,8 @@ use etcd_platform::net::{Url, url};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Text,
-    /// `1 t T TRUE true True` and their opposites; on the command line the bare flag is also allowed.
+    /// `1 t T TRUE true True` and their opposites; on the command line the bare flag is also
+    /// allowed.
     Bool,
     /// Signed 64-bit, Go's `int`.
     Int,
@@ -82,7 +83,8 @@ impl Kind {
         }
     }
 
-    /// Parses `text` on top of the current value: some types add to it, and an empty URL list keeps it.
+    /// Parses `text` on top of the current value: some types add to it, and an empty URL list keeps
+    /// it.
     ///
     /// The error is only the reason, as returned by Go's `Value.Set`.
     pub fn parse(self, text: &str, so_far: &Value) -> Result<Value, String> {

@@ -1,10 +1,12 @@
 //! YAML as etcd reads it: the first document, with YAML 1.1's scalars and merge keys.
 //!
-//! serde_norway implements YAML 1.2, in which `yes` is a string and `1_000` is not a number, and reports neither lines
-//! nor quotes. [`KeyIndex`] gets both from the parser's events.
+//! serde_norway implements YAML 1.2, in which `yes` is a string and `1_000` is not a number, and
+//! reports neither lines nor quotes. [`KeyIndex`] gets both from the parser's events.
 //!
-//! * The tree has aliases and merges expanded. The index does not, so keys that come from them have no line or quoting.
-//! * Duplicate keys stay in the order of the file, and are applied in it: the last value wins, but repeated sections add up.
+//! * The tree has aliases and merges expanded. The index does not, so keys that come from them have
+//!   no line or quoting.
+//! * Duplicate keys stay in the order of the file, and are applied in it: the last value wins, but
+//!   repeated sections add up.
 
 use serde::de::{
     Deserialize, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess, VariantAccess, Visitor,
@@ -161,8 +163,8 @@ impl KeyIndex {
         }
     }
 
-    /// Like [`Self::resolve`], with the rarer forms of numbers, such as `0900` and `-010`. Options that take a string
-    /// must not use it: earlier releases accepted these as strings.
+    /// Like [`Self::resolve`], with the rarer forms of numbers, such as `0900` and `-010`. Options
+    /// that take a string must not use it: earlier releases accepted these as strings.
     pub(super) fn resolve_number(&self, path: &str, node: YamlNode) -> YamlNode {
         let node = self.resolve(path, node);
         let digits = match &node {
@@ -328,7 +330,8 @@ impl<'de> Visitor<'de> for NodeVisitor {
                 if is_merge {
                     merged_keys.insert(key.clone());
                 }
-                // As in etcd, and unlike in the specification, a merge also replaces the keys above it.
+                // As in etcd, and unlike in the specification, a merge also replaces the keys above
+                // it.
                 if merged_keys.contains(&key) {
                     map.retain(|(known, _)| *known != key);
                 }
@@ -339,7 +342,8 @@ impl<'de> Visitor<'de> for NodeVisitor {
     }
 }
 
-/// The entries that a merge key (`<<`) adds. Those of the first mapping in a list come last, so that they win.
+/// The entries that a merge key (`<<`) adds. Those of the first mapping in a list come last, so
+/// that they win.
 fn merged(node: YamlNode) -> Vec<(String, YamlNode)> {
     match node {
         YamlNode::Map(entries) => entries,

@@ -1,7 +1,9 @@
-//! The event stream of the YAML parser inside serde_norway, which has the lines and quoting that serde hides.
+//! The event stream of the YAML parser inside serde_norway, which has the lines and quoting that
+//! serde hides.
 //!
-//! Only this parser is certain to agree with serde_norway and, like etcd's, derives from libyaml. `saphyr-parser` rejects
-//! files that etcd accepts, such as a quoted value continued without indentation; `libyaml-safer` panics on some.
+//! Only this parser is certain to agree with serde_norway and, like etcd's, derives from libyaml.
+//! `saphyr-parser` rejects files that etcd accepts, such as a quoted value continued without
+//! indentation; `libyaml-safer` panics on some.
 
 use std::ffi::CStr;
 use std::mem::MaybeUninit;
@@ -30,8 +32,8 @@ pub(super) fn events(text: &str) -> Vec<(usize, YamlEvent)> {
     let mut parser = MaybeUninit::<unsafe_yaml::yaml_parser_t>::uninit();
     let mut event = MaybeUninit::<unsafe_yaml::yaml_event_t>::uninit();
     let (parser, event) = (parser.as_mut_ptr(), event.as_mut_ptr());
-    // SAFETY: the parser is initialized first and deleted last, does not move, and `text` outlives it. An event is read
-    // only between a successful parse and its deletion.
+    // SAFETY: the parser is initialized first and deleted last, does not move, and `text` outlives
+    // it. An event is read only between a successful parse and its deletion.
     unsafe {
         if unsafe_yaml::yaml_parser_initialize(parser).fail {
             return events;
@@ -54,7 +56,8 @@ pub(super) fn events(text: &str) -> Vec<(usize, YamlEvent)> {
 ///
 /// The event must come from `yaml_parser_parse` and not be deleted.
 unsafe fn convert(event: &unsafe_yaml::yaml_event_t) -> Option<YamlEvent> {
-    // SAFETY: the type selects the member of the union, whose strings are null or terminated by a zero byte.
+    // SAFETY: the type selects the member of the union, whose strings are null or terminated by a
+    // zero byte.
     unsafe {
         let text = |pointer: *mut u8| {
             let text = (!pointer.is_null()).then(|| CStr::from_ptr(pointer.cast()));

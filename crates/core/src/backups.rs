@@ -1,7 +1,7 @@
 //! The latest report of each archiver: a last-writer-wins map, which members merge in any order.
 //!
-//! Entries have ages instead of times, so neither archivers nor members need synchronised clocks. A forgotten backup leaves a
-//! tombstone, or the next merge would bring it back.
+//! Entries have ages instead of times, so neither archivers nor members need synchronised clocks. A
+//! forgotten backup leaves a tombstone, or the next merge would bring it back.
 
 use std::cmp::{Ordering, Reverse};
 
@@ -55,8 +55,8 @@ fn truncate(text: &mut String) {
     *text = text[..end.unwrap_or(0)].to_owned();
 }
 
-/// Members of earlier releases pass a report on without the details that they do not know. Takes them from another copy of the same
-/// report.
+/// Members of earlier releases pass a report on without the details that they do not know. Takes
+/// them from another copy of the same report.
 fn complete(backup: &mut Backup, copy: &Backup) {
     let known = |it: &Backup| {
         it.details
@@ -113,7 +113,8 @@ impl BackupTable {
                 continue;
             };
             let replaces = match version(&backup).cmp(&version(known)) {
-                // The same report. A clock that stood still or went back must not make it look recent.
+                // The same report. A clock that stood still or went back must not make it look
+                // recent.
                 Ordering::Equal => {
                     complete(known, &backup);
                     complete(&mut backup, known);
@@ -159,7 +160,8 @@ impl BackupTable {
         }
     }
 
-    /// Counts a continuous backup without a recovery point, until any continuous archiver reports or it is forgotten.
+    /// Counts a continuous backup without a recovery point, until any continuous archiver reports
+    /// or it is forgotten.
     pub fn expect_archiver(&mut self) {
         self.merge([Backup {
             archiver: UNKNOWN.to_owned(),
@@ -246,7 +248,8 @@ impl BackupTable {
         Ok(())
     }
 
-    /// A hybrid logical clock: above every known version, and usually above those that have not arrived yet.
+    /// A hybrid logical clock: above every known version, and usually above those that have not
+    /// arrived yet.
     fn next_version(&self, unix_milliseconds: u64) -> u64 {
         let latest = self.0.first().map_or(0, |it| it.version);
         unix_milliseconds.max(latest.saturating_add(1))
@@ -256,8 +259,8 @@ impl BackupTable {
         self.0.iter().map(version).eq(other.0.iter().map(version))
     }
 
-    /// Whether continuous archivers have only made progress since `earlier`, which has been aged to the same time. Losing
-    /// such an update makes a backup look somewhat older, never better.
+    /// Whether continuous archivers have only made progress since `earlier`, which has been aged to
+    /// the same time. Losing such an update makes a backup look somewhat older, never better.
     pub fn is_routine_update_of(&self, earlier: &Self) -> bool {
         let is_progress = |now: Option<u64>, before: Option<u64>| match (now, before) {
             (Some(now), Some(before)) => now.saturating_sub(before) <= TOLERANCE_MILLISECONDS,

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-/// With more samples, every other one is merged into its predecessor, which only overstates the lag.
+/// With more samples, every other one is merged into its predecessor, which only overstates the
+/// lag.
 const SAMPLES_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
@@ -14,8 +15,8 @@ pub struct LearnerLag {
 }
 
 impl LearnerLag {
-    /// Takes the voter's revision at a time, and the learner's response after that. Returns the lag in revisions and seconds, once
-    /// the learner has responded.
+    /// Takes the voter's revision at a time, and the learner's response after that. Returns the lag
+    /// in revisions and seconds, once the learner has responded.
     pub fn observe(
         &mut self,
         revision: i64,

@@ -1,7 +1,7 @@
 //! The deterministic core: consensus, the replicated state machine and the fan-out to watchers.
 //!
-//! It has no clock, thread, channel or random number: time is an argument, and I/O is a result that the caller performs.
-//! `tests/sim` therefore runs the same code as a member.
+//! It has no clock, thread, channel or random number: time is an argument, and I/O is a result that
+//! the caller performs. `tests/sim` therefore runs the same code as a member.
 
 #![forbid(unsafe_code)]
 

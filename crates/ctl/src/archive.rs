@@ -26,7 +26,8 @@ use etcd_archive::{Archiver, Encryption, RetentionSettings, Spool, storage};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 
-/// Timeout for the location at the start. A network file system that is unreachable may never respond.
+/// Timeout for the location at the start. A network file system that is unreachable may never
+/// respond.
 const PREPARE_MAX: Duration = Duration::from_secs(10);
 /// Interval between checks of `--identity-source`.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -213,7 +214,8 @@ fn owner(state: Option<&Path>) -> String {
     RetentionSettings::owner(&host_name.to_string_lossy(), &machine, instance)
 }
 
-/// Returns once a copy is outdated. Only root can read the source, so a new copy takes a restart of the service.
+/// Returns once a copy is outdated. Only root can read the source, so a new copy takes a restart of
+/// the service.
 async fn changed(copy: &Path, source: &Path) {
     if let Err(error) = source.metadata() {
         eprint(format_args!(

@@ -1,4 +1,5 @@
-//! `snapshot report`: reports to the cluster that a snapshot was saved, or that backups were decommissioned.
+//! `snapshot report`: reports to the cluster that a snapshot was saved, or that backups were
+//! decommissioned.
 
 use tonic::Code;
 

@@ -9,8 +9,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 
-/// Runs a command with additional environment variables and no standard input. The code of a failure is the exit status;
-/// 255 if the command was killed by a signal, 1 if it could not be started.
+/// Runs a command with additional environment variables and no standard input. The code of a
+/// failure is the exit status; 255 if the command was killed by a signal, 1 if it could not be
+/// started.
 pub(super) async fn run(
     command: &[Arg],
     environment: impl IntoIterator<Item = (&'static str, Vec<u8>)>,

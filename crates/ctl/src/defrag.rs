@@ -64,7 +64,8 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     reported(succeeded)
 }
 
-/// Adds a percentage to the spinner, unless the member does not report one: upstream etcd and earlier releases.
+/// Adds a percentage to the spinner, unless the member does not report one: upstream etcd and
+/// earlier releases.
 async fn show_progress(client: &Client, endpoint: &str, spinner: &progress::Shown) -> Infallible {
     while spinner.is_visible() {
         tokio::time::sleep(PROGRESS_INTERVAL).await;

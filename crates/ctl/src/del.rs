@@ -34,7 +34,8 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     display.show(&client.delete_range(request, deadline).await?)
 }
 
-/// Builds the request from arguments and flags. Waits first if a range is to be deleted without confirmation.
+/// Builds the request from arguments and flags. Waits first if a range is to be deleted without
+/// confirmation.
 pub(super) fn request(args: &[Arg], flags: &Flags) -> Result<DeleteRangeRequest, Failure> {
     let ([key] | [key, _]) = args else {
         return Err(Failure::args(

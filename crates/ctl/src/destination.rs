@@ -1,8 +1,9 @@
 //! The destination of a snapshot: a file, or a stream such as a pipe or `/dev/stdout`.
 //!
-//! A file is replaced atomically: it is written under a temporary name and renamed. A pipe or a device must be written in
-//! place: a rename would replace it with a regular file and leave its reader waiting forever. So must an empty file behind a
-//! descriptor such as `/dev/fd/3`, which would not follow a rename.
+//! A file is replaced atomically: it is written under a temporary name and renamed. A pipe or a
+//! device must be written in place: a rename would replace it with a regular file and leave its
+//! reader waiting forever. So must an empty file behind a descriptor such as `/dev/fd/3`, which
+//! would not follow a rename.
 //!
 //! As in etcd, a symbolic link to a file is itself replaced: its target is usually an older backup.
 
@@ -67,7 +68,8 @@ impl Destination {
                 return Self::open_part(&follow_links(path));
             }
             let file = open_unchanged(path).map_err(|error| could_not_open(path, &error))?;
-            // The shell has created it with its own umask. Another user's file keeps the mode that they chose.
+            // The shell has created it with its own umask. Another user's file keeps the mode that
+            // they chose.
             let _ = file.set_permissions(Permissions::from_mode(0o600));
             return Ok((Self::Descriptor, file));
         }

@@ -1,7 +1,7 @@
 //! Receives a snapshot of one member into a file.
 //!
-//! The file appears under its final name only once it is complete, verified and synced to disk. Connecting has a
-//! timeout; the transfer has none, but must make progress.
+//! The file appears under its final name only once it is complete, verified and synced to disk.
+//! Connecting has a timeout; the transfer has none, but must make progress.
 
 use super::destination::Destination;
 use super::download_writer::{DownloadWriter, QUEUED_CHUNKS};
@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
-/// Longest time without a message from the server, which may first have to write a checkpoint of gigabytes.
+/// Longest time without a message from the server, which may first have to write a checkpoint of
+/// gigabytes.
 const STALL_MAX: Duration = Duration::from_secs(5 * 60);
 
 pub(super) struct Saved {
@@ -47,7 +48,8 @@ pub(super) async fn download(
     download_with(&client, deadline, path.as_ref(), |_| Ok(())).await
 }
 
-/// Saves a snapshot through a client that has one endpoint. `admit` gets its size before anything is written.
+/// Saves a snapshot through a client that has one endpoint. `admit` gets its size before anything
+/// is written.
 pub(super) async fn download_with(
     client: &Client,
     deadline: Deadline,
@@ -165,7 +167,8 @@ async fn copy(
     Ok(writer)
 }
 
-/// Waits for the server's next step. However long the whole snapshot takes, each step must come at some point.
+/// Waits for the server's next step. However long the whole snapshot takes, each step must come at
+/// some point.
 async fn step<T>(deadline: Deadline, work: impl Future<Output = T>) -> Result<T, String> {
     let work = tokio::time::timeout(STALL_MAX, work);
     let done = within(deadline, work).await;

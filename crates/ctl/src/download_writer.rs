@@ -46,7 +46,8 @@ impl DownloadWriter {
         let step = self.size - self.size % WRITEBACK_BYTES;
         self.size += chunk.len() as u64;
         if self.size >= step + WRITEBACK_BYTES {
-            // Starts the writeback of dirty pages, and leaves its errors to the final sync. Pipes refuse the advice.
+            // Starts the writeback of dirty pages, and leaves its errors to the final sync. Pipes
+            // refuse the advice.
             let _ = posix_fadvise(
                 &self.file,
                 step as _,

@@ -89,8 +89,8 @@ async fn health(mut invocation: Invocation) -> Result<(), Failure> {
     }
 }
 
-/// An endpoint is healthy if a linearizable read through it succeeds, the duration of which is stored in `took`, and no
-/// alarm is raised.
+/// An endpoint is healthy if a linearizable read through it succeeds, the duration of which is
+/// stored in `took`, and no alarm is raised.
 async fn check(config: ClientConfig, timeout: Duration, took: &mut String) -> Result<(), String> {
     let client = Client::connect(config).await;
     let client = client.map_err(|error| error.to_string())?;

@@ -1,8 +1,9 @@
 //! `etcdctl`: one file per command, with its flags in a table and its output in [`mod@print`].
 //!
-//! Except as listed in `docs/reference/compatibility.md`, everything visible to scripts is identical to etcd's, byte for byte: output,
-//! errors, exit codes and the order of events. Commands check their arguments before they create a client, and print after
-//! the request; both orders are observable.
+//! Except as listed in `docs/reference/compatibility.md`, everything visible to scripts is
+//! identical to etcd's, byte for byte: output, errors, exit codes and the order of events. Commands
+//! check their arguments before they create a client, and print after the request; both orders are
+//! observable.
 
 #![forbid(unsafe_code)]
 

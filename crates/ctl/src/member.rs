@@ -133,8 +133,8 @@ async fn add(mut invocation: Invocation) -> Result<(), Failure> {
     print_start_variables(&display, &name, &given, &response)
 }
 
-/// Warns about suspicious peer URLs. Fails only if one is taken and that would lose quorum: scripts add a member before they
-/// create its host.
+/// Warns about suspicious peer URLs. Fails only if one is taken and that would lose quorum: scripts
+/// add a member before they create its host.
 async fn warn_of_wrong_urls(
     invocation: &Invocation,
     client: &Client,

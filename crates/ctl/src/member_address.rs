@@ -1,7 +1,8 @@
 //! Checks the peer URLs of a member before it is added.
 //!
-//! A voting member counts towards the quorum as soon as it is added, even if its URLs are wrong. A typo can therefore
-//! stop a cluster, and it cannot be corrected afterwards, because that requires a quorum.
+//! A voting member counts towards the quorum as soon as it is added, even if its URLs are wrong. A
+//! typo can therefore stop a cluster, and it cannot be corrected afterwards, because that requires
+//! a quorum.
 
 use std::io;
 use std::time::Duration;
@@ -24,7 +25,8 @@ pub(super) enum AddressState {
     Unreachable,
     /// Another server has the address.
     Taken,
-    /// Without a peer certificate, another server cannot be told from the new member or its load balancer.
+    /// Without a peer certificate, another server cannot be told from the new member or its load
+    /// balancer.
     Unidentified,
 }
 

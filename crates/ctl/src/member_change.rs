@@ -1,8 +1,9 @@
 //! Shared by the membership commands: parsing URLs, and printing how to start a new member.
 //!
-//! A server rejects a change that could cause quorum loss, and counts only members that have been connected to it for
-//! five seconds. A replacement makes several changes in a row, so it retries those that come too early. `member add` and
-//! `member remove` do not: scripts expect an immediate response.
+//! A server rejects a change that could cause quorum loss, and counts only members that have been
+//! connected to it for five seconds. A replacement makes several changes in a row, so it retries
+//! those that come too early. `member add` and `member remove` do not: scripts expect an immediate
+//! response.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ const TOO_EARLY: &str = "etcdserver: unhealthy cluster";
 /// Interval between attempts.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Makes a change, and repeats it for up to `timeout` as long as too few members count as connected.
+/// Makes a change, and repeats it for up to `timeout` as long as too few members count as
+/// connected.
 pub(super) async fn once_settled<T>(
     timeout: Duration,
     change: impl AsyncFn() -> Result<T, Error>,

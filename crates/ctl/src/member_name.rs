@@ -5,11 +5,12 @@ use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;
 use etcd_client::{Client, Deadline};
 
-/// Shorter hexadecimal arguments may be names, such as `a` or `db1`. Generated IDs practically always have more digits.
+/// Shorter hexadecimal arguments may be names, such as `a` or `db1`. Generated IDs practically
+/// always have more digits.
 const ID_DIGITS_MIN: usize = 12;
 
-/// An ID of a member wins over a name. A number that is neither is passed on, so that the server rejects it as in etcd.
-/// `not_an_id` words the error as the command of etcd does.
+/// An ID of a member wins over a name. A number that is neither is passed on, so that the server
+/// rejects it as in etcd. `not_an_id` words the error as the command of etcd does.
 pub(super) async fn resolve(
     client: &Client,
     text: &str,

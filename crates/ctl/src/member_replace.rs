@@ -1,7 +1,8 @@
 //! `member replace`: replaces a member in the order that preserves quorum.
 //!
-//! A member that is down is removed first, because the new member would raise the quorum while the old one still counts.
-//! A running member is removed last, once the new one has the data and a vote.
+//! A member that is down is removed first, because the new member would raise the quorum while the
+//! old one still counts. A running member is removed last, once the new one has the data and a
+//! vote.
 
 use std::time::Duration;
 

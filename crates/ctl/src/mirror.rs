@@ -1,4 +1,5 @@
-//! `make-mirror`: copies a prefix to another cluster, then replicates its changes until a signal arrives.
+//! `make-mirror`: copies a prefix to another cluster, then replicates its changes until a signal
+//! arrives.
 
 use super::get;
 use etcd_admin::GlobalFlags;
@@ -161,7 +162,8 @@ impl Mirror {
         Ok(now.unwrap_or_default().revision)
     }
 
-    /// Copies all keys of this revision. Reads ahead of the destination, since the revision may soon be compacted.
+    /// Copies all keys of this revision. Reads ahead of the destination, since the revision may
+    /// soon be compacted.
     async fn copy(&self, revision: i64) -> Result<(), Error> {
         let (sender, mut pairs) = read_ahead::channel::<KeyValue>();
         let write = async {

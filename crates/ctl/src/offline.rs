@@ -50,7 +50,8 @@ const DEPRECATED: Command = Command {
     ..Command::NEW
 };
 
-/// Runs a command of `etcdutl` with the flags and arguments of this one. As in etcd 3.5, flags for connections have no effect.
+/// Runs a command of `etcdutl` with the flags and arguments of this one. As in etcd 3.5, flags for
+/// connections have no effect.
 pub(super) async fn run(invocation: Invocation, command: &[&str]) -> Result<(), Failure> {
     let name = command.join(" ");
     let missing = || Failure::error(format!("use `etcdutl {name}` with the same arguments"));

@@ -4,12 +4,12 @@
 //!   options ──► source (history, snapshot file or archive) ──► plan ──► report, confirmation ──► apply
 //! ```
 //!
-//! A plan is the difference between source and cluster, with the revision of each key as it was seen. Writes are guarded by
-//! these revisions, so nothing is overwritten that the user has not been shown. No state is kept: a repeated restore finds
-//! what is left to do by comparing again.
+//! A plan is the difference between source and cluster, with the revision of each key as it was
+//! seen. Writes are guarded by these revisions, so nothing is overwritten that the user has not
+//! been shown. No state is kept: a repeated restore finds what is left to do by comparing again.
 //!
-//! Deliberately absent: atomicity across transactions, which the server's limits rule out, and reviving leases, whose
-//! owners believe that they are gone.
+//! Deliberately absent: atomicity across transactions, which the server's limits rule out, and
+//! reviving leases, whose owners believe that they are gone.
 
 mod apply;
 mod cluster;
@@ -144,7 +144,8 @@ async fn confirm() -> Result<(), Failure> {
     }
 }
 
-/// Success means that every key is as the source has it, except where the user has chosen otherwise.
+/// Success means that every key is as the source has it, except where the user has chosen
+/// otherwise.
 fn verdict(
     plan: &RestorePlan,
     options: &RestoreOptions,

@@ -1,4 +1,5 @@
-//! `role add`, `delete`, `get`, `list`, `grant-permission` and `revoke-permission`. None has a timeout.
+//! `role add`, `delete`, `get`, `list`, `grant-permission` and `revoke-permission`. None has a
+//! timeout.
 
 use super::get;
 use etcd_admin::GlobalFlags;
@@ -151,8 +152,8 @@ pub(super) fn one_name(invocation: &Invocation, kind: &str) -> Result<String, Fa
     Ok(invocation.text(0))
 }
 
-/// The range given by `<key> [endkey]` and the flags. An empty key stands for the lowest possible key; its end, if
-/// given, is ignored.
+/// The range given by `<key> [endkey]` and the flags. An empty key stands for the lowest possible
+/// key; its end, if given, is ignored.
 pub(super) fn range(args: &[Arg], flags: &Flags) -> Result<(Vec<u8>, Vec<u8>), Failure> {
     let (prefix, from_key) = (flags.bool("prefix"), flags.bool("from-key"));
     let (key, end) = (args[0].as_slice(), args.get(1));

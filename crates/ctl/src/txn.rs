@@ -1,6 +1,7 @@
-//! `txn`: reads three sections from standard input, each ended by an empty line: comparisons, requests to run if all of
-//! them hold, and requests to run otherwise. The end of a file also ends its last section, and those it lacks are empty.
-//! etcd rejects such input, which may have been cut off; earlier releases accepted it, so it gets a warning.
+//! `txn`: reads three sections from standard input, each ended by an empty line: comparisons,
+//! requests to run if all of them hold, and requests to run otherwise. The end of a file also ends
+//! its last section, and those it lacks are empty. etcd rejects such input, which may have been cut
+//! off; earlier releases accepted it, so it gets a warning.
 
 use super::{del, get, put, words};
 use etcd_admin::GlobalFlags;

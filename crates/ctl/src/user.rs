@@ -1,4 +1,5 @@
-//! `user add`, `delete`, `get`, `list`, `passwd`, `grant-role` and `revoke-role`. None has a timeout.
+//! `user add`, `delete`, `get`, `list`, `passwd`, `grant-role` and `revoke-role`. None has a
+//! timeout.
 
 use super::role::one_name;
 use etcd_admin::GlobalFlags;

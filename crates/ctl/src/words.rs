@@ -1,7 +1,7 @@
 //! Splits a line into words for `txn` and interactive `watch`.
 //!
-//! A word is a double-quoted string with escapes, a single-quoted string without, or a run of non-whitespace characters
-//! that does not start with a quote. Unmatched quotes are skipped.
+//! A word is a double-quoted string with escapes, a single-quoted string without, or a run of
+//! non-whitespace characters that does not start with a quote. Unmatched quotes are skipped.
 
 use etcd_base::go::unquote_prefix;
 use etcd_cli::exit::{Failure, code};

@@ -1,4 +1,5 @@
-//! Interprets a data directory without running a member: loads its state, and migrates it from and to upstream etcd.
+//! Interprets a data directory without running a member: loads its state, and migrates it from and
+//! to upstream etcd.
 
 #![forbid(unsafe_code)]
 

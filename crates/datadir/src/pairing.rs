@@ -1,5 +1,5 @@
-//! Checks that a database and a log belong together (ADR 43). Indexes and terms cannot show it: every cluster and every restore
-//! begins them anew.
+//! Checks that a database and a log belong together (ADR 43). Indexes and terms cannot show it:
+//! every cluster and every restore begins them anew.
 
 use std::path::Path;
 
@@ -44,7 +44,8 @@ fn compare(
         (Some(id), other) => Some(id) != other,
         (None, Some(id)) if id.is_of_snapshot() => {
             let applied = (database.applied_index, database.applied_term);
-            // Otherwise an earlier release may have omitted the ID, or a crash has followed the creation of the database.
+            // Otherwise an earlier release may have omitted the ID, or a crash has followed the
+            // creation of the database.
             database.cluster_id.is_some()
                 || applied.0 > 0 && wal::requires_restore_id(disk, wal_dir)
                 || wal::salvage(disk, wal_dir, applied)?.log.hard_state.term == RESTORED_TERM
@@ -61,8 +62,8 @@ fn compare(
     Ok(is_other_cluster.then_some(Mismatch::Cluster))
 }
 
-/// Whether the database knows neither the log's writer, which may still be catching up, nor any member that the log has added by
-/// the database's last entry.
+/// Whether the database knows neither the log's writer, which may still be catching up, nor any
+/// member that the log has added by the database's last entry.
 fn has_other_members(
     disk: &dyn Disk,
     wal_dir: &Path,

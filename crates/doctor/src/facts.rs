@@ -1,4 +1,5 @@
-//! What is known about a cluster. Facts that cannot be determined are left out; the rules handle missing ones.
+//! What is known about a cluster. Facts that cannot be determined are left out; the rules handle
+//! missing ones.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -54,7 +55,8 @@ impl Facts {
         self.endpoints.iter().any(|it| it.member_id() == Some(id))
     }
 
-    /// Whether a member takes part in the cluster. One that cannot be reached from here may well do.
+    /// Whether a member takes part in the cluster. One that cannot be reached from here may well
+    /// do.
     pub(crate) fn is_up(&self, id: u64) -> bool {
         self.is_responding(id)
             || self.is_healthy_upstream(id)
@@ -69,7 +71,8 @@ impl Facts {
             .any(|it| it.is_upstream && it.advertised_by == Some(id))
     }
 
-    /// Whether the members that respond are connected to another one; `None`: they do not report it.
+    /// Whether the members that respond are connected to another one; `None`: they do not report
+    /// it.
     pub(super) fn is_connected(&self, id: u64) -> Option<bool> {
         let pages = self.endpoints.iter().filter_map(|it| it.metrics.as_ref());
         let id = format!("{id:x}");
@@ -114,7 +117,8 @@ pub struct EndpointFacts {
     /// Its certificate.
     pub certificate: Option<Certificate>,
     pub status: Option<pb::StatusResponse>,
-    /// Whether it has no status because it runs upstream etcd, but has served a linearizable read on its peer port.
+    /// Whether it has no status because it runs upstream etcd, but has served a linearizable read
+    /// on its peer port.
     pub is_upstream: bool,
     /// Why the status could not be read.
     pub error: Option<String>,

@@ -1,4 +1,5 @@
-//! What each member reports about its host, for `etcd cluster status`, and the rules about links and registries.
+//! What each member reports about its host, for `etcd cluster status`, and the rules about links
+//! and registries.
 
 use super::facts::{EndpointFacts, Facts};
 use super::finding::{Finding, Severity};
@@ -34,8 +35,8 @@ impl Facts {
         Some((self.newest_registry()? - self.metrics_of(id)?.value(REGISTRY_VERSION)?) as u64)
     }
 
-    /// The other members that a member cannot open connections to, and those that open none to it. `None`: it does not
-    /// report them.
+    /// The other members that a member cannot open connections to, and those that open none to it.
+    /// `None`: it does not report them.
     pub fn broken_links(&self, id: u64) -> Option<[Vec<&pb::Member>; 2]> {
         // Earlier releases and isolated members have no series.
         let metrics = self.metrics_of(id)?;

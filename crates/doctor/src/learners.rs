@@ -47,7 +47,8 @@ impl Facts {
         ids
     }
 
-    /// How far a learner is behind, in revisions and seconds. The leader is preferred, or else the most advanced voter.
+    /// How far a learner is behind, in revisions and seconds. The leader is preferred, or else the
+    /// most advanced voter.
     pub fn learner_lag(&self, id: u64) -> Option<(u64, u64)> {
         let label = format!("{id:x}");
         let lags = self

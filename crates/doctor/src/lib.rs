@@ -1,7 +1,7 @@
 //! Diagnosis of a cluster, for `etcdctl doctor` and the console.
 //!
-//! [`rules`] turns [`facts`] into findings without I/O, so each rule can be tested without a cluster. [`reported`]
-//! applies the rules to what members report about themselves.
+//! [`rules`] turns [`facts`] into findings without I/O, so each rule can be tested without a
+//! cluster. [`reported`] applies the rules to what members report about themselves.
 
 #![forbid(unsafe_code)]
 

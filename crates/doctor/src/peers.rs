@@ -1,5 +1,6 @@
-//! Rules about the certificates on the peer ports of upstream members. Members of this server verify their peers
-//! themselves, with the peer CA and their own DNS, and report the result as a pitfall.
+//! Rules about the certificates on the peer ports of upstream members. Members of this server
+//! verify their peers themselves, with the peer CA and their own DNS, and report the result as a
+//! pitfall.
 
 use super::facts::Facts;
 use super::finding::{Finding, Severity};

@@ -22,7 +22,8 @@ pub enum StopVerdict {
     Impossible,
 }
 
-/// `members`: each with whether it is healthy. `is_cut`: whether one member reports that it is not connected to another.
+/// `members`: each with whether it is healthy. `is_cut`: whether one member reports that it is not
+/// connected to another.
 pub fn judge_stop<'a>(
     members: impl IntoIterator<Item = (&'a pb::Member, bool)>,
     is_cut: impl Fn(u64, u64) -> bool,
@@ -65,7 +66,8 @@ pub fn judge_stop<'a>(
     }
 }
 
-/// `voters`: each with its metrics, if it is healthy. A leader whose metrics are unknown may have the only copy.
+/// `voters`: each with its metrics, if it is healthy. A leader whose metrics are unknown may have
+/// the only copy.
 fn judge_stop_with_witness(
     voters: &[(&pb::Member, Option<&Metrics>)],
     leader: u64,
@@ -103,7 +105,8 @@ pub fn member_label(member: &pb::Member) -> String {
 }
 
 impl Facts {
-    /// Whether a member has a leader and has caught up. One that only responds to other members counts if they are connected to it.
+    /// Whether a member has a leader and has caught up. One that only responds to other members
+    /// counts if they are connected to it.
     pub fn is_healthy(&self, id: u64) -> bool {
         let Some(status) = self.endpoint_of(id).and_then(|it| it.status.as_ref()) else {
             let mut own = self
@@ -118,7 +121,8 @@ impl Facts {
         let reads = self
             .endpoint_of(id)
             .is_some_and(|it| it.read_seconds.is_some());
-        // A linearizable read proves it even while entries are committed faster than members are asked.
+        // A linearizable read proves it even while entries are committed faster than members are
+        // asked.
         status.leader != 0
             && (reads || committed.saturating_sub(status.raft_applied_index) <= LAG_ENTRIES_MAX)
     }

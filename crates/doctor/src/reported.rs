@@ -1,5 +1,5 @@
-//! Diagnoses a cluster from its members' reports: the findings of `etcdctl doctor`, except for problems of the client's
-//! machine and network.
+//! Diagnoses a cluster from its members' reports: the findings of `etcdctl doctor`, except for
+//! problems of the client's machine and network.
 
 use super::certificate::Certificate;
 use super::facts::{EndpointFacts, Facts, named_with_size, seconds_now};
@@ -17,8 +17,8 @@ const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 /// Findings that the largest prefix explains.
 const ABOUT_SPACE: [&str; 2] = ["quota-high", "alarm-nospace"];
 
-/// Findings about members and their reports, or why there is none. `largest` is the prefix that uses the most space, if
-/// that may be named.
+/// Findings about members and their reports, or why there is none. `largest` is the prefix that
+/// uses the most space, if that may be named.
 pub fn judge(
     reports: &[(Member, Result<MemberReport, ConnectError>)],
     alarms: Vec<pb::AlarmMember>,

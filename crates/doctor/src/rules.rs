@@ -1,4 +1,5 @@
-//! The rules that turn facts into findings. Each checks one thing; thresholds are etcd's recommendations.
+//! The rules that turn facts into findings. Each checks one thing; thresholds are etcd's
+//! recommendations.
 
 use super::backups;
 use super::certificate::Certificate;
@@ -382,7 +383,8 @@ fn respond(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector)
     }
 }
 
-/// The server's error if it knows the user but denies access. Lacking permission for some key is not a problem.
+/// The server's error if it knows the user but denies access. Lacking permission for some key is
+/// not a problem.
 fn rejection(facts: &EndpointFacts) -> Option<&str> {
     let about_login = |e: &&str| e.starts_with("etcdserver: ") && e.contains("auth");
     let error = facts.error.as_deref();
@@ -494,7 +496,8 @@ fn largest_prefix(facts: &Facts) -> String {
     })
 }
 
-/// Extrapolates from the current size and the time since the server started, if it has run long enough.
+/// Extrapolates from the current size and the time since the server started, if it has run long
+/// enough.
 fn days_until_full(facts: &EndpointFacts, size: i64, quota: i64) -> Option<f64> {
     let metrics = facts.metrics.as_ref()?;
     let started = metrics.value("process_start_time_seconds")?;

@@ -1,4 +1,5 @@
-//! The rules about maintenance that nobody has set up. They are notices, because other programs may do it unseen.
+//! The rules about maintenance that nobody has set up. They are notices, because other programs may
+//! do it unseen.
 
 use super::facts::{Facts, seconds_now};
 use super::finding::{Finding, Severity};

@@ -1,4 +1,5 @@
-//! Serving HTTP and gRPC, for a member and the proxies: listeners, gRPC framing and JSON transcoding.
+//! Serving HTTP and gRPC, for a member and the proxies: listeners, gRPC framing and JSON
+//! transcoding.
 //!
 //! Deliberately absent: what any route or RPC does.
 

@@ -1,6 +1,7 @@
 //! Limits what the transport buffers for all watch streams together (ADR 60).
 //!
-//! In a stream's queue an event is shared with the other streams. In the transport it is a copy, and hyper's limit is per stream.
+//! In a stream's queue an event is shared with the other streams. In the transport it is a copy,
+//! and hyper's limit is per stream.
 //!
 //! A small buffer is refilled as fast as its client reads, unless large responses on the same
 //! connection fill the socket first. Such a connection therefore has an allowance of its own.
@@ -14,15 +15,18 @@ use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use http_body::{Body, Frame, SizeHint};
 
-/// While the transport holds more than this for the watch streams of the process, each gets only a small buffer.
+/// While the transport holds more than this for the watch streams of the process, each gets only a
+/// small buffer.
 const ALL_BUFFERS_BYTES: usize = 64 << 20;
 const SMALL_BUFFER_BYTES: usize = 8 << 10;
-/// What the watch streams of a connection may buffer regardless, while it also sends large responses.
+/// What the watch streams of a connection may buffer regardless, while it also sends large
+/// responses.
 const CONTENDED_BUFFERS_BYTES: usize = 1 << 20;
-/// The total at which these allowances end too. The small buffers of 10,000 stalled streams stay below it.
+/// The total at which these allowances end too. The small buffers of 10,000 stalled streams stay
+/// below it.
 const ALL_CONTENDED_BYTES: usize = 320 << 20;
-/// The full buffer of a stream. A JSON message of any size is one piece, and counts as at most this, so that one client cannot
-/// use up all buffers.
+/// The full buffer of a stream. A JSON message of any size is one piece, and counts as at most
+/// this, so that one client cannot use up all buffers.
 const FULL_BUFFER_BYTES: usize = 256 << 10;
 /// h2's memory for a queued frame.
 const FRAME_OVERHEAD_BYTES: usize = 320;

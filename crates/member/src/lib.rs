@@ -1,6 +1,7 @@
 //! A running member: the threads around `etcd-core`, its background tasks and its startup.
 //!
-//! This crate owns time and concurrency. Decisions about data belong to the core, configuration to the caller.
+//! This crate owns time and concurrency. Decisions about data belong to the core, configuration to
+//! the caller.
 
 pub mod node;
 mod released;

@@ -180,8 +180,8 @@ impl IntoStatus for ApplyError {
     }
 }
 
-/// The form in which the Lock and Election services report errors of the requests they make: with etcd's text, but
-/// without its code.
+/// The form in which the Lock and Election services report errors of the requests they make: with
+/// etcd's text, but without its code.
 pub fn within_lock(error: impl Into<Status>) -> Status {
     let status = error.into();
     match status.code() {

@@ -1,4 +1,5 @@
-//! Fixtures for the tests of this crate and of those above it: a single member on a temporary directory.
+//! Fixtures for the tests of this crate and of those above it: a single member on a temporary
+//! directory.
 
 use std::time::Duration;
 
@@ -95,7 +96,8 @@ pub fn put(key: &str, value: &str) -> Command {
     Command::Put(put)
 }
 
-/// Returns a function that takes the very expensive writes out of a forwarded proposal, and proposes them in turn.
+/// Returns a function that takes the very expensive writes out of a forwarded proposal, and
+/// proposes them in turn.
 pub fn divert_forwarded(node: &NodeHandle) -> impl Fn(&mut Message) + use<> {
     let (diversion, diverted) = crate::node::diversion(node.identity().member_id);
     tokio::spawn(crate::node::propose_diverted(node.shared.clone(), diverted));

@@ -1,8 +1,9 @@
 //! Restores the order of appends.
 //!
-//! Leaders of etcd 3.7 send the appends of each Ready in reverse order, often in separate packets. Raft rejects an
-//! append that does not follow its log, after which the leader sends everything again: under load more than half of all
-//! appends were rejected. Therefore appends after a gap are held back briefly until the missing ones have arrived.
+//! Leaders of etcd 3.7 send the appends of each Ready in reverse order, often in separate packets.
+//! Raft rejects an append that does not follow its log, after which the leader sends everything
+//! again: under load more than half of all appends were rejected. Therefore appends after a gap are
+//! held back briefly until the missing ones have arrived.
 
 use super::codec::LogPosition;
 use etcd_core::raft::eraftpb::Message;

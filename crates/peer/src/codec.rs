@@ -1,7 +1,8 @@
 //! Wire formats: the two kinds of streams, and the message in front of a snapshot's database.
 //!
-//! All numbers are 8 bytes, big-endian. On a `message` stream each message is preceded by its length. A `msgapp` stream
-//! carries only MsgApp, and omits what the receiver can infer. The first byte of a frame is its type:
+//! All numbers are 8 bytes, big-endian. On a `message` stream each message is preceded by its
+//! length. A `msgapp` stream carries only MsgApp, and omits what the receiver can infer. The first
+//! byte of a frame is its type:
 //!
 //! | type | content |
 //! |---|---|
@@ -9,13 +10,15 @@
 //! | 1 | number of entries, each entry preceded by its length, commit index: an append that follows the previous one |
 //! | 2 | any other append, preceded by its length |
 //!
-//! Decoded entries have their own allocations, so that a value that is kept for years does not pin the read buffer.
+//! Decoded entries have their own allocations, so that a value that is kept for years does not pin
+//! the read buffer.
 
 use bytes::{Buf, BufMut, BytesMut};
 
 use etcd_core::raft::eraftpb::{Entry, Message, MessageType};
 
-/// Maximum message size on a stream, as in etcd. It has to allow for a single entry with the largest client request.
+/// Maximum message size on a stream, as in etcd. It has to allow for a single entry with the
+/// largest client request.
 pub(super) const MESSAGE_BYTES_MAX: usize = 512 << 20;
 /// Maximum size of the message in front of a snapshot's database, as in etcd.
 pub(super) const SNAPSHOT_MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -318,8 +321,8 @@ mod tests {
         assert!(is_link_heartbeat(&decoded[0]) && !is_link_heartbeat(&decoded[1]));
     }
 
-    /// Recorded between a leader and a follower of etcd 3.7.1 during a few puts. The first two bytes are for the
-    /// fuzzer.
+    /// Recorded between a leader and a follower of etcd 3.7.1 during a few puts. The first two
+    /// bytes are for the fuzzer.
     #[test]
     fn streams_of_etcd_are_read_and_written_to_the_byte() {
         let recorded = &include_bytes!("../../../fuzz/corpus/peer/appends-etcd-3.7.1")[2..];

@@ -5,7 +5,8 @@ use bytes::BytesMut;
 use super::codec::{self, AppendDecoder, MESSAGE_BYTES_MAX};
 use etcd_core::raft::eraftpb::Message;
 
-/// Decodes a stream that arrives in pieces of `piece_bytes`. Returns the messages and, if decoding failed, the error.
+/// Decodes a stream that arrives in pieces of `piece_bytes`. Returns the messages and, if decoding
+/// failed, the error.
 pub fn read_stream(
     bytes: &[u8],
     piece_bytes: usize,

@@ -77,7 +77,8 @@ impl From<&PeerError> for ConnectError {
     }
 }
 
-/// Whether a response comes from a member of this cluster, and not from whatever else listens at a peer URL.
+/// Whether a response comes from a member of this cluster, and not from whatever else listens at a
+/// peer URL.
 pub(super) fn is_from<B>(response: &Response<B>, cluster: ClusterId) -> bool {
     let named = response.headers().get(CLUSTER_ID);
     named.is_some_and(|id| *id == cluster.to_string())
@@ -94,8 +95,8 @@ impl PeerError {
 
     /// The meaning of an error response.
     ///
-    /// etcd returns 403 to removed members, but also if a request reached the wrong member. The latter must not stop
-    /// this member, so the body decides.
+    /// etcd returns 403 to removed members, but also if a request reached the wrong member. The
+    /// latter must not stop this member, so the body decides.
     pub(super) fn of(response: &Response<impl AsRef<[u8]>>, cluster: ClusterId) -> Self {
         let text = String::from_utf8_lossy(response.body().as_ref());
         match response.status() {

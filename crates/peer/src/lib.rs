@@ -1,19 +1,20 @@
 //! Raft messages between members over HTTP/1.1, compatible with etcd's `rafthttp`.
 //!
-//! [`Peers`] sends messages and serves the paths under `/raft`. Received messages go to a [`Receiver`]. Each member
-//! opens two streams to every other one and receives messages on them (`reader`), so messages are sent in the bodies of
-//! responses (`writer`). While there is no stream, and to members not known yet, messages are sent by POST (`post`).
-//! Snapshots have a request of their own, in which the database follows the message (`snapshot_sender`).
+//! [`Peers`] sends messages and serves the paths under `/raft`. Received messages go to a
+//! [`Receiver`]. Each member opens two streams to every other one and receives messages on them
+//! (`reader`), so messages are sent in the bodies of responses (`writer`). While there is no
+//! stream, and to members not known yet, messages are sent by POST (`post`). Snapshots have a
+//! request of their own, in which the database follows the message (`snapshot_sender`).
 //!
-//! Members whose data has diverged reject each other (`etcd_core::reaction::handshake`), and a member that has lost its data is rejected by
-//! those that have seen it run.
+//! Members whose data has diverged reject each other (`etcd_core::reaction::handshake`), and a
+//! member that has lost its data is rejected by those that have seen it run.
 //!
-//! Invariants: sending never blocks, and lost messages are reported; a misbehaving peer loses its connection and affects no
-//! other; no input from a peer can cause a panic; only members known to be removed are told so, because etcd exits when it is
-//! told.
+//! Invariants: sending never blocks, and lost messages are reported; a misbehaving peer loses its
+//! connection and affects no other; no input from a peer can cause a panic; only members known to
+//! be removed are told so, because etcd exits when it is told.
 //!
-//! Deliberately absent: the meaning of messages (`etcd_core::raft`), creating and storing snapshots (`etcd-member`), and
-//! requests between members that have nothing to do with raft (`etcd-api`).
+//! Deliberately absent: the meaning of messages (`etcd_core::raft`), creating and storing snapshots
+//! (`etcd-member`), and requests between members that have nothing to do with raft (`etcd-api`).
 
 #![forbid(unsafe_code)]
 

@@ -33,8 +33,8 @@ pub struct Settings {
     pub server_version: &'static str,
     /// This member's advertised peer URLs, sent to members that do not know it yet.
     pub peer_urls: Vec<String>,
-    /// Options for connections to other members. `pause_max` also limits incoming requests; the number of idle
-    /// connections is ignored.
+    /// Options for connections to other members. `pause_max` also limits incoming requests; the
+    /// number of idle connections is ignored.
     pub http: HttpOptions,
 }
 

@@ -1,8 +1,9 @@
 //! The other members, and the messages for them.
 //!
-//! Each ID has at most one `Remote`. A member gets streams and probes. A sender that is not in the membership only gets
-//! responses by POST, since it may be a leader that this member has yet to learn about. A member is dropped only when it is
-//! known to be removed, and after [`Peers::stop`] nothing is added.
+//! Each ID has at most one `Remote`. A member gets streams and probes. A sender that is not in the
+//! membership only gets responses by POST, since it may be a leader that this member has yet to
+//! learn about. A member is dropped only when it is known to be removed, and after [`Peers::stop`]
+//! nothing is added.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -78,8 +79,9 @@ impl Peers {
         &self.0.local
     }
 
-    /// Connects to new members, disconnects removed ones and updates URLs. Members missing in `membership` are kept: a
-    /// member that replays an old log may have learned about them elsewhere.
+    /// Connects to new members, disconnects removed ones and updates URLs. Members missing in
+    /// `membership` are kept: a member that replays an old log may have learned about them
+    /// elsewhere.
     pub fn set_members(&self, membership: &Membership) {
         let mut remotes = self.0.remotes.write();
         if remotes.is_stopped {
@@ -117,7 +119,8 @@ impl Peers {
         foreign_members.retain(|it| keep(it, membership.member(it.id).is_some()));
     }
 
-    /// Sends messages without blocking. Messages that do not fit into a queue are dropped and reported.
+    /// Sends messages without blocking. Messages that do not fit into a queue are dropped and
+    /// reported.
     pub fn send(&self, messages: Vec<Message>) {
         let remotes = self.0.remotes.read();
         for message in messages {
@@ -216,7 +219,8 @@ impl Peers {
         self.member(member)?.status.dial_error()
     }
 
-    /// How far the clocks of the other members are from this one's. An unreachable member counts with its last offset.
+    /// How far the clocks of the other members are from this one's. An unreachable member counts
+    /// with its last offset.
     pub fn clock_offset(&self) -> ClockOffset {
         let remotes = self.0.remotes.read();
         let offsets = remotes
@@ -266,8 +270,8 @@ impl Peers {
         Ok(())
     }
 
-    /// Prepares to respond to an unknown sender at the URLs it has sent. If this member lags behind, the sender may be the new
-    /// leader.
+    /// Prepares to respond to an unknown sender at the URLs it has sent. If this member lags
+    /// behind, the sender may be the new leader.
     pub(super) fn add_remote(&self, id: MemberId, urls: &str) {
         if id == self.local().settings.member_id || self.remote(id).is_some() {
             return;

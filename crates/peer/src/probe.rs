@@ -1,4 +1,5 @@
-//! Measures round-trip time and clock difference to another member, and checks that it accepts new connections.
+//! Measures round-trip time and clock difference to another member, and checks that it accepts new
+//! connections.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -77,7 +78,8 @@ pub(super) async fn run(remote: Arc<Remote>) {
         tokio::select! {
             _ = times.tick() => {}
             () = remote.status.activation() => {
-                // Only for the clock offset: a member that is still starting may be slow, or not respond yet.
+                // Only for the clock offset: a member that is still starting may be slow, or not
+                // respond yet.
                 let _ = ask(&remote).await;
                 continue;
             }

@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 
 use etcd_core::raft::eraftpb::Message;
 
-/// Maximum payload queued per connection. Otherwise a member that hangs could occupy 512 MiB, the amount a leader sends
-/// without waiting for responses.
+/// Maximum payload queued per connection. Otherwise a member that hangs could occupy 512 MiB, the
+/// amount a leader sends without waiting for responses.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
@@ -44,7 +44,8 @@ impl Sender {
         !self.messages.is_closed()
     }
 
-    /// Returns false if the queue is full or closed. A message of any size fits if the queue is below its limits.
+    /// Returns false if the queue is full or closed. A message of any size fits if the queue is
+    /// below its limits.
     pub(super) fn send(&self, message: Message) -> bool {
         if self.bytes.load(Ordering::Relaxed) >= WAITING_BYTES_MAX {
             return false;

@@ -1,8 +1,8 @@
 //! Streams opened by this member to receive messages.
 //!
-//! One task per member and kind of stream dials, reads until the stream ends, and dials again. Decoder state lasts for one connection,
-//! and raft repeats what was lost with it. Messages are passed on as they arrive, except for appends after a gap, which wait for
-//! up to `GAP_MAX`.
+//! One task per member and kind of stream dials, reads until the stream ends, and dials again.
+//! Decoder state lasts for one connection, and raft repeats what was lost with it. Messages are
+//! passed on as they arrive, except for appends after a gap, which wait for up to `GAP_MAX`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,8 @@ use etcd_platform::net::{ResponseBody, Url};
 
 /// Interval between connection attempts.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
-/// After the loss of a stream, the interval starts at this and doubles: a dying process closes its sockets one by one.
+/// After the loss of a stream, the interval starts at this and doubles: a dying process closes its
+/// sockets one by one.
 const REDIAL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// Delay before reconnecting to a member that sent invalid data.
 const INVALID_DATA_PAUSE: Duration = Duration::from_secs(5);

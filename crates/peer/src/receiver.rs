@@ -14,13 +14,15 @@ pub trait Receiver: Send + Sync + 'static {
     fn message(&self, message: Message);
     /// A message to this member was lost. [`Peers::send`](super::Peers::send) may call this, too.
     fn unreachable(&self, member: MemberId);
-    /// This member's process seems to be gone: it has closed its streams and refuses connections. Repeated while that holds.
+    /// This member's process seems to be gone: it has closed its streams and refuses connections.
+    /// Repeated while that holds.
     fn dead(&self, member: MemberId);
     /// The outcome of [`Peers::send_snapshot`](super::Peers::send_snapshot), reported exactly once.
     fn snapshot_sent(&self, member: MemberId, is_delivered: bool);
     /// A member of this cluster says that this one was removed. May be called repeatedly.
     fn removed(&self);
-    /// A member that has a leader rejects the data of this one, or no longer does. May be called repeatedly.
+    /// A member that has a leader rejects the data of this one, or no longer does. May be called
+    /// repeatedly.
     fn objection(&self, member: MemberId, is_standing: bool) {
         if is_standing {
             self.has_other_data(member);
@@ -28,12 +30,13 @@ pub trait Receiver: Send + Sync + 'static {
     }
     /// Implementations for releases up to 0.3.0 define this in place of [`Self::objection`].
     fn has_other_data(&self, _than: MemberId) {}
-    /// Whether this member is a voter, and follows or is a leader. A learner never notices the loss of one.
+    /// Whether this member is a voter, and follows or is a leader. A learner never notices the loss
+    /// of one.
     fn has_leader(&self) -> bool;
     /// Whether a member has run in this member's cluster and published itself.
     fn is_published(&self, member: MemberId) -> bool;
-    /// Whether a member has voted or acknowledged entries, so that it must not take part without its data. `None`: this member is
-    /// still reading its log.
+    /// Whether a member has voted or acknowledged entries, so that it must not take part without
+    /// its data. `None`: this member is still reading its log.
     fn has_participated(&self, member: MemberId) -> Option<bool> {
         self.counts_on(member)
     }
@@ -43,8 +46,8 @@ pub trait Receiver: Send + Sync + 'static {
     }
     /// Whether this member has never taken part: all that it has is what it began with.
     fn is_new(&self) -> bool;
-    /// Stores a snapshot with its database (a bbolt file) and passes the message to raft. The sender is told only
-    /// after that. The future is dropped if the sender disconnects.
+    /// Stores a snapshot with its database (a bbolt file) and passes the message to raft. The
+    /// sender is told only after that. The future is dropped if the sender disconnects.
     fn snapshot(
         &self,
         message: Message,

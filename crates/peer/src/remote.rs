@@ -1,8 +1,8 @@
 //! Another member: its URLs, and which connection a message takes.
 //!
-//! Streams are opened by the receiving side (`writer`). MsgApp has a stream of its own, so that nothing else waits
-//! behind large appends. If it is missing, MsgApp takes the other stream. Without any stream, messages are sent by
-//! POST.
+//! Streams are opened by the receiving side (`writer`). MsgApp has a stream of its own, so that
+//! nothing else waits behind large appends. If it is missing, MsgApp takes the other stream.
+//! Without any stream, messages are sent by POST.
 
 use std::io::ErrorKind;
 use std::sync::{Arc, Weak};
@@ -151,7 +151,8 @@ impl Remote {
         self.closed.is_cancelled()
     }
 
-    /// Sends a message on the best available connection without blocking. Lost messages are reported to raft.
+    /// Sends a message on the best available connection without blocking. Lost messages are
+    /// reported to raft.
     pub(super) fn send(&self, message: Message) {
         let kind = message.get_msg_type();
         let appends = (kind == MessageType::MsgAppend)
@@ -190,7 +191,8 @@ impl Remote {
         }
     }
 
-    /// Nothing else names the cause on this side: probes succeed, and a member of another cluster sends no requests.
+    /// Nothing else names the cause on this side: probes succeed, and a member of another cluster
+    /// sends no requests.
     fn log_rejected(&self, cause: &str, error: &PeerError) {
         if let Some(suppressed) = self.rejections.allow((), Instant::now()) {
             tracing::warn!(
@@ -245,7 +247,8 @@ impl Remote {
         self.urls.lock().current.clone()
     }
 
-    /// Handles a failed request: switches to the next URL, and reports if this member cannot take part or the other one is dead.
+    /// Handles a failed request: switches to the next URL, and reports if this member cannot take
+    /// part or the other one is dead.
     pub(super) fn failed(&self, url: &Url, failure: &PeerError) {
         match failure {
             PeerError::Removed => self.local.receiver.removed(),
@@ -259,7 +262,8 @@ impl Remote {
                     self.local.receiver.objection(self.id, true);
                 }
             }
-            // While its own streams are open, only the outbound direction is broken: a proxy or a firewall refuses.
+            // While its own streams are open, only the outbound direction is broken: a proxy or a
+            // firewall refuses.
             PeerError::Io(error)
                 if error.kind() == ErrorKind::ConnectionRefused
                     && self.messages.open().is_none()

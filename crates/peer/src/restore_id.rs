@@ -1,4 +1,5 @@
-//! The header in which members tell each other from which snapshot their cluster was restored. etcd ignores it.
+//! The header in which members tell each other from which snapshot their cluster was restored. etcd
+//! ignores it.
 
 use bytes::Bytes;
 use http::header::{HeaderMap, HeaderName, HeaderValue};

@@ -1,6 +1,7 @@
 //! Serves raft requests of other members, with etcd's checks and responses.
 //!
-//! One response differs: messages that reached the wrong member get 412 instead of 403, since 403 makes etcd exit.
+//! One response differs: messages that reached the wrong member get 412 instead of 403, since 403
+//! makes etcd exit.
 
 use std::io;
 use std::time::Instant;
@@ -30,7 +31,8 @@ use etcd_platform::metrics;
 use etcd_platform::net::response::{self, HttpResponse, JSON, PLAIN_TEXT};
 
 impl Peers {
-    /// Serves a request whose path starts with `/raft`. Its body gets its read timeout from [`Peers::without_pauses`].
+    /// Serves a request whose path starts with `/raft`. Its body gets its read timeout from
+    /// [`Peers::without_pauses`].
     pub async fn serve(&self, request: Request<SnapshotBody>) -> HttpResponse {
         let (head, body) = request.into_parts();
         let path = head.uri.path();
@@ -208,7 +210,8 @@ impl Peers {
         let pause_max = self.local().settings.http.pause_max;
         let pieces = BodyDataStream::new(body).map(|piece| piece.map_err(io::Error::other));
         let pieces: SnapshotBody = pieces.boxed();
-        // Each wait has its own timer: the time that the receiver takes between pieces does not count.
+        // Each wait has its own timer: the time that the receiver takes between pieces does not
+        // count.
         let pieces = stream::unfold(pieces, move |mut pieces| async move {
             let piece = match tokio::time::timeout(pause_max, pieces.next()).await {
                 Ok(piece) => piece?,

@@ -1,7 +1,8 @@
 //! Sends snapshots: a message followed by a database.
 //!
-//! The response comes only after the import, so a transfer has no deadline: it fails when neither the bytes sent nor the progress in the
-//! member's probe responses grow. Raft learns the outcome exactly once, even if the task is cancelled.
+//! The response comes only after the import, so a transfer has no deadline: it fails when neither
+//! the bytes sent nor the progress in the member's probe responses grow. Raft learns the outcome
+//! exactly once, even if the task is cancelled.
 
 use std::io;
 use std::sync::Arc;
@@ -28,7 +29,8 @@ use etcd_platform::net::Url;
 pub(super) const PATH: &str = "/raft/snapshot";
 /// For the native format. etcd must never be sent that: it would install it without a check.
 pub(super) const NATIVE_PATH: &str = "/raft/snapshot/native";
-/// A transfer fails after this time in which the member neither takes data nor reports progress with its import.
+/// A transfer fails after this time in which the member neither takes data nor reports progress
+/// with its import.
 const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(300);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -43,7 +45,8 @@ pub(super) async fn accepts_native(remote: &Remote) -> bool {
     status.is_ok_and(|status| status == StatusCode::METHOD_NOT_ALLOWED)
 }
 
-/// Reports the outcome of a transfer to raft in any case, which sends nothing else to this member until then.
+/// Reports the outcome of a transfer to raft in any case, which sends nothing else to this member
+/// until then.
 struct DeliveryReport {
     remote: Arc<Remote>,
     is_delivered: bool,

@@ -1,7 +1,9 @@
-//! Whether a member is reachable, since when, and in which directions. Strict reconfiguration checks depend on it.
+//! Whether a member is reachable, since when, and in which directions. Strict reconfiguration
+//! checks depend on it.
 //!
-//! Any new stream or delivered message makes it active. A failure makes it inactive only while this member has no stream of its own
-//! to it. Each direction is judged by the streams opened in it, because a firewall may block only one.
+//! Any new stream or delivered message makes it active. A failure makes it inactive only while this
+//! member has no stream of its own to it. Each direction is judged by the streams opened in it,
+//! because a firewall may block only one.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -14,7 +16,8 @@ use etcd_base::types::MemberId;
 use etcd_platform::metrics::{self, Counter, Gauge};
 use etcd_platform::net::ConnectError;
 
-/// How long one direction may lack a stream while the other has one. Members redial ten times per second.
+/// How long one direction may lack a stream while the other has one. Members redial ten times per
+/// second.
 const ONE_WAY_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
@@ -95,7 +98,8 @@ impl PeerStatus {
         OpenStream(self.streams.clone(), direction)
     }
 
-    /// Records whether a new connection to it could be opened. A failure from before the last reconnect is ignored.
+    /// Records whether a new connection to it could be opened. A failure from before the last
+    /// reconnect is ignored.
     pub(super) fn probed(&self, began: Instant, is_dialable: bool) {
         let mut streams = self.streams.lock();
         if is_dialable || streams.changed <= began {
@@ -117,8 +121,8 @@ impl PeerStatus {
 
     /// `action` (dial, read, write or post) failed on a connection.
     pub(super) fn deactivate(&self, action: &str, on: &dyn Display, reason: &dyn Display) {
-        // An outbound stream times out without heartbeats, so it proves more than the failure of another connection,
-        // which may have led to a former address.
+        // An outbound stream times out without heartbeats, so it proves more than the failure of
+        // another connection, which may have led to a former address.
         let streams = self.streams.lock();
         let is_connected = streams.counts[Direction::Outbound as usize] > 0;
         // Held until the gauge is set, so that an activation cannot come in between.

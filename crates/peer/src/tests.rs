@@ -618,7 +618,8 @@ async fn an_idle_stream_sends_heartbeats() {
     assert!(remote.status.active_since().is_some());
 }
 
-/// No message passes in either direction, and only the one without a leader is told that it must stop.
+/// No message passes in either direction, and only the one without a leader is told that it must
+/// stop.
 #[tokio::test]
 async fn members_with_different_data_reject_each_other() {
     for (own, other) in [(Some(7), Some(8)), (None, Some(8)), (Some(7), None)] {
@@ -652,7 +653,8 @@ async fn a_member_without_a_restore_id_is_accepted_where_it_is_published() {
     two.streams_to(&one).await;
 }
 
-/// It may have been started first, without a disk that was to be mounted, so that no peer could reject it at its start.
+/// It may have been started first, without a disk that was to be mounted, so that no peer could
+/// reject it at its start.
 #[tokio::test]
 async fn a_member_that_lost_its_data_neither_votes_nor_gets_entries() {
     async fn loses_its_message(node: &mut Node) {

@@ -1,7 +1,8 @@
 //! Streams opened by other members, on which this one sends messages.
 //!
-//! A stream is a response body that drains a queue as fast as the connection takes it, and sends heartbeats while idle. Only the newest
-//! stream of each kind gets messages. Those still queued when a stream ends are reported as lost.
+//! A stream is a response body that drains a queue as fast as the connection takes it, and sends
+//! heartbeats while idle. Only the newest stream of each kind gets messages. Those still queued
+//! when a stream ends are reported as lost.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -22,7 +23,8 @@ use etcd_core::raft::eraftpb::Message;
 
 /// Maximum number of queued messages, as in etcd.
 const WAITING_MAX: usize = 4096;
-/// The shortest read timeout that the other member can have. Its settings may differ from this member's.
+/// The shortest read timeout that the other member can have. Its settings may differ from this
+/// member's.
 const READ_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// Target size of the frames passed to the connection.
 const PIECE_BYTES: usize = 64 << 10;

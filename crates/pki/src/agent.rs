@@ -1,8 +1,10 @@
-//! The agent: renews this host's certificates, replicates the registry, and responds to other hosts.
+//! The agent: renews this host's certificates, replicates the registry, and responds to other
+//! hosts.
 //!
 //! Each round checks for a clone, renews, and then synchronizes with every other host. Invariants:
 //!
-//! - A host that is recognized as a clone starts no synchronization, and keeps the registered peer address.
+//! - A host that is recognized as a clone starts no synchronization, and keeps the registered peer
+//!   address.
 //! - Keys only go to a host that has redeemed a token, or is in the registry and not removed.
 //! - Until a caller is authorized, at most `REQUEST_BYTES_MAX` of its bytes are buffered.
 
@@ -132,7 +134,8 @@ impl<M: LocalMember> Agent<M> {
         problems.into_iter().collect()
     }
 
-    /// Returns the member name and the error of each host that failed. A host and its replacement may have the same name.
+    /// Returns the member name and the error of each host that failed. A host and its replacement
+    /// may have the same name.
     async fn synchronize_all(&self, except: Option<&str>) -> Vec<(String, String)> {
         let Ok(state) = self.store.state() else {
             return Vec::new();
@@ -205,7 +208,8 @@ impl<M: LocalMember> Agent<M> {
                     Ok(state.bundle())
                 })?;
                 tracing::info!(name, address, "host-key" = caller, "enrolled a host");
-                // The others accept the new host once they know its key. Those that are down learn it later.
+                // The others accept the new host once they know its key. Those that are down learn
+                // it later.
                 let _ = tokio::time::timeout(CONNECT_TIMEOUT, self.synchronize_all(Some(&caller)))
                     .await;
                 Ok(Response::Bundle(bundle))
@@ -239,7 +243,8 @@ impl<M: LocalMember> Agent<M> {
                 channel.send(&Response::Ready).await?;
                 let theirs = channel.receive(MESSAGE_BYTES_MAX).await?;
                 self.store.update(now(), |state| {
-                    // Again under the lock: the caller may have been removed, and new keys created, since.
+                    // Again under the lock: the caller may have been removed, and new keys created,
+                    // since.
                     authorize(state)?;
                     state.merge(theirs)?;
                     Ok(Response::Bundle(state.bundle()))

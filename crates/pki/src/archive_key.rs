@@ -1,6 +1,8 @@
-//! The keys that encrypt the cluster's archive (ADR 45). They are opaque text here, and are replicated like the CA keys.
+//! The keys that encrypt the cluster's archive (ADR 45). They are opaque text here, and are
+//! replicated like the CA keys.
 //!
-//! A key is added first, and activated once every host has it. None is ever deleted, because old files may need it.
+//! A key is added first, and activated once every host has it. None is ever deleted, because old
+//! files may need it.
 
 use std::path::Path;
 
@@ -46,8 +48,8 @@ impl PkiState {
                 .iter()
                 .map(|it| format!("# recovery key: {it}\n")),
         );
-        // An earlier release drops the keys from the state, and the file is then their only copy on this host.
-        // A corrupt line would make all of the file unusable.
+        // An earlier release drops the keys from the state, and the file is then their only copy on
+        // this host. A corrupt line would make all of the file unusable.
         let stored = files::read_text(path)?.unwrap_or_default();
         let is_unknown = |line: &&str| !self.archive_keys.values().any(|it| it == line);
         let stored = stored

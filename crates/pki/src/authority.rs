@@ -1,4 +1,5 @@
-//! A certificate authority (CA), and the certificates that it signs. Keys are ECDSA P-256, unless the operator brings a CA.
+//! A certificate authority (CA), and the certificates that it signs. Keys are ECDSA P-256, unless
+//! the operator brings a CA.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -26,7 +27,8 @@ const AUTHORITY_VALIDITY: i64 = 25 * 365 * DAY;
 pub(crate) const BACKDATING: i64 = DAY;
 /// The same for a CA, which cannot be reissued once a clock that was ahead has been corrected.
 const AUTHORITY_BACKDATING: i64 = 365 * DAY;
-/// The common name of an agent's certificate. Member names have no spaces, so no peer certificate has it.
+/// The common name of an agent's certificate. Member names have no spaces, so no peer certificate
+/// has it.
 pub(crate) const AGENT_NAME: &str = "etcd PKI agent";
 
 /// What a certificate is for.
@@ -77,7 +79,8 @@ impl Authority {
         Self::new(vec![params.self_signed(&key)?.into()], key)
     }
 
-    /// Reads the operator's CA: its certificate, optionally followed by those above it, and its key.
+    /// Reads the operator's CA: its certificate, optionally followed by those above it, and its
+    /// key.
     pub fn import(cert_file: &Path, key_file: &Path, now: i64) -> Result<Self, Error> {
         let (chain, key) = tls::read_pair(cert_file, key_file).map_err(Error::invalid)?;
         let unfit = |reason: &dyn std::fmt::Display| {
@@ -156,7 +159,8 @@ impl Authority {
         Ok(self.certificate()?.validity().not_before.timestamp())
     }
 
-    /// Its certificate and those above it, each followed by its issuer, whatever their order in the operator's file.
+    /// Its certificate and those above it, each followed by its issuer, whatever their order in the
+    /// operator's file.
     fn path(&self) -> Vec<&CertificateDer<'static>> {
         linear_path(&self.chain)
     }
@@ -200,7 +204,8 @@ impl Authority {
         })
     }
 
-    /// Creates a key and a certificate that is valid for `validity` seconds, or until this CA expires.
+    /// Creates a key and a certificate that is valid for `validity` seconds, or until this CA
+    /// expires.
     pub fn issue(&self, role: Role<'_>, now: i64, validity: i64) -> Result<Pair, Error> {
         let own = self.certificate()?;
         let (from, until) = (own.validity().not_before, own.validity().not_after);

@@ -1,4 +1,5 @@
-//! What a browser imports: a certificate as PKCS#12, and a CA certificate that is only good for this cluster's hosts.
+//! What a browser imports: a certificate as PKCS#12, and a CA certificate that is only good for
+//! this cluster's hosts.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -49,8 +50,9 @@ impl Pair {
 }
 
 impl PkiState {
-    /// Self-signed certificates with the names and keys of the client CAs, in PEM. They are limited to TLS servers with the names of
-    /// the current hosts, and expire with the user's certificate. Returns `existing` if it is equivalent.
+    /// Self-signed certificates with the names and keys of the client CAs, in PEM. They are limited
+    /// to TLS servers with the names of the current hosts, and expire with the user's certificate.
+    /// Returns `existing` if it is equivalent.
     pub fn browser_trust(&self, user: &Leaf, existing: &str) -> Result<String, Error> {
         let hosts = self.registry.current_hosts();
         let names: BTreeSet<_> = hosts

@@ -1,7 +1,9 @@
-//! Connections between hosts: TLS 1.3 between host keys, relayed by the member's peer port, with length-prefixed JSON.
+//! Connections between hosts: TLS 1.3 between host keys, relayed by the member's peer port, with
+//! length-prefixed JSON.
 //!
-//! The handshake only proves that each side has its key. Callers decide whom they trust before they send anything, by the
-//! registry or by a token. Neither depends on a clock, so a host with expired certificates or a wrong time can connect.
+//! The handshake only proves that each side has its key. Callers decide whom they trust before they
+//! send anything, by the registry or by a token. Neither depends on a clock, so a host with expired
+//! certificates or a wrong time can connect.
 
 use std::io;
 use std::sync::Arc;
@@ -126,13 +128,14 @@ impl Channel {
         &self.host
     }
 
-    /// The time of the agent that has accepted this connection, for which it issued its certificate.
+    /// The time of the agent that has accepted this connection, for which it issued its
+    /// certificate.
     pub(crate) fn agent_time(&self) -> Result<i64, Error> {
         Ok(parse(&self.chain[0])?.validity().not_before.timestamp() + BACKDATING)
     }
 
-    /// Whether the other side is an agent that the CA with this fingerprint has certified. A member's peer certificate is
-    /// not enough, because the unprivileged server can read its key.
+    /// Whether the other side is an agent that the CA with this fingerprint has certified. A
+    /// member's peer certificate is not enough, because the unprivileged server can read its key.
     pub(crate) fn is_agent_of(&self, fingerprint: &str) -> bool {
         let [own, authority] = &self.chain[..] else {
             return false;

@@ -1,5 +1,6 @@
-//! Derives the files that the member and `etcdctl` read from the state. Only files that are wrong or due are replaced, so
-//! this is renewal, the last step of every change, and the repair after a crash.
+//! Derives the files that the member and `etcdctl` read from the state. Only files that are wrong
+//! or due are replaced, so this is renewal, the last step of every change, and the repair after a
+//! crash.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -182,7 +183,8 @@ impl DerivedFiles<'_> {
                 return self.file(cert_name, chain_of(&stored)?);
             }
         }
-        // The agent reports an invalid CA. The rotation that replaces it must be able to change the state.
+        // The agent reports an invalid CA. The rotation that replaces it must be able to change the
+        // state.
         if !(signer.not_before()?..signer.not_after()?).contains(&self.now)
             && !stored.chain.is_empty()
         {

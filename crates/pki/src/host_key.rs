@@ -1,4 +1,5 @@
-//! The key that identifies a host to the others. It never leaves the host, never expires and does not depend on a CA.
+//! The key that identifies a host to the others. It never leaves the host, never expires and does
+//! not depend on a CA.
 
 use std::sync::Arc;
 
@@ -42,8 +43,8 @@ impl HostKey {
         &self.pair
     }
 
-    /// The secret of one of this host's invitations. Deriving it lets a repeated command print the same token, although no
-    /// secret is stored.
+    /// The secret of one of this host's invitations. Deriving it lets a repeated command print the
+    /// same token, although no secret is stored.
     pub(crate) fn invitation_secret(&self, invitation: &str) -> String {
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.pair.serialized_der());
         let tag = hmac::sign(&key, format!("invitation {invitation}").as_bytes());

@@ -1,5 +1,6 @@
-//! A host's identity: its host key, and the hosts that it trusts. A copy outside `/etc` lets the host get its PKI back after `/etc`
-//! was restored from an older backup. An agent's instance ID distinguishes a host from its clones.
+//! A host's identity: its host key, and the hosts that it trusts. A copy outside `/etc` lets the
+//! host get its PKI back after `/etc` was restored from an older backup. An agent's instance ID
+//! distinguishes a host from its clones.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -69,7 +70,8 @@ impl HostIdentity {
         files::write(&path, text, FileAccess::of(directory)?.with_mode(0o600)).map(drop)
     }
 
-    /// Gets the current state from the first of the other hosts that responds, except those that `known` lists as removed. Changes nothing.
+    /// Gets the current state from the first of the other hosts that responds, except those that
+    /// `known` lists as removed. Changes nothing.
     pub async fn fetch(&self, known: Option<&Registry>) -> Result<PkiState, Error> {
         let host_key = HostKey::from_pem(&self.key)?;
         let mut outcome = Err(Error::invalid("no other host is known"));
@@ -122,7 +124,8 @@ impl PkiStore {
     }
 }
 
-/// Whether another agent with this host's key responds at its registered address. `root`: where its file system starts.
+/// Whether another agent with this host's key responds at its registered address. `root`: where its
+/// file system starts.
 pub async fn is_clone(root: &Path, state: &PkiState) -> Result<bool, Error> {
     let (key, address) = (&state.host_key, &state.own()?.details.peer_address);
     let mut instances = vec![instance(address, key, key.id(), &Request::Identify).await];
@@ -139,8 +142,8 @@ pub async fn is_clone(root: &Path, state: &PkiState) -> Result<bool, Error> {
     Ok(instances.iter().any(|it| it.is_some() && *it != own))
 }
 
-/// The instance that the agent of a certain host names. `None`: it does not respond, or its release does not report
-/// one.
+/// The instance that the agent of a certain host names. `None`: it does not respond, or its release
+/// does not report one.
 pub(crate) async fn instance(
     address: &str,
     key: &HostKey,

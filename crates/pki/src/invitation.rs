@@ -1,8 +1,9 @@
 //! Join tokens: their text form, their creation and their redemption.
 //!
-//! A token lets each side verify the other: its fingerprint identifies the cluster, and its secret the invited host. The registry
-//! has only the secret's hash. Only the issuer redeems a token, so uses are counted exactly without consensus. A use is recorded
-//! by host key, which makes a repetition free.
+//! A token lets each side verify the other: its fingerprint identifies the cluster, and its secret
+//! the invited host. The registry has only the secret's hash. Only the issuer redeems a token, so
+//! uses are counted exactly without consensus. A use is recorded by host key, which makes a
+//! repetition free.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -44,7 +45,8 @@ impl Token {
         &self.ticket.id
     }
 
-    /// Finds the token in a text, which may be a whole command, quoted, or wrapped over several lines.
+    /// Finds the token in a text, which may be a whole command, quoted, or wrapped over several
+    /// lines.
     pub fn parse(text: &str) -> Result<Self, Error> {
         // UTF-16 has a NUL in every ASCII character.
         let is_noise = |c: char| c.is_whitespace() || matches!(c, '\0' | '"' | '\'');
@@ -125,7 +127,8 @@ impl Registry {
         open.for_each(|it| it.revoked = true);
     }
 
-    /// Checks that a host may enroll with a ticket. One that already has may repeat that, in case it lost the response.
+    /// Checks that a host may enroll with a ticket. One that already has may repeat that, in case
+    /// it lost the response.
     pub(crate) fn admit(
         &self,
         ticket: &Ticket,
@@ -178,7 +181,8 @@ impl PkiState {
         id
     }
 
-    /// The token of one of this host's invitations. `alternatives`: further addresses of its peer port.
+    /// The token of one of this host's invitations. `alternatives`: further addresses of its peer
+    /// port.
     pub fn token(&self, id: &str, alternatives: &[String]) -> Result<Token, Error> {
         let own = &self.own()?.details.peer_address;
         let others = alternatives.iter().filter(|it| *it != own);

@@ -1,11 +1,13 @@
-//! The public key infrastructure (PKI) behind `etcd cluster` and `etcd cert`. ADR 34 describes its trust model.
+//! The public key infrastructure (PKI) behind `etcd cluster` and `etcd cert`. ADR 34 describes its
+//! trust model.
 //!
-//! Every member's host keeps the CA keys and a [`Registry`] in a [`PkiStore`]. The store derives the member's certificates,
-//! trust bundles and revocation list from them, so renewal needs no other host. An [`Agent`] on each host runs as root,
-//! repeats that derivation, replicates the registry and enrolls hosts that present a [`Token`].
+//! Every member's host keeps the CA keys and a [`Registry`] in a [`PkiStore`]. The store derives
+//! the member's certificates, trust bundles and revocation list from them, so renewal needs no
+//! other host. An [`Agent`] on each host runs as root, repeats that derivation, replicates the
+//! registry and enrolls hosts that present a [`Token`].
 //!
-//! Deliberately absent: raft and the key space, so that none of this depends on a quorum or appears in a backup; systemd
-//! and the member's configuration, which belong to the commands.
+//! Deliberately absent: raft and the key space, so that none of this depends on a quorum or appears
+//! in a backup; systemd and the member's configuration, which belong to the commands.
 
 #![forbid(unsafe_code)]
 

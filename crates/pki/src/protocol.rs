@@ -1,7 +1,9 @@
-//! The messages between hosts, and a new host's side of enrollment. A connection carries one request.
+//! The messages between hosts, and a new host's side of enrollment. A connection carries one
+//! request.
 //!
-//! A new host first sends `Check`, which changes nothing, and then `Enroll`. It sends its ticket only to an agent that the
-//! token's CA has certified, and saves its host key before `Enroll`, so that it can repeat the request if the response is lost.
+//! A new host first sends `Check`, which changes nothing, and then `Enroll`. It sends its ticket
+//! only to an agent that the token's CA has certified, and saves its host key before `Enroll`, so
+//! that it can repeat the request if the response is lost.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +23,8 @@ pub(crate) enum Request {
         ticket: Ticket,
         details: HostDetails,
     },
-    /// The response is `Ready`, after which the caller sends its bundle and receives the merged one.
+    /// The response is `Ready`, after which the caller sends its bundle and receives the merged
+    /// one.
     Synchronize,
     /// The response is `Instance`.
     Identify,
@@ -43,7 +46,8 @@ pub(crate) enum Response {
 /// A member's response to an invited host's check.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Checked {
-    /// The agent's Unix time when the request arrived; [`check`] converts it to how far that clock is ahead.
+    /// The agent's Unix time when the request arrived; [`check`] converts it to how far that clock
+    /// is ahead.
     pub clock_milliseconds: i64,
     /// Why the member's host cannot connect to the new one.
     pub callback_error: Option<String>,
@@ -98,7 +102,8 @@ async fn connect(address: &str, token: &Token, key: &HostKey) -> Result<Channel,
     }
 }
 
-/// Asks a member whether the token is valid and whether it can connect to `callback`. Changes nothing.
+/// Asks a member whether the token is valid and whether it can connect to `callback`. Changes
+/// nothing.
 pub async fn check(
     address: &str,
     token: &Token,
@@ -121,7 +126,8 @@ pub async fn check(
     Ok(checked)
 }
 
-/// Uses the token and saves the CAs in the store. The host key is saved first, so that a repetition is not a second use.
+/// Uses the token and saves the CAs in the store. The host key is saved first, so that a repetition
+/// is not a second use.
 pub async fn enroll(
     address: &str,
     token: &Token,

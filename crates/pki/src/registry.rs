@@ -1,7 +1,9 @@
-//! The public state that all hosts of a cluster share: hosts, CA certificates, application certificates and invitations.
+//! The public state that all hosts of a cluster share: hosts, CA certificates, application
+//! certificates and invitations.
 //!
-//! It is a state-based CRDT. Records are never deleted and their fields only grow, so hosts that merge each other's
-//! registries converge in any order and without a quorum, and a revocation is never undone.
+//! It is a state-based CRDT. Records are never deleted and their fields only grow, so hosts that
+//! merge each other's registries converge in any order and without a quorum, and a revocation is
+//! never undone.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +27,8 @@ pub struct Registry {
     /// Application certificates, by serial number, in hexadecimal.
     pub certificates: BTreeMap<String, Issued>,
     pub invitations: BTreeMap<String, Invitation>,
-    /// The archive's keys, by an ID that sorts in the order of creation. Earlier releases ignore them.
+    /// The archive's keys, by an ID that sorts in the order of creation. Earlier releases ignore
+    /// them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub archive_keys: BTreeMap<String, ArchiveKey>,
 }
@@ -70,7 +73,8 @@ pub struct Generation {
     /// The CA's certificate and those above it, in PEM.
     pub peer: String,
     pub client: String,
-    /// The client CA as certified by those of earlier generations, for applications that only trust one of them.
+    /// The client CA as certified by those of earlier generations, for applications that only trust
+    /// one of them.
     pub cross_signed: BTreeMap<String, String>,
     pub created: i64,
     /// How many hosts had been removed by then; they never had its keys.
@@ -84,7 +88,8 @@ impl Generation {
         is_valid(&self.peer, now) && is_valid(&self.client, now)
     }
 
-    /// Whether the client CA is the operator's, and has not expired. It may have signed certificates that the registry does not know.
+    /// Whether the client CA is the operator's, and has not expired. It may have signed
+    /// certificates that the registry does not know.
     pub fn has_unknown_clients(&self, now: i64) -> bool {
         !is_generated(&self.client) && Leaf::of(&self.client).is_ok_and(|it| now < it.not_after)
     }
@@ -251,7 +256,8 @@ impl Registry {
         !issued.revoked && generation.is_some_and(|it| it.stage < Stage::Retired)
     }
 
-    /// The newest accepted certificate of each application and kind of client: the one that needs renewal in time.
+    /// The newest accepted certificate of each application and kind of client: the one that needs
+    /// renewal in time.
     pub fn newest_certificates(&self) -> impl Iterator<Item = &Issued> {
         let mut newest = BTreeMap::new();
         for issued in self.certificates.values().filter(|it| self.accepts(it)) {
@@ -263,7 +269,8 @@ impl Registry {
         newest.into_values()
     }
 
-    /// The other certificates of an application that its clients have presented, and whether each is certainly still in use.
+    /// The other certificates of an application that its clients have presented, and whether each
+    /// is certainly still in use.
     pub fn presented_beside(
         &self,
         newest: &Issued,
@@ -278,7 +285,8 @@ impl Registry {
             .filter_map(|(serial, _)| Some(presented(serial)?.time))
             .max()
             .max(newest.created);
-        // kube-apiserver and Patroni read their files for each connection, so an open one proves nothing.
+        // kube-apiserver and Patroni read their files for each connection, so an open one proves
+        // nothing.
         let needs_restart = !["kubernetes", "json"].contains(&&*newest.kind);
         others
             .into_iter()

@@ -1,4 +1,5 @@
-//! Tries CAs before anything depends on them: issues a certificate of each role, and completes handshakes with it.
+//! Tries CAs before anything depends on them: issues a certificate of each role, and completes
+//! handshakes with it.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +20,8 @@ fn party<'a>(pair: &Pair, trusted: &'a [CertificateDer<'static>]) -> Result<Part
     })
 }
 
-/// Fails unless members with these host names could connect to each other, and every client to them. Returns a certificate for the
-/// client port.
+/// Fails unless members with these host names could connect to each other, and every client to
+/// them. Returns a certificate for the client port.
 pub fn rehearse(
     (peer, client): &(Authority, Authority),
     names: &BTreeSet<String>,

@@ -1,8 +1,9 @@
 //! Exchanges the registry and the CA keys with another host.
 //!
-//! The caller sends its bundle; the other host merges and stores it, and responds with the result, which the caller merges in
-//! turn. Merging is idempotent and commutative, so an exchange may be interrupted, repeated or run beside others. Each side
-//! sends its bundle only to a host that its own registry lists and has not removed.
+//! The caller sends its bundle; the other host merges and stores it, and responds with the result,
+//! which the caller merges in turn. Merging is idempotent and commutative, so an exchange may be
+//! interrupted, repeated or run beside others. Each side sends its bundle only to a host that its
+//! own registry lists and has not removed.
 
 use futures_util::future::join_all;
 
@@ -13,13 +14,14 @@ use crate::state::PkiState;
 use crate::store::PkiStore;
 use crate::{Error, now};
 
-/// Merges this host's state with that of the host behind a peer port, and returns that host's ID. On success, the other host
-/// has updated its member's files.
+/// Merges this host's state with that of the host behind a peer port, and returns that host's ID.
+/// On success, the other host has updated its member's files.
 pub async fn synchronize(store: &PkiStore, address: &str) -> Result<String, Error> {
     Ok(exchange(store, address).await?.0)
 }
 
-/// Synchronizes, and fails unless the other host has stored all archive keys. An earlier release drops them.
+/// Synchronizes, and fails unless the other host has stored all archive keys. An earlier release
+/// drops them.
 pub async fn share_archive_keys(store: &PkiStore, address: &str) -> Result<(), Error> {
     let (_, has_archive_keys) = exchange(store, address).await?;
     has_archive_keys.then_some(()).ok_or_else(|| {
@@ -29,8 +31,8 @@ pub async fn share_archive_keys(store: &PkiStore, address: &str) -> Result<(), E
     })
 }
 
-/// Returns the times of the other hosts, with their names. Fails if one differs from `now` by as much as certificates are backdated.
-/// Hosts that do not respond are not checked.
+/// Returns the times of the other hosts, with their names. Fails if one differs from `now` by as
+/// much as certificates are backdated. Hosts that do not respond are not checked.
 pub async fn check_clock(state: &PkiState, now: i64) -> Result<Vec<(String, i64)>, Error> {
     let others = state
         .registry

@@ -1,6 +1,8 @@
-//! The stages of a CA rotation. Every host must have the result of one call to [`PkiState::rotate`] before the next:
+//! The stages of a CA rotation. Every host must have the result of one call to [`PkiState::rotate`]
+//! before the next:
 //!
-//! 1. The new generation is trusted. 2. It signs, so members get new certificates. 3. The old peer CA is no longer trusted.
+//! 1. The new generation is trusted. 2. It signs, so members get new certificates. 3. The old peer
+//!    CA is no longer trusted.
 //!
 //! The old client CA is retired separately, once applications have new certificates.
 
@@ -14,8 +16,8 @@ use crate::{DAY, Error};
 use etcd_platform::tls;
 
 impl PkiState {
-    /// Adds a trusted generation of a peer CA and a client CA, and returns its ID. Unless `force` is set, it fails if
-    /// applications could not verify the members afterwards.
+    /// Adds a trusted generation of a peer CA and a client CA, and returns its ID. Unless `force`
+    /// is set, it fails if applications could not verify the members afterwards.
     pub fn add_generation(
         &mut self,
         authorities: &(Authority, Authority),
@@ -28,7 +30,8 @@ impl PkiState {
             .flat_map(|(_, it)| it.names.clone());
         let server = rehearse(authorities, &names.collect())?;
         let (peer, client) = authorities;
-        // The peer port has no revocation list, so retired CAs count for as long as their certificates last.
+        // The peer port has no revocation list, so retired CAs count for as long as their
+        // certificates last.
         for (id, old) in &self.registry.generations {
             let mut issued = self.registry.certificates.values();
             let is_relevant = old.stage < Stage::Retired
@@ -98,7 +101,8 @@ impl PkiState {
         Ok(id)
     }
 
-    /// Whether a client that trusts only an old client CA, and tries one path as OpenSSL does, verifies the members once that is retired.
+    /// Whether a client that trusts only an old client CA, and tries one path as OpenSSL does,
+    /// verifies the members once that is retired.
     pub fn serves_old_trust_after_finish(&self, now: i64) -> Result<bool, Error> {
         let (active, mut finished) = (self.registry.active()?.0, self.clone());
         finished.rotate(&(active.clone(), Stage::Retired));
@@ -122,8 +126,9 @@ impl PkiState {
         }
     }
 
-    /// Takes a step that [`Registry::next_rotation_step`] returned before the registry was sent to all hosts. A step that is
-    /// based on a newer registry would be unsafe, because not all hosts have that one.
+    /// Takes a step that [`Registry::next_rotation_step`] returned before the registry was sent to
+    /// all hosts. A step that is based on a newer registry would be unsafe, because not all hosts
+    /// have that one.
     pub fn rotate(&mut self, (id, stage): &(String, Stage)) {
         match stage {
             Stage::Trusted | Stage::Active => self.advance(id, *stage),
@@ -144,7 +149,8 @@ impl Registry {
         self.hosts.len() - self.current_hosts().count()
     }
 
-    /// The newest generation and the stage that it or its predecessors enter next; `None`: no rotation is in progress.
+    /// The newest generation and the stage that it or its predecessors enter next; `None`: no
+    /// rotation is in progress.
     pub fn next_rotation_step(&self) -> Option<(String, Stage)> {
         let (id, newest) = self.generations.last_key_value()?;
         let stage = match newest.stage {

@@ -1,8 +1,9 @@
 //! The certificates that a member sends after its own on the client port.
 //!
-//! During a rotation, applications trust any of the client CAs. OpenSSL tries only one path, so the chain is linear: each CA is
-//! certified by its predecessor, down to the oldest that is needed. That continues after the rotation, because a running application
-//! may have read its CA file only once.
+//! During a rotation, applications trust any of the client CAs. OpenSSL tries only one path, so the
+//! chain is linear: each CA is certified by its predecessor, down to the oldest that is needed.
+//! That continues after the rotation, because a running application may have read its CA file only
+//! once.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,8 @@ use crate::authority::{certificates, intermediates, pem};
 use crate::registry::{Registry, Stage, is_valid};
 use etcd_platform::tls;
 
-/// Each retired CA adds a certificate to every handshake, and libraries limit the length of a chain.
+/// Each retired CA adds a certificate to every handshake, and libraries limit the length of a
+/// chain.
 const RETIRED_MAX: usize = 3;
 
 /// A chain, and the generations whose applications would reject it.
@@ -23,7 +25,8 @@ pub(crate) struct ServerChain {
 }
 
 impl Registry {
-    /// The generations that have signed, or may have signed, a certificate which members still accept.
+    /// The generations that have signed, or may have signed, a certificate which members still
+    /// accept.
     pub fn generations_in_use(&self, now: i64) -> BTreeSet<&String> {
         let valid = self
             .certificates
@@ -38,7 +41,8 @@ impl Registry {
             .collect()
     }
 
-    /// The chain for `leaf`, a certificate of the generation `signer` in PEM, that the most applications accept.
+    /// The chain for `leaf`, a certificate of the generation `signer` in PEM, that the most
+    /// applications accept.
     pub(crate) fn server_chain(
         &self,
         signer: &String,
@@ -46,7 +50,8 @@ impl Registry {
         now: i64,
     ) -> Result<ServerChain, Error> {
         let mut chain = self.chain_for_trusted(signer, leaf, now)?;
-        // After the others, so that it changes no path that works without it. OpenSSL follows it where the chain ended at a root.
+        // After the others, so that it changes no path that works without it. OpenSSL follows it
+        // where the chain ended at a root.
         let older = self.generations.range(..=signer.clone()).rev();
         let (retired, mut linked): (Vec<_>, Vec<_>) =
             older.partition(|(id, it)| *id != signer && it.stage == Stage::Retired);
@@ -84,7 +89,8 @@ impl Registry {
         let trusted = self.before(Stage::Retired).map(|(id, _)| id);
         let mut older: Vec<_> = trusted.filter(|id| *id < signer).collect();
         older.reverse();
-        // An unused CA is skipped only if it is in the way: a certificate of it may have been issued a moment ago.
+        // An unused CA is skipped only if it is in the way: a certificate of it may have been
+        // issued a moment ago.
         let used: Vec<_> = older
             .iter()
             .copied()
@@ -123,7 +129,8 @@ impl Registry {
         }
         let mut best =
             best.ok_or_else(|| Error::Invalid(format!("the PKI registry has no CA {signer}")))?;
-        // After --force, or a rotation by an earlier release. Clients that backtrack, such as Go's, may still find a path.
+        // After --force, or a rotation by an earlier release. Clients that backtrack, such as Go's,
+        // may still find a path.
         let crossed = self.generations.get(signer).map(|it| &it.cross_signed);
         for (id, _) in best
             .rejected_by

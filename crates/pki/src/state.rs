@@ -25,7 +25,8 @@ pub(crate) struct Bundle {
     /// The private archive keys, by their ID in the registry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) archive_keys: BTreeMap<String, String>,
-    /// A version, and the content of [`WITNESS_CREDENTIALS`](crate::names::WITNESS_CREDENTIALS). The greatest wins.
+    /// A version, and the content of [`WITNESS_CREDENTIALS`](crate::names::WITNESS_CREDENTIALS).
+    /// The greatest wins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) witness_credentials: Option<(u64, String)>,
 }
@@ -83,7 +84,8 @@ impl PkiState {
         Authority::from_pem(&generation.client, &self.keys_of(id)?.client)
     }
 
-    /// Fails if a CA that signs has expired, or is not valid yet, and with it all of its certificates.
+    /// Fails if a CA that signs has expired, or is not valid yet, and with it all of its
+    /// certificates.
     pub fn check_unexpired(&self, now: i64) -> Result<(), Error> {
         let (peer, client) = (self.peer_authority()?, self.client_authority()?);
         let until = peer.not_after()?.min(client.not_after()?);

@@ -1,7 +1,8 @@
 //! A host's PKI directory. Commands and the agent change it one at a time, under a file lock.
 //!
-//! The host key and the state file in `private` are the source of all other files. A change replaces the state file atomically,
-//! and then derives the others. If that fails or is interrupted, the change holds, and the next refresh completes it.
+//! The host key and the state file in `private` are the source of all other files. A change
+//! replaces the state file atomically, and then derives the others. If that fails or is
+//! interrupted, the change holds, and the next refresh completes it.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,7 +21,8 @@ use crate::state::{Bundle, PkiState};
 /// Only root can enter it.
 const PRIVATE: &str = "private";
 const HOST_KEY: &str = "host.key";
-/// The CA keys and the registry are in one file, so that they change atomically. The host is enrolled once it exists.
+/// The CA keys and the registry are in one file, so that they change atomically. The host is
+/// enrolled once it exists.
 const STATE: &str = "state.json";
 
 #[derive(Clone, Debug)]
@@ -57,7 +59,8 @@ impl PkiStore {
         self.path(PRIVATE).join(name)
     }
 
-    /// The registry, which the group of the directory can read too. `None`: this host is not enrolled.
+    /// The registry, which the group of the directory can read too. `None`: this host is not
+    /// enrolled.
     pub fn registry(&self) -> Result<Option<Registry>, Error> {
         self.read_json(&self.path(names::REGISTRY))
     }
@@ -123,7 +126,8 @@ impl PkiStore {
         .map(drop)
     }
 
-    /// Adds a suffix to the name of the directory with the keys, if any. The member's files stay until new ones are derived.
+    /// Adds a suffix to the name of the directory with the keys, if any. The member's files stay
+    /// until new ones are derived.
     pub fn set_keys_aside(&self, suffix: &str) -> Result<(), Error> {
         let private = self.path(PRIVATE);
         if private.exists() {
@@ -183,7 +187,8 @@ impl PkiStore {
         self.transact(now, change).map(|(result, _)| result)
     }
 
-    /// Renews the certificates that are due, and repairs the other derived files. Returns the names of those that changed.
+    /// Renews the certificates that are due, and repairs the other derived files. Returns the names
+    /// of those that changed.
     pub fn refresh(&self, now: i64) -> Result<Vec<&'static str>, Error> {
         self.transact(now, |_| Ok(())).map(|((), changed)| changed)
     }

@@ -1,5 +1,6 @@
-//! Clients whose input has ended. A half-close cannot be told from a close, so such a client is served for a moment. After
-//! that it has probably given up, and its write must not reach the cluster after the one that it has sent elsewhere.
+//! Clients whose input has ended. A half-close cannot be told from a close, so such a client is
+//! served for a moment. After that it has probably given up, and its write must not reach the
+//! cluster after the one that it has sent elsewhere.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -15,7 +16,8 @@ use etcd_http::grpc::{GrpcBody, reject};
 /// How long a request may take if its client's input has ended.
 pub(crate) const HALF_CLOSE_WAIT: Duration = Duration::from_secs(1);
 
-/// Cancels a call once its client's input has ended, if it has had to wait for a connection or is older than [`HALF_CLOSE_WAIT`].
+/// Cancels a call once its client's input has ended, if it has had to wait for a connection or is
+/// older than [`HALF_CLOSE_WAIT`].
 pub(crate) async fn unless_abandoned(
     has_input_ended: impl Fn() -> bool,
     is_connected: impl Fn() -> bool,

@@ -5,8 +5,8 @@ use etcd_client::{Endpoint, TlsOptions, discover_records, probe};
 use etcd_platform::logging::List;
 use etcd_platform::net::{Resolver, ServiceRecord};
 
-/// Endpoints that DNS lists, with their records; none without `--discovery-srv`. Unless insecure ones are accepted, only those
-/// with a valid certificate count.
+/// Endpoints that DNS lists, with their records; none without `--discovery-srv`. Unless insecure
+/// ones are accepted, only those with a valid certificate count.
 pub(super) async fn discover(
     flags: &Flags,
     cacert: &str,

@@ -1,10 +1,12 @@
 //! `etcd gateway` and `etcd grpc-proxy`: proxies between clients and a cluster.
 //!
-//! [`tcp`] is a layer 4 proxy that gives clients a single address. [`grpc`] is a layer 7 proxy: it multiplexes many clients
-//! over a few connections, and coalesces watchers of the same keys into one watch.
+//! [`tcp`] is a layer 4 proxy that gives clients a single address. [`grpc`] is a layer 7 proxy: it
+//! multiplexes many clients over a few connections, and coalesces watchers of the same keys into
+//! one watch.
 //!
-//! Both read their settings from flags or, as an extension to etcd, from variables such as `ETCD_GATEWAY_LISTEN_ADDR`, so
-//! that systemd units can use an environment file. Both are stateless.
+//! Both read their settings from flags or, as an extension to etcd, from variables such as
+//! `ETCD_GATEWAY_LISTEN_ADDR`, so that systemd units can use an environment file. Both are
+//! stateless.
 
 mod abandoned;
 mod commands;

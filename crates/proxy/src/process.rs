@@ -70,7 +70,8 @@ fn prefix(command: &str) -> String {
     format!("ETCD_{}_", command.to_uppercase().replace('-', "_"))
 }
 
-/// Sets the flags that the command line does not have. Returns variables that look like flags and are none.
+/// Sets the flags that the command line does not have. Returns variables that look like flags and
+/// are none.
 fn read_environment(flags: &mut Flags, command: &str) -> Result<Vec<String>, Failure> {
     let prefix = prefix(command);
     let mut foreign_members = Vec::new();
@@ -96,7 +97,8 @@ fn read_environment(flags: &mut Flags, command: &str) -> Result<Vec<String>, Fai
 /// File descriptors for everything except connections.
 const FILES_MAX: u64 = 64;
 
-/// File descriptors for connections and pipes. Raises the limit to the maximum first, as Go programs do.
+/// File descriptors for connections and pipes. Raises the limit to the maximum first, as Go
+/// programs do.
 pub(super) fn descriptors_max() -> usize {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
         return 1;

@@ -65,7 +65,8 @@ impl ConfChangeV2 {
         }
     }
 
-    /// Whether the change leaves a joint configuration: it has no content except possibly a context.
+    /// Whether the change leaves a joint configuration: it has no content except possibly a
+    /// context.
     pub fn leave_joint(&self) -> bool {
         self.get_transition() == ConfChangeTransition::Auto && self.changes.is_empty()
     }

@@ -123,7 +123,8 @@ pub struct Message {
     pub deprecated_priority: u64,
     #[prost(int64, tag = "16")]
     pub priority: i64,
-    /// Bits that describe the sender (ADR 40, 41). Other implementations ignore this field and the next.
+    /// Bits that describe the sender (ADR 40, 41). Other implementations ignore this field and the
+    /// next.
     #[prost(uint32, tag = "100")]
     pub features: u32,
     /// In heartbeats and their responses: the members to which the sender cannot open connections.

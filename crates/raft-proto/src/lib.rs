@@ -1,13 +1,16 @@
 //! The messages used by the `raft` crate, in etcd's encoding.
 //!
-//! The published `raft-proto` brings a second version of prost, deep-copied payloads, a build dependency on protoc,
-//! change types that differ from etcd's, and getters that panic on unknown enum values. This package has the part of its
-//! interface that the raft crate uses, without these problems:
+//! The published `raft-proto` brings a second version of prost, deep-copied payloads, a build
+//! dependency on protoc, change types that differ from etcd's, and getters that panic on unknown
+//! enum values. This package has the part of its interface that the raft crate uses, without these
+//! problems:
 //!
 //! * Payloads ([`eraftpb::Entry::data`], contexts, snapshot data) are [`bytes::Bytes`].
-//! * [`eraftpb::ConfChangeType`] has etcd's values (add 0, remove 1, **update 2, add learner 3**). The raft crate
-//!   matches on exactly three variants, so there is none for update: translate it before passing it to raft.
-//! * Getters return the zero variant for unknown enum values. Callers validate messages before passing them to raft.
+//! * [`eraftpb::ConfChangeType`] has etcd's values (add 0, remove 1, **update 2, add learner 3**).
+//!   The raft crate matches on exactly three variants, so there is none for update: translate it
+//!   before passing it to raft.
+//! * Getters return the zero variant for unknown enum values. Callers validate messages before
+//!   passing them to raft.
 
 mod accessors;
 mod confchange;

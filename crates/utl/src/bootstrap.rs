@@ -1,4 +1,5 @@
-//! The members of the cluster that a snapshot is restored for, validated like a server does at its first start.
+//! The members of the cluster that a snapshot is restored for, validated like a server does at its
+//! first start.
 
 use etcd_base::types::{BoxError, ClusterId, MemberId};
 use etcd_config::InitialCluster;

@@ -1,5 +1,6 @@
-//! Prevents the revision from going backwards unnoticed in a restore. Clients that have seen a later revision, such as
-//! kube-apiserver, would keep stale caches and miss changes until the cluster reaches that revision again.
+//! Prevents the revision from going backwards unnoticed in a restore. Clients that have seen a
+//! later revision, such as kube-apiserver, would keep stale caches and miss changes until the
+//! cluster reaches that revision again.
 
 use std::path::Path;
 
@@ -13,8 +14,9 @@ use etcd_cli::{Flag, Invocation};
 use etcd_platform::logging::Line;
 use etcd_storage::store::{self, Store};
 
-/// `auto` goes to a multiple of this, at least this far past what is known: clients may have seen changes that were never archived.
-/// Members therefore get the same revision even if the archive grows between their restores.
+/// `auto` goes to a multiple of this, at least this far past what is known: clients may have seen
+/// changes that were never archived. Members therefore get the same revision even if the archive
+/// grows between their restores.
 pub const MARGIN: i64 = 1_000_000_000;
 
 pub(super) const FLAG: Flag = Flag::text(
@@ -51,12 +53,14 @@ pub(super) struct BumpedRevision {
     pub(super) revision: Option<Revision>,
     /// The number for `--bump-revision` that gives the same result.
     pub(super) amount: u64,
-    /// If it is too low: the highest known revision, and the restores that may be repeated nevertheless.
+    /// If it is too low: the highest known revision, and the restores that may be repeated
+    /// nevertheless.
     too_low: Option<(i64, Vec<RestoreId>)>,
 }
 
 impl KnownRevisions {
-    /// `exact`: the last revision of the timeline, if a replay has found it. Names may give an upper bound only.
+    /// `exact`: the last revision of the timeline, if a replay has found it. Names may give an
+    /// upper bound only.
     pub(super) fn of_archive(catalog: &Catalog, id: TimelineId, exact: Option<i64>) -> Self {
         let highest = |timeline: &etcd_archive::Timeline| {
             let exact = exact.filter(|_| timeline.id == id);
@@ -198,7 +202,8 @@ impl Bump {
 }
 
 impl BumpedRevision {
-    /// Rejects a revision that is too low, unless this may be a further member of a cluster that was restored in the same way.
+    /// Rejects a revision that is too low, unless this may be a further member of a cluster that
+    /// was restored in the same way.
     pub(super) fn check(&self, restore_id: RestoreId) -> Result<(), BoxError> {
         let (Some(revision), Some((highest, restores))) = (self.revision, &self.too_low) else {
             return Ok(());

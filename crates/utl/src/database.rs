@@ -92,8 +92,8 @@ fn deadline(invocation: &Invocation) -> Option<Instant> {
     (!timeout.is_zero()).then(|| Instant::now() + timeout)
 }
 
-/// etcd panics if it does not get the lock or the file is not a database; this fails in the same way, but without a
-/// stack trace. `quiet` suppresses the log line.
+/// etcd panics if it does not get the lock or the file is not a database; this fails in the same
+/// way, but without a stack trace. `quiet` suppresses the log line.
 fn or_panic(
     opened: Result<Database, String>,
     path: &Path,

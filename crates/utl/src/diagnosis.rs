@@ -1,7 +1,7 @@
 //! Diagnoses a file that is not a valid snapshot, and suggests a fix.
 //!
-//! The problem usually surfaces during a restore, and most such files are recoverable: they are compressed or only partly
-//! copied.
+//! The problem usually surfaces during a restore, and most such files are recoverable: they are
+//! compressed or only partly copied.
 
 use std::path::Path;
 
@@ -9,7 +9,8 @@ use etcd_base::disk::{Access, Disk, RealDisk};
 use etcd_base::go::path_error;
 use etcd_storage::bbolt::{BboltError, File, has_sha256};
 
-/// The magic numbers of other file formats, their names, and the command that unpacks them to standard output.
+/// The magic numbers of other file formats, their names, and the command that unpacks them to
+/// standard output.
 const PACKED: [(&[u8], &str, &str); 6] = [
     (b"\x1f\x8b", "gzip", "gzip -dc"),
     (b"\x28\xb5\x2f\xfd", "zstd", "zstd -dc"),
@@ -27,7 +28,8 @@ const TAR: (usize, &[u8]) = (257, b"ustar");
 /// Number of leading bytes examined.
 const HEAD_BYTES: usize = 4096;
 
-/// Fails if the file cannot be used as a snapshot, or as a database, which need not end in a checksum.
+/// Fails if the file cannot be used as a snapshot, or as a database, which need not end in a
+/// checksum.
 pub(super) fn check(path: &Path, needs_checksum: bool) -> Result<(), String> {
     let found = path.metadata();
     let found = found.map_err(|error| path_error("stat", path, &error))?;

@@ -1,6 +1,7 @@
 //! A bbolt file with modified rows, as the source of a new file.
 //!
-//! bbolt files are not modified in place: changing a single row rewrites the file, which also compacts it.
+//! bbolt files are not modified in place: changing a single row rewrites the file, which also
+//! compacts it.
 
 use std::collections::BTreeMap;
 use std::io;

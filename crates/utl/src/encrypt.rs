@@ -1,5 +1,5 @@
-//! `backup encrypt`: encrypts a snapshot and prints the keys for its name. The backup script of earlier releases calls it, and may
-//! be running during an upgrade.
+//! `backup encrypt`: encrypts a snapshot and prints the keys for its name. The backup script of
+//! earlier releases calls it, and may be running during an upgrade.
 
 use std::path::Path;
 

@@ -1,16 +1,17 @@
 //! `etcdutl`: offline administration of data directories, snapshots and archives.
 //!
-//! There are two database formats: bbolt, used by upstream etcd and by all snapshots, and this server's native format.
-//! [`database`] opens both; each command documents how it handles each. For the commands that upstream etcd has, output, errors
-//! and exit codes are etcd's, and so are the log lines on stderr and their order. `backup`, `log`, `snapshot save`, `snapshot
-//! restore --from` and `migrate --to` or `--dry-run` are extensions. `etcdctl` also offers some of these commands; see
-//! [`etcdctl`].
+//! There are two database formats: bbolt, used by upstream etcd and by all snapshots, and this
+//! server's native format. [`database`] opens both; each command documents how it handles each. For
+//! the commands that upstream etcd has, output, errors and exit codes are etcd's, and so are the
+//! log lines on stderr and their order. `backup`, `log`, `snapshot save`, `snapshot restore --from`
+//! and `migrate --to` or `--dry-run` are extensions. `etcdctl` also offers some of these commands;
+//! see [`etcdctl`].
 //!
-//! bbolt files are replaced atomically: the new file is written next to the old one, synced and renamed, while the old one is
-//! locked. An interruption at any time leaves one complete file.
+//! bbolt files are replaced atomically: the new file is written next to the old one, synced and
+//! renamed, while the old one is locked. An interruption at any time leaves one complete file.
 //!
-//! Deliberately absent: `ETCDUTL_*` variables. The network is used for an archive in an object store, and to ask members whether
-//! they have a later state than its latest.
+//! Deliberately absent: `ETCDUTL_*` variables. The network is used for an archive in an object
+//! store, and to ask members whether they have a later state than its latest.
 
 #![forbid(unsafe_code)]
 
@@ -70,7 +71,8 @@ pub fn main() -> u8 {
     PROGRAM.main()
 }
 
-/// Runs `etcdctl`, which has some of these commands as well. It cannot name them itself, because they are built on it.
+/// Runs `etcdctl`, which has some of these commands as well. It cannot name them itself, because
+/// they are built on it.
 pub fn etcdctl() -> u8 {
     static ETCDCTL: Program = Program {
         companion: Some(&PROGRAM),

@@ -1,8 +1,9 @@
-//! `log`: prints who changed a key, and when, from the log in an archive or in a member's data directory.
+//! `log`: prints who changed a key, and when, from the log in an archive or in a member's data
+//! directory.
 //!
-//! Entries contain requests. Only the state machine determines their results and revisions, so the log is replayed. That
-//! requires the preceding state, which a member has only if its WAL reaches back to the cluster's bootstrap. Otherwise only the
-//! requests are shown.
+//! Entries contain requests. Only the state machine determines their results and revisions, so the
+//! log is replayed. That requires the preceding state, which a member has only if its WAL reaches
+//! back to the cluster's bootstrap. Otherwise only the requests are shown.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -166,7 +167,8 @@ impl History {
             let before = self.found.len();
             let windows = timeline.windows();
             for window in windows.iter().filter(|it| it.last_index > it.first.index) {
-                // After a missing key, the log can be read again from the first snapshot with the next one.
+                // After a missing key, the log can be read again from the first snapshot with the
+                // next one.
                 let snapshots = timeline.snapshots.iter();
                 let snapshots = snapshots
                     .filter(|it| (window.first.index..=window.last_index).contains(&it.index));
@@ -291,7 +293,8 @@ impl History {
         Ok(())
     }
 
-    /// Sets the time to that of an entry, if it has one: its proposer's where that is plausible, else the latest possible.
+    /// Sets the time to that of an entry, if it has one: its proposer's where that is plausible,
+    /// else the latest possible.
     fn update_time(&mut self, archived: &ArchivedEntry) {
         let (stamp, latest) = (archived.stamp(), archived.time.latest);
         let is_plausible = latest == 0 || stamp.abs_diff(latest) < 1000;
@@ -419,7 +422,8 @@ impl History {
     }
 }
 
-/// Whether a key is in a range. Without an end it has one key, and one zero byte stands for the end of all.
+/// Whether a key is in a range. Without an end it has one key, and one zero byte stands for the end
+/// of all.
 fn is_in(key: &[u8], first: &[u8], range_end: &[u8]) -> bool {
     match range_end {
         [] => key == first,

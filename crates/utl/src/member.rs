@@ -1,5 +1,5 @@
-//! What a restored member has in addition to the snapshot's keys: the members of the new cluster, and a log that starts
-//! with them.
+//! What a restored member has in addition to the snapshot's keys: the members of the new cluster,
+//! and a log that starts with them.
 
 use std::path::Path;
 use std::sync::Arc;

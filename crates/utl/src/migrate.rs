@@ -1,7 +1,8 @@
 //! `migrate`: converts the database of a stopped etcd for another version of etcd.
 //!
-//! This only concerns one row of the meta bucket, which 3.5 does not have. Upstream etcd cannot read this server's native
-//! format: `--to` writes a bbolt database next to the native one, and `--dry-run` checks the migration from upstream etcd.
+//! This only concerns one row of the meta bucket, which 3.5 does not have. Upstream etcd cannot
+//! read this server's native format: `--to` writes a bbolt database next to the native one, and
+//! `--dry-run` checks the migration from upstream etcd.
 
 use std::path::Path;
 

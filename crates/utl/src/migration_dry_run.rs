@@ -1,4 +1,5 @@
-//! `migrate --dry-run`: checks whether this server can migrate an upstream etcd data directory, and reports its contents.
+//! `migrate --dry-run`: checks whether this server can migrate an upstream etcd data directory, and
+//! reports its contents.
 //!
 //! Nothing is changed or locked, so it can run while upstream etcd is still running.
 

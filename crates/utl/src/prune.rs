@@ -1,4 +1,5 @@
-//! Retention in the snapshots-only mode. The backup script of earlier releases calls it as `backup prune`.
+//! Retention in the snapshots-only mode. The backup script of earlier releases calls it as
+//! `backup prune`.
 
 use std::path::Path;
 
@@ -51,7 +52,8 @@ pub(super) fn prune(latest: &Path, retention: Retention) -> Result<String, Failu
         )));
     }
     let (times, names): (Vec<Timestamp>, Vec<String>) = snapshots(directory)?.into_iter().unzip();
-    // Later names are from a clock that was ahead. They would take the place of real ones, so they neither count nor are deleted.
+    // Later names are from a clock that was ahead. They would take the place of real ones, so they
+    // neither count nor are deleted.
     let position = names.iter().position(|it| directory.join(it) == latest);
     let past = position.map_or(names.len(), |it| {
         times.partition_point(|time| *time <= times[it])

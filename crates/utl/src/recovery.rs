@@ -1,7 +1,9 @@
-//! For `etcd cluster recover`: turns the data of a stopped member into that of a single-member cluster, with a higher revision.
+//! For `etcd cluster recover`: turns the data of a stopped member into that of a single-member
+//! cluster, with a higher revision.
 //!
-//! The result is a restore, so that new members get a snapshot and archives a new timeline: no log entry raises the revision. The
-//! cluster and the member keep their IDs, and the others count as removed.
+//! The result is a restore, so that new members get a snapshot and archives a new timeline: no log
+//! entry raises the revision. The cluster and the member keep their IDs, and the others count as
+//! removed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +19,8 @@ use etcd_datadir::migration::StoredMember;
 use etcd_storage::store::{self, Unfinished};
 use etcd_storage::wal;
 
-/// Patroni rejects a cluster whose term is below one that it has seen, and the lost members may have held elections.
+/// Patroni rejects a cluster whose term is below one that it has seen, and the lost members may
+/// have held elections.
 const TERM_MARGIN: u64 = 1_000;
 
 pub struct Recovery<'a> {
@@ -39,7 +42,8 @@ impl Recovery<'_> {
         self.write(&self.new_cluster()?, seen)
     }
 
-    /// Like [`Self::run_above`], but under another cluster ID, so that the former members take no notice.
+    /// Like [`Self::run_above`], but under another cluster ID, so that the former members take no
+    /// notice.
     pub fn run_as(&self, cluster_id: ClusterId, seen: i64) -> Result<i64, BoxError> {
         self.write(
             &NewCluster {

@@ -1,8 +1,8 @@
 //! The restore ID, with which members verify that they were restored from the same data.
 //!
-//! It is computed from what is restored, so that all members that restore the same snapshot with the same options have the
-//! same one without coordination. What describes a member or its progress instead of the data is left out: copies of one
-//! state saved by two members are equal.
+//! It is computed from what is restored, so that all members that restore the same snapshot with
+//! the same options have the same one without coordination. What describes a member or its progress
+//! instead of the data is left out: copies of one state saved by two members are equal.
 
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
@@ -40,8 +40,8 @@ pub(super) fn of(
     })
 }
 
-/// The restore ID of a state replayed from a snapshot. Sizes stand for values, which take seconds to hash: a history never has
-/// two for one revision.
+/// The restore ID of a state replayed from a snapshot. Sizes stand for values, which take seconds
+/// to hash: a history never has two for one revision.
 pub(super) fn of_state(
     state: &Frozen,
     bumped: Option<Revision>,

@@ -7,7 +7,8 @@ use etcd_storage::bbolt::{BboltError, File, has_sha256};
 
 use etcd_config::shell_word;
 
-/// The warning for an affected file; its last line is a shell command. `plaintext` is `path`, or its decrypted copy.
+/// The warning for an affected file; its last line is a shell command. `plaintext` is `path`, or
+/// its decrypted copy.
 pub(super) fn warning(path: &Path, plaintext: &Path) -> Result<Option<String>, BboltError> {
     let file = File::open(&RealDisk, plaintext)?;
     if !file.has_single_child_branch()? {

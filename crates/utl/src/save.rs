@@ -1,4 +1,5 @@
-//! `snapshot save`: makes a snapshot from the directory of a member that is stopped or dead, without changing it.
+//! `snapshot save`: makes a snapshot from the directory of a member that is stopped or dead,
+//! without changing it.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

@@ -99,10 +99,11 @@ pub(super) fn verified_status(path: &Path) -> Result<SnapshotStatus, Failure> {
     status_of_path(path).map_err(|error| Failure::error(error_text(error)))
 }
 
-/// The status of a snapshot or bbolt database, after verifying every page and, if there is one, the checksum.
+/// The status of a snapshot or bbolt database, after verifying every page and, if there is one, the
+/// checksum.
 ///
-/// etcd does not verify the checksum here. This command is used to verify backups, so one that cannot be restored must
-/// not pass.
+/// etcd does not verify the checksum here. This command is used to verify backups, so one that
+/// cannot be restored must not pass.
 pub(super) fn status_of_path(path: &Path) -> Result<SnapshotStatus, BoxError> {
     let file = File::open(&RealDisk, path)?;
     let status = status_of_file(&file)?;

@@ -1,10 +1,11 @@
 //! Reads the state of a member that is stopped or dead, without changing its files.
 //!
-//! The database is only a checkpoint, so the log is replayed on it. As with `--force-new-cluster`, every entry counts as
-//! committed: the commit index in the log lags behind what was acknowledged.
+//! The database is only a checkpoint, so the log is replayed on it. As with `--force-new-cluster`,
+//! every entry counts as committed: the commit index in the log lags behind what was acknowledged.
 //!
-//! Corruption, or a log that lacks entries, is an error. With `--omit-damaged`, a copy of what is readable is used instead, and
-//! each omission is logged. The replay then ends before the first entry whose outcome depends on lost data.
+//! Corruption, or a log that lacks entries, is an error. With `--omit-damaged`, a copy of what is
+//! readable is used instead, and each omission is logged. The replay then ends before the first
+//! entry whose outcome depends on lost data.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -72,8 +73,8 @@ struct OpenedDatabase {
     final_revision: Option<i64>,
 }
 
-/// The revision of a stopped member's database, which is committed, unlike the end of its log. `None`: its files cannot be read,
-/// which is a common reason for a restore.
+/// The revision of a stopped member's database, which is committed, unlike the end of its log.
+/// `None`: its files cannot be read, which is a common reason for a restore.
 pub fn applied_revision(member_dir: &Path, wal_dir: &Path) -> Option<MemberRevision> {
     let metadata = wal::metadata(&RealDisk, wal_dir).ok()?;
     let (_, loaded) = Store::open_copy(&RealDisk, &store::locate(&RealDisk, member_dir)).ok()?;
@@ -85,7 +86,8 @@ pub fn applied_revision(member_dir: &Path, wal_dir: &Path) -> Option<MemberRevis
     })
 }
 
-/// Like [`applied_revision`], with the entries that a crash has left in the log only. A single voter has committed all of them.
+/// Like [`applied_revision`], with the entries that a crash has left in the log only. A single
+/// voter has committed all of them.
 pub fn committed_revision(member_dir: &Path, wal_dir: &Path) -> Option<MemberRevision> {
     let applied = applied_revision(member_dir, wal_dir)?;
     let replayed = || {
@@ -429,7 +431,8 @@ fn replay(store: Store, loaded: &Loaded, entries: &[Entry]) -> Result<(Store, i6
     let mut replay = Replay::resume(store, loaded)?;
     let mut replayed = 0;
     for entry in entries {
-        // Only a rescue has corrupt values. A guess at this write's outcome could make all later ones wrong.
+        // Only a rescue has corrupt values. A guess at this write's outcome could make all later
+        // ones wrong.
         if let Err(error) = replay.apply_entry(entry, Request::of_entry(entry)) {
             let Some(Fatal::Storage(MvccError::Store(StoreError::DamagedRecord { .. }))) =
                 error.downcast_ref()

@@ -1,4 +1,5 @@
-//! Runs the commands on files of etcd 3.7.1 (see `bbolt/testdata/README.md`). Hashes are from its own etcdutl.
+//! Runs the commands on files of etcd 3.7.1 (see `bbolt/testdata/README.md`). Hashes are from its
+//! own etcdutl.
 
 use std::fs::{self, Permissions};
 use std::io::Read;
@@ -241,7 +242,8 @@ fn a_snapshot_with_a_changed_byte_has_no_status() {
     content.truncate(status.bytes as usize);
     fs::write(&path, &content).unwrap();
     assert_eq!(status_of_path(&path).unwrap(), status);
-    // One of the two meta pages is sufficient, so only the checksum shows that the other is corrupt.
+    // One of the two meta pages is sufficient, so only the checksum shows that the other is
+    // corrupt.
     let line = format!("snapshot status {}", path.display());
     content = unpack(SNAPSHOT);
     content[20] ^= 1;
@@ -350,7 +352,8 @@ fn start(disk: &SimulatedDisk) -> Result<i64, StartError> {
     Ok(opened.state.machine.publish().mvcc.revision())
 }
 
-/// Runs the restore on a simulated disk. Also returns whether it got as far as marking the directory.
+/// Runs the restore on a simulated disk. Also returns whether it got as far as marking the
+/// directory.
 fn restore_on(disk: &SimulatedDisk, file: &File) -> (Result<(), String>, bool) {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let member_dir = Path::new("/data/member");

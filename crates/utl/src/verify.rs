@@ -1,4 +1,5 @@
-//! `backup verify`: test-restores an archive or a snapshot file, and records that a recovery key works.
+//! `backup verify`: test-restores an archive or a snapshot file, and records that a recovery key
+//! works.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -89,7 +90,8 @@ async fn verify(invocation: Invocation) -> Result<(), Failure> {
     ))
 }
 
-/// A file of the snapshots-only mode has no hashes to compare with, so its pages and its checksum are verified.
+/// A file of the snapshots-only mode has no hashes to compare with, so its pages and its checksum
+/// are verified.
 async fn verify_file(file: &Path, keys: &ReaderKeys, scratch: &Path) -> Result<(), Failure> {
     check_snapshot(&keys.plaintext(file, scratch).map_err(Failure::error)?)?;
     let file = std::path::absolute(file)?;
@@ -104,7 +106,8 @@ async fn verify_file(file: &Path, keys: &ReaderKeys, scratch: &Path) -> Result<(
     say(format_args!("{} is a complete snapshot", file.display()))
 }
 
-/// The archiver passes these records on to `etcdctl doctor`. Read-only credentials are no reason to fail the verification.
+/// The archiver passes these records on to `etcdctl doctor`. Read-only credentials are no reason to
+/// fail the verification.
 async fn record(storage: &dyn Storage, records: Vec<String>) {
     for name in records {
         if storage.size(&name).await.is_ok() {

@@ -13,7 +13,8 @@ pub(super) struct MemberLog {
     pub(super) entries: Vec<Entry>,
     /// Whether the cluster began with them, with nothing before.
     pub(super) starts_at_bootstrap: bool,
-    /// The last entry of which this log says that it is committed, or that cannot be replaced by others.
+    /// The last entry of which this log says that it is committed, or that cannot be replaced by
+    /// others.
     pub(super) last_certain: u64,
 }
 

@@ -1,8 +1,10 @@
-//! A member's claim, which keeps copies of its data away from the witness: a clone, or a disk that was rolled back.
+//! A member's claim, which keeps copies of its data away from the witness: a clone, or a disk that
+//! was rolled back.
 //!
-//! The member has a random token both on its disk and in the store, and replaces it regularly by compare-and-swap. Of two copies,
-//! only the one that replaces it first keeps a valid one. A new token is saved before it is written to the store, so that neither
-//! a crash nor a write with an unknown outcome costs the claim.
+//! The member has a random token both on its disk and in the store, and replaces it regularly by
+//! compare-and-swap. Of two copies, only the one that replaces it first keeps a valid one. A new
+//! token is saved before it is written to the store, so that neither a crash nor a write with an
+//! unknown outcome costs the claim.
 
 /// What `etcd cluster recover` stores in place of a token.
 pub const REVOKED_TOKEN: &str = "revoked";
@@ -26,7 +28,8 @@ pub enum ClaimLost {
 }
 
 impl ClaimLost {
-    /// Whether another process may be acknowledging writes. A copy cannot use a missing claim either.
+    /// Whether another process may be acknowledging writes. A copy cannot use a missing claim
+    /// either.
     pub fn is_fencing(self) -> bool {
         self != Self::Missing
     }
@@ -47,7 +50,8 @@ impl Tokens {
         }
     }
 
-    /// Whether a renewal must save a new token first. Otherwise it repeats `next`, of which an earlier write may still arrive.
+    /// Whether a renewal must save a new token first. Otherwise it repeats `next`, of which an
+    /// earlier write may still arrive.
     pub fn needs_next(&self) -> bool {
         self.next.is_empty() || self.current.as_ref() == Some(&self.next)
     }

@@ -1,14 +1,16 @@
-//! A member's stand-in for the witness. All of it is volatile: a restarted member needs a new election anyway.
+//! A member's stand-in for the witness. All of it is volatile: a restarted member needs a new
+//! election anyway.
 //!
-//! It compares what the member needs with the last record that it has seen, and asks for one read or swap at a time. See
-//! "The witness" in `docs/internals/protocol.md`.
+//! It compares what the member needs with the last record that it has seen, and asks for one read
+//! or swap at a time. See "The witness" in `docs/internals/protocol.md`.
 //!
 //! Invariants:
-//! - Only the response to a successful swap in the current term gives a vote or confirms an engagement. A read confirms
-//!   nothing.
-//! - An engagement is *possible* from the moment a swap for it is sent, and stays so after an unknown outcome.
-//! - The leader acknowledges for the witness only while the engagement is confirmed, and only its durable entries. It stops
-//!   before it sends the release.
+//! - Only the response to a successful swap in the current term gives a vote or confirms an
+//!   engagement. A read confirms nothing.
+//! - An engagement is *possible* from the moment a swap for it is sent, and stays so after an
+//!   unknown outcome.
+//! - The leader acknowledges for the witness only while the engagement is confirmed, and only its
+//!   durable entries. It stops before it sends the release.
 //! - A member whose claim is lost adds nothing to a quorum of members whose claims are not.
 
 use crate::record::{EntryId, Record, VoteRejected};
@@ -35,7 +37,8 @@ pub struct MemberView {
     pub acknowledged: EntryId,
     /// Whether it cannot count on the other member. Only a hint: no safety property depends on it.
     pub is_alone: bool,
-    /// Whether its log has its own removal. As the holder, it would then take the only eligible log with it.
+    /// Whether its log has its own removal. As the holder, it would then take the only eligible log
+    /// with it.
     pub is_being_removed: bool,
     /// Whether a candidate asks to become the holder with its vote.
     pub wants_to_hold: bool,
@@ -53,10 +56,12 @@ pub enum StoreRequest {
 pub enum StoreResponse {
     /// What was read, or what a swap has written.
     Stored(Record),
-    /// A failed condition, a timeout or any other error, such as a missing, foreign or older object. A swap may have taken effect, or do so later: a failed condition can be
-    /// that of a retry.
+    /// A failed condition, a timeout or any other error, such as a missing, foreign or older
+    /// object. A swap may have taken effect, or do so later: a failed condition can be that of a
+    /// retry.
     Unknown,
-    /// Like `Unknown`, and this member's claim shows that another process may be acknowledging writes.
+    /// Like `Unknown`, and this member's claim shows that another process may be acknowledging
+    /// writes.
     Fenced,
 }
 
@@ -95,7 +100,8 @@ pub enum Hearing {
 enum Engagement {
     #[default]
     None,
-    /// The record may name this member as its holder, now or after a delayed write. Only a successful swap ends that.
+    /// The record may name this member as its holder, now or after a delayed write. Only a
+    /// successful swap ends that.
     Possible,
     Confirmed,
     /// The other member is eligible once it has the entries up to this index.
@@ -131,7 +137,8 @@ impl SwapPurpose {
             Self::Vote => record.voted(id, term, view.durable),
             Self::Hold => record.held(id, term, view.durable),
             Self::Engage => record.engaged(id, term, view.durable),
-            // Only an entry of this term is known to follow all that earlier leaders have committed.
+            // Only an entry of this term is known to follow all that earlier leaders have
+            // committed.
             Self::Release if view.acknowledged.term == term => {
                 record.released(id, term, view.acknowledged)
             }
@@ -141,7 +148,8 @@ impl SwapPurpose {
 }
 
 impl WitnessProxy {
-    /// The proxy of a process that has just started, and may be a copy. The default is that for a witness that is added later.
+    /// The proxy of a process that has just started, and may be a copy. The default is that for a
+    /// witness that is added later.
     pub fn unchecked() -> Self {
         Self {
             claim: ClaimState::Unchecked,
@@ -149,24 +157,27 @@ impl WitnessProxy {
         }
     }
 
-    /// A member sends [`ClaimState::Fenced`] with its messages. It does not campaign while its claim is unchecked, and steps down
-    /// when it becomes fenced.
+    /// A member sends [`ClaimState::Fenced`] with its messages. It does not campaign while its
+    /// claim is unchecked, and steps down when it becomes fenced.
     pub fn claim(&self) -> ClaimState {
         self.claim
     }
 
-    /// Keeps a copy and its original out of separate quorums: one with the other member, and one with the witness.
+    /// Keeps a copy and its original out of separate quorums: one with the other member, and one
+    /// with the witness.
     pub fn hear(&self, kind: MessageKind, is_sender_fenced: bool, view: &MemberView) -> Hearing {
         match (self.claim, is_sender_fenced, kind) {
             _ if is_planted(Fault::CountFencedCopy) => Hearing::Accept,
             (ClaimState::Unchecked, ..) => Hearing::Ignore,
-            // If both are fenced, as after a rollback of the bucket, they are a pair without a witness.
+            // If both are fenced, as after a rollback of the bucket, they are a pair without a
+            // witness.
             (ClaimState::Presumed, false, _) | (ClaimState::Fenced, true, _) => Hearing::Accept,
             (.., MessageKind::Vote) => Hearing::Ignore,
             (ClaimState::Presumed, true, MessageKind::Support) => self
                 .acknowledges(view.durable.index, view)
                 .map_or(Hearing::Ignore, Hearing::Limit),
-            // A fenced member still follows, so that it serves clients and learns when the witness is removed.
+            // A fenced member still follows, so that it serves clients and learns when the witness
+            // is removed.
             _ => Hearing::Accept,
         }
     }
@@ -180,7 +191,8 @@ impl WitnessProxy {
         }
     }
 
-    /// The request that brings the witness closer to what the member needs. The caller paces retries.
+    /// The request that brings the witness closer to what the member needs. The caller paces
+    /// retries.
     pub fn next_request(&mut self, view: &MemberView) -> Option<StoreRequest> {
         self.observe(view);
         let is_leaving = view.is_being_removed && !is_planted(Fault::EngageBeforeRemoval);
@@ -276,7 +288,8 @@ impl WitnessProxy {
         Some(self.known?.voted(view.id, next, view.durable).map(drop))
     }
 
-    /// Whether the witness would vote for this candidate, by the record that was last seen in this term.
+    /// Whether the witness would vote for this candidate, by the record that was last seen in this
+    /// term.
     pub fn vote(&self, view: &MemberView) -> Option<Result<(), VoteRejected>> {
         let known = self
             .known
@@ -291,7 +304,8 @@ impl WitnessProxy {
             .filter(|term| *term > view.term)
     }
 
-    /// Whether the leader may respond for the witness to heartbeats, and so confirm reads and lease renewals alone.
+    /// Whether the leader may respond for the witness to heartbeats, and so confirm reads and lease
+    /// renewals alone.
     pub fn is_engaged(&self) -> bool {
         self.engagement == Engagement::Confirmed
     }
@@ -308,7 +322,8 @@ impl WitnessProxy {
         self.pending.is_some()
     }
 
-    /// Up to which of the leader's entries the witness acknowledges. After a crash, the holder must still have them.
+    /// Up to which of the leader's entries the witness acknowledges. After a crash, the holder must
+    /// still have them.
     pub fn acknowledges(&self, last_index: u64, view: &MemberView) -> Option<u64> {
         let is_unbounded = is_planted(Fault::AcknowledgeUnsynced);
         let index = if is_unbounded {
@@ -319,7 +334,8 @@ impl WitnessProxy {
         (self.is_engaged() && view.standing == Standing::Leader).then_some(index)
     }
 
-    /// Whether this leader has done nothing that keeps the witness from voting for a member with the entries up to `matched`.
+    /// Whether this leader has done nothing that keeps the witness from voting for a member with
+    /// the entries up to `matched`.
     pub fn is_redundant(&self, matched: u64) -> bool {
         match self.engagement {
             Engagement::None => true,

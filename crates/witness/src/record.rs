@@ -1,12 +1,13 @@
 //! The witness's state, and the ways in which it changes.
 //!
-//! Each change is a function from one record to the next, which a member writes by compare-and-swap.
+//! Each change is a function from one record to the next, which a member writes by
+//! compare-and-swap.
 //!
 //! Invariants:
 //! - Every change increments the serial number, and the term never decreases.
 //! - A candidate gets no vote in a term in which the record supports another member.
-//! - Mark and holder cover all that was acknowledged for the witness: entries up to the mark or, while there is a holder,
-//!   any of the mark's term.
+//! - Mark and holder cover all that was acknowledged for the witness: entries up to the mark or,
+//!   while there is a holder, any of the mark's term.
 
 use etcd_base::fault::{Fault, is_planted};
 
@@ -30,9 +31,11 @@ pub struct Record {
     pub vote: u64,
     /// Without a holder, the witness has acknowledged nothing after this entry.
     pub mark: EntryId,
-    /// The leader of the mark's term, which may have acknowledged any entry of that term for the witness; 0: none.
+    /// The leader of the mark's term, which may have acknowledged any entry of that term for the
+    /// witness; 0: none.
     pub holder: u64,
-    /// The holder's first entry after the witness elected it; zero: unknown. No rule depends on it, see [`Record::lacks`].
+    /// The holder's first entry after the witness elected it; zero: unknown. No rule depends on it,
+    /// see [`Record::lacks`].
     pub takeover: EntryId,
 }
 
@@ -55,7 +58,8 @@ impl Record {
         if term < self.term || term == self.term && self.vote != candidate {
             return Err(self.superseded());
         }
-        // An entry of a later term came from a leader that had everything that the holder committed.
+        // An entry of a later term came from a leader that had everything that the holder
+        // committed.
         if ![0, candidate].contains(&self.holder) && last.term <= self.mark.term {
             return Err(VoteRejected::Held {
                 holder: self.holder,
@@ -81,8 +85,8 @@ impl Record {
         })
     }
 
-    /// Votes for a candidate and makes it the holder, so that a failover takes one write. It has every committed entry, or the
-    /// vote would be rejected.
+    /// Votes for a candidate and makes it the holder, so that a failover takes one write. It has
+    /// every committed entry, or the vote would be rejected.
     pub fn held(self, candidate: u64, term: u64, last: EntryId) -> Result<Self, VoteRejected> {
         let voted = self.voted(candidate, term, last)?;
         if is_planted(Fault::VoteClearsHolder) {
@@ -104,7 +108,8 @@ impl Record {
         })
     }
 
-    /// Lets a leader acknowledge for the witness. `durable`: its last entry on disk, which it still has after a crash.
+    /// Lets a leader acknowledge for the witness. `durable`: its last entry on disk, which it still
+    /// has after a crash.
     pub fn engaged(self, leader: u64, term: u64, durable: EntryId) -> Result<Self, VoteRejected> {
         // Otherwise the leader's first entry of this term would get another member past the holder.
         if durable.term != term && !is_planted(Fault::EngageInEarlierTerm) {
@@ -125,7 +130,8 @@ impl Record {
         })
     }
 
-    /// Ends any engagement. The leader must have stopped acknowledging for the witness, and have acknowledged nothing after `mark`.
+    /// Ends any engagement. The leader must have stopped acknowledging for the witness, and have
+    /// acknowledged nothing after `mark`.
     pub fn released(self, leader: u64, term: u64, mark: EntryId) -> Result<Self, VoteRejected> {
         if term < self.term {
             return Err(self.superseded());
@@ -159,7 +165,8 @@ impl Record {
         self.term == REVOKED_TERM
     }
 
-    /// Whether this record proves that the leader of `term` lacks a committed entry, as it does after a rollback of its disk.
+    /// Whether this record proves that the leader of `term` lacks a committed entry, as it does
+    /// after a rollback of its disk.
     pub fn lacks(&self, leader: u64, term: u64, committed: EntryId) -> bool {
         (self.holder, self.term) == (leader, term)
             && committed.term < self.takeover.term

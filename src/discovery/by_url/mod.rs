@@ -1,8 +1,8 @@
 //! `--discovery URL`: the protocol of discovery.etcd.io, which etcd had up to 3.6.
 //!
-//! The URL is a directory of etcd's v2 API. `_config/size` says how many members the cluster will have, and each member
-//! creates a key with its ID and the value `name=url,…`. The first ones to register are the cluster. An unreachable
-//! service is retried indefinitely.
+//! The URL is a directory of etcd's v2 API. `_config/size` says how many members the cluster will
+//! have, and each member creates a key with its ID and the value `name=url,…`. The first ones to
+//! register are the cluster. An unreachable service is retried indefinitely.
 
 #[cfg(test)]
 mod tests;
@@ -144,10 +144,11 @@ impl Registry {
         self.members.len() == self.size
     }
 
-    /// Whether a starting member may proceed. Checked before it registers, so that a mistake does not spoil the token.
+    /// Whether a starting member may proceed. Checked before it registers, so that a mistake does
+    /// not spoil the token.
     ///
-    /// It may resume its own registration only while the cluster is incomplete. After that it may have voted, and lost
-    /// its data.
+    /// It may resume its own registration only while the cluster is incomplete. After that it may
+    /// have voted, and lost its data.
     fn check_registration(&self, own: &Registration) -> Result<(), UrlError> {
         match self.members.iter().find(|member| member.id == own.id) {
             Some(known) if known == own && !self.is_complete() => Ok(()),
@@ -252,7 +253,8 @@ where
     }
 }
 
-/// Lists the registered members, without registering. The text is an error if this member could not join.
+/// Lists the registered members, without registering. The text is an error if this member could not
+/// join.
 pub(super) async fn explain(url: &DiscoveryUrl, config: &Config) -> Result<String, String> {
     let peer_urls = &config.cluster.advertise_peer_urls;
     let texts: Vec<_> = peer_urls.iter().map(ToString::to_string).collect();

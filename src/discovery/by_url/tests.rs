@@ -1,5 +1,5 @@
-//! Members that discover each other through a mock of discovery.etcd.io, whose responses are those of etcd 3.5's v2
-//! API.
+//! Members that discover each other through a mock of discovery.etcd.io, whose responses are those
+//! of etcd 3.5's v2 API.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Compares the URLs that a member advertises with its listeners and with the addresses of its host.
+//! Compares the URLs that a member advertises with its listeners and with the addresses of its
+//! host.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -255,7 +255,8 @@ impl<'a> Situation<'a> {
         let (name, urls) = (&peer.member.name, peer.member.peer_urls.join(","));
         let mut problem = match &peer.response {
             Response::Cluster(id, members) if *id == self.state.cluster_id => {
-                // It may be catching up, or have the same ID because both were started with the defaults.
+                // It may be catching up, or have the same ID because both were started with the
+                // defaults.
                 let is_alone = matches!(&members[..], [only] if only.id != peer.member.id);
                 is_alone.then(|| {
                     self.foreign_peer(

@@ -1,7 +1,7 @@
 //! An operator makes random mistakes with three hosts, and then follows the advice.
 //!
-//! The hosts and their clusters are a model; the rules and the advice are the production code. Every
-//! run has to end with one cluster that has the keys and no finding.
+//! The hosts and their clusters are a model; the rules and the advice are the production code.
+//! Every run has to end with one cluster that has the keys and no finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 

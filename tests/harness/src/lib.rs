@@ -1,6 +1,7 @@
 //! Launches members and runs the programs, for tests and benchmarks.
 //!
-//! It depends on no other crate of the workspace, so it works alike with earlier releases and with upstream etcd.
+//! It depends on no other crate of the workspace, so it works alike with earlier releases and with
+//! upstream etcd.
 
 mod bootstrap;
 mod member;
@@ -20,7 +21,8 @@ use std::path::PathBuf;
 
 /// A program of the root package, as it was built for the running test.
 fn program(name: &str) -> PathBuf {
-    // `env!` has this variable only in the root package, and older versions of Cargo do not set it at run time.
+    // `env!` has this variable only in the root package, and older versions of Cargo do not set it
+    // at run time.
     if let Some(path) = std::env::var_os(format!("CARGO_BIN_EXE_{name}")) {
         return path.into();
     }

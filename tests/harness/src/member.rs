@@ -29,7 +29,8 @@ pub struct Member {
 }
 
 impl Member {
-    /// Starts a member with these flags in addition to name, directory and URLs, and waits until it is ready.
+    /// Starts a member with these flags in addition to name, directory and URLs, and waits until it
+    /// is ready.
     pub fn start(flags: &[&str]) -> Self {
         Self::start_binary(&program("etcd"), flags)
     }
@@ -43,7 +44,8 @@ impl Member {
         member
     }
 
-    /// Starts a member with the `etcd` that the variable `ETCD` names, if any: recordings have its responses.
+    /// Starts a member with the `etcd` that the variable `ETCD` names, if any: recordings have its
+    /// responses.
     pub fn start_as_recorded(flags: &[&str]) -> Self {
         match std::env::var_os("ETCD") {
             Some(etcd) => Self::start_binary(Path::new(&etcd), flags),
@@ -228,7 +230,8 @@ fn log_path(directory: &Path, start: usize) -> PathBuf {
     directory.join(format!("log.{start}"))
 }
 
-/// Unlike etcd, a member below its quota disarms NOSPACE alarms, once a second. One without a quota does not.
+/// Unlike etcd, a member below its quota disarms NOSPACE alarms, once a second. One without a quota
+/// does not.
 pub const KEEP_NOSPACE: &str = "--quota-backend-bytes=-1";
 
 /// [`KEEP_NOSPACE`], if a recording raises that alarm by hand.

@@ -20,10 +20,12 @@ pub fn free_port() -> u16 {
     for _ in PORTS {
         let step = begin.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
         let port = PORTS.start + step % (PORTS.end - PORTS.start);
-        // Like a port, an abstract socket belongs to the network namespace and ends with its process.
+        // Like a port, an abstract socket belongs to the network namespace and ends with its
+        // process.
         let name =
             SocketAddr::from_abstract_name(format!("etcd-test-port-{port}")).expect("a name");
-        // Binding the port would not do: a child that another thread is spawning could inherit the listener.
+        // Binding the port would not do: a child that another thread is spawning could inherit the
+        // listener.
         if let Ok(reservation) = UnixDatagram::bind_addr(&name)
             && TcpStream::connect(("127.0.0.1", port)).is_err()
         {

@@ -23,7 +23,8 @@ pub fn silent_listener() -> (TcpListener, u16) {
     (listener, port)
 }
 
-/// Variables that replace this machine's CAs, which take an unoptimized server 0.3 s to parse at each start.
+/// Variables that replace this machine's CAs, which take an unoptimized server 0.3 s to parse at
+/// each start.
 pub const SYSTEM_CAS: [(&str, &str); 2] = [
     (
         "SSL_CERT_FILE",

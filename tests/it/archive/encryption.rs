@@ -1,4 +1,5 @@
-//! Encrypted archives and snapshots, with the keys and the decryption of the `age` program, and partial copies.
+//! Encrypted archives and snapshots, with the keys and the decryption of the `age` program, and
+//! partial copies.
 
 use super::*;
 use crate::skip::skip;

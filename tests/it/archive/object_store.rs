@@ -1,4 +1,5 @@
-//! Archives in a real object store: the program that the variable `MINIO` names, which `packaging/deps minio` installs.
+//! Archives in a real object store: the program that the variable `MINIO` names, which
+//! `packaging/deps minio` installs.
 
 use std::net::TcpStream;
 

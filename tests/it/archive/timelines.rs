@@ -32,8 +32,8 @@ fn histories(archive: &str) -> Vec<serde_json::Value> {
     list["histories"].as_array().expect("histories").clone()
 }
 
-/// `tests/data/archive/format-1.tar.gz` has what b865dbd wrote: the archive, the archiver's state, and the member's data with one more
-/// change.
+/// `tests/data/archive/format-1.tar.gz` has what b865dbd wrote: the archive, the archiver's state,
+/// and the member's data with one more change.
 #[test]
 fn an_archive_of_format_1_is_restored_and_continued() {
     let directory = tempfile::tempdir().expect("temporary directory");
@@ -156,7 +156,8 @@ fn the_commands_printed_for_other_members_restore_the_same_state() {
 
     let data = directory.path().join("data");
     fs::create_dir(&data).expect("directory");
-    // Only root can change its owner, and only root could leave files there that the service cannot open.
+    // Only root can change its owner, and only root could leave files there that the service cannot
+    // open.
     let _ = chown(&data, Some(2379), Some(2379));
     let cluster = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2";
     let (from, data_dir) = (
@@ -249,7 +250,8 @@ fn a_compressed_archive_of_0_3_0_is_restored() {
     assert_eq!(keys(&archive, &["--revision=4"]), "a b c");
 }
 
-/// As 0.3.0 leaves it: a host has begun a parallel timeline and is lost, and retention has deleted the other one's log of that time.
+/// As 0.3.0 leaves it: a host has begun a parallel timeline and is lost, and retention has deleted
+/// the other one's log of that time.
 #[test]
 fn a_parallel_timeline_needs_no_choice_if_a_later_snapshot_has_its_revisions() {
     for is_same_history in [true, false] {

@@ -14,8 +14,8 @@ fn records(member: &Member) -> Vec<u8> {
     content
 }
 
-/// Stops a member after more writes, and leaves its files as a copy would that has read the log before them. `is_overtaken`: it has
-/// only read the beginning by then.
+/// Stops a member after more writes, and leaves its files as a copy would that has read the log
+/// before them. `is_overtaken`: it has only read the beginning by then.
 fn copy_while_running(member: &mut Member, is_overtaken: bool) {
     member.terminate();
     member.restart();

@@ -28,7 +28,8 @@ impl Programs {
         attempt("cc", &compile, include_bytes!("unreadable.c")).unwrap();
         for (name, program) in [("etcd", env!("CARGO_BIN_EXE_etcd")), ("etcdutl", ETCDUTL)] {
             let script = format!("#!/bin/sh\nLD_PRELOAD={library} exec {program} \"$@\"\n");
-            // A file that this process has open for writing cannot be executed, and other tests fork.
+            // A file that this process has open for writing cannot be executed, and other tests
+            // fork.
             let path = programs.path(name);
             attempt("tee", &path.display().to_string(), script.as_bytes()).unwrap();
             fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -65,7 +66,8 @@ fn destroy(path: &Path, blocks: &[usize], start: &[u8]) {
 #[test]
 fn a_single_member_names_the_rescue_that_saves_its_keys() {
     let programs = Programs::new();
-    // The header, the checksums, the catalog of tables, the IDs, and every copy of the other buckets.
+    // The header, the checksums, the catalog of tables, the IDs, and every copy of the other
+    // buckets.
     let cases: [(fn(&Path) -> Vec<usize>, &[u8]); 6] = [
         (|_| vec![0], b""),
         (|_| vec![0], UNREADABLE),
@@ -142,7 +144,8 @@ fn an_unreadable_value_is_repaired_after_a_read_or_a_scrub() {
         member.restart();
         ctl(member, command).unwrap_err();
         if command == "scrub" {
-            // The error may be temporary, so the member serves until a later scrub or a request meets it.
+            // The error may be temporary, so the member serves until a later scrub or a request
+            // meets it.
             assert!(member.log().contains("the database is damaged"));
             ctl(member, "endpoint status").unwrap();
             ctl(member, "get k").unwrap_err();

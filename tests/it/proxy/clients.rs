@@ -61,7 +61,8 @@ impl Run {
             .unwrap_or(Phase::Restoring)
     }
 
-    /// Checks that a direct client could get this error. Returns whether the call certainly had no effect.
+    /// Checks that a direct client could get this error. Returns whether the call certainly had no
+    /// effect.
     fn check_error(&self, error: &Status, is_permitted: bool) -> bool {
         let (now, text) = (self.now(), error.message());
         let is_rejection = match () {
@@ -348,7 +349,8 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// Opens one stream after the other. `is_brief`: each is dropped within milliseconds, often during a creation.
+    /// Opens one stream after the other. `is_brief`: each is dropped within milliseconds, often
+    /// during a creation.
     pub async fn run(run: Arc<Run>, user: &'static str, seed: u64, is_brief: bool) {
         let mut random = StdRng::seed_from_u64(seed);
         while !run.now().is_stopping {

@@ -1,9 +1,9 @@
-//! Random clients use a proxy while members restart, tokens expire, history is compacted and the cluster is restored. What
-//! they observe is compared with the members' own history.
+//! Random clients use a proxy while members restart, tokens expire, history is compacted and the
+//! cluster is restored. What they observe is compared with the members' own history.
 //!
-//! `PROXY_SEEDS=0..1000` selects the seeds, `PROXY_RUNS=8` how many run at a time, `PROXY=path` another
-//! program as the proxy. A seed fixes the scenario and each
-//! client's choices, not the timing of the processes.
+//! `PROXY_SEEDS=0..1000` selects the seeds, `PROXY_RUNS=8` how many run at a time, `PROXY=path`
+//! another program as the proxy. A seed fixes the scenario and each client's choices, not the
+//! timing of the processes.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -153,7 +153,8 @@ impl Cluster {
         }
     }
 
-    /// Writes past the proxy: outside the namespace if there is one, under a name that its clients use.
+    /// Writes past the proxy: outside the namespace if there is one, under a name that its clients
+    /// use.
     fn write_outside(&self) {
         self.direct(0, async |connection| {
             let put = PutRequest {
@@ -165,7 +166,8 @@ impl Cluster {
         });
     }
 
-    /// Makes a call of the Auth service. If an attempt times out but is applied, the next one is rejected.
+    /// Makes a call of the Auth service. If an attempt times out but is applied, the next one is
+    /// rejected.
     fn configure<Q: prost::Message + Clone + 'static>(&self, method: &str, request: &Q) {
         let deadline = Instant::now() + TIMEOUT;
         let _context = self.runtime.enter();

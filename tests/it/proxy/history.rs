@@ -1,4 +1,5 @@
-//! What the clients of a differential run have observed, and its comparison with the members' own history.
+//! What the clients of a differential run have observed, and its comparison with the members' own
+//! history.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! Compares the exposed surface with etcd's, under the settings of common deployments: `make diff`.
 //!
-//! Each caller tries each route at each listener of both servers. We may admit it only if etcd admits it to the same route in some
-//! protocol, or for a route that etcd lacks, to one of the same class. `ETCD` and `OURS` name the programs.
+//! Each caller tries each route at each listener of both servers. We may admit it only if etcd
+//! admits it to the same route in some protocol, or for a route that etcd lacks, to one of the same
+//! class. `ETCD` and `OURS` name the programs.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -252,7 +253,8 @@ fn surface(
         listener("peer", &peer, deployment.peer, "peer", &[]),
         listener("metrics", &metrics, Transport::Plain, "metrics", &[]),
     ];
-    // One for monitoring passes only HTTP. Our proxy has a JSON API on purpose, so its visitors get gRPC too.
+    // One for monitoring passes only HTTP. Our proxy has a JSON API on purpose, so its visitors get
+    // gRPC too.
     let certificate = if deployment.client == Transport::ClientCa {
         "root"
     } else {
@@ -321,7 +323,8 @@ fn surface(
                 Visitor::ReboundPage => "",
             };
             let is_served = match probe.protocol {
-                // etcd's gateway never responds to a unary call over WebSocket. Its verdict is that of the same route in JSON.
+                // etcd's gateway never responds to a unary call over WebSocket. Its verdict is that
+                // of the same route in JSON.
                 Protocol::WebSocket if is_upstream => false,
                 Protocol::Page => decisions.contains_key(&(listener.pages, probe.route)),
                 protocol => listener.rpcs.contains(&protocol),

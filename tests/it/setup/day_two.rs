@@ -1,4 +1,5 @@
-//! Hosts that are cloned, readdressed or overwritten, and the commands that say whether a member can be spared.
+//! Hosts that are cloned, readdressed or overwritten, and the commands that say whether a member
+//! can be spared.
 
 use std::fs;
 use std::path::Path;

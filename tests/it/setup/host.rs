@@ -168,7 +168,8 @@ impl Host {
         assert_eq!(self.state(), before, "etcd {arguments}");
     }
 
-    /// Runs a command as a dry run, then kills it after each of its steps until it has none left. Returns its last output.
+    /// Runs a command as a dry run, then kills it after each of its steps until it has none left.
+    /// Returns its last output.
     pub fn interrupted(&self, arguments: &str) -> Value {
         let before = self.state();
         assert_eq!(

@@ -1,7 +1,9 @@
-//! A seeded operator on up to three hosts, who runs, repeats, mistypes and interrupts `etcd cluster` commands.
+//! A seeded operator on up to three hosts, who runs, repeats, mistypes and interrupts
+//! `etcd cluster` commands.
 //!
-//! After every event, the cluster must have exactly the keys that the model has, and the next write must get a revision that no client
-//! has seen. At the end, the manual's restore must work. `OPERATOR_SEEDS=0..200` selects seeds, of which `OPERATOR_RUNS` run at once.
+//! After every event, the cluster must have exactly the keys that the model has, and the next write
+//! must get a revision that no client has seen. At the end, the manual's restore must work.
+//! `OPERATOR_SEEDS=0..200` selects seeds, of which `OPERATOR_RUNS` run at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -329,7 +331,8 @@ impl Operator {
         );
     }
 
-    /// As in the manual. It may only fail if the archiver has not caught up, and never loses a write.
+    /// As in the manual. It may only fail if the archiver has not caught up, and never loses a
+    /// write.
     fn restore_latest(&mut self) {
         let mut result = None;
         if self.random.random_bool(0.3) {
@@ -356,7 +359,8 @@ impl Operator {
         self.last = None;
     }
 
-    /// The last restore with any spelling, while the others are stopped, and then a command that one has printed.
+    /// The last restore with any spelling, while the others are stopped, and then a command that
+    /// one has printed.
     fn repeat(&mut self) {
         if self.last.is_none() {
             self.restore_time();
@@ -433,7 +437,8 @@ impl Operator {
         self.restart_all();
     }
 
-    /// Only the replay finds that, so the command rolls back. The restore before it must not be forgotten.
+    /// Only the replay finds that, so the command rolls back. The restore before it must not be
+    /// forgotten.
     fn restore_corrupt(&mut self) {
         let (
             Backup {
@@ -478,7 +483,8 @@ impl Operator {
         self.repeat();
     }
 
-    /// The cluster continues on its old data, so what was staged is outdated when the command is repeated.
+    /// The cluster continues on its old data, so what was staged is outdated when the command is
+    /// repeated.
     fn abandon(&mut self) {
         self.flush();
         self.prepare(0);
@@ -525,7 +531,8 @@ impl Operator {
         );
     }
 
-    /// Two hosts are off during a restore of the latest state, and serve a write before they get the printed command.
+    /// Two hosts are off during a restore of the latest state, and serve a write before they get
+    /// the printed command.
     fn return_during_restore(&mut self) {
         self.resize(3);
         self.hosts[1].etcd(&format!("{INIT} {}", self.backup_to(1)));

@@ -317,7 +317,8 @@ fn a_read_replica_reads_like_a_voter_and_raises_no_alarm() {
 #[test]
 fn a_learner_with_other_data_is_reported_and_stops_nothing() {
     let (a, b, _) = sites("ETCD_READ_REPLICA=true");
-    // Two histories with the same indexes and terms: the voter is rolled back, and repeats its steps with another value.
+    // Two histories with the same indexes and terms: the voter is rolled back, and repeats its
+    // steps with another value.
     let (data, copy) = (a.path("var/lib/etcd/member"), a.path("copy"));
     a.power_off();
     crate::restore::run(

@@ -1,5 +1,6 @@
-//! What was reported durable is there after a crash, and nothing that depends on it happens earlier: an entry is
-//! committed once a majority of the current voters has it on disk, and a vote is sent once it is on disk.
+//! What was reported durable is there after a crash, and nothing that depends on it happens
+//! earlier: an entry is committed once a majority of the current voters has it on disk, and a vote
+//! is sent once it is on disk.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +51,8 @@ impl Durable {
         }
     }
 
-    /// A rebuild has replaced the database by one that ends with this entry. Entries that conflict with it are dropped.
+    /// A rebuild has replaced the database by one that ends with this entry. Entries that conflict
+    /// with it are dropped.
     pub(crate) fn rebuilds(&mut self, member: u64, (index, term): (u64, u64)) {
         let log = self.members.entry(member).or_default();
         if index > log.base.0 && log.terms.get(&index) != Some(&term) {

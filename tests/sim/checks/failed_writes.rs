@@ -1,6 +1,7 @@
-//! A write that has failed before the request timeout is not committed afterwards: its client may have sent the next one.
-//! For the same reason, a write whose client has given up is not proposed in a later term. A deposed leader, or a member
-//! that was out of contact, cannot know that, and repeats nothing.
+//! A write that has failed before the request timeout is not committed afterwards: its client may
+//! have sent the next one. For the same reason, a write whose client has given up is not proposed
+//! in a later term. A deposed leader, or a member that was out of contact, cannot know that, and
+//! repeats nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,11 +2,12 @@
 //!
 //! No search is needed, because every response carries its linearization point, the revision:
 //!
-//! 1. The applied writes in log order are the history, the same on every member; each response must be what the history
-//!    says at its revision, and no request is in the history twice.
+//! 1. The applied writes in log order are the history, the same on every member; each response must
+//!    be what the history says at its revision, and no request is in the history twice.
 //! 2. What returned before an operation was called has no larger revision than it; for a write that
 //!    changed something, a smaller one. What an operation saw was called before it returned.
-//! 3. A write whose client gave up may be in the history or not; its value is unique, so the reads show which.
+//! 3. A write whose client gave up may be in the history or not; its value is unique, so the reads
+//!    show which.
 //!
 //! Watchers receive the same history: every revision once, complete and in order.
 

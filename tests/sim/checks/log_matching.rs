@@ -1,4 +1,5 @@
-//! Two logs that have an entry of the same index and term have the same entry, and the same before it.
+//! Two logs that have an entry of the same index and term have the same entry, and the same before
+//! it.
 
 use std::collections::BTreeMap;
 

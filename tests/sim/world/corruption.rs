@@ -164,7 +164,8 @@ impl World {
         if let Some(at) = at {
             self.spoil(id, &path, at, &earlier);
         }
-        // Without both headers, only the link `state.redb` identifies the file, and simulated disks have no links.
+        // Without both headers, only the link `state.redb` identifies the file, and simulated disks
+        // have no links.
         if !store::is_native(&self.members[&id].disk, &path) {
             self.delete(id, &[path]);
         }

@@ -236,8 +236,9 @@ impl World {
         ids.find(|&id| self.role(id) == Role::Leader && !self.is_outsider(id))
     }
 
-    /// A member that was removed by the entry at `index` stops for good, once one that stays has the commit on its disk.
-    /// Until then the vote of the removed one may be needed: the change is committed by the members before it.
+    /// A member that was removed by the entry at `index` stops for good, once one that stays has
+    /// the commit on its disk. Until then the vote of the removed one may be needed: the change is
+    /// committed by the members before it.
     pub(super) fn leave(&mut self, id: u64, index: u64) {
         let knows = |member: &Member| {
             member.up.as_ref().is_some_and(|up| {

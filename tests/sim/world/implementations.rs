@@ -1,8 +1,8 @@
 //! Members that behave like upstream etcd or like release 0.2.0.
 //!
-//! They run this server's code behind a filter for their messages. Without feature bits in either direction, their
-//! proposals have no term and get forwarded, and the others treat them as another implementation. Upstream's members
-//! also do not poll, and renew leases without a quorum.
+//! They run this server's code behind a filter for their messages. Without feature bits in either
+//! direction, their proposals have no term and get forwarded, and the others treat them as another
+//! implementation. Upstream's members also do not poll, and renew leases without a quorum.
 
 use etcd_core::raft::Role;
 use etcd_core::raft::eraftpb::{Message, MessageType};

@@ -127,7 +127,8 @@ impl World {
         }
     }
 
-    /// Proposes in the term whose start the member has applied, or not at all. Returns the request's ID.
+    /// Proposes in the term whose start the member has applied, or not at all. Returns the
+    /// request's ID.
     fn propose_as_leader(
         &mut self,
         id: u64,

@@ -1,7 +1,9 @@
-//! Liveness while faults last: one random quorum is healed, and every fault outside it is permanent.
+//! Liveness while faults last: one random quorum is healed, and every fault outside it is
+//! permanent.
 //!
-//! The quorum must serve its clients, expire leases and keep its leader. It grows whenever one of its members has a
-//! configuration in which it is no majority, because membership changes may still be in the log.
+//! The quorum must serve its clients, expire leases and keep its leader. It grows whenever one of
+//! its members has a configuration in which it is no majority, because membership changes may still
+//! be in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -215,8 +217,9 @@ impl World {
         }
     }
 
-    /// A running outsider with a vote that the quorum needs. It may lead with the witness, and serve where the other member cannot
-    /// reach it. Without pre-votes, it may win that vote in every term, as in etcd.
+    /// A running outsider with a vote that the quorum needs. It may lead with the witness, and
+    /// serve where the other member cannot reach it. Without pre-votes, it may win that vote in
+    /// every term, as in etcd.
     fn disruptive_outsider(&self, first_term: u64) -> Option<u64> {
         let quorum = self.quorum();
         let is_cut_off = |id: u64, member: &u64| self.net.is_cut_between(*member, id);

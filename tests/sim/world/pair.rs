@@ -39,7 +39,8 @@ impl World {
         self.start(id);
     }
 
-    /// Each member in turn crashes, loses power, or is cut off from the other, under load. No write fails.
+    /// Each member in turn crashes, loses power, or is cut off from the other, under load. No write
+    /// fails.
     pub(crate) fn pair_fails(seed: u64) -> Result<(), String> {
         let mut world = Self::calm_pair(seed, 3)?;
         for round in 0..6 {
@@ -74,7 +75,8 @@ impl World {
         }
     }
 
-    /// A failover takes one election and one write, although that is slower than any election timeout and rate-limited.
+    /// A failover takes one election and one write, although that is slower than any election
+    /// timeout and rate-limited.
     pub(crate) fn pair_has_slow_store(seed: u64) -> Result<(), String> {
         let mut world = Self::calm_pair(seed, 1)?;
         (world.bucket.write_latency, world.bucket.has_rate_limit) = (1900 * MILLISECOND, true);
@@ -96,7 +98,8 @@ impl World {
         Ok(())
     }
 
-    /// An import that is faster than the link keeps two copies, and regains them after the follower was away.
+    /// An import that is faster than the link keeps two copies, and regains them after the follower
+    /// was away.
     pub(crate) fn pair_has_slow_link(seed: u64) -> Result<(), String> {
         let mut world = Self::calm_pair(seed, 0)?;
         let leader = world.await_redundancy()?;
@@ -159,7 +162,8 @@ impl World {
         Ok(())
     }
 
-    /// Both members stop, one after the other. The first can start alone unless the second has written meanwhile.
+    /// Both members stop, one after the other. The first can start alone unless the second has
+    /// written meanwhile.
     pub(crate) fn pair_stops(seed: u64) -> Result<(), String> {
         let mut world = Self::calm_pair(seed, 0)?;
         for writes in [0, 3] {
@@ -182,8 +186,8 @@ impl World {
         Ok(())
     }
 
-    /// A holder that has committed alone restarts, gets the witness's vote, and crashes before it writes again. The other member
-    /// has the marked entry but not those after it, so it must wait.
+    /// A holder that has committed alone restarts, gets the witness's vote, and crashes before it
+    /// writes again. The other member has the marked entry but not those after it, so it must wait.
     pub(crate) fn pair_holder_restarts(seed: u64) -> Result<(), String> {
         let mut world = Self::calm_pair(seed, 0)?;
         let holder = world.await_redundancy()?;
@@ -217,7 +221,8 @@ impl World {
         Ok(())
     }
 
-    /// A leader that runs alone steps down after a recovery on the other host, and never leads again.
+    /// A leader that runs alone steps down after a recovery on the other host, and never leads
+    /// again.
     pub(crate) fn pair_is_revoked(seed: u64) -> Result<(), String> {
         let mut world = Self::calm_pair(seed, 1)?;
         let leader = world.await_redundancy()?;

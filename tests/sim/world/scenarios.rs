@@ -22,7 +22,8 @@ const RESTART_MAX: u64 = 4 * SECOND;
 const TIMEOUT: u64 = 7 * SECOND;
 /// How long a request may take while the leader stops.
 const WAIT_MAX: u64 = 100 * MILLISECOND;
-/// Time until the next leader has applied an entry: after a crash, and after a partition with the slowest of clocks.
+/// Time until the next leader has applied an entry: after a crash, and after a partition with the
+/// slowest of clocks.
 const FAILOVER_MAX: [u64; 2] = [50 * MILLISECOND, 1_250 * MILLISECOND];
 /// What a split vote adds.
 const RETRY_MAX: u64 = 300 * MILLISECOND;
@@ -114,8 +115,9 @@ impl World {
         Ok(())
     }
 
-    /// Leaders crash and are partitioned in turn, under load. Each is replaced in time, by a single election; with five
-    /// voters, the vote may split once. No write fails, except at a deposed leader.
+    /// Leaders crash and are partitioned in turn, under load. Each is replaced in time, by a single
+    /// election; with five voters, the vote may split once. No write fails, except at a deposed
+    /// leader.
     pub(crate) fn leaders_fail(seed: u64, rounds: u64, voters: u64) -> Result<(), String> {
         let swarm = Swarm {
             voters,

@@ -1,4 +1,5 @@
-//! The scheduler: starts members, decides when each of their threads takes its next step, and completes calls.
+//! The scheduler: starts members, decides when each of their threads takes its next step, and
+//! completes calls.
 
 use std::fmt::Display;
 use std::task::{Context, Poll, Waker};
@@ -102,8 +103,8 @@ impl World {
         }
     }
 
-    /// The result of a member's part, unless that has failed. Then the process ends, which is right if its disk was made
-    /// to fail.
+    /// The result of a member's part, unless that has failed. Then the process ends, which is right
+    /// if its disk was made to fail.
     pub(super) fn unless_failed<T>(
         &mut self,
         id: u64,
@@ -236,7 +237,8 @@ impl World {
         self.tick_space(id);
     }
 
-    /// Schedules a step for each thread that has become runnable. Its delay stands for the time that the step takes.
+    /// Schedules a step for each thread that has become runnable. Its delay stands for the time
+    /// that the step takes.
     fn schedule(&mut self, id: u64) {
         let Some(member) = self.members.get_mut(&id) else {
             return;

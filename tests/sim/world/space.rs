@@ -1,7 +1,9 @@
-//! Small disks under the server's policy (ADR 44). A client fills them with long keys, another program takes the free space at
-//! any write, and an operator answers the alarm with a deletion and a compaction.
+//! Small disks under the server's policy (ADR 44). A client fills them with long keys, another
+//! program takes the free space at any write, and an operator answers the alarm with a deletion and
+//! a compaction.
 //!
-//! A single member never ends for lack of space, unless its reserve is stolen. No member does so again and again.
+//! A single member never ends for lack of space, unless its reserve is stolen. No member does so
+//! again and again.
 
 use std::sync::Arc;
 
@@ -30,7 +32,8 @@ const KEY_BYTES: usize = 200;
 /// The lease of every other key, until it expires or is revoked.
 const LEASE: LeaseId = LeaseId(1 << 40);
 const LEASE_SECONDS: i64 = 12;
-/// The client waits beyond this many entries: the reserve does not grow for what is not applied yet.
+/// The client waits beyond this many entries: the reserve does not grow for what is not applied
+/// yet.
 const UNAPPLIED_MAX: u64 = 4;
 /// One with a reserve, and one to see if the files have room inside.
 const FAILURES_MAX: u64 = 2;

@@ -1,6 +1,8 @@
-//! Processes with other data in the place of outsiders (`liveness.rs`), and the handshakes that keep them out.
+//! Processes with other data in the place of outsiders (`liveness.rs`), and the handshakes that
+//! keep them out.
 //!
-//! A stranger runs the server's pipeline, unseen by the checkers: what it does shows only in the members that accept it.
+//! A stranger runs the server's pipeline, unseen by the checkers: what it does shows only in the
+//! members that accept it.
 
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::reaction::handshake::{self, Handshake, HandshakeFacts, History, SenderFacts};
@@ -32,7 +34,8 @@ impl World {
         // etcd accepts anybody with its cluster ID, so that a wiped member votes twice.
         let is_checked = self.swarm.other != Implementation::Upstream;
         voters.retain(|id| is_checked && self.is_outsider(*id) && !self.members[id].is_gone);
-        // A real member has published itself long before. Here, one that lags may not have that entry yet.
+        // A real member has published itself long before. Here, one that lags may not have that
+        // entry yet.
         let views = Vec::from_iter(
             self.quorum()
                 .iter()
@@ -55,7 +58,8 @@ impl World {
 
     fn add_stranger(&mut self, id: u64) {
         use Stranger::{OfOtherCluster, RestoredAlone, Wiped};
-        // A wiped member cannot ask those that are not in its initial cluster, and trusts them (ADR 23).
+        // A wiped member cannot ask those that are not in its initial cluster, and trusts them (ADR
+        // 23).
         let knows_all = self.members.len() as u64 == self.swarm.voters;
         let kinds = [Wiped, Wiped, RestoredAlone, OfOtherCluster];
         let kind = self.random.pick(&kinds[if knows_all { 0 } else { 2 }..]);
@@ -94,7 +98,8 @@ impl World {
         }
     }
 
-    /// Whether messages can pass: the receiver has accepted their request, or the sender the stream of a known member.
+    /// Whether messages can pass: the receiver has accepted their request, or the sender the stream
+    /// of a known member.
     pub(super) fn is_admitted(&self, from: u64, to: u64) -> bool {
         let accepts = |server, client| self.handshake(server, client) == Some(Handshake::Accept);
         let knows = |up: &Up| up.view().membership.member(MemberId(to)).is_some();

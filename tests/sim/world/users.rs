@@ -48,7 +48,8 @@ impl World {
         }
     }
 
-    /// A token is valid from its login until the next change of the password, and a lease is protected by all its keys.
+    /// A token is valid from its login until the next change of the password, and a lease is
+    /// protected by all its keys.
     pub(super) fn check_users(&self, id: u64) -> Result<(), String> {
         let Some((up, machine)) = self.members[&id]
             .up

@@ -1,4 +1,5 @@
-//! Faults of the log: a large record is torn, and a segment is corrupted under a running member, which retires it.
+//! Faults of the log: a large record is torn, and a segment is corrupted under a running member,
+//! which retires it.
 
 use bytes::Bytes;
 use etcd_base::disk::Disk;
@@ -26,7 +27,8 @@ fn last_segment(member: &Member) -> Option<Vec<u8>> {
 }
 
 impl World {
-    /// Proposes a large entry that changes no key. The power of `victim` fails when it has written the entry.
+    /// Proposes a large entry that changes no key. The power of `victim` fails when it has written
+    /// the entry.
     pub(super) fn propose_large_entry(&mut self, victim: u64) {
         let Some(leader) = self.leader() else { return };
         let id = self.next_id();
@@ -42,7 +44,8 @@ impl World {
         self.propose(leader, id, delete(id, key.into()), Writer::Nobody);
     }
 
-    /// Called before a step of a member's `wal` thread. Returns whether the member has crashed instead.
+    /// Called before a step of a member's `wal` thread. Returns whether the member has crashed
+    /// instead.
     pub(super) fn tears(&mut self, id: u64) -> bool {
         let Some((_, tag)) = self.tear.clone().filter(|it| it.0 == id && !self.is_healed) else {
             return false;

@@ -1,4 +1,5 @@
-//! Two members and a witness: the store, the operator's changes, and what must hold after a single failure.
+//! Two members and a witness: the store, the operator's changes, and what must hold after a single
+//! failure.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,8 @@ pub(super) struct Bucket {
     pub(super) records: BTreeMap<u64, Record>,
     /// The member that cannot reach it, or all with 0, and until when.
     pub(super) outage: (u64, Micros),
-    /// How often a request or its response is lost, or a request is delayed beyond its timeout; 0: never.
+    /// How often a request or its response is lost, or a request is delayed beyond its timeout; 0:
+    /// never.
     fails_one_in: u64,
     /// What a write takes in addition to the round trip.
     pub(super) write_latency: Micros,
@@ -89,7 +91,8 @@ impl World {
         // Without pre-votes, there are no polls, and an election takes its whole timeout.
         let mut limit = 2 * FAILOVER_MAX[1];
         if write_latency > 0 || has_rate_limit {
-            // A leader's quorum check may fail before its swap ends, which costs an election and another swap.
+            // A leader's quorum check may fail before its swap ends, which costs an election and
+            // another swap.
             limit += FAILOVER_MAX[1] + 2 * (write_latency + SECOND);
         }
         world.fail_for_good(victim, false, limit)?;
@@ -270,7 +273,8 @@ impl World {
         }
     }
 
-    /// The witnesses that would reject a candidate without this entry, and elect one that has it on disk.
+    /// The witnesses that would reject a candidate without this entry, and elect one that has it on
+    /// disk.
     pub(super) fn witnesses_of(&self, (index, term): (u64, u64)) -> Vec<u64> {
         let covers = |record: &Record| {
             let is_held = record.mark.term == term

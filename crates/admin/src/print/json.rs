@@ -1,5 +1,5 @@
-//! JSON as Go's `encoding/json` writes etcd's messages: protocol field names, numeric enums, base64 bytes, zero values
-//! omitted.
+//! JSON as Go's `encoding/json` writes etcd's messages: protocol field names, numeric enums, base64
+//! bytes, zero values omitted.
 
 use super::output::Printed;
 use base64::Engine;
@@ -45,8 +45,8 @@ pub(super) fn push_list<T>(
     Ok(())
 }
 
-/// Writes a message encoded by this program, so that fields are in order and zero values are omitted. With `hex_ids`,
-/// IDs are hexadecimal texts.
+/// Writes a message encoded by this program, so that fields are in order and zero values are
+/// omitted. With `hex_ids`, IDs are hexadecimal texts.
 pub(super) fn push_message(
     out: &mut String,
     message: &Message,

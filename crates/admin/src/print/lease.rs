@@ -1,5 +1,5 @@
-//! Output of responses about leases. JSON and protobuf follow etcd's client types: the header's fields are embedded in
-//! the object, and only the header has a protobuf form.
+//! Output of responses about leases. JSON and protobuf follow etcd's client types: the header's
+//! fields are embedded in the object, and only the header has a protobuf form.
 
 use super::json::{header_fields, push_value};
 use super::{Display, Encoded, Out, Printable, Printed, encode, fields};

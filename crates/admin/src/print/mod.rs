@@ -1,7 +1,8 @@
 //! Output in five formats.
 //!
-//! Each response type implements the formats it supports ([`Printable`]). As in etcd, an unsupported format is reported
-//! only after the request has been made. Each response is written to standard output in one go.
+//! Each response type implements the formats it supports ([`Printable`]). As in etcd, an
+//! unsupported format is reported only after the request has been made. Each response is written to
+//! standard output in one go.
 
 mod alarm;
 mod auth;

@@ -105,8 +105,8 @@ impl Traffic {
     }
 }
 
-/// Serves clients until shutdown. A port may accept plaintext, TLS, or both. `grpc` handles gRPC calls and receives the
-/// peer of the connection with each.
+/// Serves clients until shutdown. A port may accept plaintext, TLS, or both. `grpc` handles gRPC
+/// calls and receives the peer of the connection with each.
 pub fn serve_clients<M, G, F, B>(
     bound: Bound,
     serving: &Serving,
@@ -156,7 +156,8 @@ pub fn serve_clients<M, G, F, B>(
     serve(bound, serving, Audience::Clients, plain, tls, run);
 }
 
-/// Handles a request after access control. With HTTP/2, the content type distinguishes gRPC from other requests.
+/// Handles a request after access control. With HTTP/2, the content type distinguishes gRPC from
+/// other requests.
 fn respond_to_any<M, G, F, B>(
     endpoints: &Arc<Endpoints<M>>,
     traffic: Traffic,
@@ -217,8 +218,8 @@ async fn respond<M: ServedMember>(
     }
 }
 
-/// The path without empty segments and dots, if it has any: Go's HTTP library redirects such requests. Clients send them
-/// if their base URL ends with a slash.
+/// The path without empty segments and dots, if it has any: Go's HTTP library redirects such
+/// requests. Clients send them if their base URL ends with a slash.
 fn clean_path(path: &str) -> Option<String> {
     if !path.starts_with('/') || !(path.contains("//") || path.contains("/.")) {
         return None;

@@ -1,7 +1,7 @@
 //! The web console: serves the files in `crates/api/console`.
 //!
-//! They are compressed at build time. They contain no data and therefore need no authorization: the pages fetch their
-//! data through the JSON API as the logged-in user.
+//! They are compressed at build time. They contain no data and therefore need no authorization: the
+//! pages fetch their data through the JSON API as the logged-in user.
 
 use std::io::Read;
 
@@ -26,13 +26,15 @@ include!(concat!(env!("OUT_DIR"), "/console.rs"));
 /// The URL path of the console.
 pub(super) const ROOT: &str = "/console/";
 
-/// The content security policy. Keys and values are only shown as text; this is a second defence against script injection.
+/// The content security policy. Keys and values are only shown as text; this is a second defence
+/// against script injection.
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
      form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
 );
 
-/// Whether a request for `/` comes from a browser, which is redirected to the console. All other clients get etcd's response.
+/// Whether a request for `/` comes from a browser, which is redirected to the console. All other
+/// clients get etcd's response.
 pub(super) fn is_visit<B>(request: &Request<B>) -> bool {
     request.method() == Method::GET
         && request.uri().path() == "/"
@@ -66,7 +68,8 @@ pub(super) fn file<B>(request: &Request<B>) -> HttpResponse {
     let headers = response.headers_mut();
     headers.extend(HeaderValue::try_from(tag).map(|tag| (ETAG, tag)));
     for (name, value) in [
-        // Revalidated on every visit, so that files of different versions are not mixed after an upgrade.
+        // Revalidated on every visit, so that files of different versions are not mixed after an
+        // upgrade.
         (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
         (VARY, HeaderValue::from_static("accept-encoding")),
         (CONTENT_SECURITY_POLICY, POLICY),

@@ -1,4 +1,5 @@
-//! `/health`, `/livez` and `/readyz`: health of the cluster, liveness of the process, readiness for traffic.
+//! `/health`, `/livez` and `/readyz`: health of the cluster, liveness of the process, readiness for
+//! traffic.
 
 use http::{Method, Request, StatusCode};
 use serde_json::json;

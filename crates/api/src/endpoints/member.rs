@@ -48,7 +48,8 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), NodeError>> + Send;
     /// Drains this member's clients before its removal.
     fn drain_own_clients(&self) -> impl Future<Output = ()> + Send;
-    /// Pauses the writes of other members until the in-flight calls of a member that is being removed have finished.
+    /// Pauses the writes of other members until the in-flight calls of a member that is being
+    /// removed have finished.
     fn pause_writes_for_removal(&self, leaving: MemberId) -> impl Future<Output = ()> + Send;
     /// Whether a downgrade is in progress.
     fn is_downgrading(&self) -> bool;
@@ -61,7 +62,8 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
             ..MemberReport::default()
         }
     }
-    /// Serves a repair request of a corrupt member. `can_repair`: whether it can expect its requests for data to be served.
+    /// Serves a repair request of a corrupt member. `can_repair`: whether it can expect its
+    /// requests for data to be served.
     fn serve_repair(
         &self,
         _: Request<Bytes>,
@@ -78,7 +80,8 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     }
     /// Raft's state, in the format of `/debug/vars`.
     fn raft_status(&self) -> Value;
-    /// The hash of the history up to `revision` (0: all), and the current revision. Errors have etcd's texts.
+    /// The hash of the history up to `revision` (0: all), and the current revision. Errors have
+    /// etcd's texts.
     fn hash_kv(&self, revision: i64) -> impl Future<Output = Result<(KvHash, i64), String>> + Send;
     /// Renews leases. Returns their TTLs; 0 for those that do not exist.
     fn keep_alive(
@@ -221,7 +224,8 @@ impl ServedMember for NodeHandle {
     async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), String> {
         let now = self.view().mvcc.revision();
         match self.storage.hash_kv(&Meter::default(), revision).await {
-            // The caller may run either release, and would raise a CORRUPT alarm for the other one's hash.
+            // The caller may run either release, and would raise a CORRUPT alarm for the other
+            // one's hash.
             Ok(hash) if hash.legacy_hash.is_some() => {
                 Err("releases differ in the hash of a revision that deletes all keys".to_owned())
             }

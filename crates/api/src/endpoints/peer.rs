@@ -1,6 +1,8 @@
-//! Endpoints for other members and their tools. `etcd_peer` handles raft traffic, which uses `/raft` and paths below it.
+//! Endpoints for other members and their tools. `etcd_peer` handles raft traffic, which uses
+//! `/raft` and paths below it.
 //!
-//! Once clients need credentials, a caller without a peer certificate gets no more here than from etcd (ADR 50).
+//! Once clients need credentials, a caller without a peer certificate gets no more here than from
+//! etcd (ADR 50).
 
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -99,7 +101,8 @@ const ROUTES: RouteTable<(Route, Callers)> = RouteTable(&[
     (APPLY_LEVEL_PATH, (Route::ApplyLevel, Callers::Anyone)),
     // Additional routes.
     (PROOF_PATH, (Route::Proof, Callers::Anyone)),
-    // A few flags, for members that can prove nothing: those of earlier releases, and one that waits for disk space with its ports closed.
+    // A few flags, for members that can prove nothing: those of earlier releases, and one that
+    // waits for disk space with its ports closed.
     ("/members/repair/health", (Route::Repair, Callers::Anyone)),
     ("/members/repair/record/*", (Route::Repair, Callers::Members)),
     ("/members/repair/database", (Route::Repair, Callers::Members)),
@@ -136,7 +139,8 @@ pub fn serve_peers<M: ServedMember>(
     serve_http(bound, serving, Audience::Peers, tls, response);
 }
 
-/// Serves other members while this one is being repaired, before its node has started: it only confirms its own requests.
+/// Serves other members while this one is being repaired, before its node has started: it only
+/// confirms its own requests.
 pub fn serve_proofs(bound: Bound, serving: &Serving, tls: Option<Arc<tls::Server>>) {
     let response = |_: &Arc<RemoteEnd>, request: Request<IncomingBody>| {
         std::future::ready(match request.uri().path() {
@@ -175,7 +179,8 @@ where
         if let Err(reason) = authorized {
             return forbidden(member, remote, route, &reason);
         }
-        // The first request of a member that has connected. Its proof must be known before it fetches a value.
+        // The first request of a member that has connected. Its proof must be known before it
+        // fetches a value.
         if route == Route::ApplyLevel {
             let confirming = authorize(endpoints, Callers::Members, headers);
             let _ = tokio::time::timeout(EARLY_PROOF_TIMEOUT, confirming).await;
@@ -275,7 +280,8 @@ async fn respond<M: ServedMember>(
         Route::HashKv => hash_kv(member, request).await?,
         Route::Drain => drain(member, &request.map(drop)).await?,
         Route::Repair => {
-            // The proof is not confirmed: `etcd cluster repair` asks in the name of a member, with a key of its own.
+            // The proof is not confirmed: `etcd cluster repair` asks in the name of a member, with
+            // a key of its own.
             let can_repair = remote.common_name.is_some()
                 || has_proof(request.headers())
                 || !clients_need_credentials(endpoints);

@@ -1,8 +1,9 @@
-//! The Archive service, which etcd does not have: streams the log to archivers and accepts their reports.
+//! The Archive service, which etcd does not have: streams the log to archivers and accepts their
+//! reports.
 //!
-//! Entries are read from the log files, on the threads for long reads, and only as fast as the client receives them.
-//! The member never waits for an archiver: one that is too slow gets an error once the log no longer has its next
-//! entry.
+//! Entries are read from the log files, on the threads for long reads, and only as fast as the
+//! client receives them. The member never waits for an archiver: one that is too slow gets an error
+//! once the log no longer has its next entry.
 
 use std::time::Duration;
 
@@ -122,7 +123,8 @@ impl Server {
 /// Who opened a stream. Unlike a token, it does not expire.
 struct Login {
     caller: Caller,
-    /// The password hash of a caller with a token. It detects a user that was deleted and recreated between two checks.
+    /// The password hash of a caller with a token. It detects a user that was deleted and recreated
+    /// between two checks.
     password_hash: Option<Bytes>,
 }
 
@@ -170,7 +172,8 @@ impl Following {
                 tokio::time::sleep(PAUSE).await;
             }
             let (applied, revision) = {
-                // The view that bounds the read decides, so no entry is sent that follows the loss of the permission.
+                // The view that bounds the read decides, so no entry is sent that follows the loss
+                // of the permission.
                 let view = self.node.view();
                 self.login.check(&view.auth).map_err(status::of)?;
                 check_encryption(self.is_encrypted, &view.auth)?;
@@ -227,7 +230,8 @@ impl Following {
     }
 }
 
-/// The text has the remedy, because archivers of all releases log it and report it to `etcdctl doctor`.
+/// The text has the remedy, because archivers of all releases log it and report it to
+/// `etcdctl doctor`.
 fn check_encryption(is_encrypted: bool, auth: &Auth) -> Result<(), Status> {
     if is_encrypted || auth.role(ENCRYPTION_ROLE).is_err() {
         return Ok(());

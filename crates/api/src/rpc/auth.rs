@@ -156,7 +156,8 @@ impl Server {
     ) -> Result<AuthUserChangePasswordResponse, Status> {
         self.caller(context).await?;
         let password = std::mem::take(&mut request.password);
-        // Without a password, the client's hash is stored. This allows moving users between clusters.
+        // Without a password, the client's hash is stored. This allows moving users between
+        // clusters.
         if !password.is_empty() {
             request.hashed_password = self.hash_password(context, password).await?;
         }

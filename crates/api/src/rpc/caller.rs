@@ -13,7 +13,8 @@ use etcd_core::auth::{AuthError, Caller, Right};
 use etcd_http::grpc::Context;
 use etcd_member::node::{Meter, NodeHandle};
 
-/// What identifies a client. The certificate's name comes from the listener, never from headers, which clients control.
+/// What identifies a client. The certificate's name comes from the listener, never from headers,
+/// which clients control.
 #[derive(Clone)]
 pub(super) struct Credentials {
     token: Option<HeaderValue>,
@@ -45,7 +46,8 @@ impl Credentials {
 }
 
 impl Server {
-    /// Identifies the caller and checks the right that the rpc requires. Permissions for keys are checked on access.
+    /// Identifies the caller and checks the right that the rpc requires. Permissions for keys are
+    /// checked on access.
     pub(super) async fn caller(&self, context: &Context) -> Result<Caller, Status> {
         if !self.node.is_auth_enabled() {
             return Ok(Caller::Anonymous);
@@ -54,7 +56,8 @@ impl Server {
         Box::pin(self.identify(&Credentials::of(context), context.right)).await
     }
 
-    /// Identifies and authorizes the caller for one message of a stream, during which users and tokens can change.
+    /// Identifies and authorizes the caller for one message of a stream, during which users and
+    /// tokens can change.
     pub(super) async fn identify(
         &self,
         credentials: &Credentials,
@@ -80,7 +83,8 @@ impl Server {
         Ok(caller)
     }
 
-    /// Names the user to the meter of a call whose handler has not identified the caller. Decides nothing.
+    /// Names the user to the meter of a call whose handler has not identified the caller. Decides
+    /// nothing.
     pub(super) fn identify_early(&self, context: &Context) {
         if context.meter.is_identified() || !self.node.is_auth_enabled() {
             return;
@@ -95,8 +99,8 @@ impl Server {
         user.iter().for_each(|user| context.meter.identify(user));
     }
 
-    /// Begins the audit record. Takes and returns the request, because borrowing it would keep a second copy in the future of
-    /// every call.
+    /// Begins the audit record. Takes and returns the request, because borrowing it would keep a
+    /// second copy in the future of every call.
     pub(super) fn begin_audit<'a, Q: Audited>(
         &'a self,
         context: &'a Context,

@@ -37,7 +37,8 @@ impl Server {
         request: MemberAddRequest,
     ) -> Result<MemberAddResponse, Status> {
         let peer_urls = checked(request.peer_ur_ls)?;
-        // The time is part of the ID, so that a member added again with the same URLs gets a new one, also within a second.
+        // The time is part of the ID, so that a member added again with the same URLs gets a new
+        // one, also within a second.
         let seconds = jiff::Timestamp::now().as_second();
         let membership = self.node.view().membership.clone();
         let mut ids = (seconds..).map(|seconds| member_id(&peer_urls, &seconds.to_string()));

@@ -52,7 +52,8 @@ impl Server {
         Err(self.unless_repairable(error))
     }
 
-    /// The error of a corrupt value advises deleting its key, which is wrong while a copy may exist.
+    /// The error of a corrupt value advises deleting its key, which is wrong while a copy may
+    /// exist.
     pub(super) fn unless_repairable(&self, error: Status) -> Status {
         if self.is_repairable(&error) {
             Status::unavailable(

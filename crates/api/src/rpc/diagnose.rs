@@ -1,5 +1,5 @@
-//! The callback for cluster diagnostics. Its rules are those of `etcdctl doctor`, which are implemented above this
-//! crate.
+//! The callback for cluster diagnostics. Its rules are those of `etcdctl doctor`, which are
+//! implemented above this crate.
 
 use std::pin::Pin;
 

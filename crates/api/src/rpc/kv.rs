@@ -147,7 +147,8 @@ impl Server {
         self.respond_to_write(context, response).await
     }
 
-    /// Serves a nested transaction that only reads, on a read replica. A voter proposes such a transaction instead, as etcd does.
+    /// Serves a nested transaction that only reads, on a read replica. A voter proposes such a
+    /// transaction instead, as etcd does.
     async fn nested_read(
         self: &Arc<Self>,
         context: &Context,
@@ -180,7 +181,8 @@ impl Server {
         }
     }
 
-    /// Builds the response to a write, including any ranges that the apply thread left to be read later.
+    /// Builds the response to a write, including any ranges that the apply thread left to be read
+    /// later.
     async fn respond_to_write<R: TryFrom<Response>>(
         self: &Arc<Self>,
         context: &Context,
@@ -238,7 +240,9 @@ impl Server {
         };
         let (fits, has_alarm) = state();
         if fits {
-            // On a full disk, reject the write before it is proposed, because even a rejected entry takes space in the log. Catch up first: the alarm may just have been disarmed through another member.
+            // On a full disk, reject the write before it is proposed, because even a rejected entry
+            // takes space in the log. Catch up first: the alarm may just have been disarmed through
+            // another member.
             let is_rejected = has_alarm
                 && self.node.disk_space().is_full
                 && Box::pin(self.node.read_index()).await.is_ok()

@@ -114,8 +114,8 @@ impl Server {
         })
     }
 
-    /// Requests that arrive together are handled together, because a follower has to ask the leader each time, and the leader
-    /// the other members.
+    /// Requests that arrive together are handled together, because a follower has to ask the leader
+    /// each time, and the leader the other members.
     pub(super) fn lease_keep_alive<B>(
         self: &Arc<Self>,
         context: &Context,
@@ -190,7 +190,8 @@ impl Server {
             }
         };
         if self.node.is_auth_enabled() {
-            // Users and tokens may have changed since the last message. Boxed for the same reason as in `node::leases`.
+            // Users and tokens may have changed since the last message. Boxed for the same reason
+            // as in `node::leases`.
             let checked = async {
                 let caller = self.identify(credentials, Right::User).await?;
                 let checked =

@@ -1,13 +1,15 @@
 //! The Lock and Election services, for clients without a library for locks.
 //!
-//! They make the same requests as such a library (module `locks`), so all clients exclude each other. A caller is
-//! identified once, when its call begins; its permissions are checked for every request. If it disconnects or its call
-//! fails while it waits, this member withdraws its key, with its own privileges: the caller's may have changed since.
+//! They make the same requests as such a library (module `locks`), so all clients exclude each
+//! other. A caller is identified once, when its call begins; its permissions are checked for every
+//! request. If it disconnects or its call fails while it waits, this member withdraws its key, with
+//! its own privileges: the caller's may have changed since.
 //!
-//! Calls with the same lease share a key, and a client may repeat its call at another member while the first one is
-//! partitioned. So each call writes the key, and withdraws it only at the revision of that write. Invariant: when a call
-//! succeeds, the last write is its own or was made to the head of the queue, so no other call can withdraw the key.
-//! That stays true, so the holder's further calls at this member need no write, as in etcd.
+//! Calls with the same lease share a key, and a client may repeat its call at another member while
+//! the first one is partitioned. So each call writes the key, and withdraws it only at the revision
+//! of that write. Invariant: when a call succeeds, the last write is its own or was made to the
+//! head of the queue, so no other call can withdraw the key. That stays true, so the holder's
+//! further calls at this member need no write, as in etcd.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -162,7 +164,8 @@ impl Server {
         })
     }
 
-    /// The caller of a call that may last longer than its token is valid: from now on, its current permissions count.
+    /// The caller of a call that may last longer than its token is valid: from now on, its current
+    /// permissions count.
     async fn lasting_caller(&self, context: &Context) -> Result<Caller, Status> {
         let caller = self.caller(context).await?;
         let Caller::User {
@@ -197,7 +200,8 @@ struct AbandonOnDrop(CancellationToken, Meter);
 
 impl Drop for AbandonOnDrop {
     fn drop(&mut self) {
-        // A write that waits for a leader is then dropped. One that has been sent still gets its result.
+        // A write that waits for a leader is then dropped. One that has been sent still gets its
+        // result.
         self.1.abandon();
         self.0.cancel();
     }
@@ -258,8 +262,8 @@ impl Keys {
         Ok(position)
     }
 
-    /// Joins a queue and waits to become its head, or until `leader_lost`: a member without a leader would not see that the
-    /// lock was acquired, and would block all other waiters.
+    /// Joins a queue and waits to become its head, or until `leader_lost`: a member without a
+    /// leader would not see that the lock was acquired, and would block all other waiters.
     async fn win(
         self,
         mut position: QueuePosition,
@@ -268,7 +272,8 @@ impl Keys {
     ) -> Result<Acquired, Status> {
         let gone = CancellationToken::new();
         let _waiting = AbandonOnDrop(gone.clone(), self.meter.clone());
-        // In a task of its own, so that the key can be deleted afterwards, and never while it is being created.
+        // In a task of its own, so that the key can be deleted afterwards, and never while it is
+        // being created.
         let won = tokio::spawn(async move {
             let (created, joined) = self.join(&mut position, value, &gone).await?;
             let turn = tokio::select! {
@@ -302,7 +307,8 @@ impl Keys {
         won.await.unwrap_or_else(|_| Err(status::stopped()))
     }
 
-    /// Creates the queue key, or takes it over from an earlier call. Also returns the header of the first request.
+    /// Creates the queue key, or takes it over from an earlier call. Also returns the header of the
+    /// first request.
     async fn join(
         &self,
         position: &mut QueuePosition,
@@ -338,8 +344,8 @@ fn cancelled() -> Status {
 }
 
 impl Server {
-    /// Deletes the queue key on behalf of a caller that may no longer be able to. It gives up after the request timeout, as etcd
-    /// does: a client library takes over a key without writing it.
+    /// Deletes the queue key on behalf of a caller that may no longer be able to. It gives up after
+    /// the request timeout, as etcd does: a client library takes over a key without writing it.
     async fn withdraw(&self, withdrawal: TxnRequest) {
         let attempts = async {
             let _place = self.lock_limits.leaving.acquire().await;

@@ -1,14 +1,16 @@
 //! Batches logins, so that they reach the log together.
 //!
-//! A login is a log entry because all members create its token. One by one, thousands of logins per second would keep the
-//! disk syncing without a pause, and every put would have to wait for another sync.
+//! A login is a log entry because all members create its token. One by one, thousands of logins per
+//! second would keep the disk syncing without a pause, and every put would have to wait for another
+//! sync.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Time between rounds. A login takes about as long at most; verifying its password the first time takes longer.
+/// Time between rounds. A login takes about as long at most; verifying its password the first time
+/// takes longer.
 const INTERVAL: Duration = Duration::from_millis(10);
 
 /// See the module documentation.

@@ -87,7 +87,8 @@ impl Server {
         let node = self.node.clone();
         // A task of its own continues if the client gives up.
         let work = tokio::spawn(async move {
-            // A compaction acknowledged by another member comes first. Without a leader, there can be none.
+            // A compaction acknowledged by another member comes first. Without a leader, there can
+            // be none.
             if node.status().leader != 0 {
                 let _ = node.read_index().await;
             }
@@ -218,7 +219,8 @@ impl Server {
         })
     }
 
-    /// Checks that the given version is a valid target for a downgrade: the minor version before the cluster's.
+    /// Checks that the given version is a valid target for a downgrade: the minor version before
+    /// the cluster's.
     async fn validate_downgrade(&self, version: &str) -> Result<String, Status> {
         let target = semver::Version::parse(version)
             .or_else(|_| semver::Version::parse(&format!("{version}.0")))
@@ -255,7 +257,8 @@ impl Server {
     }
 }
 
-/// Whether `target` is the minor version before the cluster's, and the data can be converted for it.
+/// Whether `target` is the minor version before the cluster's, and the data can be converted for
+/// it.
 fn is_downgrade_target(cluster: &semver::Version, target: &semver::Version) -> bool {
     target.major == cluster.major
         && Some(target.minor) == cluster.minor.checked_sub(1)

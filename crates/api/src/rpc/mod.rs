@@ -1,12 +1,14 @@
 //! The client API: gRPC services on top of a `NodeHandle`.
 //!
-//! [`Services::call`] handles an HTTP/2 request and is called by the listener. A call passes through
-//! `routes` (finds the method) → `etcd_http::grpc` (reads the request, applies the deadline, counts) → a handler in the file of
-//! its service → `status` (errors with etcd's texts). Every handler first calls `Server::check_call`, then checks its
-//! arguments, then the caller (`Server::caller`), then calls the member. There are no further layers.
+//! [`Services::call`] handles an HTTP/2 request and is called by the listener. A call passes
+//! through `routes` (finds the method) → `etcd_http::grpc` (reads the request, applies the
+//! deadline, counts) → a handler in the file of its service → `status` (errors with etcd's texts).
+//! Every handler first calls `Server::check_call`, then checks its arguments, then the caller
+//! (`Server::caller`), then calls the member. There are no further layers.
 //!
-//! Handlers run within the connection's own task: neither unary calls nor watches spawn tasks, except for those that wait
-//! for a lock. Reads of many keys run on separate threads, so that they do not delay others.
+//! Handlers run within the connection's own task: neither unary calls nor watches spawn tasks,
+//! except for those that wait for a lock. Reads of many keys run on separate threads, so that they
+//! do not delay others.
 //!
 //! Deliberately absent: HTTP/1 (module `endpoints`) and JSON (`etcd_http::json_api`).
 

@@ -20,8 +20,8 @@ use etcd_platform::metrics;
 
 /// Number of keys in the first message of a stream.
 const FIRST_CHUNK_KEYS: usize = 10;
-/// A view keeps its version of the index in memory, so every stream gets a new one at this interval. A compaction past its
-/// revision then ends it, as in etcd.
+/// A view keeps its version of the index in memory, so every stream gets a new one at this
+/// interval. A compaction past its revision then ends it, as in etcd.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(5);
 
 impl Server {
@@ -40,7 +40,8 @@ impl Server {
         let began = Instant::now();
         let mut memory = None;
         let result = loop {
-            // The first message is built here, where the range can still be restarted with a newer view.
+            // The first message is built here, where the range can still be restarted with a newer
+            // view.
             let result = self.read_latest(&request, &caller, |view| {
                 let mut range = view.range_stream(&request)?;
                 // A negative limit asks for one message, which needs its memory and a thread first.

@@ -1,5 +1,5 @@
-//! Responses to reads. Short ones are built immediately, others on the threads for long reads, incrementally as the
-//! client receives them.
+//! Responses to reads. Short ones are built immediately, others on the threads for long reads,
+//! incrementally as the client receives them.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -225,7 +225,8 @@ impl Server {
         }
     }
 
-    /// Plans a response and writes its first part. With `inline` it stops before anything that takes long.
+    /// Plans a response and writes its first part. With `inline` it stops before anything that
+    /// takes long.
     fn begin(
         &self,
         request: &impl Read,
@@ -277,7 +278,8 @@ impl Server {
         }
     }
 
-    /// A response that is short, but not in memory, already has its `memory`, so that it does not queue behind large ones.
+    /// A response that is short, but not in memory, already has its `memory`, so that it does not
+    /// queue behind large ones.
     async fn respond_long<R: Read>(
         self: &Arc<Self>,
         context: &Context,
@@ -365,7 +367,8 @@ impl Server {
         meter.describe(key, range_end);
         let mut read = self.node.begin_range(meter);
         read.needs(deferred.oldest());
-        // Only cold, or slow to plan. The response that `apply` would have built is not counted either.
+        // Only cold, or slow to plan. The response that `apply` would have built is not counted
+        // either.
         let mut is_counted = deferred.memory(true) > self.sizes.inline_bytes_max as u64;
         loop {
             let mut memory = Reservation::default();
@@ -407,7 +410,8 @@ impl Server {
     ) -> Result<ReadResponse, Status> {
         let about = begun.response.about.clone();
         read.needs_up_to(about.revision);
-        // An encoder takes far more memory than a short response, which the framing compresses without a wait.
+        // An encoder takes far more memory than a short response, which the framing compresses
+        // without a wait.
         let rest = if is_compressed(context)
             && !(begun.complete && about.bytes <= COMPRESSED_INLINE_MAX)
         {
@@ -504,7 +508,8 @@ impl Server {
     }
 }
 
-/// The error for a response that cannot be completed, normally because the disk had no room for its compacted records.
+/// The error for a response that cannot be completed, normally because the disk had no room for its
+/// compacted records.
 fn overtaken(error: MvccError) -> Status {
     tracing::warn!(%error, "a read was aborted before its client had received the whole response");
     match error {

@@ -1,19 +1,20 @@
-//! Maps revisions to timestamps, which etcd does not store: about one (revision, time) pair per minute for the last
-//! day.
+//! Maps revisions to timestamps, which etcd does not store: about one (revision, time) pair per
+//! minute for the last day.
 //!
-//! The pairs are persisted in a small file, used as a ring buffer, so that they survive a restart. The file is not
-//! synced: after a power failure the last pairs may be missing, and the changes of those minutes have no timestamp.
+//! The pairs are persisted in a small file, used as a ring buffer, so that they survive a restart.
+//! The file is not synced: after a power failure the last pairs may be missing, and the changes of
+//! those minutes have no timestamp.
 //!
-//! A second area of the file has each pair's position in the log. Earlier releases neither read nor write it, so its records
-//! repeat the revision, which shows whether they still belong to the pair.
+//! A second area of the file has each pair's position in the log. Earlier releases neither read nor
+//! write it, so its records repeat the revision, which shows whether they still belong to the pair.
 
 use std::collections::VecDeque;
 use std::io;
 
 use etcd_base::disk::DiskFile;
 
-/// One per minute for a day. An interval begins with a change and ends before the next sample, so there may be a few
-/// more.
+/// One per minute for a day. An interval begins with a change and ends before the next sample, so
+/// there may be a few more.
 const MARKS_MAX: usize = 1600;
 const MINUTE_MILLISECONDS: u64 = 60_000;
 /// Size of a pair in the file: two numbers, big-endian.
@@ -31,7 +32,8 @@ pub(super) struct RevisionTime {
     pub(super) time: i64,
     /// The applied index; 0 if an earlier release recorded it.
     pub(super) index: u64,
-    /// When this member observed it, in milliseconds since 1970; 0 if an earlier release recorded it.
+    /// When this member observed it, in milliseconds since 1970; 0 if an earlier release recorded
+    /// it.
     pub(super) observed: i64,
 }
 

@@ -54,7 +54,8 @@ macro_rules! admitting {
     };
 }
 
-/// Serves a unary call that an archiver repeats all day, also at learners. It is neither logged nor counted as a client request.
+/// Serves a unary call that an archiver repeats all day, also at learners. It is neither logged nor
+/// counted as a client request.
 macro_rules! periodic {
     ($server:ident $slow:ident $call:ident, $handler:ident) => {
         serve!($server $call, $handler, [], |_, _, _, _| {})
@@ -303,7 +304,8 @@ impl Services {
         let _ = self.server.audit.set(audit);
     }
 
-    /// Samples metrics and revision timestamps for the console every few seconds, until streams end.
+    /// Samples metrics and revision timestamps for the console every few seconds, until streams
+    /// end.
     pub async fn run_sampler(self, member_dir: PathBuf) {
         let Server {
             sampler,

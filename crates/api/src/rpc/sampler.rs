@@ -1,5 +1,5 @@
-//! Samples the member every few seconds: recent metrics for the console's charts, and revision timestamps. Together
-//! they use less than 75 kB.
+//! Samples the member every few seconds: recent metrics for the console's charts, and revision
+//! timestamps. Together they use less than 75 kB.
 
 use std::collections::VecDeque;
 use std::io;
@@ -99,7 +99,8 @@ impl Sampler {
         samples.filter(|sample| sample.time > after).collect()
     }
 
-    /// When a revision was written, in milliseconds since 1970; 0 if that is no longer known. `latest` is the current one.
+    /// When a revision was written, in milliseconds since 1970; 0 if that is no longer known.
+    /// `latest` is the current one.
     pub(super) fn time_of(&self, revision: i64, latest: i64) -> i64 {
         let now = RevisionTime {
             revision: latest,

@@ -54,7 +54,8 @@ pub struct Limits {
 /// Size allowed for a message in addition to the request it contains.
 const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
 impl Limits {
-    /// Maximum size of received messages, and of those sent unfragmented to watchers that support fragments.
+    /// Maximum size of received messages, and of those sent unfragmented to watchers that support
+    /// fragments.
     pub(super) fn message_bytes_max(&self) -> usize {
         self.request_bytes_max
             .saturating_add(REQUEST_OVERHEAD_BYTES)
@@ -184,8 +185,8 @@ impl Server {
         )
     }
 
-    /// [`Server::leader_guard`] for streams without an end, which would keep their connections open when the member
-    /// stops.
+    /// [`Server::leader_guard`] for streams without an end, which would keep their connections open
+    /// when the member stops.
     pub(super) fn endless_guard(
         &self,
         headers: &HeaderMap,
@@ -193,7 +194,8 @@ impl Server {
         self.or_stopped(self.leader_guard(headers))
     }
 
-    /// [`Server::endless_guard`] for keep-alives. It ends the stream sooner, so that the client can reach another member before its leases expire.
+    /// [`Server::endless_guard`] for keep-alives. It ends the stream sooner, so that the client can
+    /// reach another member before its leases expire.
     pub(super) fn renewal_guard(
         &self,
         headers: &HeaderMap,
@@ -211,8 +213,8 @@ impl Server {
         })
     }
 
-    /// [`Server::check_stream`] for keep-alives. A client whose stream was closed early must not get `no leader` for its next one
-    /// sooner than etcd would have closed the first (ADR 25).
+    /// [`Server::check_stream`] for keep-alives. A client whose stream was closed early must not
+    /// get `no leader` for its next one sooner than etcd would have closed the first (ADR 25).
     pub(super) fn admit_renewals(&self, context: &Context) -> Result<(), Status> {
         self.check_stream(context, false).map_err(|status| {
             let is_early = status.message() == status::no_leader().message()
@@ -333,11 +335,11 @@ async fn leader_lost(leader: Option<watch::Receiver<u64>>, timeout: Duration) ->
     }
 }
 
-/// Resolves once this member is probably partitioned from the others: it no longer leads, and no other member does, or it has
-/// found no leader for an election timeout.
+/// Resolves once this member is probably partitioned from the others: it no longer leads, and no
+/// other member does, or it has found no leader for an election timeout.
 ///
-/// etcd's clients fail over to the next endpoint after any error, but on "no leader" they also give up the leases of callers
-/// that require one.
+/// etcd's clients fail over to the next endpoint after any error, but on "no leader" they also give
+/// up the leases of callers that require one.
 async fn cut_off(mut leader: watch::Receiver<u64>, own: u64, election_timeout: Duration) -> Status {
     let mut before = 0;
     loop {
@@ -346,7 +348,8 @@ async fn cut_off(mut leader: watch::Receiver<u64>, own: u64, election_timeout: D
             before = now;
             leader.changed().await
         } else {
-            // A deposed leader that is still connected hears from its successor within a heartbeat interval.
+            // A deposed leader that is still connected hears from its successor within a heartbeat
+            // interval.
             let timeout = if before == own {
                 election_timeout / HEARTBEATS_PER_ELECTION
             } else {
@@ -377,7 +380,8 @@ mod tests {
     const OTHER: u64 = 2;
     const ELECTION: Duration = Duration::from_secs(1);
 
-    /// The time after which a member that sees these leaders, each after a pause, counts as partitioned.
+    /// The time after which a member that sees these leaders, each after a pause, counts as
+    /// partitioned.
     async fn cut_off_after(leaders: &[(u64, Duration)]) -> Option<Duration> {
         let (seen, leader) = watch::channel(leaders[0].0);
         let began = Instant::now();

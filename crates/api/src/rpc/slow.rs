@@ -1,5 +1,6 @@
-//! Log lines about slow requests: `request stats` for unary calls (for all of them at debug level), and `apply request
-//! took too long` for reads, even though they are served from a view and not applied.
+//! Log lines about slow requests: `request stats` for unary calls (for all of them at debug level),
+//! and `apply request took too long` for reads, even though they are served from a view and not
+//! applied.
 
 use std::fmt::Display;
 use std::sync::Arc;

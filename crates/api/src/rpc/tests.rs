@@ -325,7 +325,8 @@ fn unknown_methods_are_rejected() {
             let rejected = world.rejected(path, &PutRequest::default()).await;
             assert_eq!(rejected, ("12".into(), text.into()));
         }
-        // The HTTP library rejects a path without its slash, so none can lead past the table of rights.
+        // The HTTP library rejects a path without its slash, so none can lead past the table of
+        // rights.
         let path = "etcdserverpb.KV/Range".parse::<http::uri::PathAndQuery>();
         assert!(path.is_err());
     });
@@ -711,7 +712,8 @@ fn long_reads_do_not_run_on_connection_threads() {
             panic!("{response:?}")
         };
         assert_eq!((range.count, range.more, range.kvs.len()), (2_000, true, 1));
-        // They are written in one transaction, so the first one in key order has the highest revision.
+        // They are written in one transaction, so the first one in key order has the highest
+        // revision.
         assert_eq!(range.kvs[0].fields().key, "small 19 0");
     });
 }

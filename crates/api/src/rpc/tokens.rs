@@ -1,7 +1,7 @@
 //! Types of authentication tokens (`--auth-token`).
 //!
-//! Simple tokens are random texts known to the members. JSON Web Tokens are signed, so members do not have to store them, and
-//! whoever has the key can issue them.
+//! Simple tokens are random texts known to the members. JSON Web Tokens are signed, so members do
+//! not have to store them, and whoever has the key can issue them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -46,7 +46,8 @@ pub enum TokenOptionError {
 }
 
 impl TokenKind {
-    /// Parses the option and loads the keys it refers to. Errors have etcd's texts where these exist.
+    /// Parses the option and loads the keys it refers to. Errors have etcd's texts where these
+    /// exist.
     pub fn from_option(option: &str) -> Result<Self, TokenOptionError> {
         let invalid = || TokenOptionError::Invalid("auth: invalid auth options".to_owned());
         let mut parts = option.split(',');
@@ -365,8 +366,8 @@ impl Jwt {
     }
 }
 
-/// For fuzzing: verifies a token, either as given or made of a header and claims in two lines. The former must be invalid,
-/// because only this function has the key.
+/// For fuzzing: verifies a token, either as given or made of a header and claims in two lines. The
+/// former must be invalid, because only this function has the key.
 #[cfg(any(test, feature = "fuzz"))]
 pub fn verify_token(text: &str, is_whole: bool) {
     let (algorithm, key) = (hmac::HMAC_SHA256, b"only known here");

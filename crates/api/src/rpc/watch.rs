@@ -1,8 +1,8 @@
 //! The Watch service: passes requests of a stream to the hub, and turns deliveries into responses.
 //!
-//! All work for a stream happens while its response is polled, so it needs no task, and if the client does not receive,
-//! its requests wait as well. A delivery for many watchers results in one response for each, written one after the
-//! other into the same chunk of the response body.
+//! All work for a stream happens while its response is polled, so it needs no task, and if the
+//! client does not receive, its requests wait as well. A delivery for many watchers results in one
+//! response for each, written one after the other into the same chunk of the response body.
 
 mod writing;
 
@@ -32,8 +32,8 @@ use etcd_member::node::WatchStream;
 use etcd_platform::metrics;
 use etcd_storage::store::StoreError;
 
-/// Maximum number of watchers requested on a stream but not yet confirmed. Beyond that, further requests are not read,
-/// which only affects the client that sends them.
+/// Maximum number of watchers requested on a stream but not yet confirmed. Beyond that, further
+/// requests are not read, which only affects the client that sends them.
 const CREATES_OPEN_MAX: usize = 4096;
 /// The ID in responses that concern no watcher, or all of them.
 const NO_WATCH_ID: i64 = -1;
@@ -47,13 +47,14 @@ pub(super) struct Watch<B> {
     credentials: Credentials,
     /// A create request whose permissions are being checked. Further requests wait.
     checking: Option<Checking>,
-    /// The error of a rejected create request. It has no watch ID, so it waits for the responses to earlier ones, and
-    /// further requests wait for it.
+    /// The error of a rejected create request. It has no watch ID, so it waits for the responses to
+    /// earlier ones, and further requests wait for it.
     forbidden: Option<Status>,
     stream: WatchStream,
     /// The rest of a delivery.
     writing: Option<Writing>,
-    /// Fires at the next progress interval; set from the first watcher on that requests notifications.
+    /// Fires at the next progress interval; set from the first watcher on that requests
+    /// notifications.
     interval: Option<Pin<Box<Sleep>>>,
 }
 

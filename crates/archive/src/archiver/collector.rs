@@ -1,8 +1,10 @@
 //! Turns entries and barriers into log files. Does no I/O and reads no clock.
 //!
-//! A barrier waits until the log has reached its index. An entry was therefore committed after the last barrier that was reached, and
-//! before the first that waits. Entries are accepted only in the order of their indexes, and each file begins at the position where the
-//! previous one ended. The revision in a name is an upper bound: each change adds one, and barriers and response headers lower it again.
+//! A barrier waits until the log has reached its index. An entry was therefore committed after the
+//! last barrier that was reached, and before the first that waits. Entries are accepted only in the
+//! order of their indexes, and each file begins at the position where the previous one ended. The
+//! revision in a name is an upper bound: each change adds one, and barriers and response headers
+//! lower it again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,7 +34,8 @@ pub(super) struct Barrier {
 }
 
 impl Barrier {
-    /// The latest that any clock can read at an instant, in milliseconds since 1970. The monotonic clock cannot have jumped.
+    /// The latest that any clock can read at an instant, in milliseconds since 1970. The monotonic
+    /// clock cannot have jumped.
     pub(super) fn latest_at(&self, instant: Instant) -> i64 {
         let latest = self.observed.bounds.latest;
         match instant.checked_duration_since(self.responded) {
@@ -106,8 +109,8 @@ pub(super) struct Collector {
 }
 
 impl Collector {
-    /// Resumes after a tip, which a barrier has shown to be part of the member's log at `position`. Digests are chained before
-    /// they are keyed.
+    /// Resumes after a tip, which a barrier has shown to be part of the member's log at `position`.
+    /// Digests are chained before they are keyed.
     pub(super) fn new(tip: Tip, position: LogPosition, barrier: Barrier) -> Self {
         let tip = Tip { position, ..tip };
         let mut this = Self {
@@ -166,7 +169,8 @@ impl Collector {
     }
 
     pub(super) fn add_barrier(&mut self, mut barrier: Barrier) {
-        // A long round trip hides a difference between clocks, so it cannot show that one has ended.
+        // A long round trip hides a difference between clocks, so it cannot show that one has
+        // ended.
         if milliseconds(barrier.responded - barrier.sent) > TOLERANCE_MILLISECONDS {
             let known = self.last_barrier.observed.skew.max(self.tip.skew);
             barrier.observed.skew = barrier.observed.skew.max(known);
@@ -209,7 +213,8 @@ impl Collector {
         }
     }
 
-    /// Adds entries that arrived at an instant, when the wall clock read `now`, and calls `visit` with the position after each.
+    /// Adds entries that arrived at an instant, when the wall clock read `now`, and calls `visit`
+    /// with the position after each.
     pub(super) fn add(
         &mut self,
         response: FollowResponse,

@@ -29,10 +29,12 @@ pub(super) struct ArchiverContext {
     pub(super) stop: CancellationToken,
     /// The member that gets reports. The tailer sets it.
     pub(super) connected: RefCell<Option<Rc<dyn Source>>>,
-    /// The timeline being written. The tailer sets it; maintenance clears it if another cluster writes there, too.
+    /// The timeline being written. The tailer sets it; maintenance clears it if another cluster
+    /// writes there, too.
     pub(super) timeline: watch::Sender<Option<TimelineId>>,
-    /// Set by the tailer, and cleared by maintenance. After a reconnect, another archiver may still be sending entries that were
-    /// rolled back; after clocks were corrected, files may be dated wrongly.
+    /// Set by the tailer, and cleared by maintenance. After a reconnect, another archiver may still
+    /// be sending entries that were rolled back; after clocks were corrected, files may be dated
+    /// wrongly.
     pub(super) wants_audit: Cell<bool>,
 }
 

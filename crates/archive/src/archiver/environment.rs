@@ -1,4 +1,5 @@
-//! An archiver's external dependencies: members, a clock and logging. The simulation replaces all of them.
+//! An archiver's external dependencies: members, a clock and logging. The simulation replaces all
+//! of them.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -31,7 +32,8 @@ pub trait Environment {
     fn tell(&self, _event: ArchiverEvent<'_>) {}
 }
 
-/// One connection to a member. Calls fail once it is lost: after a reconnect, another history may respond.
+/// One connection to a member. Calls fail once it is lost: after a reconnect, another history may
+/// respond.
 #[async_trait(?Send)]
 pub trait Source {
     async fn barrier(&self) -> Result<BarrierResponse, String>;

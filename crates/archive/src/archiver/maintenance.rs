@@ -1,9 +1,12 @@
-//! Keeps a timeline restorable: checks that the store still has it, takes snapshots, and applies retention.
+//! Keeps a timeline restorable: checks that the store still has it, takes snapshots, and applies
+//! retention.
 //!
-//! * A snapshot is uploaded only after the log up to its index, so nobody can continue the log with another history from before it.
-//! * The timeline counts as restorable while the log after its latest snapshot reaches the last uploaded file. Otherwise a snapshot is due.
-//! * Retention works on an audit's listing, and leaves timelines with a conflict alone. A file that cannot be read for that check
-//!   suspends retention, but not snapshots.
+//! * A snapshot is uploaded only after the log up to its index, so nobody can continue the log with
+//!   another history from before it.
+//! * The timeline counts as restorable while the log after its latest snapshot reaches the last
+//!   uploaded file. Otherwise a snapshot is due.
+//! * Retention works on an audit's listing, and leaves timelines with a conflict alone. A file that
+//!   cannot be read for that check suspends retention, but not snapshots.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -44,7 +47,8 @@ pub(super) struct Maintenance<'a> {
     has_upload_failed: Cell<bool>,
     /// Whether a snapshot that is exempt from retention was requested.
     keeps_next: bool,
-    /// Whether it is yet to be checked that the latest state can be restored with this archiver's keys alone.
+    /// Whether it is yet to be checked that the latest state can be restored with this archiver's
+    /// keys alone.
     may_have_new_keys: bool,
     /// The last log file of the archiver that ran here before.
     inherited: Option<LogName>,
@@ -56,7 +60,8 @@ struct TimelineState {
     /// The snapshot from which its latest point is restored.
     base: Option<SnapshotName>,
     audit_at: Instant,
-    /// An additional audit, once the first files after a reconnect or a change of clocks are in the store.
+    /// An additional audit, once the first files after a reconnect or a change of clocks are in the
+    /// store.
     recheck_at: Option<Instant>,
     needs_snapshot: bool,
     is_pruned: bool,
@@ -181,7 +186,8 @@ impl<'a> Maintenance<'a> {
         Ok(true)
     }
 
-    /// Finds out from a listing whether the latest point can be restored. Returns why a file could not be checked for conflicts.
+    /// Finds out from a listing whether the latest point can be restored. Returns why a file could
+    /// not be checked for conflicts.
     async fn audit(&mut self, tended: &mut TimelineState) -> Result<Option<String>, String> {
         let (context, id) = (self.context, tended.id);
         let health = &context.health;
@@ -374,7 +380,8 @@ impl<'a> Maintenance<'a> {
         let bytes = Name::Snapshot(name).bytes().unwrap_or(0);
         let require_room =
             async || require_headroom(context.environment.shared_disk().await, bytes);
-        // Also before the wait: the log may lack room too, and meanwhile no audit can apply a shorter retention.
+        // Also before the wait: the log may lack room too, and meanwhile no audit can apply a
+        // shorter retention.
         require_room()
             .await
             .inspect_err(|_| self.has_upload_failed.set(true))?;

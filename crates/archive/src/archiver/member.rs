@@ -69,7 +69,8 @@ impl Upstream {
         Ok((next(&mut entries).await?, entries))
     }
 
-    /// The position after the entries `first..=last`, which the member must have applied. `None` without an anchor among them.
+    /// The position after the entries `first..=last`, which the member must have applied. `None`
+    /// without an anchor among them.
     ///
     /// The second one is what an archiver of an earlier release computes, which ignores redactions.
     async fn read(&self, first: u64, last: u64) -> Result<Option<[LogPosition; 2]>, FollowError> {
@@ -89,7 +90,8 @@ impl Upstream {
         Ok((position.anchor > 0).then_some([position, earlier]))
     }
 
-    /// The position of an applied entry. If the log has no anchor, it gets a digest that matches nothing.
+    /// The position of an applied entry. If the log has no anchor, it gets a digest that matches
+    /// nothing.
     pub(super) async fn position_of(&self, index: u64) -> Result<LogPosition, String> {
         // Entry by entry at first, because the log may begin right before.
         let distances = (0..8).chain([16, 256, ANCHOR_DISTANCE_MAX]);
@@ -108,7 +110,8 @@ impl Upstream {
         })
     }
 
-    /// Compares an archived position with the log. The barrier must be later than the archiving of that position.
+    /// Compares an archived position with the log. The barrier must be later than the archiving of
+    /// that position.
     pub(super) async fn overlap(
         &self,
         (position, key): (LogPosition, DigestKey),

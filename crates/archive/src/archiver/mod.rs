@@ -1,4 +1,5 @@
-//! The archiver: keeps hourly snapshots of a cluster, and every change between them, until it is stopped.
+//! The archiver: keeps hourly snapshots of a cluster, and every change between them, until it is
+//! stopped.
 //!
 //! ```text
 //!   member ──► tailer (resume, session, collector) ────► outbox ──► store
@@ -7,8 +8,9 @@
 //!   member ◄── health
 //! ```
 //!
-//! Every failure is retried. While the store is unreachable, files are queued locally; while the members are unreachable, their
-//! logs retain the entries. Whenever a member's log cannot be proved to continue the archive, a new timeline starts.
+//! Every failure is retried. While the store is unreachable, files are queued locally; while the
+//! members are unreachable, their logs retain the entries. Whenever a member's log cannot be proved
+//! to continue the archive, a new timeline starts.
 
 mod backoff;
 mod collector;
@@ -64,8 +66,8 @@ pub struct Archiver {
 }
 
 impl Archiver {
-    /// Archives until `stop`. `keep` requests a snapshot that is exempt from retention. Returns whether every file was
-    /// uploaded or stays queued. Only fails if the spool cannot be read.
+    /// Archives until `stop`. `keep` requests a snapshot that is exempt from retention. Returns
+    /// whether every file was uploaded or stays queued. Only fails if the spool cannot be read.
     pub async fn run(mut self, stop: CancellationToken, keep: &Notify) -> Result<bool, String> {
         let environment = self.environment;
         let health = Rc::new(Health::new(environment.clone()));

@@ -1,11 +1,12 @@
-//! The ordered upload queue. While the store is unreachable, files are spooled to local disk, because members keep only a few
-//! hundred megabytes of log, which may cover less than a minute.
+//! The ordered upload queue. While the store is unreachable, files are spooled to local disk,
+//! because members keep only a few hundred megabytes of log, which may cover less than a minute.
 //!
-//! The queue has the layout of an archive and records the last uploaded file, so a restarted archiver resumes without the
-//! store.
+//! The queue has the layout of an archive and records the last uploaded file, so a restarted
+//! archiver resumes without the store.
 //!
-//! Files are uploaded one at a time, in the order in which they were added, and leave the queue only once the store has them or their
-//! spooled copy is gone. Sending a file twice is harmless. The first upload follows a listing, so that encrypted and unencrypted files do not mix.
+//! Files are uploaded one at a time, in the order in which they were added, and leave the queue
+//! only once the store has them or their spooled copy is gone. Sending a file twice is harmless.
+//! The first upload follows a listing, so that encrypted and unencrypted files do not mix.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -48,8 +49,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The local directory for files that await upload.
 pub struct Spool {
     pub storage: Arc<dyn Storage>,
-    /// Free space on the spool's disk. The queue never takes more than it leaves free, since the disk may be a
-    /// member's.
+    /// Free space on the spool's disk. The queue never takes more than it leaves free, since the
+    /// disk may be a member's.
     pub free_bytes: Box<dyn Fn() -> Result<u64, String>>,
     /// Whether it outlasts this process.
     pub is_durable: bool,
@@ -68,7 +69,8 @@ pub(super) struct Outbox {
     store: Arc<dyn Storage>,
     spool: Spool,
     encryption: Option<Encryption>,
-    /// Whether the last listing showed that sending would mix encrypted and unencrypted files; `None`: there was none.
+    /// Whether the last listing showed that sending would mix encrypted and unencrypted files;
+    /// `None`: there was none.
     is_location_mixed: Cell<Option<bool>>,
     environment: Rc<dyn Environment>,
     health: Rc<Health>,
@@ -138,7 +140,8 @@ impl Outbox {
         })
     }
 
-    /// Lists the store, and fails if this archiver must not write to it. A missing directory counts as empty.
+    /// Lists the store, and fails if this archiver must not write to it. A missing directory counts
+    /// as empty.
     pub(super) async fn list(&self) -> Result<Catalog, String> {
         let files = match self.store.list().await {
             Err(StorageError::Missing(_)) => {
@@ -157,7 +160,8 @@ impl Outbox {
         self.is_location_mixed.get() == Some(true)
     }
 
-    /// Lets the next archiver resume an encrypted timeline without the store. If this fails, it asks the store.
+    /// Lets the next archiver resume an encrypted timeline without the store. If this fails, it
+    /// asks the store.
     pub(super) async fn save_digest_key(&self, timeline: TimelineId, key: DigestKey) {
         let record = [timeline.to_string().as_bytes(), key.as_bytes()].concat();
         if let Some(encryption) = &self.encryption
@@ -167,7 +171,8 @@ impl Outbox {
         }
     }
 
-    /// Lets the next archiver notice a record that has expired. If this fails, the other archivers still do.
+    /// Lets the next archiver notice a record that has expired. If this fails, the other archivers
+    /// still do.
     pub(super) async fn save_retention(&self, records: &[RetentionRecord]) {
         let names = Vec::from_iter(records.iter().map(ToString::to_string));
         let _ = self
@@ -401,7 +406,8 @@ impl Outbox {
             .await;
     }
 
-    /// Keeps what has not been sent for the next archiver, or reports that it is lost. Returns whether nothing is lost.
+    /// Keeps what has not been sent for the next archiver, or reports that it is lost. Returns
+    /// whether nothing is lost.
     pub(super) async fn close(&self) -> bool {
         let spooled = self.spool_all().await;
         let waiting = self.waiting.borrow();

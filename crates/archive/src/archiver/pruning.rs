@@ -9,15 +9,18 @@ use crate::retention::Retention;
 use crate::retention_record::RetentionRecord;
 use etcd_base::fault::{Fault, is_planted};
 
-/// Failed attempts to delete the same file, one per snapshot, after which the archiver reports an error.
+/// Failed attempts to delete the same file, one per snapshot, after which the archiver reports an
+/// error.
 const REFUSALS_MAX: u32 = 3;
 
 pub(super) struct Pruner<'a> {
     context: &'a ArchiverContext,
     settings: RetentionSettings,
-    /// The latest snapshot when a shorter setting was announced. It applies from the next one, so that a mistake can be corrected.
+    /// The latest snapshot when a shorter setting was announced. It applies from the next one, so
+    /// that a mistake can be corrected.
     announced_at: Option<Option<SnapshotName>>,
-    /// Whether an archiver of an earlier release writes here. It prunes by itself, and may keep more than the archive has by now.
+    /// Whether an archiver of an earlier release writes here. It prunes by itself, and may keep
+    /// more than the archive has by now.
     is_suspended: bool,
     /// The policy after the last audit.
     policy: Option<Retention>,
@@ -43,8 +46,8 @@ impl<'a> Pruner<'a> {
         }
     }
 
-    /// Whether an archiver of an earlier release writes to this store; `None`: the member does not say. Its report alone proves nothing,
-    /// because each host may have a directory of that name.
+    /// Whether an archiver of an earlier release writes to this store; `None`: the member does not
+    /// say. Its report alone proves nothing, because each host may have a directory of that name.
     async fn has_earlier_neighbour(&self, catalog: &Catalog) -> Option<bool> {
         if !self.context.outbox.has_other_writer(catalog) {
             return Some(false);
@@ -59,8 +62,8 @@ impl<'a> Pruner<'a> {
         )
     }
 
-    /// Brings this archiver's record up to date. Returns whether pruning is due. `may_be_full`: writes fail, so no next
-    /// snapshot may come before something is deleted.
+    /// Brings this archiver's record up to date. Returns whether pruning is due. `may_be_full`:
+    /// writes fail, so no next snapshot may come before something is deleted.
     pub(super) async fn update(
         &mut self,
         catalog: &Catalog,
@@ -92,7 +95,8 @@ impl<'a> Pruner<'a> {
         let has_earlier_neighbour = self.has_earlier_neighbour(catalog).await;
         self.is_suspended = has_earlier_neighbour != Some(false);
         let infers_all = own.is_empty() && others.is_empty() || has_earlier_neighbour == Some(true);
-        // A new archiver cannot tell whether a record has expired. Surplus hours and days may just await their deletion.
+        // A new archiver cannot tell whether a record has expired. Surplus hours and days may just
+        // await their deletion.
         let infers_weeks = own.is_empty() && known.is_empty() && refreshes;
         if infers_all || infers_weeks {
             let least = policy_of(own.iter().chain(&others))
@@ -184,7 +188,8 @@ impl<'a> Pruner<'a> {
             .map_err(|error| error.to_string())
     }
 
-    /// Follows [`Self::update`] with the same catalog. Returns whether it has deleted files. Nothing is lost if it fails.
+    /// Follows [`Self::update`] with the same catalog. Returns whether it has deleted files.
+    /// Nothing is lost if it fails.
     pub(super) async fn prune(&mut self, catalog: &Catalog, id: TimelineId) -> bool {
         let Some(policy) = self.policy.filter(|_| !self.is_suspended) else {
             return false;
@@ -196,7 +201,8 @@ impl<'a> Pruner<'a> {
             Some(Name::Log(it)) => Some(it.time),
             _ => None,
         });
-        // First, because a failure or a stop may come after some are gone. A store that keeps refusing would fill the journal.
+        // First, because a failure or a stop may come after some are gone. A store that keeps
+        // refusing would fill the journal.
         let has_failed = self.errors[1].is_some();
         let log = || {
             for files in describe(&obsolete) {

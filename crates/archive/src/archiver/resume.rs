@@ -1,8 +1,10 @@
-//! Selects where an archiver resumes after connecting: in a timeline that the member's log provably continues, or in a new one.
+//! Selects where an archiver resumes after connecting: in a timeline that the member's log provably
+//! continues, or in a new one.
 //!
-//! The proof is the digest of the timeline's last position, recomputed from the member's log after a barrier. A new timeline is announced
-//! with a file without entries. Of archivers that announce one together, those that can continue a rival's withdraw their own: the higher
-//! generation wins, then the lower ID. If both remain, readers compare their content.
+//! The proof is the digest of the timeline's last position, recomputed from the member's log after
+//! a barrier. A new timeline is announced with a file without entries. Of archivers that announce
+//! one together, those that can continue a rival's withdraw their own: the higher generation wins,
+//! then the lower ID. If both remain, readers compare their content.
 
 use std::time::Duration;
 
@@ -180,7 +182,8 @@ impl<'a> Resumption<'a> {
         Ok(None)
     }
 
-    /// Starts a timeline, unless another archiver does so at the same time. `before`: the one that this archiver has followed.
+    /// Starts a timeline, unless another archiver does so at the same time. `before`: the one that
+    /// this archiver has followed.
     pub(super) async fn start(
         &self,
         catalog: &Catalog,
@@ -232,7 +235,8 @@ impl<'a> Resumption<'a> {
             })
             .collect();
 
-        // A file without entries announces it. If it cannot be written, maintenance may have to make room first.
+        // A file without entries announces it. If it cannot be written, maintenance may have to
+        // make room first.
         let closed = collector.close();
         let sealed = seal(closed.name, &closed.file, encryption);
         let (name, content) = sealed.map_err(|error| error.to_string())?;
@@ -260,7 +264,8 @@ impl<'a> Resumption<'a> {
             tokio::time::sleep(SETTLE).await;
             let catalog = context.outbox.list().await;
             if context.outbox.is_location_mixed() {
-                // An archiver of the other mode has started at the same time, and this file would block it forever.
+                // An archiver of the other mode has started at the same time, and this file would
+                // block it forever.
                 let _ = context.store.delete(&announced).await;
             }
             let catalog = catalog?;
@@ -289,7 +294,8 @@ impl<'a> Resumption<'a> {
         Ok(collector)
     }
 
-    /// The timeline that the member's history forked from, and the last entry and revision that they are known to share.
+    /// The timeline that the member's history forked from, and the last entry and revision that
+    /// they are known to share.
     async fn parent(
         &self,
         catalog: &Catalog,

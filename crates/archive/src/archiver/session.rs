@@ -1,8 +1,9 @@
 //! Archives the log of one member, for as long as it stays connected and has a leader.
 //!
-//! Entries, barriers and snapshots come over one connection, so they are of one history. While a snapshot is downloaded, the session records
-//! the digest of each entry, and names the snapshot with that of its index once the log has reached it. A session that ends closes its
-//! open file, so the next one continues from its tip.
+//! Entries, barriers and snapshots come over one connection, so they are of one history. While a
+//! snapshot is downloaded, the session records the digest of each entry, and names the snapshot
+//! with that of its index once the log has reached it. A session that ends closes its open file, so
+//! the next one continues from its tip.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -80,8 +81,8 @@ impl<'a> LogSession<'a> {
         }
     }
 
-    /// Runs until the archiver stops, the member fails or the timeline is cleared by maintenance. Returns where the log
-    /// ends.
+    /// Runs until the archiver stops, the member fails or the timeline is cleared by maintenance.
+    /// Returns where the log ends.
     pub(super) async fn run(
         mut self,
         orders: &mut mpsc::Receiver<SnapshotOrder>,

@@ -21,7 +21,8 @@ use etcd_base::fault::{Fault, is_planted};
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A session that lasted this long was no failed attempt.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// How long a new timeline waits for the files of the old one. A full store may take none before retention has run.
+/// How long a new timeline waits for the files of the old one. A full store may take none before
+/// retention has run.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 /// Time after which a store that has not responded is reported.
 const LISTING_MAX: Duration = Duration::from_secs(60);
@@ -29,7 +30,8 @@ const LISTING_MAX: Duration = Duration::from_secs(60);
 const OPTIONAL_LISTING_MAX: Duration = Duration::from_secs(20);
 /// A timeline that gets no file for this long has no archiver.
 const QUIET_MAX: Duration = Duration::from_secs(30);
-/// How long a growing timeline is waited for. It may be a clone's, which never reaches the member's log.
+/// How long a growing timeline is waited for. It may be a clone's, which never reaches the member's
+/// log.
 const CATCH_UP_MAX: Duration = Duration::from_secs(300);
 
 /// A wait for another archiver, whose timeline ends before the members' logs begin.
@@ -184,7 +186,8 @@ impl<'a> Tailer<'a> {
         Ok(Some((upstream, collector)))
     }
 
-    /// Whether another archiver may yet bring a timeline up to the member's log, as after this host has joined by a snapshot.
+    /// Whether another archiver may yet bring a timeline up to the member's log, as after this host
+    /// has joined by a snapshot.
     fn is_catching_up(&mut self, ends: Option<Timestamp>) -> bool {
         let Some(ends) = ends.filter(|_| !is_planted(Fault::ForkGrowingTimeline)) else {
             return false;

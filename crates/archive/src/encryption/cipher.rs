@@ -138,7 +138,8 @@ pub struct Encryption {
 }
 
 impl Encryption {
-    /// The last key of the file is the archive key. Without `recovery_keys`, those that the file names apply.
+    /// The last key of the file is the archive key. Without `recovery_keys`, those that the file
+    /// names apply.
     pub fn of_file(file: IdentityFile, recovery_keys: Vec<PublicKey>) -> Result<Self, String> {
         match (recovery_keys.is_empty(), file.recovery_keys.is_empty()) {
             (true, _) => Self::new(file.keys, file.recovery_keys),

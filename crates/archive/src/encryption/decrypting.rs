@@ -1,4 +1,5 @@
-//! A store whose encrypted files are read as plaintext. Everything else passes through, so sizes are those of the ciphertext.
+//! A store whose encrypted files are read as plaintext. Everything else passes through, so sizes
+//! are those of the ciphertext.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -102,7 +103,8 @@ impl Storage for Decrypting {
         let (keyring, to) = (self.keyring.clone(), copy.to_owned());
         let decrypted = tokio::task::spawn_blocking(move || {
             let decrypted = keyring.decrypt_file(Some(keys), &from, &to);
-            // Only frees space: the caller removes the directory. A local archive's own file is not at this path.
+            // Only frees space: the caller removes the directory. A local archive's own file is not
+            // at this path.
             let _ = std::fs::remove_file(downloaded);
             decrypted
         });

@@ -1,4 +1,5 @@
-//! age's keys, and the files that contain them. No message quotes its input, which may be a private key.
+//! age's keys, and the files that contain them. No message quotes its input, which may be a private
+//! key.
 
 #![allow(deprecated, reason = "X25519 is the only kind of key before age 1.3")]
 
@@ -116,7 +117,8 @@ impl PrivateKey {
         key
     }
 
-    /// Generates a key that can be used together with these: age does not mix post-quantum keys with others.
+    /// Generates a key that can be used together with these: age does not mix post-quantum keys
+    /// with others.
     pub fn generate(recovery_keys: &[PublicKey]) -> Self {
         Self::new(if recovery_keys.iter().any(PublicKey::is_post_quantum) {
             Secret::PostQuantum(Box::new(pq::Identity::generate()))

@@ -1,7 +1,8 @@
 //! Encryption of an archive's files with [age](https://c2sp.org/age) (ADR 45).
 //!
-//! Writers encrypt a file before they name it, because its name states its size and its keys. Readers get plaintext from
-//! [`Decrypting`], which decides from the name alone whether a key is missing.
+//! Writers encrypt a file before they name it, because its name states its size and its keys.
+//! Readers get plaintext from [`Decrypting`], which decides from the name alone whether a key is
+//! missing.
 
 mod cipher;
 mod decrypting;

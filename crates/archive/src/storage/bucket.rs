@@ -1,8 +1,10 @@
-//! An archive in an object store: Amazon S3, Google Cloud Storage, Azure Blob Storage or a compatible service.
+//! An archive in an object store: Amazon S3, Google Cloud Storage, Azure Blob Storage or a
+//! compatible service.
 //!
-//! Each page, part and batch is a request with retries of its own, and a download resumes where it was interrupted, so nothing
-//! limits the duration of a whole operation. Operations run on a runtime of the bucket: pooled connections and the lock on cached
-//! credentials would otherwise depend on a caller's runtime, which may be blocked or gone.
+//! Each page, part and batch is a request with retries of its own, and a download resumes where it
+//! was interrupted, so nothing limits the duration of a whole operation. Operations run on a
+//! runtime of the bucket: pooled connections and the lock on cached credentials would otherwise
+//! depend on a caller's runtime, which may be blocked or gone.
 
 use std::fs::File;
 use std::io;
@@ -283,7 +285,8 @@ impl Requests {
         Ok(files)
     }
 
-    /// Reads a page and advances `token`. Timelines are listed recursively, the archive's own directory is not.
+    /// Reads a page and advances `token`. Timelines are listed recursively, the archive's own
+    /// directory is not.
     async fn page(
         &self,
         directory: &Path,
@@ -317,7 +320,8 @@ impl Requests {
         let (path, action) = (self.path(name)?, format!("find {name}"));
         let client = &self.clients.usual;
         let found = match self.retried(&action, || client.head(&path)).await {
-            // The response to HEAD has no body: only GET tells a missing file from a missing bucket.
+            // The response to HEAD has no body: only GET tells a missing file from a missing
+            // bucket.
             Err(error)
                 if !failure::is_transient(&error)
                     && failure::response(&error).is_some_and(|it| it.code.is_empty()) =>
@@ -403,7 +407,8 @@ impl Requests {
         }
     }
 
-    /// Whether the write that `used` failed at should be repeated, because writes have checksums from now on.
+    /// Whether the write that `used` failed at should be repeated, because writes have checksums
+    /// from now on.
     fn switches_to_checksums(&self, used: &Arc<dyn StoreApi>, error: &Error) -> bool {
         let is_demanded = failure::response(error).is_some_and(ErrorResponse::demands_checksum);
         self.needs_checksums
@@ -426,8 +431,9 @@ impl Requests {
         }
     }
 
-    /// Whether a write was refused only because it would replace its own file, which an earlier attempt or another archiver has
-    /// written. An immutable bucket refuses that, and so does Google without the permission to delete.
+    /// Whether a write was refused only because it would replace its own file, which an earlier
+    /// attempt or another archiver has written. An immutable bucket refuses that, and so does
+    /// Google without the permission to delete.
     async fn is_already_written(&self, name: &str, size: u64, error: &Error) -> bool {
         let is_refusal = |it: &ErrorResponse| it.is_immutable() || it.code == "AccessDenied";
         failure::response(error).is_some_and(is_refusal) && self.size(name).await == Ok(size)

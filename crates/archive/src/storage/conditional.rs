@@ -1,4 +1,5 @@
-//! Small objects that are changed by compare-and-swap, for a witness. Requests run on the caller's runtime.
+//! Small objects that are changed by compare-and-swap, for a witness. Requests run on the caller's
+//! runtime.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use etcd_platform::net::observe_connection;
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Some stores close a connection after an error response, so several in the pool may be dead.
 const RECONNECTS_MAX: usize = 5;
-/// Google and Cloudflare accept one write per second to an object. A request that they throttle is repeated for this long.
+/// Google and Cloudflare accept one write per second to an object. A request that they throttle is
+/// repeated for this long.
 const THROTTLED_MAX: Duration = Duration::from_secs(3);
 const THROTTLED_PAUSE: Duration = Duration::from_millis(200);
 const READ: &str = "read";
@@ -62,7 +64,8 @@ impl ConditionalBucket {
         })
     }
 
-    /// Limits the time for which a request waits for its response. Name resolution and connecting have their own timeouts.
+    /// Limits the time for which a request waits for its response. Name resolution and connecting
+    /// have their own timeouts.
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
@@ -73,8 +76,9 @@ impl ConditionalBucket {
         read.map_err(|failure| self.explain(READ, name, &failure))
     }
 
-    /// Like [`Self::get`], for credentials that may not list the bucket. Stores then deny access to a missing object, which
-    /// differs from a real denial in that its `sibling`, which must exist, is readable.
+    /// Like [`Self::get`], for credentials that may not list the bucket. Stores then deny access to
+    /// a missing object, which differs from a real denial in that its `sibling`, which must exist,
+    /// is readable.
     pub async fn get_beside(
         &self,
         name: &str,
@@ -103,8 +107,8 @@ impl ConditionalBucket {
         self.retrying(get).await
     }
 
-    /// Replaces this version of an object, or else creates it. `None`: the condition does not hold, perhaps because of an
-    /// earlier attempt.
+    /// Replaces this version of an object, or else creates it. `None`: the condition does not hold,
+    /// perhaps because of an earlier attempt.
     pub async fn put(
         &self,
         name: &str,
@@ -118,7 +122,8 @@ impl ConditionalBucket {
             && let Ok(Some((_, [Some(tag), version]))) = self.read(name).await
             && replaced[0].as_ref() == Some(&tag)
         {
-            // The store has rejected the object's current tag. Ceph 16 accepts it only without its quotes.
+            // The store has rejected the object's current tag. Ceph 16 accepts it only without its
+            // quotes.
             let unquoted = [Some(tag.trim_matches('"').to_owned()), version];
             written = self.write(name, &content, Some(unquoted)).await;
         }
@@ -237,7 +242,8 @@ impl AttemptError {
         matches!(self.response(), Some((403, "AccessDenied")))
     }
 
-    /// Other responses with 409, such as Azure's for an immutable blob, would not change with another version.
+    /// Other responses with 409, such as Azure's for an immutable blob, would not change with
+    /// another version.
     fn is_conflict(&self) -> bool {
         matches!(
             self.response(),

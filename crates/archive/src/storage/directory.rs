@@ -1,6 +1,7 @@
 //! An archive in a directory.
 //!
-//! A file appears under its name once it is complete and durable. Until then it has a temporary name that readers ignore.
+//! A file appears under its name once it is complete and durable. Until then it has a temporary
+//! name that readers ignore.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
@@ -23,7 +24,8 @@ use etcd_base::disk::sync_parent;
 const LOST_AND_FOUND: &str = "lost+found";
 /// The name prefix of incomplete files and directories.
 const UNFINISHED: &str = ".etcd-archive-";
-/// The file in a scratch directory that is locked for as long as the directory is in use. It contains the [`host_id`].
+/// The file in a scratch directory that is locked for as long as the directory is in use. It
+/// contains the [`host_id`].
 const LOCK: &str = ".lock";
 /// Time without a change after which an incomplete file counts as abandoned.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
@@ -238,7 +240,8 @@ fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Only a missing `directory` is `NotFound`. Entries may vanish meanwhile, because another archiver deletes them.
+/// Only a missing `directory` is `NotFound`. Entries may vanish meanwhile, because another archiver
+/// deletes them.
 fn files(directory: &Path) -> io::Result<Vec<(String, u64)>> {
     let mut files = Vec::new();
     for (name, path) in entries(directory)? {
@@ -265,7 +268,8 @@ fn files(directory: &Path) -> io::Result<Vec<(String, u64)>> {
     Ok(files)
 }
 
-/// Names and paths of what is not hidden, and of hidden copies of the archive's files, such as rsync's.
+/// Names and paths of what is not hidden, and of hidden copies of the archive's files, such as
+/// rsync's.
 fn entries(directory: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     let mut entries = Vec::new();
     for entry in fs::read_dir(directory).map_err(|error| named(directory, &error))? {
@@ -287,7 +291,8 @@ fn metadata(path: &Path) -> io::Result<Option<fs::Metadata>> {
     found.map_err(|error| named(path, &error))
 }
 
-/// A temporary directory that is removed when it is dropped, or by the next [`scratch_in`] if its process is killed.
+/// A temporary directory that is removed when it is dropped, or by the next [`scratch_in`] if its
+/// process is killed.
 pub struct ScratchDirectory {
     /// Closed first: NFS cannot remove a directory with an open file.
     _lock: Option<File>,
@@ -327,7 +332,8 @@ fn is_unlocked(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| file.try_lock_shared().is_ok())
 }
 
-/// Processes with the same ID see each other's locks. Clones may share a machine ID, but `ProcSubset=pid` hides the boot ID.
+/// Processes with the same ID see each other's locks. Clones may share a machine ID, but
+/// `ProcSubset=pid` hides the boot ID.
 fn host_id() -> Option<Vec<u8>> {
     let id = fs::read("/proc/sys/kernel/random/boot_id").or_else(|_| fs::read("/etc/machine-id"));
     id.ok().filter(|id| !id.is_empty())
@@ -351,8 +357,9 @@ fn remove_abandoned(directory: &Path) {
     }
 }
 
-/// Files and the directories of earlier releases have no lock, and a network file system may hide another host's, so their age
-/// decides. That of an upload queue says nothing: it grows old while uploads fail.
+/// Files and the directories of earlier releases have no lock, and a network file system may hide
+/// another host's, so their age decides. That of an upload queue says nothing: it grows old while
+/// uploads fail.
 fn is_abandoned(path: &Path) -> bool {
     let lock = path.join(LOCK);
     if lock.is_file() {

@@ -48,7 +48,8 @@ pub(super) enum RequestFailure {
 }
 
 impl RequestFailure {
-    /// Google and Azure reject a wrong clock with the same code as a wrong key, so only the response's date tells them apart.
+    /// Google and Azure reject a wrong clock with the same code as a wrong key, so only the
+    /// response's date tells them apart.
     pub(super) fn of_response(
         status: StatusCode,
         headers: &HeaderMap,
@@ -118,7 +119,8 @@ impl ErrorResponse {
             && (text.contains("checksum") || text.contains("md5"))
     }
 
-    /// Whether a retention policy, a hold or a lock protects the file from being replaced or deleted.
+    /// Whether a retention policy, a hold or a lock protects the file from being replaced or
+    /// deleted.
     pub(super) fn is_immutable(&self) -> bool {
         const CODES: [&str; 5] = [
             "BlobImmutableDueToLegalHold",
@@ -208,7 +210,8 @@ pub(super) struct Remedies {
     pub(super) metadata_address: &'static str,
 }
 
-/// Writes the messages about one bucket: what happened and what to do, on one line, without secrets.
+/// Writes the messages about one bucket: what happened and what to do, on one line, without
+/// secrets.
 pub(super) struct Explainer {
     url: String,
     remedies: &'static Remedies,

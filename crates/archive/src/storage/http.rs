@@ -1,7 +1,8 @@
-//! Sends the requests of object stores with this program's own client: its TLS, its proxies, its timeouts.
+//! Sends the requests of object stores with this program's own client: its TLS, its proxies, its
+//! timeouts.
 //!
-//! The only limits are on connecting and on stalls. Those in the crate's `ClientOptions`, such as 30 s for a whole request, belong to
-//! its own client and do not apply.
+//! The only limits are on connecting and on stalls. Those in the crate's `ClientOptions`, such as
+//! 30 s for a whole request, belong to its own client and do not apply.
 
 use std::fmt;
 use std::io;
@@ -27,7 +28,8 @@ use etcd_platform::net::{self, HttpOptions, Url};
 use etcd_platform::tls;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longer than the interval between log files, and shorter than the 20 s after which Amazon closes idle connections.
+/// Longer than the interval between log files, and shorter than the 20 s after which Amazon closes
+/// idle connections.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const IDLE_CONNECTIONS_MAX: usize = 16;
 /// Size of an error's description.
@@ -40,8 +42,8 @@ const RESULT_BYTES_MAX: usize = 32 << 20;
 pub(super) struct Connector {
     client: net::HttpClient,
     allows_http: bool,
-    /// The permitted address of the instance metadata service. Without credentials, the crate would query it by default, and
-    /// outside a cloud any host may respond.
+    /// The permitted address of the instance metadata service. Without credentials, the crate would
+    /// query it by default, and outside a cloud any host may respond.
     metadata_address: String,
 }
 
@@ -165,8 +167,8 @@ fn wrapped(failure: RequestFailure) -> HttpError {
     HttpError::new(HttpErrorKind::Unknown, failure)
 }
 
-/// Finds the failures in a response with status 200. The crate takes any XML for a complete listing, and panics if a batch
-/// deletion reports an error for an unknown key.
+/// Finds the failures in a response with status 200. The crate takes any XML for a complete
+/// listing, and panics if a batch deletion reports an error for an unknown key.
 fn check_result(head: &Parts, body: &str, is_listing: bool) -> Result<(), RequestFailure> {
     let errors = elements(body, "Error");
     let errors = errors.map(|error| {

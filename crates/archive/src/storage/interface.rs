@@ -36,8 +36,8 @@ pub trait Storage: Send + Sync {
         Ok(())
     }
 
-    /// Paths and sizes of everything in the archive. A missing directory is `Missing`. An empty timeline directory is listed with
-    /// a trailing slash.
+    /// Paths and sizes of everything in the archive. A missing directory is `Missing`. An empty
+    /// timeline directory is listed with a trailing slash.
     async fn list(&self) -> Result<Vec<(String, u64)>, StorageError>;
 
     /// The size of one file.
@@ -46,12 +46,13 @@ pub trait Storage: Send + Sync {
     /// Reads a file.
     async fn get(&self, name: &str) -> Result<Bytes, StorageError>;
 
-    /// Writes a file, which appears once it is complete. A name determines the content, so a file of that name and size that
-    /// the store refuses to replace counts as written, also for `upload`.
+    /// Writes a file, which appears once it is complete. A name determines the content, so a file
+    /// of that name and size that the store refuses to replace counts as written, also for
+    /// `upload`.
     async fn put(&self, name: &str, content: Bytes) -> Result<(), StorageError>;
 
-    /// Copies a local file into the archive. Once `stop` is cancelled it aborts the upload (no parts stay) and fails within a few
-    /// seconds.
+    /// Copies a local file into the archive. Once `stop` is cancelled it aborts the upload (no
+    /// parts stay) and fails within a few seconds.
     async fn upload(
         &self,
         name: &str,
@@ -59,14 +60,17 @@ pub trait Storage: Send + Sync {
         stop: &CancellationToken,
     ) -> Result<(), StorageError>;
 
-    /// Where the file can be read on this machine: where it is, or `copy`, to which it is downloaded.
+    /// Where the file can be read on this machine: where it is, or `copy`, to which it is
+    /// downloaded.
     async fn download(&self, name: &str, copy: &Path) -> Result<PathBuf, StorageError>;
 
-    /// Deletes as many as it can, in order, and reports the first failure; a missing file is no failure.
+    /// Deletes as many as it can, in order, and reports the first failure; a missing file is no
+    /// failure.
     async fn delete(&self, names: &[String]) -> Result<(), StorageError>;
 }
 
-/// Escapes control characters, so that names and a store's messages stay on one line and cannot drive a terminal.
+/// Escapes control characters, so that names and a store's messages stay on one line and cannot
+/// drive a terminal.
 pub(super) fn escaped(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {

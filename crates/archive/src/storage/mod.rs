@@ -28,7 +28,8 @@ pub use interface::{RetryNotice, Storage, StorageError};
 
 use etcd_base::secrets::without_secrets;
 
-/// Opens a directory or a bucket URL, such as `s3://bucket/directory`, `gs://…` or `az://…`. Sends nothing.
+/// Opens a directory or a bucket URL, such as `s3://bucket/directory`, `gs://…` or `az://…`. Sends
+/// nothing.
 ///
 /// `defaults` are variables that apply unless the process has its own.
 pub fn open(
@@ -58,7 +59,8 @@ pub fn open(
     Ok(Arc::new(directory::Directory::named(path)?))
 }
 
-/// Opens a bucket with these variables alone: those of the process could lead a test to a real store.
+/// Opens a bucket with these variables alone: those of the process could lead a test to a real
+/// store.
 #[cfg(feature = "test-support")]
 pub fn open_isolated(
     url: &str,

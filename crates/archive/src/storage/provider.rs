@@ -1,4 +1,5 @@
-//! The providers of object stores, and how their clients are built from the variables that their own tools use.
+//! The providers of object stores, and how their clients are built from the variables that their
+//! own tools use.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -39,8 +40,8 @@ impl<T: ObjectStore + MultipartStore + PaginatedListStore> StoreApi for T {}
 /// The clients of one bucket.
 pub(super) struct StoreClients {
     pub(super) usual: Arc<dyn StoreApi>,
-    /// Sends a checksum header with every write, if `usual` does not. Object Lock requires one, but some S3-compatible stores
-    /// reject it.
+    /// Sends a checksum header with every write, if `usual` does not. Object Lock requires one, but
+    /// some S3-compatible stores reject it.
     pub(super) with_checksums: Option<Arc<dyn StoreApi>>,
 }
 
@@ -274,7 +275,8 @@ fn check_bucket(url: &str, is_in_host_name: bool) -> Result<(), String> {
     checked.map(drop).map_err(invalid)
 }
 
-/// The crate's retries count from the start of a transfer, reuse old signatures and cannot be observed.
+/// The crate's retries count from the start of a transfer, reuse old signatures and cannot be
+/// observed.
 fn no_retries() -> RetryConfig {
     RetryConfig {
         max_retries: 0,
@@ -313,8 +315,8 @@ fn metadata_addresses(provider: &Provider, variables: &Variables) -> String {
     Vec::from_iter(addresses.into_iter().flatten()).join(" ")
 }
 
-/// Fails if there are no credentials. Those that were set, and the rejection of a metadata query, are there at once; what takes
-/// longer is fetched with the first request.
+/// Fails if there are no credentials. Those that were set, and the rejection of a metadata query,
+/// are there at once; what takes longer is fetched with the first request.
 fn check_credentials<T>(from: &Arc<dyn CredentialProvider<Credential = T>>) -> Result<(), Error> {
     let known = from.get_credential().now_or_never();
     known.transpose().map(drop)

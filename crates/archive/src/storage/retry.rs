@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// Retries that are made however long they take: one attempt at a large part on a slow link may outlast the timeout.
+/// Retries that are made however long they take: one attempt at a large part on a slow link may
+/// outlast the timeout.
 const RETRIES_MIN: u32 = 3;
 /// The longest delay is this many times the first.
 const GROWTH_MAX: u32 = 64;

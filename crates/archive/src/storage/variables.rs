@@ -1,7 +1,8 @@
 //! The environment variables that configure an object store, and the checks of their values.
 //!
-//! The crate `object_store` panics on values that do not fit into a URL or a header, so none reaches it unchecked. Messages name the
-//! variable and never show its value, which may be a secret in the wrong place.
+//! The crate `object_store` panics on values that do not fit into a URL or a header, so none
+//! reaches it unchecked. Messages name the variable and never show its value, which may be a secret
+//! in the wrong place.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -36,8 +37,8 @@ pub(super) enum Syntax {
     Document,
 }
 
-/// The checked value of a variable. An empty one counts as unset, as in the providers' tools, except for an endpoint: requests meant
-/// for another store would go to the provider's.
+/// The checked value of a variable. An empty one counts as unset, as in the providers' tools,
+/// except for an endpoint: requests meant for another store would go to the provider's.
 pub(super) fn read(
     variables: &Variables,
     name: &str,

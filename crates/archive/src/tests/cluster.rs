@@ -1,4 +1,5 @@
-//! The model: clusters as logs with the true time of each entry, and members that serve them to an archiver.
+//! The model: clusters as logs with the true time of each entry, and members that serve them to an
+//! archiver.
 
 use std::cell::RefCell;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -125,7 +126,8 @@ pub(super) struct ModelMember {
     pub(super) clock_offset: i64,
 }
 
-/// A cluster from its bootstrap, restore or rollback until the next one. After a rollback it has the history of what was kept.
+/// A cluster from its bootstrap, restore or rollback until the next one. After a rollback it has
+/// the history of what was kept.
 #[derive(Clone, Debug)]
 pub(super) struct Life {
     pub(super) cluster_id: u64,

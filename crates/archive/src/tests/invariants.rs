@@ -28,7 +28,8 @@ pub(super) struct Counts {
     pub(super) conflicts: u64,
     pub(super) missing_keys: u64,
     pub(super) rotations: u64,
-    /// Restores from a compressed snapshot that an earlier release makes from an older one, and that it fails.
+    /// Restores from a compressed snapshot that an earlier release makes from an older one, and
+    /// that it fails.
     pub(super) fallbacks: u64,
     pub(super) unreadable: u64,
 }
@@ -134,7 +135,8 @@ pub(super) async fn check_store_errors(
     }
 }
 
-/// A missing key fails a restore and is named as the cause, or makes no difference. Returns whether it failed.
+/// A missing key fails a restore and is named as the cause, or makes no difference. Returns whether
+/// it failed.
 pub(super) async fn check_missing_keys(
     (files, keyring): (&Files, Keyring),
     (lives, complete): (&[Life], &Catalog),
@@ -148,7 +150,8 @@ pub(super) async fn check_missing_keys(
         assert!(cause.contains("which is missing"), "{cause}");
         return true;
     }
-    // Entries of upstream etcd get their time from each archiver, so copies under different keys agree only within the tolerance.
+    // Entries of upstream etcd get their time from each archiver, so copies under different keys
+    // agree only within the tolerance.
     let follows_upstream_put = |time: Timestamp| {
         let mut puts = lives.iter().flat_map(|it| &it.upstream_puts);
         puts.any(|put| (0..=TOLERANCE_MILLISECONDS).contains(&(time.as_millisecond() - put)))
@@ -158,7 +161,8 @@ pub(super) async fn check_missing_keys(
         && expected.is_some();
     // A conflict in files that a restore neither reads nor can read stays unknown to it.
     if !is_approximate && complete.timelines.iter().all(|it| it.conflict.is_none()) {
-        // Entries that change nothing are not applied after the last change, but a later snapshot has them.
+        // Entries that change nothing are not applied after the last change, but a later snapshot
+        // has them.
         let content = |state: Option<Model>| state.map(|it| (it.revision, it.content));
         assert_eq!(
             content(found.as_ref().ok().map(|it| it.state)),
@@ -171,8 +175,8 @@ pub(super) async fn check_missing_keys(
     false
 }
 
-/// A release that takes compressed snapshots for corrupt fails, or restores the same target. Returns whether it succeeded; `None`:
-/// `expected` is not from a compressed snapshot.
+/// A release that takes compressed snapshots for corrupt fails, or restores the same target.
+/// Returns whether it succeeded; `None`: `expected` is not from a compressed snapshot.
 pub(super) async fn check_earlier_release(
     files: &Files,
     lives: &[Life],
@@ -231,7 +235,8 @@ pub(super) fn offered(catalog: &Catalog) -> Vec<(TimelineId, Timestamp, Timestam
     offered
 }
 
-/// Retention keeps each timeline's latest snapshot, those to be kept, and every point from `window` on.
+/// Retention keeps each timeline's latest snapshot, those to be kept, and every point from `window`
+/// on.
 pub(super) fn check_retention(before: &Files, deleted: &[String], window: Option<i64>) {
     let mut after = before.clone();
     after.retain(|name, _| !deleted.contains(name));

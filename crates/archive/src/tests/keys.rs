@@ -1,4 +1,5 @@
-//! Key rotation as the hosts go through it: each receives a key before any uses it, and each step may be delayed indefinitely.
+//! Key rotation as the hosts go through it: each receives a key before any uses it, and each step
+//! may be delayed indefinitely.
 
 use rand::Rng;
 

@@ -1,7 +1,9 @@
-//! A seeded simulation of the archive's life cycle: the real archiver, retention and recovery against a model of clusters.
+//! A seeded simulation of the archive's life cycle: the real archiver, retention and recovery
+//! against a model of clusters.
 //!
-//! `ARCHIVE_SEEDS=1000` runs more seeds, and `ARCHIVE_SEED=17` one with a trace. Each seed runs with and without encryption. age
-//! pads its headers at random, so with encryption, the sizes of files differ between runs.
+//! `ARCHIVE_SEEDS=1000` runs more seeds, and `ARCHIVE_SEED=17` one with a trace. Each seed runs
+//! with and without encryption. age pads its headers at random, so with encryption, the sizes of
+//! files differ between runs.
 
 mod cluster;
 mod invariants;

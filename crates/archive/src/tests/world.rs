@@ -229,7 +229,8 @@ pub(super) fn run(seed: u64, is_encrypted: bool, is_traced: bool) -> Counts {
     })
 }
 
-/// All clocks are wrong for a while, as when member and archiver share a machine. Only a running archiver can notice that.
+/// All clocks are wrong for a while, as when member and archiver share a machine. Only a running
+/// archiver can notice that.
 pub(super) fn run_with_clock_steps(seed: u64, offset: i64) -> Counts {
     in_virtual_time(async {
         let mut world = World::new(seed, false);
@@ -258,8 +259,8 @@ pub(super) fn run_with_clock_steps(seed: u64, offset: i64) -> Counts {
     })
 }
 
-/// The clock of an archiver is more than a year ahead for a while. Returns how often a time shortly after that was
-/// rejected.
+/// The clock of an archiver is more than a year ahead for a while. Returns how often a time shortly
+/// after that was rejected.
 pub(super) fn run_with_archiver_ahead(seed: u64) -> Counts {
     in_virtual_time(async {
         let mut world = World::new(seed, false);
@@ -300,7 +301,8 @@ pub(super) fn stops_without_loss(spool_fault: StoreFault) -> bool {
     })
 }
 
-/// Restarts an archiver at an empty location that is full at first. Returns whether it is ready then, and once there is room.
+/// Restarts an archiver at an empty location that is full at first. Returns whether it is ready
+/// then, and once there is room.
 pub(super) fn readiness_at_a_new_location() -> [bool; 2] {
     in_virtual_time(async {
         let mut world = World::new(0, false);
@@ -665,7 +667,8 @@ impl World {
                 life.state().index,
                 life.members.iter().any(|it| it.clock_offset != 0),
             );
-            // Nothing can tell that a clock was wrong only while no archiver was there, so these entries are out of reach.
+            // Nothing can tell that a clock was wrong only while no archiver was there, so these
+            // entries are out of reach.
             for member in life.members.iter_mut().filter(|_| is_wrong) {
                 (member.clock_offset, member.released) = (0, last);
             }
@@ -701,7 +704,8 @@ impl World {
                 self.start(at);
             }
         }
-        // Until the files that waited are sent, the next audit, and the longest pause between attempts at a snapshot.
+        // Until the files that waited are sent, the next audit, and the longest pause between
+        // attempts at a snapshot.
         for skipped in [Duration::ZERO, AUDIT, 2 * AUDIT] {
             advance(skipped).await;
             self.happen(Event::Write).await;

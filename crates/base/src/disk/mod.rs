@@ -1,16 +1,16 @@
 //! The file system as the storage modules see it: a few operations with explicit durability.
 //!
-//! There are two implementations: [`RealDisk`], and [`SimulatedDisk`], which can lose power between any two calls and
-//! whose calls can be made to fail. The write-ahead log and the database run on either, so the behaviour after a power
-//! failure is tested on production code.
+//! There are two implementations: [`RealDisk`], and [`SimulatedDisk`], which can lose power between
+//! any two calls and whose calls can be made to fail. The write-ahead log and the database run on
+//! either, so the behaviour after a power failure is tested on production code.
 //!
 //! Durability is what POSIX guarantees:
 //! - written data and a changed size are durable after [`DiskFile::sync_data`];
 //! - a created, renamed or removed name is durable after [`Disk::sync_dir`] on its directory;
 //! - until then each may or may not survive a power failure, sector by sector and name by name.
 //!
-//! Deliberately absent: seeking (offsets are arguments), configurable permissions (new files are 0600, directories 0700),
-//! and asynchronous calls.
+//! Deliberately absent: seeking (offsets are arguments), configurable permissions (new files are
+//! 0600, directories 0700), and asynchronous calls.
 
 mod links;
 mod overlay;
@@ -100,8 +100,8 @@ pub fn parent_of(path: &Path) -> &Path {
     parent.unwrap_or(Path::new("."))
 }
 
-/// Durably creates a directory and its missing parents. It may already exist, possibly not yet durable, from an
-/// interrupted attempt.
+/// Durably creates a directory and its missing parents. It may already exist, possibly not yet
+/// durable, from an interrupted attempt.
 pub fn create_dir_all(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let parent = parent_of(dir);
     match disk.create_dir(dir) {
@@ -152,7 +152,8 @@ pub enum CachedRead {
 /// An open file. Dropping it closes it and releases its lock.
 pub trait DiskFile: Debug + Send + Sync {
     fn size(&self) -> io::Result<u64>;
-    /// Reads into `buffer` from `offset` up to the end of the file; returns the number of bytes read.
+    /// Reads into `buffer` from `offset` up to the end of the file; returns the number of bytes
+    /// read.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Like [`DiskFile::read_at`], but bypasses the page cache if the file system can.
     fn read_uncached(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -173,18 +174,19 @@ pub trait DiskFile: Debug + Send + Sync {
     }
     /// Truncates the file, or extends it with a hole.
     fn set_size(&self, size: u64) -> io::Result<()>;
-    /// Extends the file to at least `size` bytes of zeros, with reserved space if the file system supports that.
+    /// Extends the file to at least `size` bytes of zeros, with reserved space if the file system
+    /// supports that.
     fn allocate(&self, size: u64) -> io::Result<()>;
     /// Makes the file `size` bytes long with reserved space, and zero from `offset` on.
     fn clear_from(&self, offset: u64, size: u64) -> io::Result<()>;
-    /// Writes zeros to reserved space, so that the next write there does not need to update file system metadata to be
-    /// durable. Returns `false`, having done nothing, if that has no benefit.
+    /// Writes zeros to reserved space, so that the next write there does not need to update file
+    /// system metadata to be durable. Returns `false`, having done nothing, if that has no benefit.
     fn prepare(&self, offset: u64, bytes: usize) -> io::Result<bool>;
     /// Starts writeback, and waits for that of the previous call. Makes nothing durable, but leaves
     /// less for a later [`DiskFile::sync_data`].
     fn begin_sync(&self) -> io::Result<()>;
-    /// Writes nothing and returns `false`, which tells callers of earlier releases to use [`DiskFile::write_at`] and
-    /// [`DiskFile::sync_data`] instead of direct I/O.
+    /// Writes nothing and returns `false`, which tells callers of earlier releases to use
+    /// [`DiskFile::write_at`] and [`DiskFile::sync_data`] instead of direct I/O.
     fn write_durably(&self, _blocks: &[u8], _offset: u64) -> io::Result<bool> {
         Ok(false)
     }

@@ -1,4 +1,5 @@
-//! A file whose changes stay in memory, so that a library that always writes can open one that must not change.
+//! A file whose changes stay in memory, so that a library that always writes can open one that must
+//! not change.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

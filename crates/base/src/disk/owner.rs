@@ -1,11 +1,13 @@
 //! Owner, group and mode of new files.
 //!
-//! Root runs tools, and sometimes the server, on the directory of a service with a user of its own. If what they write
-//! there belonged to root, the service could not start again. Therefore:
-//! - a new file or directory gets the owner and group of the directory it is created in, as if that user had done it;
+//! Root runs tools, and sometimes the server, on the directory of a service with a user of its own.
+//! If what they write there belonged to root, the service could not start again. Therefore:
+//! - a new file or directory gets the owner and group of the directory it is created in, as if that
+//!   user had done it;
 //! - a file that replaces another one gets the owner, group and mode of that one.
 //!
-//! Only root can change a file's owner. Where even root cannot, as in some containers, files are left as they are.
+//! Only root can change a file's owner. Where even root cannot, as in some containers, files are
+//! left as they are.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io;

@@ -1,7 +1,7 @@
 //! Files of the operating system.
 //!
-//! Locks are open file description locks like etcd's, so this program and etcd exclude each other from a directory. On a
-//! kernel without them, both use `flock`.
+//! Locks are open file description locks like etcd's, so this program and etcd exclude each other
+//! from a directory. On a kernel without them, both use `flock`.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
@@ -113,8 +113,8 @@ pub(super) struct RealFile {
 
 pub(super) fn open(path: &Path, access: Access, syncs: bool) -> io::Result<RealFile> {
     let file = open_file(path, access)?;
-    // Both overwrite in place and mark reserved space as unwritten; on other file systems, writing zeros would only cost
-    // time.
+    // Both overwrite in place and mark reserved space as unwritten; on other file systems, writing
+    // zeros would only cost time.
     let prepares = access != Access::Read
         && fstatfs(&file)
             .map(|stat| [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC].contains(&stat.filesystem_type()))
@@ -253,8 +253,8 @@ impl DiskFile for RealFile {
         if !self.prepares {
             return Ok(false);
         }
-        // Page by page: data written in one call is kept as one folio, and any later write within it counts as writing
-        // all of it.
+        // Page by page: data written in one call is kept as one folio, and any later write within
+        // it counts as writing all of it.
         let zeros = [0; BLOCK_BYTES];
         for at in (0..bytes).step_by(BLOCK_BYTES) {
             let piece = zeros.len().min(bytes - at);
@@ -300,7 +300,8 @@ impl DiskFile for RealFile {
     }
 }
 
-/// Closing the file would not release its lock while a child process that has yet to `exec` shares the descriptor.
+/// Closing the file would not release its lock while a child process that has yet to `exec` shares
+/// the descriptor.
 impl Drop for RealFile {
     fn drop(&mut self) {
         if set_lock(&self.file, libc::F_UNLCK).is_err() {

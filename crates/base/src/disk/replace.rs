@@ -45,7 +45,8 @@ impl StagedFile {
             })
     }
 
-    /// Gives the file its final name, with its own owner and mode. [`sync_parent`] makes that durable.
+    /// Gives the file its final name, with its own owner and mode. [`sync_parent`] makes that
+    /// durable.
     pub fn rename(self) -> io::Result<()> {
         std::fs::rename(&self.temporary, &self.path)
     }

@@ -1,8 +1,9 @@
 //! A disk that falls back on a reserve file when its file system is full (ADR 44).
 //!
-//! A write that fails for lack of space truncates the reserve by a little and is repeated. Releasing it in small steps keeps it from
-//! other programs that are filling the same file system. Databases under construction do not get any of it, except
-//! for what is lent to a snapshot from the leader.
+//! A write that fails for lack of space truncates the reserve by a little and is repeated.
+//! Releasing it in small steps keeps it from other programs that are filling the same file system.
+//! Databases under construction do not get any of it, except for what is lent to a snapshot from
+//! the leader.
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
@@ -88,7 +89,8 @@ impl ReserveDisk {
         synced.map_err(|error| io::Error::other(format!("fsync: {error}")))
     }
 
-    /// Adds space that was just freed to a reserve, up to `size_max`, before another program takes it.
+    /// Adds space that was just freed to a reserve, up to `size_max`, before another program takes
+    /// it.
     pub fn reclaim(&self, directory: &Path, freed_bytes: u64, size_max: u64) -> io::Result<()> {
         self.resize(directory, |size| {
             let bytes = freed_bytes.min(self.free_bytes(directory).unwrap_or(0));
@@ -219,8 +221,8 @@ impl ReserveFile {
         }
     }
 
-    /// Preallocates if that leaves as much again, or if the disk is so full that it can only keep what the file has. Otherwise
-    /// makes the file sparse from `offset` on.
+    /// Preallocates if that leaves as much again, or if the disk is so full that it can only keep
+    /// what the file has. Otherwise makes the file sparse from `offset` on.
     fn preallocate(
         &self,
         (offset, size): (u64, u64),

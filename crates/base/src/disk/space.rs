@@ -68,8 +68,9 @@ fn may_use_reserved_blocks(path: &Path) -> bool {
         return false;
     };
     let examine = || {
-        // On others, such as Btrfs and NFS, nobody can fill the blocks that are free but not available. An overlay reports the
-        // numbers of its upper layer, which is usually ext4 if they differ.
+        // On others, such as Btrfs and NFS, nobody can fill the blocks that are free but not
+        // available. An overlay reports the numbers of its upper layer, which is usually ext4 if
+        // they differ.
         let reserving = [EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC];
         let read = |name| std::fs::read_to_string(Path::new("/proc/self").join(name));
         let device = format!("{}:{}", major(device), minor(device));

@@ -1,4 +1,5 @@
-//! Blocks that a disk cannot read: bad sectors, and corruption that a file system with checksums has detected.
+//! Blocks that a disk cannot read: bad sectors, and corruption that a file system with checksums
+//! has detected.
 
 use std::io;
 
@@ -15,8 +16,9 @@ impl Unreadable {
     pub const REASON: &str = "the disk cannot read this block (input/output error)";
 }
 
-/// Reads like `read`, but with zeros in place of unreadable blocks, whose offsets it returns as well. A block is unreadable if it
-/// fails with `EIO` again on its own. An error that does not recur says nothing about the data, and is returned.
+/// Reads like `read`, but with zeros in place of unreadable blocks, whose offsets it returns as
+/// well. A block is unreadable if it fails with `EIO` again on its own. An error that does not
+/// recur says nothing about the data, and is returned.
 pub fn read_around(
     buffer: &mut [u8],
     offset: u64,

@@ -8,7 +8,8 @@ thread_local! {
     static HANDLER: RefCell<Option<Handler>> = const { RefCell::new(None) };
 }
 
-/// From now on, this thread passes each read that misses the page cache to `handler`, which must run it.
+/// From now on, this thread passes each read that misses the page cache to `handler`, which must
+/// run it.
 pub fn set_wait_handler(handler: impl Fn(&mut dyn FnMut()) + 'static) {
     HANDLER.set(Some(Box::new(handler)));
 }

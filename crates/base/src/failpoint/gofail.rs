@@ -1,5 +1,6 @@
-//! Sets failpoints like gofail, the library in etcd's test builds: at startup by the environment variable
-//! `GOFAIL_FAILPOINTS` (`NAME=TERMS;…`), later by HTTP requests to the address in `GOFAIL_HTTP`.
+//! Sets failpoints like gofail, the library in etcd's test builds: at startup by the environment
+//! variable `GOFAIL_FAILPOINTS` (`NAME=TERMS;…`), later by HTTP requests to the address in
+//! `GOFAIL_HTTP`.
 //!
 //! | request | effect |
 //! |---|---|
@@ -8,8 +9,8 @@
 //! | `GET /NAME`, `GET /NAME/count` | its terms; how often it was hit since they were set |
 //! | `DELETE /NAME` | turns it off |
 //!
-//! Terms are `panic`, which ends the process like `kill -9`, or `sleep("1s")`. The server has its own threads, so that it
-//! responds whatever the failpoints do to others.
+//! Terms are `panic`, which ends the process like `kill -9`, or `sleep("1s")`. The server has its
+//! own threads, so that it responds whatever the failpoints do to others.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};

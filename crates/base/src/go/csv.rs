@@ -1,7 +1,8 @@
 //! Lists as pflag reads them: one record of CSV.
 
-/// Splits a list at commas, and removes the double quotes around an item. As an exception to CSV, a quote inside an item
-/// without them is text. Line breaks separate items too, where pflag ignores all lines but the first.
+/// Splits a list at commas, and removes the double quotes around an item. As an exception to CSV, a
+/// quote inside an item without them is text. Line breaks separate items too, where pflag ignores
+/// all lines but the first.
 pub fn parse_csv(text: &str) -> Result<Vec<String>, String> {
     const BREAKS: [char; 2] = ['\r', '\n'];
     let malformed = || "extraneous or missing \" in quoted-field".to_owned();

@@ -1,7 +1,8 @@
-//! Go's conventions: how it parses and formats numbers, durations, quoted strings and system errors.
+//! Go's conventions: how it parses and formats numbers, durations, quoted strings and system
+//! errors.
 //!
-//! etcd's users write values for Go's `flag` and `strconv` packages (`1_000`, `0x10`, `TRUE`, `1m30s`) and read Go's
-//! texts in logs, metrics and errors. No crate implements these rules.
+//! etcd's users write values for Go's `flag` and `strconv` packages (`1_000`, `0x10`, `TRUE`,
+//! `1m30s`) and read Go's texts in logs, metrics and errors. No crate implements these rules.
 
 use std::io;
 use std::path::Path;
@@ -18,7 +19,8 @@ pub use number::{parse_bool, parse_int, parse_uint, push_float};
 pub use quote::{escape, escape_controls, quote, unquote_prefix};
 pub use size::HumanBytes;
 
-/// The text of a system error in lower case without its number, for example `no such file or directory`.
+/// The text of a system error in lower case without its number, for example
+/// `no such file or directory`.
 pub fn os_error_text(error: &io::Error) -> String {
     let text = error.to_string();
     let Some((text, _)) = error.raw_os_error().and(text.split_once(" (os error")) else {

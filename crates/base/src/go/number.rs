@@ -98,8 +98,8 @@ fn digits(text: &str, radix: u32) -> Result<u64, &'static str> {
 /// The exponents for which Go's shortest `%g` uses plain notation.
 const PLAIN_EXPONENTS: std::ops::RangeInclusive<i32> = -4..=5;
 
-/// `strconv.FormatFloat(value, 'g', -1, 64)`: the shortest digits that parse back, `d.ddde+XX` for large and small
-/// numbers.
+/// `strconv.FormatFloat(value, 'g', -1, 64)`: the shortest digits that parse back, `d.ddde+XX` for
+/// large and small numbers.
 pub fn push_float(out: &mut String, value: f64) {
     if value.is_nan() {
         return out.push_str("NaN");

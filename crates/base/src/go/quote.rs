@@ -20,14 +20,16 @@ pub fn quote(text: impl AsRef<[u8]>) -> String {
     out
 }
 
-/// [`quote`] without the quotation marks. Unlike [`escape_controls`], different bytes never give the same text.
+/// [`quote`] without the quotation marks. Unlike [`escape_controls`], different bytes never give
+/// the same text.
 pub fn escape(text: &[u8]) -> String {
     let quoted = quote(text);
     quoted[1..quoted.len() - 1].to_owned()
 }
 
-/// Text that is safe to print on one line of a terminal. Printable text is unchanged, quotes and backslashes included;
-/// everything else, such as control characters, bidi controls and invalid UTF-8, is escaped as by [`quote`].
+/// Text that is safe to print on one line of a terminal. Printable text is unchanged, quotes and
+/// backslashes included; everything else, such as control characters, bidi controls and invalid
+/// UTF-8, is escaped as by [`quote`].
 pub fn escape_controls(text: &[u8]) -> Cow<'_, str> {
     let is_plain = |c: char| matches!(c, ' '..='~') || (!c.is_ascii() && is_printable(c));
     if let Ok(text) = std::str::from_utf8(text)
@@ -76,8 +78,8 @@ fn push_char(out: &mut String, c: char) {
     }
 }
 
-/// Letters, marks, numbers, punctuation and symbols, and no space but the ASCII one. `escape_debug` escapes a mark at
-/// the start of a string, so another character is put before it.
+/// Letters, marks, numbers, punctuation and symbols, and no space but the ASCII one. `escape_debug`
+/// escapes a mark at the start of a string, so another character is put before it.
 fn is_printable(c: char) -> bool {
     let text: String = ['a', c].into_iter().collect();
     text.escape_debug().nth(1) == Some(c)

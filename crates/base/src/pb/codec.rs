@@ -1,9 +1,10 @@
-//! Stands in for `prost` in the generated code of the messages that `build.rs` lists, where prost is stricter than etcd (ADR 47).
+//! Stands in for `prost` in the generated code of the messages that `build.rs` lists, where prost
+//! is stricter than etcd (ADR 47).
 
 pub use prost::*;
 
-/// Levels of transactions in a decoded message, the outermost included. It bounds the stack of all code that visits them.
-/// The default of `--max-txn-ops` allows 128.
+/// Levels of transactions in a decoded message, the outermost included. It bounds the stack of all
+/// code that visits them. The default of `--max-txn-ops` allows 128.
 pub const TXN_DEPTH_MAX: usize = 256;
 pub const TXN_TOO_DEEP: &str = "transactions are nested more than 256 deep";
 

@@ -1,7 +1,8 @@
 //! [`KeyValue`] and [`Event`]: messages served in the encoding in which they are stored.
 //!
-//! A range of ten thousand keys, or one event for a thousand watchers, is assembled by copying encoded records; nothing
-//! is encoded twice. Messages decoded from a stream keep their fields instead, so clients need no copy either.
+//! A range of ten thousand keys, or one event for a thousand watchers, is assembled by copying
+//! encoded records; nothing is encoded twice. Messages decoded from a stream keep their fields
+//! instead, so clients need no copy either.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{DecodeContext, WireType};

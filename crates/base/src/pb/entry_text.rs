@@ -1,6 +1,7 @@
 //! A log entry's request on one line, without values and passwords.
 //!
-//! etcd formats some requests by hand (`name:<…>`) and the others in protobuf's text format (`name:{…}`).
+//! etcd formats some requests by hand (`name:<…>`) and the others in protobuf's text format
+//! (`name:{…}`).
 
 use std::fmt::{self, Display, Formatter};
 

@@ -1,7 +1,8 @@
 //! Decodes messages with unknown fields that Go accepts and prost does not.
 //!
-//! etcd copies a request's unknown fields into its log entry. Among them can be known numbers with another wire type (3.7),
-//! and deep or mismatched groups, numbers above 2^29 and overflowing varints (up to 3.6).
+//! etcd copies a request's unknown fields into its log entry. Among them can be known numbers with
+//! another wire type (3.7), and deep or mismatched groups, numbers above 2^29 and overflowing
+//! varints (up to 3.6).
 
 use prost::encoding::{WireType, encode_key, encode_varint};
 
@@ -48,7 +49,8 @@ fn varint(data: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Decodes the known fields of a message. A transaction in it is left empty, because its depth is not bounded.
+/// Decodes the known fields of a message. A transaction in it is left empty, because its depth is
+/// not bounded.
 pub fn decode<M: prost::Message + Default>(data: &[u8], schema: &Message) -> Option<M> {
     M::decode(bytes::Bytes::from(known_fields(data, schema)?)).ok()
 }

@@ -30,7 +30,8 @@ impl Usage {
 }
 
 impl Backup {
-    /// For users who may not read all keys: hides the location where all of them are stored, and errors, which may name it.
+    /// For users who may not read all keys: hides the location where all of them are stored, and
+    /// errors, which may name it.
     pub fn conceal_error(&mut self) {
         let verification_error = self.details.as_mut().map(|details| {
             details.location.clear();
@@ -60,7 +61,8 @@ impl Backup {
         self.details.as_ref().is_some_and(|it| it.follows_retention)
     }
 
-    /// The keys of its new files, then those of another archiver on the same host that encrypts. Empty: none, or not reported.
+    /// The keys of its new files, then those of another archiver on the same host that encrypts.
+    /// Empty: none, or not reported.
     pub fn key_sets(&self) -> impl Iterator<Item = &str> {
         self.details.iter().flat_map(|it| it.keys.split(' '))
     }

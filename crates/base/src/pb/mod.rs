@@ -1,8 +1,8 @@
-//! Wire types: everything in `proto/`, generated at build time, and the two messages that this server keeps encoded
-//! ([`KeyValue`], [`Event`]).
+//! Wire types: everything in `proto/`, generated at build time, and the two messages that this
+//! server keeps encoded ([`KeyValue`], [`Event`]).
 //!
-//! The server also uses these types internally for commands; there are no parallel structs. Byte fields are
-//! [`bytes::Bytes`], so a decoded request shares the buffer it arrived in.
+//! The server also uses these types internally for commands; there are no parallel structs. Byte
+//! fields are [`bytes::Bytes`], so a decoded request shares the buffer it arrived in.
 
 mod codec;
 mod encoded;
@@ -21,8 +21,8 @@ pub use encoded::{Event, EventFields, EventType, KeyValue, KeyValueFields};
 pub use field::EncodedField;
 pub use range_response::EncodedRangeResponse;
 
-/// Leases to renew and, in the response, their TTLs in the same order; 0 for those that do not exist. Only members of this
-/// implementation exchange them.
+/// Leases to renew and, in the response, their TTLs in the same order; 0 for those that do not
+/// exist. Only members of this implementation exchange them.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Renewals {
     #[prost(int64, repeated, tag = "1")]

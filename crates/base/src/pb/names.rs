@@ -1,7 +1,8 @@
 //! Names that are not UTF-8, which etcd accepts up to 3.6.
 //!
-//! In memory, such a name is a marker followed by one Latin-1 character per byte. A valid name that begins with the marker is
-//! escaped too, so different names stay different. On the wire and on disk, names have their original bytes.
+//! In memory, such a name is a marker followed by one Latin-1 character per byte. A valid name that
+//! begins with the marker is escaped too, so different names stay different. On the wire and on
+//! disk, names have their original bytes.
 
 use std::borrow::Cow;
 
@@ -24,7 +25,8 @@ pub fn is_escaped(name: &str) -> bool {
     name.starts_with(MARKER)
 }
 
-/// The original bytes. Text that [`escape`] cannot have returned stands for itself, so that it is no alias of an ordinary name.
+/// The original bytes. Text that [`escape`] cannot have returned stands for itself, so that it is
+/// no alias of an ordinary name.
 pub fn unescape(name: &str) -> Cow<'_, [u8]> {
     name.strip_prefix(MARKER)
         .map(|rest| rest.chars().map(|it| it as u8).collect::<Vec<_>>())

@@ -13,8 +13,8 @@ const KEY_TAG: u32 = 1;
 /// Field number of `KeyValue.value`.
 const VALUE_TAG: u32 = 5;
 
-/// An encoded `RangeResponse`. Keys and values are read in place, which is much faster than decoding hundreds of
-/// thousands of pairs into objects.
+/// An encoded `RangeResponse`. Keys and values are read in place, which is much faster than
+/// decoding hundreds of thousands of pairs into objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EncodedRangeResponse(Bytes);
 

@@ -120,8 +120,8 @@ where
     Ok(())
 }
 
-/// Non-default fields as `name:value`. Go's older format, used for redacted messages, puts a space after every field;
-/// the newer one puts it between fields.
+/// Non-default fields as `name:value`. Go's older format, used for redacted messages, puts a space
+/// after every field; the newer one puts it between fields.
 pub(super) struct Fields<'a, 'f> {
     f: &'a mut Formatter<'f>,
     end: &'static str,

@@ -103,7 +103,8 @@ async fn a_lease_is_kept_alive_until_it_is_gone() {
     soon("end", async { while responses.recv().await.is_some() {} }).await;
 }
 
-/// The model: a renewal succeeds if any member is healthy, and logs in only if its token has expired.
+/// The model: a renewal succeeds if any member is healthy, and logs in only if its token has
+/// expired.
 #[tokio::test]
 async fn one_healthy_member_is_enough_for_a_renewal() {
     let (valid_rounds, needless_logins) = (AtomicUsize::new(0), AtomicUsize::new(0));

@@ -1,4 +1,5 @@
-//! Creates and rotates the archive key (ADR 45): `--backup-recipient` and `etcd cluster rotate-backup-key`.
+//! Creates and rotates the archive key (ADR 45): `--backup-recipient` and
+//! `etcd cluster rotate-backup-key`.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -17,7 +18,8 @@ const LISTING_INTERVAL: Duration = Duration::from_secs(2);
 /// Time within which every running archiver reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(6);
 
-/// The values of `--backup-recipient`, validated. clap would print a private key that was passed by mistake.
+/// The values of `--backup-recipient`, validated. clap would print a private key that was passed by
+/// mistake.
 pub(crate) fn recovery_keys(values: &[String]) -> Outcome<BTreeSet<String>> {
     let keys = PublicKey::parse_list(&values.join(","))?;
     if !values.is_empty() {
@@ -80,7 +82,8 @@ impl Plan for Rotation {
     }
 }
 
-/// Returns the active archive key's ID. Fails if a concurrent rotation on another host has set other recovery keys.
+/// Returns the active archive key's ID. Fails if a concurrent rotation on another host has set
+/// other recovery keys.
 fn active_key(host: &Host, recovery_keys: &BTreeSet<String>) -> Outcome<String> {
     match host.store.state()?.registry.active_archive_key() {
         Some((_, key)) if key.recovery_keys == *recovery_keys => Ok(key.id.clone()),
@@ -132,7 +135,8 @@ async fn await_archivers(host: &Host) -> Outcome {
             }
         }
         if outdated.is_empty() && Instant::now() >= settled_at {
-            // An archiver that has stopped reporting is not an error, because a rotation usually follows the removal of a host.
+            // An archiver that has stopped reporting is not an error, because a rotation usually
+            // follows the removal of a host.
             if !absent.is_empty() {
                 host.report.note(format!("the archivers on {} have stopped reporting, and had an old key: restart any that still run", absent.join(", ")));
             }
@@ -205,8 +209,8 @@ impl<'a> Steps<'a> {
 }
 
 impl Host {
-    /// Gives all hosts a new key, and then activates it. The key of an unfinished rotation is never used, because a
-    /// host that has been removed since may have it.
+    /// Gives all hosts a new key, and then activates it. The key of an unfinished rotation is never
+    /// used, because a host that has been removed since may have it.
     async fn introduce_archive_key(&self, recovery_keys: &BTreeSet<String>) -> Outcome {
         let private = PrivateKey::generate(&PublicKey::parse_list(
             &Vec::from_iter(recovery_keys.iter().cloned()).join(","),
@@ -221,7 +225,8 @@ impl Host {
         self.store.update(now(), |state| {
             Ok(state.add_archive_key(key, private.expose()))
         })?;
-        // The registry is read again after each exchange, which may reveal a host that has just joined.
+        // The registry is read again after each exchange, which may reveal a host that has just
+        // joined.
         let mut informed = BTreeSet::from([self.store.state()?.host_key.id().to_owned()]);
         loop {
             let registry = self.store.state()?.registry;

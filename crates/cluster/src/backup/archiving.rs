@@ -1,4 +1,5 @@
-//! `--backup-to`: a location is tested before it replaces the current one, and kept only if the archiver saves a snapshot there.
+//! `--backup-to`: a location is tested before it replaces the current one, and kept only if the
+//! archiver saves a snapshot there.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -28,7 +29,8 @@ use etcd_utl::BUMP_MARGIN;
 /// The journal entry with the [`EarlierBackups`], until the new settings have been proved.
 const JOURNAL: &str = "archive";
 const STATE_DIRECTORY: &str = "/var/lib/etcd-backup";
-/// The longest time that a switch of settings is assumed to take. A later upload must have used the new settings.
+/// The longest time that a switch of settings is assumed to take. A later upload must have used the
+/// new settings.
 const SWITCH_MAX: Duration = Duration::from_secs(600);
 const LISTING_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -50,7 +52,8 @@ pub(crate) struct Archiving {
     /// Whether the settings change.
     differs: bool,
     creates_key: bool,
-    /// The state to roll back to. It is `None` if the settings stay the same or no backups were running; a slow archiver is then left running.
+    /// The state to roll back to. It is `None` if the settings stay the same or no backups were
+    /// running; a slow archiver is then left running.
     earlier: Option<EarlierBackups>,
 }
 
@@ -64,7 +67,8 @@ struct EarlierBackups {
 }
 
 impl EarlierBackups {
-    /// Whether the archiver has kept uploading since the command was interrupted, which makes this record obsolete.
+    /// Whether the archiver has kept uploading since the command was interrupted, which makes this
+    /// record obsolete.
     fn is_outdated(&self, host: &Host) -> bool {
         let last_sent = host.path(STATE_DIRECTORY).join(LAST_SENT).metadata();
         let sent = last_sent.and_then(|file| file.modified()).ok();
@@ -162,7 +166,8 @@ impl Archiving {
         Ok(())
     }
 
-    /// Waits until the location has a snapshot of this cluster. The unit's readiness is not enough: an archiver that resumes from its queue is ready before it reaches the store.
+    /// Waits until the location has a snapshot of this cluster. The unit's readiness is not enough:
+    /// an archiver that resumes from its queue is ready before it reaches the store.
     async fn await_snapshot(&self, host: &Host) -> Outcome {
         let metadata = data::metadata(&host.service_config()?.config);
         let cluster_id = metadata
@@ -177,7 +182,8 @@ impl Archiving {
         };
         let path = host.path(STATE_DIRECTORY).join(LAST_SENT);
         let last_sent = || files::read(&path);
-        // Existing snapshots, from another host or an earlier use of the location, do not prove that this archiver can write.
+        // Existing snapshots, from another host or an earlier use of the location, do not prove
+        // that this archiver can write.
         let needs_upload = self.earlier.is_some()
             && has_snapshot(&self.catalog)
             && path.parent().is_some_and(|queue| queue.exists());
@@ -246,7 +252,8 @@ fn foreign(catalog: &Catalog, own: Option<ClusterId>) -> Option<&Timeline> {
     timelines.rfind(|timeline| !is_own && !timeline.snapshots.is_empty())
 }
 
-/// Whether a cluster still writes to `timeline`, as even an idle one does. A restored copy must not take over the archive of the running original.
+/// Whether a cluster still writes to `timeline`, as even an idle one does. A restored copy must not
+/// take over the archive of the running original.
 async fn is_growing(host: &Host, location: &str, timeline: &Timeline) -> Outcome<bool> {
     let variables = config::variables(&host.backup_settings(location)?)?;
     let now = Timestamp::now();
@@ -280,14 +287,16 @@ async fn check_owner(
     location: &str,
     catalog: &Catalog,
 ) -> Outcome {
-    // The member that the package starts has the same ID on every host. If that member is unused, an archive with keys must belong to another cluster.
+    // The member that the package starts has the same ID on every host. If that member is unused,
+    // an archive with keys must belong to another cluster.
     let has_keys = catalog
         .timelines
         .iter()
         .any(|timeline| timeline.highest_revision() > 1);
     let own = data::metadata(config).filter(|_| !(is_replaced && has_keys));
     let Some(newest) = foreign(catalog, own.map(|own| own.cluster_id)) else {
-        // Equal IDs prove little: they follow from the peer URL and the token, which are often the defaults.
+        // Equal IDs prove little: they follow from the peer URL and the token, which are often the
+        // defaults.
         if let Some(newest) = catalog.timelines.last()
             && has_keys
             && !may_archive_to(host, location)?

@@ -16,7 +16,8 @@ async fn has_role(client: &Client) -> Result<bool, Error> {
 }
 
 impl Host {
-    /// Whether the cluster requires encrypted backups. Returns false if this host does not run a member of the cluster yet.
+    /// Whether the cluster requires encrypted backups. Returns false if this host does not run a
+    /// member of the cluster yet.
     pub(crate) async fn is_encryption_required(&self) -> Outcome<bool> {
         let Some(state) = self.store.load()? else {
             return Ok(false);
@@ -30,7 +31,8 @@ impl Host {
         Api::new(self, &state).call("for a quorum", has_role).await
     }
 
-    /// Whether the requirement would stop an archiver of an earlier release, which may well encrypt. Adds a note if so.
+    /// Whether the requirement would stop an archiver of an earlier release, which may well
+    /// encrypt. Adds a note if so.
     pub(crate) async fn has_earlier_archiver(&self) -> Outcome<bool> {
         let list =
             async |client: &Client| client.backups(BackupsRequest::default(), deadline()).await;
@@ -51,7 +53,8 @@ impl Host {
         Ok(earlier.is_some())
     }
 
-    /// Adds a note if the restored data and this host's backup settings disagree about encryption. The requirement is stored in the data, so a restore can change it.
+    /// Adds a note if the restored data and this host's backup settings disagree about encryption.
+    /// The requirement is stored in the data, so a restore can change it.
     pub(crate) async fn compare_encryption(&self) -> Outcome {
         if self.backup_location()?.is_none() {
             return Ok(());
@@ -67,7 +70,8 @@ impl Host {
         Ok(())
     }
 
-    /// Fails if the members would refuse an archiver that does not encrypt, as after the restore of an encrypted archive.
+    /// Fails if the members would refuse an archiver that does not encrypt, as after the restore of
+    /// an encrypted archive.
     pub(crate) async fn check_unencrypted_allowed(&self) -> Outcome {
         if self.is_encryption_required().await? {
             return Err(format!("this cluster requires encrypted backups: pass --backup-recipient to etcd cluster init, or run etcdctl role delete {ENCRYPTION_ROLE}").into());
@@ -77,8 +81,8 @@ impl Host {
 }
 
 impl Steps<'_> {
-    /// Makes the members refuse archivers that do not encrypt. The encrypted archive must have a snapshot by now, or the cluster
-    /// could be left without any backup.
+    /// Makes the members refuse archivers that do not encrypt. The encrypted archive must have a
+    /// snapshot by now, or the cluster could be left without any backup.
     pub(crate) fn require_encryption(&mut self) {
         let host = self.host;
         let add = async |client: &Client| {

@@ -77,7 +77,8 @@ pub(super) async fn catalog(
         .map(Catalog::new)
 }
 
-/// Tests an object store by writing an object that readers ignore. A directory is only checked for a read-only file system, because its other faults show only in the archiver's sandbox.
+/// Tests an object store by writing an object that readers ignore. A directory is only checked for
+/// a read-only file system, because its other faults show only in the archiver's sandbox.
 pub(super) async fn test_write(
     location: &str,
     variables: &[(String, String)],
@@ -155,7 +156,8 @@ impl Host {
         Ok(self.backup_setting(IDENTITY_VARIABLE)? == Some(self.cluster_key_path()))
     }
 
-    /// Fails unless the archiver's keys suit a location. `recovery_keys`: those on the command line.
+    /// Fails unless the archiver's keys suit a location. `recovery_keys`: those on the command
+    /// line.
     pub(super) async fn check_encryption(
         &self,
         location: &str,
@@ -201,7 +203,8 @@ impl Host {
         Ok(catalog.check_writer(is_encrypting)?)
     }
 
-    /// The settings file for archiving to a location, with the store's credentials from this process's environment.
+    /// The settings file for archiving to a location, with the store's credentials from this
+    /// process's environment.
     pub(super) fn backup_settings(&self, location: &str) -> Outcome<Vec<u8>> {
         let credentials = store_variables(location);
         let path = Path::new(location);
@@ -245,7 +248,8 @@ impl Steps<'_> {
             .for_each(|unit| self.start(unit));
     }
 
-    /// Removes the cluster's archive key from the backup settings, before the host gives up its copy of the key.
+    /// Removes the cluster's archive key from the backup settings, before the host gives up its
+    /// copy of the key.
     pub(super) fn forget_cluster_key(&mut self) -> Outcome {
         let host = self.host;
         if host.uses_cluster_key()? {

@@ -10,10 +10,12 @@ use etcd_archive::Timeline;
 use etcd_config::Config;
 use etcd_utl::{BUMP_MARGIN, committed_revision, database_revision};
 
-/// The journal entry with the highest revision to which a command has raised this host's data. It outlasts that data.
+/// The journal entry with the highest revision to which a command has raised this host's data. It
+/// outlasts that data.
 const JOURNAL: &str = "revision";
 
-/// Returns the revision of this host's member, or `None` if the member neither responds nor has a readable database.
+/// Returns the revision of this host's member, or `None` if the member neither responds nor has a
+/// readable database.
 pub(crate) async fn of_member(host: &Host, config: &Config) -> Outcome<Option<MemberRevision>> {
     if service::is_started(MEMBER).await? {
         let cluster_id = data::metadata(config).map(|metadata| metadata.cluster_id);
@@ -32,12 +34,14 @@ pub(crate) fn of_data(config: &Config) -> Option<MemberRevision> {
     committed_revision(&config.member.member_dir(), &config.member.wal_dir())
 }
 
-/// Returns the highest revision known from this host's earlier data, or from a database whose WAL is lost.
+/// Returns the highest revision known from this host's earlier data, or from a database whose WAL
+/// is lost.
 fn of_earlier_data(host: &Host, config: &Config) -> Outcome<i64> {
     let member_dir = config.member.member_dir();
     let mut databases =
         Vec::from_iter(data::metadata(config).is_none().then(|| member_dir.clone()));
-    // The journal has no revision under earlier releases or after `leave`, so the data that was set aside is read instead.
+    // The journal has no revision under earlier releases or after `leave`, so the data that was set
+    // aside is read instead.
     let recorded = recorded(host)?;
     if recorded.is_none() {
         databases.extend(data::earlier(&member_dir));

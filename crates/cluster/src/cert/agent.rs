@@ -25,7 +25,8 @@ struct ConfiguredMember {
 
 impl LocalMember for ConfiguredMember {
     fn describe(&self, details: &mut HostDetails) {
-        // The member reports an invalid configuration itself, and the certificates stay as they are.
+        // The member reports an invalid configuration itself, and the certificates stay as they
+        // are.
         let Ok(ServiceConfig { config, .. }) = ServiceConfig::read(&self.root, None) else {
             return;
         };
@@ -88,7 +89,8 @@ pub(crate) async fn run(host: &Host) -> Outcome {
         return Err("the agent is already running: see systemctl status etcd-pki".into());
     }
     agent.announce_instance(&host.root)?;
-    // Renew before the member starts, because the certificates may have expired while the host was off.
+    // Renew before the member starts, because the certificates may have expired while the host was
+    // off.
     if let Err(error) = agent.renew() {
         let line = logging::Line::warn("failed to renew the certificates; retrying");
         logging::emit(line.display("error", error));

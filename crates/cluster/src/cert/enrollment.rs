@@ -1,4 +1,5 @@
-//! How a host gets the PKI and keeps the other hosts informed; shared by `init`, `join` and `secure`.
+//! How a host gets the PKI and keeps the other hosts informed; shared by `init`, `join` and
+//! `secure`.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -20,7 +21,8 @@ use etcd_platform::net::Url;
 
 /// Maximum size of the input that holds a token.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
-/// Leases and point-in-time recovery depend on the clocks; `doctor` warns about the same difference.
+/// Leases and point-in-time recovery depend on the clocks; `doctor` warns about the same
+/// difference.
 const CLOCK_SKEW_MILLISECONDS_MAX: i64 = 2000;
 
 impl TokenSource {
@@ -108,7 +110,8 @@ pub(crate) fn known_names(config: &Config) -> BTreeSet<String> {
 }
 
 impl Identity {
-    /// The details of a new member, with the ports of its configuration. `detect` finds the address if none is configured.
+    /// The details of a new member, with the ports of its configuration. `detect` finds the address
+    /// if none is configured.
     pub(crate) fn details(
         &self,
         config: &Config,
@@ -275,7 +278,8 @@ impl Host {
         Ok(self.store.host_key()?.map_or_else(HostKey::generate, Ok)?)
     }
 
-    /// Sends this host's PKI state to the hosts of the other members. Returns their IDs, or fails with those that lack it.
+    /// Sends this host's PKI state to the hosts of the other members. Returns their IDs, or fails
+    /// with those that lack it.
     pub(crate) async fn replicate(&self, members: &[ClusterMember]) -> Outcome<Vec<String>> {
         let own = self.store.state()?.own()?.details.peer_address.clone();
         let others = members
@@ -341,16 +345,18 @@ impl Host {
         Ok(())
     }
 
-    /// Stops trusting hosts that are not members, so that they get no new keys. Returns the members.
+    /// Stops trusting hosts that are not members, so that they get no new keys. Returns the
+    /// members.
     pub(crate) async fn trust_only_members(&self) -> Outcome<Vec<ClusterMember>> {
         let members = self.require_all_members().await?;
         self.trust_only(&members, &[], true).await?;
         Ok(members)
     }
 
-    /// Like [`Self::trust_only_members`], but uses the stored membership, because no quorum can be asked once the CAs have expired.
-    /// Removing a host needs `force`, because the removal is final and the stored membership may be outdated.
-    /// Skipping unreachable members, which cannot be replaced without a quorum, needs `force` too. Returns the reachable members.
+    /// Like [`Self::trust_only_members`], but uses the stored membership, because no quorum can be
+    /// asked once the CAs have expired. Removing a host needs `force`, because the removal is final
+    /// and the stored membership may be outdated. Skipping unreachable members, which cannot be
+    /// replaced without a quorum, needs `force` too. Returns the reachable members.
     pub(crate) async fn trust_only_stored_members(
         &self,
         force: bool,
@@ -389,7 +395,8 @@ impl Host {
         Ok(present)
     }
 
-    /// Removes the hosts that belong to neither `members` nor `absent` from the registry, so that they get no new keys. Without `may_remove`, such a host is an error.
+    /// Removes the hosts that belong to neither `members` nor `absent` from the registry, so that
+    /// they get no new keys. Without `may_remove`, such a host is an error.
     async fn trust_only(
         &self,
         members: &[ClusterMember],
@@ -422,7 +429,8 @@ impl Host {
             .await
     }
 
-    /// Synchronizes the PKI state with the other hosts. Failures are ignored, because the agents keep retrying.
+    /// Synchronizes the PKI state with the other hosts. Failures are ignored, because the agents
+    /// keep retrying.
     pub(crate) async fn announce(&self) -> Outcome {
         if !self.is_dry_run() {
             let state = self.store.state()?;
@@ -437,7 +445,8 @@ impl Host {
     }
 }
 
-/// Returns at most one host ID per URL: if two hosts are enrolled at one address, one of them has been replaced.
+/// Returns at most one host ID per URL: if two hosts are enrolled at one address, one of them has
+/// been replaced.
 fn hosts_at(registry: &Registry, urls: &[String]) -> Vec<String> {
     let host_at = |url: &String| {
         let mut hosts = registry.current_hosts();

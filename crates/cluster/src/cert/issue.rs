@@ -29,7 +29,8 @@ const BROWSER_CA: &str = "browser-ca.crt";
 /// The file with the password of the user or of the PKCS#12 file.
 const PASSWORD: &str = "password";
 const ENVIRONMENT: &str = "etcd.env";
-/// A new certificate and its key, until they are in the registry. A repeated command continues with them.
+/// A new certificate and its key, until they are in the registry. A repeated command continues with
+/// them.
 const PENDING: &str = "pending.pem";
 const VALIDITY_SECONDS: i64 = 365 * 86_400;
 
@@ -174,8 +175,8 @@ fn kind_name(kind: ClientKind) -> String {
         .unwrap_or_default()
 }
 
-/// The certificate in the directory, if the active CA has signed it and members accept it. Fails rather than overwrite the
-/// credentials of another application.
+/// The certificate in the directory, if the active CA has signed it and members accept it. Fails
+/// rather than overwrite the credentials of another application.
 fn current(
     state: &PkiState,
     output: &CredentialDirectory,
@@ -368,7 +369,8 @@ Err("the user was created for certificates only, and cannot have a password: cho
     }
 }
 
-/// Returns the validity period, in seconds, of the certificate in the directory, or else of the application's certificate that expires last.
+/// Returns the validity period, in seconds, of the certificate in the directory, or else of the
+/// application's certificate that expires last.
 fn earlier_validity(
     state: &PkiState,
     output: &CredentialDirectory,
@@ -489,7 +491,8 @@ fn companions(
             let hosts: Vec<_> = endpoints.iter().map(|url| authority_of(url)).collect();
             let section = json!({"etcd3": {
                 "hosts": hosts, "protocol": "https", "cacert": ca, "cert": cert, "key": key, "username": options.name, "password": password,
-                // Older releases of Patroni list the members before they log in, which etcd 3.7 rejects.
+                // Older releases of Patroni list the members before they log in, which etcd 3.7
+                // rejects.
                 "use_proxies": true,
             }});
             companions.push(("patroni.yml", serde_norway::to_string(&section)?));

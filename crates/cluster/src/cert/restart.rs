@@ -1,4 +1,5 @@
-//! A rolling restart for `etcd cluster secure`: only while all other members are healthy, and one host at a time.
+//! A rolling restart for `etcd cluster secure`: only while all other members are healthy, and one
+//! host at a time.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,8 @@ use etcd_config::Config;
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::{ClusterMember, PkiState};
 
-/// The lease that a host holds while it restarts its member. Granting an ID that exists fails, so it is a lock that needs no key.
+/// The lease that a host holds while it restarts its member. Granting an ID that exists fails, so
+/// it is a lock that needs no key.
 const RESTART_LEASE: i64 = 0x6574_6364_2d74_6c73;
 const RESTART_LEASE_SECONDS: i64 = 10;
 const LEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,7 +30,8 @@ pub(crate) struct Restart {
     changes: Changes,
     /// The member's ID and new peer URLs.
     update: Option<(u64, Vec<String>)>,
-    /// Whether the restart stops a serving member. A member that is already down restarts without waiting for the others.
+    /// Whether the restart stops a serving member. A member that is already down restarts without
+    /// waiting for the others.
     interrupts: bool,
 }
 
@@ -73,7 +76,8 @@ impl Plan for Restart {
             let what = format!("change the member's peer URL to {}", urls.join(","));
             restart.change(what, async move {
                 let state = host.store.state()?;
-                // Others cannot open streams to this member until it has restarted, so it should not lead.
+                // Others cannot open streams to this member until it has restarted, so it should
+                // not lead.
                 if self.interrupts {
                     Box::pin(resign_leadership(host, &state, config)).await?;
                 }
@@ -81,7 +85,8 @@ impl Plan for Restart {
                 Api::new(host, &state).update_member(*id, urls).await
             });
         }
-        // The earlier settings do not work with a new peer URL, which an interrupted run may have set.
+        // The earlier settings do not work with a new peer URL, which an interrupted run may have
+        // set.
         let can_roll_back = self.interrupts && self.update.is_none() && !host.needs_restart()?;
         restart.reconfigure(self.changes.clone(), can_roll_back)?;
         if self.interrupts {
@@ -168,7 +173,8 @@ async fn is_turn_taken(host: &Host) -> bool {
     matches!(held, Ok(Ok(lease)) if lease.granted_ttl > 0)
 }
 
-/// Takes the restart lock. Each host uses a different TTL, by which it recognizes a lease left by its own interrupted run.
+/// Takes the restart lock. Each host uses a different TTL, by which it recognizes a lease left by
+/// its own interrupted run.
 async fn acquire(client: &Client, ttl: i64) -> Result<(), etcd_client::Error> {
     let id = RESTART_LEASE;
     let Err(rejected) = client
@@ -206,7 +212,8 @@ async fn resign_leadership(host: &Host, state: &PkiState, config: &Config) -> Ou
     Ok(())
 }
 
-/// Waits until every other voter completes a linearizable read. The peer port offers one without authentication.
+/// Waits until every other voter completes a linearizable read. The peer port offers one without
+/// authentication.
 async fn wait_for_others(host: &Host, config: &Config) -> Outcome {
     let peers = PeerPorts::new(host, config)?;
     let began = Instant::now();

@@ -77,7 +77,8 @@ pub(crate) async fn run(host: &Host, options: Rotate) -> Outcome {
     }
 }
 
-/// Fails unless the newest CAs are valid by each of the clocks. Otherwise a host would keep its old certificates.
+/// Fails unless the newest CAs are valid by each of the clocks. Otherwise a host would keep its old
+/// certificates.
 fn require_valid(registry: &Registry, clocks: &[(String, i64)]) -> Outcome {
     let newest = registry.generations.values().next_back();
     let own = ("this host".to_owned(), now());

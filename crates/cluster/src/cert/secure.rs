@@ -1,7 +1,8 @@
 //! `etcd cluster secure`: moves a plaintext cluster to TLS in two rolling restarts.
 //!
-//! A member is first *prepared*: it gets certificates, so that it can connect to peers with either scheme. Once all are, each
-//! one switches its peer URL to https. A run takes this host as far as the others allow, and never waits for an operator.
+//! A member is first *prepared*: it gets certificates, so that it can connect to peers with either
+//! scheme. Once all are, each one switches its peer URL to https. A run takes this host as far as
+//! the others allow, and never waits for an operator.
 
 use std::net::SocketAddr;
 
@@ -23,7 +24,8 @@ use etcd_platform::net::Url;
 const CAS_WITH_TOKEN: &str =
     "pass CAs on the first member only: the others get them with the token";
 
-/// The first stage of `secure`. The [`Switch`] is planned afterwards, because only an enrolled host knows whether the others are prepared.
+/// The first stage of `secure`. The [`Switch`] is planned afterwards, because only an enrolled host
+/// knows whether the others are prepared.
 pub(crate) struct Preparation {
     details: HostDetails,
     pki: Pki,
@@ -36,12 +38,14 @@ enum Pki {
     Keep,
     Create(Option<Box<(Authority, Authority)>>),
     Enroll(Enrollment),
-    /// Replaces this host's CAs with those of a host that began at the same time. No member depends on either yet.
+    /// Replaces this host's CAs with those of a host that began at the same time. No member depends
+    /// on either yet.
     Adopt(Enrollment),
 }
 
 enum Switch {
-    /// Other members are not prepared yet. The first host offers them a token with `token_uses` uses.
+    /// Other members are not prepared yet. The first host offers them a token with `token_uses`
+    /// uses.
     Postponed {
         token_uses: Option<usize>,
     },
@@ -341,7 +345,8 @@ fn switch_settings(
     changes
 }
 
-/// Reports the clients that may still use plaintext. TLS shares their ports, so a client is left out only if its user name matches an issued certificate.
+/// Reports the clients that may still use plaintext. TLS shares their ports, so a client is left
+/// out only if its user name matches an issued certificate.
 async fn name_plaintext_clients(host: &Host, listening: &[Url]) {
     let mut clients = connected_clients(listening);
     let loads = async {

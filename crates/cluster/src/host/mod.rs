@@ -1,4 +1,5 @@
-//! The host that a command runs on: its paths, the lock that serializes commands, and the journal of unfinished ones.
+//! The host that a command runs on: its paths, the lock that serializes commands, and the journal
+//! of unfinished ones.
 
 pub(crate) mod network;
 pub(crate) mod restore_journal;
@@ -20,7 +21,8 @@ use etcd_config::{SETTINGS_FILE, host_root};
 use etcd_pki::files::{self, FileAccess};
 use etcd_pki::{Error, PkiState, PkiStore, now};
 
-/// Records what the state of the host does not show, such as a pending restart. Only root can change it.
+/// Records what the state of the host does not show, such as a pending restart. Only root can
+/// change it.
 const JOURNAL: &str = "/var/lib/etcd-cluster";
 
 pub(super) type Outcome<T = ()> = Result<T, BoxError>;

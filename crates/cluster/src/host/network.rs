@@ -89,7 +89,8 @@ async fn socket_addresses(address: &str) -> Result<Vec<SocketAddr>, String> {
     }
 }
 
-/// The address from which this host connects to the first `host:port` that resolves and has a route.
+/// The address from which this host connects to the first `host:port` that resolves and has a
+/// route.
 pub(crate) async fn source_address(remotes: &[String]) -> Option<IpAddr> {
     let mut lookups: FuturesUnordered<_> = remotes.iter().map(|it| socket_addresses(it)).collect();
     while let Some(found) = lookups.next().await {
@@ -100,7 +101,8 @@ pub(crate) async fn source_address(remotes: &[String]) -> Option<IpAddr> {
     None
 }
 
-/// Returns the source address for the first of `remotes` that has a route. Connecting a UDP socket sends no packet.
+/// Returns the source address for the first of `remotes` that has a route. Connecting a UDP socket
+/// sends no packet.
 fn source_for(remotes: Vec<SocketAddr>) -> Option<IpAddr> {
     remotes.into_iter().find_map(|remote| {
         let socket = UdpSocket::bind(if remote.is_ipv4() {
@@ -114,8 +116,9 @@ fn source_for(remotes: Vec<SocketAddr>) -> Option<IpAddr> {
     })
 }
 
-/// Listens where a member with this `host:port` will, to test connections to it. Behind NAT, that is the address from which
-/// this host connects to `remotes`. `None`: something listens there already.
+/// Listens where a member with this `host:port` will, to test connections to it. Behind NAT, that
+/// is the address from which this host connects to `remotes`. `None`: something listens there
+/// already.
 pub(crate) async fn listen(address: &str, remotes: &[String]) -> Option<TcpListener> {
     let (host, port) = address.rsplit_once(':')?;
     let is_literal = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();

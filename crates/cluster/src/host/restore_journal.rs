@@ -1,6 +1,8 @@
-//! The record of this host's latest restore, by which a repeated command resumes it, or does nothing.
+//! The record of this host's latest restore, by which a repeated command resumes it, or does
+//! nothing.
 //!
-//! Earlier releases read and write the same entry, without [`Progress::details`] and [`Progress::previous`].
+//! Earlier releases read and write the same entry, without [`Progress::details`] and
+//! [`Progress::previous`].
 
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +29,8 @@ pub(crate) struct Progress {
     /// The SHA-256 of the snapshot file, if one is restored.
     pub(crate) sha256: Option<String>,
     pub(crate) alone: bool,
-    /// Unique to this restore. It determines the cluster ID, so members that missed the restore are rejected.
+    /// Unique to this restore. It determines the cluster ID, so members that missed the restore are
+    /// rejected.
     pub(crate) token: String,
     /// Whether the restore began on this member.
     pub(crate) is_first: bool,
@@ -122,7 +125,8 @@ pub(crate) fn tokens(host: &Host) -> Outcome<Vec<String>> {
     Ok(host.read_journal(TOKENS)?.unwrap_or_default())
 }
 
-/// Ends an unfinished restore, so that no later command resumes it. It is forgotten unless it has replaced the data.
+/// Ends an unfinished restore, so that no later command resumes it. It is forgotten unless it has
+/// replaced the data.
 pub(crate) fn abandon(host: &Host) -> Outcome {
     match completed(host)? {
         Some(mut completed) => completed.advance(host, Phase::Done),
@@ -130,7 +134,8 @@ pub(crate) fn abandon(host: &Host) -> Outcome {
     }
 }
 
-/// Forgets the command that the last restore printed for the other members, because a recovery removes those members.
+/// Forgets the command that the last restore printed for the other members, because a recovery
+/// removes those members.
 pub(crate) fn forget_command(host: &Host) -> Outcome {
     match completed(host)? {
         Some(completed) => host.write_journal(

@@ -24,7 +24,8 @@ pub(crate) struct StartWait {
     shown: Instant,
     /// The latest status line, and when it changed.
     status: (String, Instant),
-    /// The last start of the member that was seen before the timeout, and when it was last seen in progress.
+    /// The last start of the member that was seen before the timeout, and when it was last seen in
+    /// progress.
     start: Option<(String, Instant)>,
 }
 
@@ -39,7 +40,8 @@ impl StartWait {
         }
     }
 
-    /// Whether the status line has changed within `timeout`. A member that is catching up keeps changing its status line.
+    /// Whether the status line has changed within `timeout`. A member that is catching up keeps
+    /// changing its status line.
     fn has_progress(&mut self, now: Instant, status: &str, timeout: Duration) -> bool {
         if self.status.0 != status {
             self.status = (status.to_owned(), now);
@@ -47,7 +49,8 @@ impl StartWait {
         now - self.status.1 <= timeout
     }
 
-    /// Whether to stop waiting. `start` is the systemd invocation that is making progress, if any. An invocation seen before `timeout` extends the wait until `grace` after its last progress.
+    /// Whether to stop waiting. `start` is the systemd invocation that is making progress, if any.
+    /// An invocation seen before `timeout` extends the wait until `grace` after its last progress.
     fn is_over(
         &mut self,
         now: Instant,
@@ -206,7 +209,8 @@ impl Host {
             return Ok(());
         }
         self.step(format!("start {unit}"), async {
-            // An earlier failure must not look like one of this start. Fails for a unit that is not loaded.
+            // An earlier failure must not look like one of this start. Fails for a unit that is not
+            // loaded.
             let _ = systemctl(&["reset-failed", unit]).await;
             systemctl(&["start", "--no-block", unit]).await.map(drop)
         })
@@ -234,7 +238,8 @@ impl Host {
 
     /// Polls a starting unit once. Fails if the unit has failed or the timeout has expired.
     pub(crate) async fn check_start(&self, unit: &str, wait: &mut StartWait) -> Outcome {
-        // Read the job before the state. Otherwise a job that ends in between would look like a failed start.
+        // Read the job before the state. Otherwise a job that ends in between would look like a
+        // failed start.
         let has_job = !property(unit, "Job").await?.is_empty();
         let (mut state, status) = (
             property(unit, "ActiveState").await?,
@@ -273,7 +278,8 @@ journal(unit).await
         Ok(())
     }
 
-    /// Records that the member needs a restart. Call this before changing the settings, so that an interruption cannot lose the restart.
+    /// Records that the member needs a restart. Call this before changing the settings, so that an
+    /// interruption cannot lose the restart.
     pub(crate) fn request_restart(&self) -> Outcome {
         self.write_journal(RESTART, &())
     }

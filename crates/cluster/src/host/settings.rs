@@ -13,7 +13,8 @@ use etcd_platform::net::Url;
 /// Variables and their values; an empty one is unset.
 pub(crate) type Changes = Vec<(&'static str, String)>;
 
-/// What all members should agree on. A new member takes them from the cluster, unless it sets them itself.
+/// What all members should agree on. A new member takes them from the cluster, unless it sets them
+/// itself.
 pub(crate) const INHERITED: [&str; 10] = [
     "ETCD_INITIAL_CLUSTER_TOKEN",
     "ETCD_AUTO_COMPACTION_MODE",
@@ -124,7 +125,8 @@ impl Host {
         Ok(SettingsEdit { contents, changed })
     }
 
-    /// Writes the file, and returns whether it changed. `restart`: whether a running member needs the new settings.
+    /// Writes the file, and returns whether it changed. `restart`: whether a running member needs
+    /// the new settings.
     pub(crate) async fn configure(&self, changes: &Changes, restart: bool) -> Outcome<bool> {
         let edit = self.edit_settings(changes)?;
         let Some(what) = edit.summary() else {
@@ -140,7 +142,8 @@ impl Host {
         Ok(true)
     }
 
-    /// Replaces a file's contents, following symbolic links and keeping the owner and mode. `mode` applies only to a new file.
+    /// Replaces a file's contents, following symbolic links and keeping the owner and mode. `mode`
+    /// applies only to a new file.
     pub(crate) fn replace_file(&self, path: &str, contents: &[u8], mode: u32) -> Outcome {
         let path = self.path(path);
         let (path, access): (PathBuf, _) = match path.canonicalize() {
@@ -153,7 +156,8 @@ impl Host {
         Ok(files::write(&path, contents, access).map(drop)?)
     }
 
-    /// Splits [`Self::tls_settings`] into the changes that would override one of the operator's [`RESTRICTIONS`], and the rest.
+    /// Splits [`Self::tls_settings`] into the changes that would override one of the operator's
+    /// [`RESTRICTIONS`], and the rest.
     fn split_tls_settings(&self) -> Outcome<(Changes, Changes)> {
         let service = self.service_config()?;
         let lifts = |(name, value): &(&str, String)| {
@@ -165,7 +169,8 @@ impl Host {
         Ok(self.tls_settings().into_iter().partition(lifts))
     }
 
-    /// Fails if enrolling this host would override one of the operator's [`RESTRICTIONS`], and so admit certificates that are rejected now.
+    /// Fails if enrolling this host would override one of the operator's [`RESTRICTIONS`], and so
+    /// admit certificates that are rejected now.
     pub(crate) fn require_unrestricted(&self) -> Outcome {
         let names: Vec<_> = self
             .split_tls_settings()?
@@ -184,10 +189,12 @@ impl Host {
         .into())
     }
 
-    /// [`Self::tls_settings`], keeping the operator's restrictions. A member has only one client CRL, and needs the cluster's.
+    /// [`Self::tls_settings`], keeping the operator's restrictions. A member has only one client
+    /// CRL, and needs the cluster's.
     pub(crate) fn tls_changes(&self) -> Outcome<Changes> {
         let (lifting, mut changes) = self.split_tls_settings()?;
-        // Restrictions from before the enrollment were meant for other certificates, and may reject the cluster's.
+        // Restrictions from before the enrollment were meant for other certificates, and may reject
+        // the cluster's.
         if !self.is_configured(&self.service_config()?.config)
             && let Some((name, _)) = lifting.iter().find(|(name, _)| *name != CLIENT_CRL)
         {
@@ -224,7 +231,8 @@ impl Host {
             ("ETCD_PEER_KEY_FILE", path(names::PEER_KEY)),
             ("ETCD_PEER_TRUSTED_CA_FILE", path(names::PEER_CA)),
             ("ETCD_PEER_CLIENT_CERT_AUTH", yes()),
-            // The peer CA only signs members, and a host's source address may differ from the one that it advertises.
+            // The peer CA only signs members, and a host's source address may differ from the one
+            // that it advertises.
             ("ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION", yes()),
         ];
         changes.extend(unset(&[
@@ -318,8 +326,8 @@ pub(crate) fn initial_cluster<'a>(
     url_list(members.flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}"))))
 }
 
-/// The bootstrap settings of a member of a running cluster. With `existing`, a member that has lost its data fails to
-/// start, instead of bootstrapping an empty cluster that clients would trust.
+/// The bootstrap settings of a member of a running cluster. With `existing`, a member that has lost
+/// its data fails to start, instead of bootstrapping an empty cluster that clients would trust.
 pub(crate) fn membership_settings(
     own_urls: &[String],
     initial_cluster: String,

@@ -32,14 +32,16 @@ const CALLS_MIN: usize = 8;
 const RAFT_REQUEST: &[u8] = b"GET /raft/stream/";
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// Fails if members of a cluster connect to this host's peer port. With `is_unused`, the local member may be stopped briefly to free the port.
+/// Fails if members of a cluster connect to this host's peer port. With `is_unused`, the local
+/// member may be stopped briefly to free the port.
 pub(super) async fn reject(
     host: &Host,
     config: &Config,
     own: &HostDetails,
     is_unused: bool,
 ) -> Outcome {
-    // Releases up to 0.5.0 write no `LEFT` entry, so only the data that was set aside shows that the host has left.
+    // Releases up to 0.5.0 write no `LEFT` entry, so only the data that was set aside shows that
+    // the host has left.
     let earlier = data::earlier(&config.member.member_dir());
     if host.read_journal::<()>(LEFT)?.is_some()
         || earlier
@@ -101,7 +103,8 @@ async fn find_member(listener: std::net::TcpListener) -> Outcome<Option<IpAddr>>
         .unwrap_or(Ok(None))
 }
 
-/// A member asks for a Raft stream, or rejects the certificate before it can. It never offers HTTP/2.
+/// A member asks for a Raft stream, or rejects the certificate before it can. It never offers
+/// HTTP/2.
 async fn may_be_member(stream: TcpStream, tls: Arc<ServerConfig>) -> Option<bool> {
     let mut first = [0];
     stream.peek(&mut first).await.ok()?;

@@ -34,11 +34,13 @@ pub(crate) struct InitPlan {
     config: Config,
     details: HostDetails,
     pki: Pki,
-    /// The package's member has the same cluster ID on every host, so it is replaced with one that has a random token.
+    /// The package's member has the same cluster ID on every host, so it is replaced with one that
+    /// has a random token.
     replaces_member: bool,
     is_serving: bool,
     changes: Changes,
-    /// Whether authentication is disabled. This is assumed unless the member already serves with TLS and can be asked.
+    /// Whether authentication is disabled. This is assumed unless the member already serves with
+    /// TLS and can be asked.
     lacks_auth: bool,
     /// The recovery keys, if the cluster gets its first archive key.
     new_archive_key: Option<BTreeSet<String>>,
@@ -102,7 +104,8 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
     } else if !is_configured {
         name_affected_clients(host, &config);
     }
-    // After an interrupted command, the member may still run with settings that differ from the file's.
+    // After an interrupted command, the member may still run with settings that differ from the
+    // file's.
     let is_serving =
         !replaces_member && !host.needs_restart()? && service::is_ready(MEMBER).await?;
     let mut archiving = None;
@@ -126,7 +129,8 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
             host.require_all_members().await?;
         }
     }
-    // A provisioning tool may repeat this command during a rolling upgrade, which must not lock out archivers of an earlier release.
+    // A provisioning tool may repeat this command during a rolling upgrade, which must not lock out
+    // archivers of an earlier release.
     let requires_encryption = !recovery_keys.is_empty()
         && !host.is_encryption_required().await?
         && (needs_key || !is_configured || !is_serving || !host.has_earlier_archiver().await?);

@@ -135,7 +135,8 @@ async fn plan_revocation(host: &Host, which: &str) -> Outcome<InvitePlan> {
 }
 
 impl Steps<'_> {
-    /// Prints this host's open token, so that a repeated command prints the same. Without one, creates one unless `uses` is 0.
+    /// Prints this host's open token, so that a repeated command prints the same. Without one,
+    /// creates one unless `uses` is 0.
     pub(crate) fn offer_token(&mut self, verb: &'static str, uses: usize) -> Outcome {
         let host = self.host;
         // An earlier step may revoke the open token, so the step checks again when it runs.

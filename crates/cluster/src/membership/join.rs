@@ -120,7 +120,8 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
         }
     };
 
-    // Read the data again after listing the members, because an interrupted join may have left the member starting.
+    // Read the data again after listing the members, because an interrupted join may have left the
+    // member starting.
     let stored = data::stored(&service.config)?;
     let own = members
         .iter()
@@ -170,7 +171,8 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
         }
         _ => {}
     }
-    // The request that added a learner decides whether the leader promotes it, so a repeated command cannot change `--learner`.
+    // The request that added a learner decides whether the leader promotes it, so a repeated
+    // command cannot change `--learner`.
     let is_added = matches!(role, Role::Learner)
         || own.is_some_and(|it| it.is_learner && it.name.is_empty()) && enrollment.is_none();
     if is_added && options.learner != host.read_journal::<()>(STANDBY)?.is_some() {
@@ -272,7 +274,8 @@ impl Plan for JoinPlan {
 impl JoinPlan {
     fn remove<'a>(&'a self, dead: &'a ClusterMember, steps: &mut Steps<'a>) {
         let (host, name) = (steps.host, label(dead));
-        // Update the PKI first, because a repeated command cannot find the member once it is removed.
+        // Update the PKI first, because a repeated command cannot find the member once it is
+        // removed.
         steps.change_pki(format!("stop trusting the host of {name}"), |state| {
             let key = state.host_key.id().to_owned();
             let is_dead = |it: &HostDetails| {
@@ -328,7 +331,8 @@ async fn warn_of_two_voters(host: &Host, config: &Config) -> Outcome {
     Ok(())
 }
 
-/// Fails if the cluster has a witness. The check uses the peer ports, so this host must be enrolled already.
+/// Fails if the cluster has a witness. The check uses the peer ports, so this host must be enrolled
+/// already.
 async fn require_no_witness(host: &Host, config: &Config, members: &[ClusterMember]) -> Outcome {
     let voters = members.iter().filter(|it| !it.is_learner);
     let voters = Vec::from_iter(voters.map(|it| Member {
@@ -404,7 +408,8 @@ async fn require_dead(member: &ClusterMember, own: &HostDetails) -> Outcome {
     Ok(())
 }
 
-/// Checks the token, the names, the clocks and the connections to and from all members. Changes nothing.
+/// Checks the token, the names, the clocks and the connections to and from all members. Changes
+/// nothing.
 async fn preflight(
     host: &Host,
     token: &Token,
@@ -450,7 +455,8 @@ async fn preflight(
     {
         let name = label(member);
         let address = member.peer_urls.first().map_or("", |url| authority_of(url));
-        // A second dead member is acceptable while the cluster has a quorum. A member counts as dead only if the inviter cannot reach it either.
+        // A second dead member is acceptable while the cluster has a quorum. A member counts as
+        // dead only if the inviter cannot reach it either.
         if replaced.is_some()
             && reach(&member.peer_urls).await.is_err()
             && Box::pin(etcd_pki::check(&inviter.address, token, key, address))
@@ -482,7 +488,8 @@ async fn preflight(
     Ok(inviter)
 }
 
-/// Fails unless the inviter can reach this host's client port, which commands on other hosts will use.
+/// Fails unless the inviter can reach this host's client port, which commands on other hosts will
+/// use.
 async fn check_client_port(
     inviter: &Inviter,
     token: &Token,
@@ -593,13 +600,15 @@ async fn catch_up(host: &Host, config: &Config, own: &HostDetails, is_standby: b
         if is_standby && service::is_ready(MEMBER).await? {
             return Ok(());
         }
-        // Ask the member itself too: it learns of its promotion after the leader, and rejects most requests until then.
+        // Ask the member itself too: it learns of its promotion after the leader, and rejects most
+        // requests until then.
         let serves =
             async || api::members(&api::connect(&host.store, &own.client_url).await?).await;
         if !member.is_learner && Box::pin(serves()).await.is_ok() {
             return Ok(());
         }
-        // With several learners allowed, another host may have been added since the settings were written.
+        // With several learners allowed, another host may have been added since the settings were
+        // written.
         if member.name.is_empty() && data::stored(config)?.is_none() {
             let changes = settings(host, config, own, &members, &[])?;
             if host.configure(&changes, true).await? {

@@ -127,7 +127,8 @@ impl Plan for LeavePlan {
     }
 }
 
-/// Undoes what `init`, `join` and `secure` have set. Without certificates, a member may only listen on loopback.
+/// Undoes what `init`, `join` and `secure` have set. Without certificates, a member may only listen
+/// on loopback.
 fn standalone_settings(host: &Host, config: &Config) -> Changes {
     // Ports that the operator has chosen are kept.
     let loopback = |urls: &[Url], default| match urls.iter().find_map(Url::host_port) {

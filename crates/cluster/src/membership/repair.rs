@@ -1,6 +1,8 @@
-//! `etcd cluster repair`: repairs the host's configuration (`repair_host`), then has the member's next start repair corrupt data.
+//! `etcd cluster repair`: repairs the host's configuration (`repair_host`), then has the member's
+//! next start repair corrupt data.
 //!
-//! The member does the latter with its own peer credentials, so it works on any cluster, with or without the PKI.
+//! The member does the latter with its own peer credentials, so it works on any cluster, with or
+//! without the PKI.
 
 use std::path::PathBuf;
 
@@ -21,7 +23,8 @@ use etcd_storage::wal;
 pub(crate) enum RepairPlan {
     Clone(Box<LeavePlan>),
     Member(Option<Box<HostRepair>>, Option<DataRepair>),
-    /// Without a working PKI, the others cannot be asked whether they can repair the data, so that is planned afterwards.
+    /// Without a working PKI, the others cannot be asked whether they can repair the data, so that
+    /// is planned afterwards.
     PkiFirst {
         of_host: Box<HostRepair>,
         replace: bool,
@@ -160,7 +163,8 @@ impl Plan for DataRepair {
             "have the next start set the database aside, and rebuild it"
         };
         let request = async move {
-            // The member may have begun a replacement since the diagnosis, and that request must not be overwritten.
+            // The member may have begun a replacement since the diagnosis, and that request must
+            // not be overwritten.
             if !matches!(
                 RepairRequest::load(&RealDisk, member_dir),
                 Ok(Some(RepairRequest::Replacement(_)))

@@ -1,6 +1,8 @@
-//! Repairs an enrolled host: its PKI after `/etc` was restored, its settings after they were overwritten, and its address.
+//! Repairs an enrolled host: its PKI after `/etc` was restored, its settings after they were
+//! overwritten, and its address.
 //!
-//! The member's data is the authority on its identity and address. Settings that agree with the data are left as the operator has set them.
+//! The member's data is the authority on its identity and address. Settings that agree with the
+//! data are left as the operator has set them.
 
 use std::net::IpAddr;
 
@@ -135,11 +137,13 @@ impl HostRepair {
         !matches!(self.pki, PkiRepair::None)
     }
 
-    /// Lists the host's repair around the `data` steps, which need working settings. The steps that need a running member come last.
+    /// Lists the host's repair around the `data` steps, which need working settings. The steps that
+    /// need a running member come last.
     pub(crate) fn list_around<'a>(&'a self, data: Steps<'a>, steps: &mut Steps<'a>) -> Outcome {
         let (host, details) = (steps.host, &self.details);
         if self.changes.is_some() || self.repairs_pki() {
-            // A running agent would register the host with the old settings, and its sandbox may still hold a directory that was replaced.
+            // A running agent would register the host with the old settings, and its sandbox may
+            // still hold a directory that was replaced.
             steps.stop(AGENT);
         }
         self.list_pki(steps);
@@ -158,7 +162,8 @@ impl HostRepair {
         steps.start_member();
         let urls = [peer_url(details)];
         if !self.member.peer_urls.contains(&urls[0]) {
-            // Raft works even if only this member can open connections, so this member counts towards the quorum for the update.
+            // Raft works even if only this member can open connections, so this member counts
+            // towards the quorum for the update.
             steps.change(
                 format!("change the member's peer URL to {}", urls[0]),
                 async move {
@@ -332,7 +337,8 @@ fn moved(config: &Config, details: &HostDetails) -> Outcome<Config> {
     Ok(moved)
 }
 
-/// Decides how to repair the PKI. Also returns the repaired state, unless the repair is a new enrollment.
+/// Decides how to repair the PKI. Also returns the repaired state, unless the repair is a new
+/// enrollment.
 async fn plan_pki(
     host: &Host,
     known: Option<PkiState>,

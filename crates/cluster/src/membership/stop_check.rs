@@ -1,7 +1,8 @@
 //! `etcd cluster ok-to-stop`: waits until this host's member can be restarted, for the packages.
 //!
-//! Hosts that upgrade at once must not all see a healthy cluster. Running members of earlier releases offer no lock on their peer
-//! ports, so the voters take turns by the clock of one of them: each decides only at the start of its own time slot.
+//! Hosts that upgrade at once must not all see a healthy cluster. Running members of earlier
+//! releases offer no lock on their peer ports, so the voters take turns by the clock of one of
+//! them: each decides only at the start of its own time slot.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -18,11 +19,13 @@ use etcd_core::membership::Member;
 use etcd_doctor::prometheus::Metrics;
 use etcd_doctor::{StopVerdict, is_cut, judge_stop, seconds_now};
 
-/// The length of a voter's time slot. The time after [`DECISION_SECONDS`] allows for clock error, the probes and the member's shutdown.
+/// The length of a voter's time slot. The time after [`DECISION_SECONDS`] allows for clock error,
+/// the probes and the member's shutdown.
 const SLOT_SECONDS: f64 = 8.0;
 const DECISION_SECONDS: f64 = 3.0;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long no member must serve reads before the quorum counts as lost. An election takes much less.
+/// How long no member must serve reads before the quorum counts as lost. An election takes much
+/// less.
 const OUTAGE_MIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(250);
 
@@ -61,7 +64,8 @@ async fn await_turn_to_restart(host: &Host) -> Outcome {
     else {
         return Ok(());
     };
-    // If no voter serves reads, there is no quorum to lose or this host is cut off, so the restart does not wait.
+    // If no voter serves reads, there is no quorum to lose or this host is cut off, so the restart
+    // does not wait.
     let probes = join_all(stored.membership.voters().map(|voter| peers.probe(voter))).await;
     if probes.iter().any(Result::is_ok) {
         let waited = Box::pin(wait_for_turn(host, service::MEMBER, &config)).await;
@@ -119,7 +123,8 @@ pub(crate) async fn wait_for_turn(
         let ahead = probed.iter().flatten().next().copied();
         let Some(ahead) = ahead else {
             if quorum_seen.elapsed() >= OUTAGE_MIN {
-                // A running member responds even without a quorum, so the fault may be that of this process.
+                // A running member responds even without a quorum, so the fault may be that of this
+                // process.
                 if response_seen <= quorum_seen {
                     require_stopped(host, unit).await?;
                 }
@@ -163,7 +168,8 @@ pub(crate) async fn wait_for_turn(
     }
 }
 
-/// With all peer ports unreachable, only a member that is known not to serve can be restarted safely.
+/// With all peer ports unreachable, only a member that is known not to serve can be restarted
+/// safely.
 async fn require_stopped(host: &Host, unit: &str) -> Outcome {
     let state = match service::is_ready(unit).await {
         Ok(false) => return Ok(()),
@@ -178,7 +184,8 @@ async fn require_stopped(host: &Host, unit: &str) -> Outcome {
     .into())
 }
 
-/// Whether the link between two members counts as broken. All links from `dependents` do, because it is unknown which ones they lack.
+/// Whether the link between two members counts as broken. All links from `dependents` do, because
+/// it is unknown which ones they lack.
 fn lacks_link(metrics: &HashMap<u64, Metrics>, dependents: &[u64], from: u64, to: u64) -> bool {
     (from != to && dependents.contains(&from))
         || metrics.get(&from).is_some_and(|it| is_cut(it, to))

@@ -1,4 +1,5 @@
-//! `etcd cluster witness`. The member makes the change, through its peer port, so that it works on manual clusters too.
+//! `etcd cluster witness`. The member makes the change, through its peer port, so that it works on
+//! manual clusters too.
 
 use std::time::{Duration, Instant};
 
@@ -21,10 +22,12 @@ use etcd_doctor::StopVerdict;
 use etcd_member::node::{WitnessCommand, witness_record_name, witness_test_name};
 use etcd_pki::now;
 
-/// The extra time, after the tests of the store, for making the membership change and learning its outcome.
+/// The extra time, after the tests of the store, for making the membership change and learning its
+/// outcome.
 const CHANGE_MARGIN: Duration = Duration::from_secs(30);
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout for a member's probe of a slow store. A successful probe stays valid for the same time.
+/// The timeout for a member's probe of a slow store. A successful probe stays valid for the same
+/// time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 const EXPERIMENTAL: &str = "the witness is experimental: it has been tested against MinIO and against models of S3, GCS, Azure and \
     R2, but not against those services";
@@ -56,8 +59,8 @@ enum WitnessChange {
     },
 }
 
-/// Credentials that are tested before they are stored. A rollback would be a newer version, and so replace those that the other
-/// host has been given meanwhile.
+/// Credentials that are tested before they are stored. A rollback would be a newer version, and so
+/// replace those that the other host has been given meanwhile.
 struct NewCredentials {
     text: String,
     bucket: ConditionalBucket,
@@ -83,7 +86,8 @@ impl NewCredentials {
         let missing = || format!("{} is missing: check the endpoint", self.record);
         bucket.get(&self.record).await?.ok_or_else(missing)?;
         let (_, version) = bucket.get_beside(name, &self.record).await?.unzip();
-        // A conflict with the member's own test is fine, because it also proves the permission to write.
+        // A conflict with the member's own test is fine, because it also proves the permission to
+        // write.
         bucket.put(name, now().to_string().into(), version).await?;
         Ok(())
     }
@@ -184,7 +188,8 @@ async fn plan_renewal(
     })
 }
 
-/// Notes the enrolled hosts that are not members. They are not removed, because the membership may be outdated without a quorum.
+/// Notes the enrolled hosts that are not members. They are not removed, because the membership may
+/// be outdated without a quorum.
 fn note_former_hosts(host: &Host, stored: &StoredMember) -> Outcome {
     let urls = Vec::from_iter(stored.membership.members().flat_map(|it| &it.peer_urls));
     for (_, other) in host.enrolled()?.registry.current_hosts() {
@@ -227,7 +232,8 @@ impl Plan for WitnessPlan {
                 if let Some(credentials) = credentials {
                     steps.change("test the new credentials", credentials.test());
                 }
-                // `Add` changes nothing if the witness exists, and members of 0.2.0+d6e76ab understand it too.
+                // `Add` changes nothing if the witness exists, and members of 0.2.0+d6e76ab
+                // understand it too.
                 let command = WitnessCommand::Add(location.clone());
                 self.set_up(
                     steps,
@@ -308,7 +314,8 @@ impl WitnessPlan {
     }
 }
 
-/// Whether the other member can continue without this one. `probed` is the time of the other member's last successful probe of the witness.
+/// Whether the other member can continue without this one. `probed` is the time of the other
+/// member's last successful probe of the witness.
 pub(crate) async fn judge_stop(
     peers: &PeerPorts,
     stored: &StoredMember,
@@ -321,7 +328,8 @@ pub(crate) async fn judge_stop(
     let Some(other) = voters.iter().find(|it| it.id != own) else {
         return verdict;
     };
-    // An upgraded member withholds its report while this one runs an earlier release, which has no proof of membership.
+    // An upgraded member withholds its report while this one runs an earlier release, which has no
+    // proof of membership.
     if peers.refusal.get().is_some() && facts.metrics_of(other.id).is_none() {
         let is_eligible = facts.leads_with_second_copy(own);
         return if facts.is_healthy(other.id) && peers.has_standby(stored, is_eligible).await {
@@ -330,7 +338,8 @@ pub(crate) async fn judge_stop(
             StopVerdict::Waiting(vec![other.name.clone()])
         };
     }
-    // If no report has shown the witness, two voters get the verdict `Impossible`, so wait for the other member's report.
+    // If no report has shown the witness, two voters get the verdict `Impossible`, so wait for the
+    // other member's report.
     if verdict == StopVerdict::Impossible && facts.metrics_of(other.id).is_none() {
         return StopVerdict::Waiting(vec![other.name.clone()]);
     }
@@ -375,7 +384,8 @@ fn credentials(host: &Host, variables: &[(String, String)], earlier: &str) -> Ou
 
 async fn share(host: &Host, credentials: String) -> Outcome {
     if credentials.is_empty() {
-        // Deleting credentials removes no host from the PKI, so a host whose join the witness has blocked stays enrolled.
+        // Deleting credentials removes no host from the PKI, so a host whose join the witness has
+        // blocked stays enrolled.
         let members = Api::new(host, &host.enrolled()?).members().await?;
         host.replicate_or_advise(&members).await?;
     } else {

@@ -1,4 +1,5 @@
-//! The files that the scripts have saved before unpacking, and the drop-in that carries their settings over.
+//! The files that the scripts have saved before unpacking, and the drop-in that carries their
+//! settings over.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -14,7 +15,8 @@ use crate::host::service::{has_systemd, systemctl};
 use crate::host::{Host, Outcome};
 use crate::report::say;
 
-/// The directory with the saved files, each under its original path. An empty file means that the original did not exist.
+/// The directory with the saved files, each under its original path. An empty file means that the
+/// original did not exist.
 pub(super) const STATE: &str = "/var/lib/etcd-package";
 /// `etcd.service` does not start while this exists.
 pub(super) const UNFINISHED: &str = "/var/lib/etcd-package/unfinished";
@@ -47,7 +49,8 @@ pub(super) fn installation(host: &Host) -> Outcome<Installation> {
     Ok(former)
 }
 
-/// Returns the evidence of an unpackaged etcd that `preinst` found during a first installation, if any.
+/// Returns the evidence of an unpackaged etcd that `preinst` found during a first installation, if
+/// any.
 pub(super) fn other_etcd(host: &Host) -> Outcome<Option<String>> {
     let kind = files::read_text(&host.path(STATE).join("kind"))?.unwrap_or_default();
     Ok(kind.trim().strip_prefix("other ").map(str::to_owned))
@@ -84,8 +87,9 @@ pub(super) fn has_own_unit(host: &Host) -> bool {
         .any(|it| host.path(it).is_file())
 }
 
-/// Executes the program that an unfinished installation has replaced, so that no start converts data before the checks have
-/// passed. Returns `None` if there is no such program, or if the new program handles these arguments.
+/// Executes the program that an unfinished installation has replaced, so that no start converts
+/// data before the checks have passed. Returns `None` if there is no such program, or if the new
+/// program handles these arguments.
 pub fn run_previous_program() -> Option<ExitCode> {
     let below_root = |path: &str| host_root().join(path.trim_start_matches('/'));
     let previous = below_root(&format!("{STATE}{PROGRAM}"));
@@ -111,7 +115,8 @@ pub fn run_previous_program() -> Option<ExitCode> {
     Some(ExitCode::FAILURE)
 }
 
-/// Runs `command` with the packaged unit in effect. If the command fails while the previous program is still saved, the previous unit is restored.
+/// Runs `command` with the packaged unit in effect. If the command fails while the previous program
+/// is still saved, the previous unit is restored.
 pub(super) async fn without_previous_unit(
     host: &Host,
     command: impl Future<Output = Outcome>,
@@ -157,7 +162,8 @@ pub(super) async fn block_starts(host: &Host) -> Outcome {
 pub(super) fn forget(host: &Host) -> Outcome {
     let (state, obsolete) = (host.path(STATE), host.path(&format!("{STATE}.obsolete")));
     if !host.is_dry_run() && state.exists() {
-        // Rename first to make the removal atomic: a subset of the files would describe a unit that never existed.
+        // Rename first to make the removal atomic: a subset of the files would describe a unit that
+        // never existed.
         files::remove(&obsolete)?;
         files::rename(&state, &obsolete)?;
         files::remove(&obsolete)?;

@@ -17,7 +17,8 @@ use crate::host::{Host, Outcome};
 use crate::membership::stop_check;
 use crate::peers::PeerPorts;
 
-/// The check of a migration is retried, because a running upstream etcd may overwrite pages while they are read.
+/// The check of a migration is retried, because a running upstream etcd may overwrite pages while
+/// they are read.
 const READ_ATTEMPTS: usize = 3;
 const READ_PAUSE: Duration = Duration::from_millis(300);
 const GUIDE: &str = "/usr/share/doc/etcd-server/migration.md";
@@ -69,7 +70,8 @@ pub(super) async fn run(host: &Host, may_restart: bool, may_start: bool) -> Outc
     Ok(())
 }
 
-/// If the check has failed, blocks starts of `etcd.service`, which would do what the installation has refused.
+/// If the check has failed, blocks starts of `etcd.service`, which would do what the installation
+/// has refused.
 async fn or_refuse<T>(host: &Host, checked: Outcome<T>) -> Outcome<T> {
     if checked.is_err() {
         former::block_starts(host).await?;
@@ -77,7 +79,8 @@ async fn or_refuse<T>(host: &Host, checked: Outcome<T>) -> Outcome<T> {
     checked.map_err(|error| format!("no member was restarted: {error}").into())
 }
 
-/// The drop-in with which the new `etcd.service` finds the data of the previous one; `None` keeps the present one.
+/// The drop-in with which the new `etcd.service` finds the data of the previous one; `None` keeps
+/// the present one.
 async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<String>> {
     let way_out = format!(
         "Correct the settings, or keep the previous unit by copying {STATE}{VENDOR_UNIT} to /etc/systemd/system. To accept the new \
@@ -88,7 +91,8 @@ async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<Stri
         Err(error) if former.is_upstream() && !former::has_own_unit(host) => {
             return Err(format!("{error}. {way_out}").into());
         }
-        // The new unit reads the same invalid settings and cannot start either, so the drop-in stays as it is.
+        // The new unit reads the same invalid settings and cannot start either, so the drop-in
+        // stays as it is.
         Err(_) => return Ok(None),
     };
     for unit in running::expand(host, [MEMBER, INSTANCES]).await? {
@@ -120,7 +124,8 @@ async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<Stri
     }
     let [member_dir, _] = old.config.member.canonical_dirs();
     let usual = host.path("/var/lib/etcd/member").canonicalize();
-    // Settings that the scriptlet has recovered from an .rpmsave file may be obsolete, and so are those of a refused rollback.
+    // Settings that the scriptlet has recovered from an .rpmsave file may be obsolete, and so are
+    // those of a refused rollback.
     let is_unused =
         former.is_upstream() && old.program.is_some() && !old.config.member.member_dir().exists();
     if (is_unused || host.path(STATE).join("fedora").exists())
@@ -133,7 +138,8 @@ async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<Stri
     }
     let drop_in = match carry_over(&old, &[current]) {
         Ok(drop_in) => drop_in,
-        // The member has never run, so there is nothing to carry over. Outside /var/lib/etcd, missing data could mean an unmounted disk.
+        // The member has never run, so there is nothing to carry over. Outside /var/lib/etcd,
+        // missing data could mean an unmounted disk.
         Err(_)
             if old.program.is_some()
                 && old.config.member.data_dir.starts_with("/var/lib/etcd")
@@ -146,8 +152,9 @@ async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<Stri
     Ok(Some(drop_in))
 }
 
-/// Returns the next configuration of a member that can be restarted. A failed check is an error only for a migration, which the
-/// operator must resolve before upstream etcd stops. A member of this server can keep running.
+/// Returns the next configuration of a member that can be restarted. A failed check is an error
+/// only for a migration, which the operator must resolve before upstream etcd stops. A member of
+/// this server can keep running.
 async fn check_unit(
     host: &Host,
     unit: &str,
@@ -212,7 +219,8 @@ async fn restart(host: &Host, unit: &str, config: &Config) -> Outcome {
             format!("policy-rc.d forbids a restart. {later}"),
         );
     }
-    // A cluster without a quorum may need hosts that are upgraded after this one, so that restart is not waited for.
+    // A cluster without a quorum may need hosts that are upgraded after this one, so that restart
+    // is not waited for.
     let is_serving =
         service::is_ready(unit).await? && Box::pin(has_quorum(host, config)).await.unwrap_or(true);
     if let Err(error) = Box::pin(stop_check::wait_for_turn(host, unit, config)).await {
@@ -270,7 +278,8 @@ async fn check_configuration(unit: &str) -> Outcome {
     Ok(())
 }
 
-/// For a unit that does not run the replaced program now: reports a migration that would fail at its next start.
+/// For a unit that does not run the replaced program now: reports a migration that would fail at
+/// its next start.
 async fn check_next_start(
     host: &Host,
     unit: &str,

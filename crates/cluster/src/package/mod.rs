@@ -1,7 +1,9 @@
-//! `etcd package …`: the decisions of the .deb's and the .rpm's scripts (ADR 55). It is not an interface for operators.
+//! `etcd package …`: the decisions of the .deb's and the .rpm's scripts (ADR 55). It is not an
+//! interface for operators.
 //!
-//! Afterwards the service has the same data, or the command has failed and nothing is lost. Data is never moved, and a running
-//! member is stopped only after every check has passed. Each command can be repeated after an interruption.
+//! Afterwards the service has the same data, or the command has failed and nothing is lost. Data is
+//! never moved, and a running member is stopped only after every check has passed. Each command can
+//! be repeated after an interruption.
 
 mod former;
 mod install;

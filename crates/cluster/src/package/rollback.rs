@@ -40,7 +40,8 @@ pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcom
     }];
     // If dpkg is interrupted, this package's unit stays.
     installations.extend((!is_unpacked && !former::is_unfinished(host)).then_some(current));
-    // Write the drop-in before converting. After an interruption, upstream etcd then refuses the unconverted data instead of starting empty in another directory.
+    // Write the drop-in before converting. After an interruption, upstream etcd then refuses the
+    // unconverted data instead of starting empty in another directory.
     let drop_in = carry_over(&old, &installations)?;
     former::write_drop_in(host, &drop_in).await?;
     let process = MainProcess::of(host, MEMBER).await?;
@@ -233,7 +234,8 @@ async fn check(host: &Host, config: &Config, minor: u64) -> Outcome {
     Ok(())
 }
 
-/// Runs `etcdutl migrate` as the owner of the data, who could otherwise redirect root's writes with links.
+/// Runs `etcdutl migrate` as the owner of the data, who could otherwise redirect root's writes with
+/// links.
 async fn migrate(config: &Config, minor: u64) -> Outcome {
     let member = &config.member;
     // During a downgrade of the cluster, the member has converted its data when it stopped.

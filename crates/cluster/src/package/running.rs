@@ -1,4 +1,5 @@
-//! The members that run on this host. Their processes, not their units' files, tell which data they serve.
+//! The members that run on this host. Their processes, not their units' files, tell which data they
+//! serve.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
@@ -50,7 +51,8 @@ impl MainProcess {
         Ok(Installation::current(&host.root).config_of_process(self.0.pid)?)
     }
 
-    /// Fails if the process has another database or WAL open than `config` names, as when the settings were edited without a restart.
+    /// Fails if the process has another database or WAL open than `config` names, as when the
+    /// settings were edited without a restart.
     pub(super) fn require_same_data(&self, config: &Config) -> Outcome {
         let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
         for descriptor in self.0.fd()?.flatten() {
@@ -74,7 +76,8 @@ impl MainProcess {
     }
 }
 
-/// Whether `etcd.service` runs with another program, or with other settings, than its next start would use.
+/// Whether `etcd.service` runs with another program, or with other settings, than its next start
+/// would use.
 pub(crate) async fn is_restart_pending(host: &Host, next: &Config) -> Outcome<bool> {
     let Some(process) = MainProcess::of(host, MEMBER).await? else {
         return Ok(false);
@@ -91,7 +94,8 @@ pub(crate) async fn is_restart_pending(host: &Host, next: &Config) -> Outcome<bo
         || rows.any(|(_, (old, new))| old.value != new.value))
 }
 
-/// Whether the host has the unit, the process or the data of an etcd other than the packaged member.
+/// Whether the host has the unit, the process or the data of an etcd other than the packaged
+/// member.
 pub(crate) async fn has_other_etcd(host: &Host) -> Outcome<bool> {
     let own = MainProcess::of(host, MEMBER)
         .await?
@@ -133,7 +137,8 @@ fn is_same_file(a: &Path, b: &Path) -> bool {
 
 /// Whether a unit is known to run an etcd that no package owns, such as that of a tarball.
 pub(super) fn runs_other_program(host: &Host, service: &Service) -> bool {
-    // These directories are systemd's search path. `join` ignores them if the program's path is absolute.
+    // These directories are systemd's search path. `join` ignores them if the program's path is
+    // absolute.
     let path = |program: &PathBuf| {
         let paths = ["/usr/local/bin", "/usr/bin"]
             .map(|it| host.path(&Path::new(it).join(program).to_string_lossy()));
@@ -146,7 +151,8 @@ pub(super) fn runs_other_program(host: &Host, service: &Service) -> bool {
         .is_some_and(|it| !is_same_file(&it, &host.path(PROGRAM)))
 }
 
-/// Fails if the unit under which a member was started deletes its data at a stop. A reload does not lift that.
+/// Fails if the unit under which a member was started deletes its data at a stop. A reload does not
+/// lift that.
 pub(super) fn require_persistence(service: &Service) -> Outcome {
     for path in service.config.member.canonical_dirs() {
         if let Some((setting, _)) = service.unit.discards(&path) {
@@ -193,7 +199,8 @@ pub(super) async fn expand(
     Ok(expanded.into_iter().collect())
 }
 
-/// Prints the units whose file or program is the package's. An operator's unit can have the same name.
+/// Prints the units whose file or program is the package's. An operator's unit can have the same
+/// name.
 pub(super) async fn print_owned(host: &Host, units: Vec<String>) -> Outcome {
     for unit in expand(host, units).await? {
         let file = property(&unit, "FragmentPath").await?;

@@ -1,4 +1,5 @@
-//! Decides whether `etcd cluster restore` replaces the member's data. A pure function of the facts; ADR 51 has the rules.
+//! Decides whether `etcd cluster restore` replaces the member's data. A pure function of the facts;
+//! ADR 51 has the rules.
 
 use jiff::Timestamp;
 
@@ -24,7 +25,8 @@ pub(crate) struct Earlier {
     pub(crate) progress: Progress,
     /// Whether the earlier restore had this command's source and target, as they were typed.
     pub(crate) has_same_arguments: bool,
-    /// The time that this command's `--at`, which may be relative, meant during the earlier restore.
+    /// The time that this command's `--at`, which may be relative, meant during the earlier
+    /// restore.
     pub(crate) named_time: Option<Timestamp>,
 }
 
@@ -51,12 +53,15 @@ pub(crate) enum RestoreVerdict {
     Resume,
     /// The member runs on that state already: keep its data.
     Repeat,
-    /// Find the state in the source, and decide again. A given time is the unfinished restore's target, and replaces this command's.
+    /// Find the state in the source, and decide again. A given time is the unfinished restore's
+    /// target, and replaces this command's.
     LookUp(Option<Timestamp>),
     New,
-    /// A repetition that would leave the other members stopped, because the completed restore printed no command for them.
+    /// A repetition that would leave the other members stopped, because the completed restore
+    /// printed no command for them.
     RejectStoppedOthers,
-    /// The arguments repeat the completed restore, but `--at` now means another time. The value is the time that was restored.
+    /// The arguments repeat the completed restore, but `--at` now means another time. The value is
+    /// the time that was restored.
     RejectMovedTime(Timestamp),
 }
 
@@ -87,7 +92,8 @@ pub(crate) fn decide(facts: &Facts<'_>) -> RestoreVerdict {
         let (progress, has_token) = (&completed.progress, options.initial_cluster_token.is_some());
         let former = moved_from(completed, wanted);
         let is_own_printed_command = has_token && progress.is_first;
-        // Comparing the arguments needs no archive, whose retention may have removed the target since.
+        // Comparing the arguments needs no archive, whose retention may have removed the target
+        // since.
         let names_same_state =
             completed.has_same_arguments && former.is_none() && wanted != Wanted::Latest;
         let found_same_state = progress
@@ -129,7 +135,8 @@ fn moved_from(earlier: &Earlier, wanted: Wanted) -> Option<Timestamp> {
         .filter(|it| it.as_millisecond() != time.as_millisecond())
 }
 
-/// Whether the options ask for other data than an unfinished restore has created. Except for `--again`, changed options count only while the old data is in place.
+/// Whether the options ask for other data than an unfinished restore has created. Except for
+/// `--again`, changed options count only while the old data is in place.
 fn needs_other_data(options: &Restore, earlier: &Progress) -> bool {
     let details = earlier.details.as_ref();
     let differs = earlier.alone != options.alone

@@ -1,4 +1,5 @@
-//! What a drill records about the standby, and `etcd cluster end-drill`, which puts it back (ADR 61).
+//! What a drill records about the standby, and `etcd cluster end-drill`, which puts it back (ADR
+//! 61).
 //!
 //! The end sets the drill's data aside, and then moves the standby's data back. The journal says
 //! which of the two an interrupted run has reached. The member is disabled in between, so that a
@@ -210,7 +211,8 @@ impl SavedStandby {
         )
     }
 
-    /// Writes this record to the journal. Call this before the first change that [`EndPlan`] has to undo.
+    /// Writes this record to the journal. Call this before the first change that [`EndPlan`] has to
+    /// undo.
     pub(super) fn save(&self, host: &Host) -> Outcome {
         self.record(host, self.phase)
     }
@@ -228,7 +230,8 @@ impl SavedStandby {
     }
 }
 
-/// Fails if `end-drill` was interrupted, because neither a drill nor a failover may begin on a partly restored standby.
+/// Fails if `end-drill` was interrupted, because neither a drill nor a failover may begin on a
+/// partly restored standby.
 pub(super) fn reject_ending(host: &Host) -> Outcome {
     let phase = host
         .read_journal::<SavedStandby>(JOURNAL)?
@@ -377,7 +380,8 @@ impl EndPlan {
             let what = format!("move {} back to {}", aside.display(), directory.display());
             steps.change(what, async move {
                 data::replace(aside, directory, "end-drill")?;
-                // If `directory` is a mount point, only the contents have moved, and `aside` remains as an empty directory.
+                // If `directory` is a mount point, only the contents have moved, and `aside`
+                // remains as an empty directory.
                 Ok(files::remove(aside)?)
             });
         }

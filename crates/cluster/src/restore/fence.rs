@@ -1,5 +1,5 @@
-//! The part of `etcd cluster recover` for a cluster with a witness, where an unreachable member may be serving clients, or do so when
-//! it returns (ADR 46).
+//! The part of `etcd cluster recover` for a cluster with a witness, where an unreachable member may
+//! be serving clients, or do so when it returns (ADR 46).
 
 use std::time::{Duration, Instant};
 
@@ -93,7 +93,8 @@ impl Fence {
         }
     }
 
-    /// Fails if the other host has run `recover`. A recovered member renews no claim, so the only sign is that it has revoked this member's claim.
+    /// Fails if the other host has run `recover`. A recovered member renews no claim, so the only
+    /// sign is that it has revoked this member's claim.
     async fn require_own_claim(&self) -> Outcome {
         if self.read_claim(self.own.id).await? != REVOKED_TOKEN {
             return Ok(());

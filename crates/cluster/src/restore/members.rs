@@ -19,7 +19,8 @@ pub(crate) fn members_of(cluster: &str) -> Outcome<Vec<ClusterMember>> {
     Ok(members.collect())
 }
 
-/// The current members: from the data if it is readable, otherwise from the PKI, otherwise from the settings.
+/// The current members: from the data if it is readable, otherwise from the PKI, otherwise from the
+/// settings.
 pub(crate) async fn current_members(host: &Host, config: &Config) -> Outcome<Vec<ClusterMember>> {
     let mut stored = data::stored(config).unwrap_or_else(|error| {
         host.report.note(format!(
@@ -47,7 +48,8 @@ pub(crate) async fn current_members(host: &Host, config: &Config) -> Outcome<Vec
                 learner.peer_urls.join(",")
             ));
         }
-        // Members publish their names once they have a quorum, which an earlier restore may not have reached.
+        // Members publish their names once they have a quorum, which an earlier restore may not
+        // have reached.
         let configured = members_of(&config.cluster.initial_cluster).unwrap_or_default();
         let members = members.map(|it| {
             let member = api::member(it.to_wire());

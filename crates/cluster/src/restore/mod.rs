@@ -1,7 +1,8 @@
 //! `etcd cluster restore`: restores next to the data, then swaps the directories.
 //!
-//! A restore discards writes, so it runs once for each request: a command that names the state from which the member's data already
-//! comes changes no data, unless it has `--again`. [`decide`] has the rules.
+//! A restore discards writes, so it runs once for each request: a command that names the state from
+//! which the member's data already comes changes no data, unless it has `--again`. [`decide`] has
+//! the rules.
 
 mod decision;
 pub(crate) mod drill;
@@ -58,7 +59,8 @@ enum Work {
     New(Box<Staging>),
     /// An interrupted run has staged the data.
     Resume,
-    /// The member already runs on the requested restore. `units` are the units that an abandoned restore has stopped.
+    /// The member already runs on the requested restore. `units` are the units that an abandoned
+    /// restore has stopped.
     Repetition {
         units: Vec<String>,
         has_token: bool,
@@ -323,7 +325,8 @@ fn id_of(progress: &Progress) -> Outcome<ClusterId> {
     )
 }
 
-/// Fails if other members are running. A dry run only adds a note, so that a target can be checked before the quorum is given up.
+/// Fails if other members are running. A dry run only adds a note, so that a target can be checked
+/// before the quorum is given up.
 async fn require_stopped(
     host: &Host,
     config: &Config,
@@ -398,7 +401,8 @@ impl Plan for Restoration {
                     "Nothing was changed: this was restored at {time}. To roll back once more, {how}."
                 ));
                 let is_alone = others(config).is_empty();
-                // A member that was not stopped by `--prepare` stays stopped, because the other members may have recovered without it.
+                // A member that was not stopped by `--prepare` stays stopped, because the other
+                // members may have recovered without it.
                 if is_alone || host.read_journal::<()>(PREPARED)?.is_some() {
                     steps.resume_member();
                 }
@@ -413,7 +417,8 @@ impl Plan for Restoration {
             Work::New(staging) => {
                 let (mut stage, mut rollback) = (Steps::new(host), Steps::new(host));
                 stage.then(async move {
-                    // Forget an unfinished `recover`, which stages its data in the same place as `restore`.
+                    // Forget an unfinished `recover`, which stages its data in the same place as
+                    // `restore`.
                     host.clear_journal(standby::RECOVERY)?;
                     host.clear_journal(PREPARED)?;
                     advance(Phase::Begun).await
@@ -490,7 +495,8 @@ impl Restoration {
     }
 }
 
-/// Waits for the member to start. Readiness needs a quorum, so it is awaited only once enough members have been restored.
+/// Waits for the member to start. Readiness needs a quorum, so it is awaited only once enough
+/// members have been restored.
 async fn await_member(host: &Host, config: &Config, progress: Progress) -> Outcome {
     let (members, own) = (
         members_of(&progress.cluster)?,

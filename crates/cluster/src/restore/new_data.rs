@@ -97,7 +97,9 @@ impl Staging {
             };
             *option = directory.display().to_string();
         }
-        // The member may have accepted writes since the plan was made. The bump's margin covers those, so its revision is read again only if it was unknown or the latest state is wanted.
+        // The member may have accepted writes since the plan was made. The bump's margin covers
+        // those, so its revision is read again only if it was unknown or the latest state is
+        // wanted.
         let is_stale = self.is_running
             && (self.member.is_none()
                 || self.source.is_latest
@@ -147,7 +149,8 @@ impl Staging {
         let unbumped = restored
             .recovered
             .map_or(*self.found.revisions.end(), |(revision, _)| revision);
-        // Check again with the exact revision, because the plan knew only a range from the archive's file names.
+        // Check again with the exact revision, because the plan knew only a range from the
+        // archive's file names.
         if let Some(member) = member
             .as_ref()
             .filter(|it| self.source.would_lose(&self.found, it, unbumped))
@@ -211,7 +214,8 @@ fn check_bump(options: &Restore, revisions: &RangeInclusive<i64>, seen: i64) -> 
         )
         .into());
     }
-    // An automatic bump leads to a multiple of `BUMP_MARGIN`. Having exactly that revision is allowed: a member that began the same restore by mistake has it without any write.
+    // An automatic bump leads to a multiple of `BUMP_MARGIN`. Having exactly that revision is
+    // allowed: a member that began the same restore by mistake has it without any write.
     let chosen = highest - highest % BUMP_MARGIN;
     let is_automatic = chosen >= revisions.start().saturating_add_unsigned(amount);
     let chosen = if is_automatic { chosen } else { highest };

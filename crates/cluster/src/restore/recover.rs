@@ -162,7 +162,8 @@ impl Plan for RecoverPlan {
             }
             let (mut stage, mut rollback) = (Steps::new(host), Steps::new(host));
             stage.then(async move {
-                // Abandon an unfinished `restore`, which stages its data in the same place as `recover`.
+                // Abandon an unfinished `restore`, which stages its data in the same place as
+                // `recover`.
                 restore_journal::abandon(host)?;
                 host.write_journal(RECOVERY, progress)
             });
@@ -275,7 +276,8 @@ fn undo_uncommitted_removals(stored: &mut StoredMember) {
     }
 }
 
-/// Undoes removals that look uncommitted, unless the member has a quorum. With a quorum, its log is committed, and only the commit index on disk lags.
+/// Undoes removals that look uncommitted, unless the member has a quorum. With a quorum, its log is
+/// committed, and only the commit index on disk lags.
 pub(crate) async fn settle_removals(
     host: &Host,
     config: &Config,
@@ -287,7 +289,8 @@ pub(crate) async fn settle_removals(
     Ok(())
 }
 
-/// Whether this host's member serves a linearizable read; `None`: its peer port does not admit this host.
+/// Whether this host's member serves a linearizable read; `None`: its peer port does not admit this
+/// host.
 async fn has_quorum(host: &Host, config: &Config, stored: &StoredMember) -> Outcome<Option<bool>> {
     let Some(own) = stored.membership.member(stored.member_id) else {
         return Ok(Some(false));
@@ -363,7 +366,8 @@ async fn plan_copy(
     if !options.drill
         && let Err(error) = prove_loss(host, &others, is_counted, observation).await
     {
-        // A running member may already have recovered without this one, which is the more useful error.
+        // A running member may already have recovered without this one, which is the more useful
+        // error.
         Box::pin(PeerPorts::new(host, config)?.require_membership(stored)).await?;
         return Err(error);
     }
@@ -398,7 +402,8 @@ async fn plan_copy(
 
 impl DataCopy {
     fn create(&self, host: &Host, config: &Config, progress: &Progress) -> Outcome {
-        // Read the data again, because the member's log may have grown between the plan and the stop.
+        // Read the data again, because the member's log may have grown between the plan and the
+        // stop.
         let mut stored = data::salvaged(config)?.ok_or("this host's member has no data")?;
         undo_uncommitted_removals(&mut stored);
         clear(config)?;

@@ -34,12 +34,15 @@ use etcd_utl::restore::{RestorePoint, snapshot_revision};
 
 /// Interval between listings while an archiver may still be sending the target.
 const LISTING_INTERVAL: Duration = Duration::from_secs(1);
-/// Older reports of archivers are ignored, because their timelines may have expired. The limit is long, because archivers are often stopped before a restore.
+/// Older reports of archivers are ignored, because their timelines may have expired. The limit is
+/// long, because archivers are often stopped before a restore.
 const REPORT_AGE_MILLISECONDS_MAX: u64 = 24 * 3_600_000;
-/// The token suffix of a restore that must lose no member's writes. A new flag would be rejected by earlier releases.
+/// The token suffix of a restore that must lose no member's writes. A new flag would be rejected by
+/// earlier releases.
 const LATEST_SUFFIX: &str = "-latest";
-/// The token suffix of a restore that may lose writes up to the revision after the suffix. The operator has accepted that loss on the first member, with a flag or by
-/// selecting an earlier timeline.
+/// The token suffix of a restore that may lose writes up to the revision after the suffix. The
+/// operator has accepted that loss on the first member, with a flag or by selecting an earlier
+/// timeline.
 const ACCEPTED_SUFFIX: &str = "-upto";
 
 pub(crate) struct RestoreSource {
@@ -60,14 +63,17 @@ pub(crate) struct FoundState {
     pub(crate) revisions: RangeInclusive<i64>,
     /// The least space that its restore needs, if that is known.
     pub(crate) bytes: Option<u64>,
-    /// The archived cluster, if it is in this host's own archive, or a restore here has replaced it.
+    /// The archived cluster, if it is in this host's own archive, or a restore here has replaced
+    /// it.
     predecessor: Option<ClusterId>,
-    /// The archived cluster, if `state` must include all of that cluster's writes on this host's member.
+    /// The archived cluster, if `state` must include all of that cluster's writes on this host's
+    /// member.
     compared_cluster: Option<ClusterId>,
 }
 
 impl FoundState {
-    /// Marks a restored member as a successor of the archived cluster, even if it was restored from elsewhere, so that its writes count as later than the archive's.
+    /// Marks a restored member as a successor of the archived cluster, even if it was restored from
+    /// elsewhere, so that its writes count as later than the archive's.
     pub(crate) fn as_successor(&self, member: MemberRevision) -> MemberRevision {
         let predecessor = self.predecessor.filter(|_| member.revision >= BUMP_MARGIN);
         MemberRevision {
@@ -105,7 +111,8 @@ impl RestoreSource {
         }
     }
 
-    /// The end of a new restore's token, which tells the other members whether they may lose writes.
+    /// The end of a new restore's token, which tells the other members whether they may lose
+    /// writes.
     pub(crate) fn token_suffix(
         &self,
         found: &FoundState,
@@ -120,7 +127,8 @@ impl RestoreSource {
         }
     }
 
-    /// Whether a member has writes after a revision of the found state that the operator has not agreed to lose.
+    /// Whether a member has writes after a revision of the found state that the operator has not
+    /// agreed to lose.
     pub(crate) fn would_lose(
         &self,
         found: &FoundState,
@@ -139,7 +147,8 @@ impl RestoreSource {
         self.sha256 == earlier.sha256 && (self.sha256.is_some() || self.arguments == earlier.source)
     }
 
-    /// Checks for `--prepare` that this host can read the backup. Returns the least space that a restore needs, if that is known.
+    /// Checks for `--prepare` that this host can read the backup. Returns the least space that a
+    /// restore needs, if that is known.
     pub(crate) async fn check_readable(
         &self,
         host: &Host,
@@ -188,13 +197,15 @@ impl RestoreSource {
                 "this host can only read a part of the archive: {missing}"
             ));
         }
-        // Assume the newest snapshot. The operator can pass an earlier target, which needs less space, to `--prepare` too.
+        // Assume the newest snapshot. The operator can pass an earlier target, which needs less
+        // space, to `--prepare` too.
         Ok(snapshots
             .max_by_key(|name| name.time)
             .and_then(|name| needed_bytes(location, name)))
     }
 
-    /// Finds the wanted state in the source. The latest state must include the writes of `member`, which is this host's member.
+    /// Finds the wanted state in the source. The latest state must include the writes of `member`,
+    /// which is this host's member.
     pub(crate) async fn find(
         &self,
         host: &Host,
@@ -262,7 +273,8 @@ impl RestoreSource {
                 sha256: self.sha256.clone().unwrap_or_default(),
             },
             revisions: revision..=revision,
-            // The file's size is not a lower bound, because a snapshot of upstream etcd includes free pages.
+            // The file's size is not a lower bound, because a snapshot of upstream etcd includes
+            // free pages.
             bytes: None,
             predecessor: None,
             compared_cluster: None,
@@ -270,14 +282,16 @@ impl RestoreSource {
     }
 }
 
-/// Fails if the location lacks a timeline that an archiver reports. Each host may have its own directory at that path, but must read the timeline that the first host restores.
+/// Fails if the location lacks a timeline that an archiver reports. Each host may have its own
+/// directory at that path, but must read the timeline that the first host restores.
 async fn require_all_timelines(
     host: &Host,
     config: &Config,
     location: &str,
     catalog: &Catalog,
 ) -> Outcome {
-    // Skip the check if the member does not work, because stopping it then costs the cluster no vote.
+    // Skip the check if the member does not work, because stopping it then costs the cluster no
+    // vote.
     let (Ok(Some(stored)), Ok(peers)) = (data::stored(config), PeerPorts::new(host, config)) else {
         return Ok(());
     };
@@ -327,7 +341,8 @@ pub(crate) fn named_time(earlier: &Progress, options: &Restore) -> Option<Timest
     }
 }
 
-/// The least space that the restore of a snapshot needs: the database, and a copy of the file unless that is read in place.
+/// The least space that the restore of a snapshot needs: the database, and a copy of the file
+/// unless that is read in place.
 fn needed_bytes(location: &str, snapshot: &SnapshotName) -> Option<u64> {
     let path =
         Path::new(location.strip_prefix("file://").unwrap_or(location)).join(snapshot.to_string());
@@ -375,7 +390,8 @@ async fn find_archived(
         Target::Index(index) => Point::Index(index),
     };
     let selector = wanted.selector.as_deref();
-    // A printed command always selects a timeline, although the old cluster may have begun another one since.
+    // A printed command always selects a timeline, although the old cluster may have begun another
+    // one since.
     let is_printed = wanted.target != Target::Latest;
     let is_compared = source.is_latest
         && member.is_none_or(|it| is_printed || it.is_selected(&archive.catalog, selector));
@@ -434,7 +450,8 @@ fn require_own_history(
     Ok(())
 }
 
-/// Whether the target is after the end of an archive that is being written, here or on another host.
+/// Whether the target is after the end of an archive that is being written, here or on another
+/// host.
 fn may_arrive(archive: &Archive, target: Target, has_archiver: bool) -> bool {
     let Some(newest) = archive.catalog.timelines.last() else {
         return false;
@@ -532,7 +549,8 @@ fn arguments(host: &Host, options: &Restore) -> Outcome<Vec<String>> {
         ("at", options.at.clone()),
         ("revision", number(options.revision)),
         ("index", number(options.index)),
-        // The old name of `--timeline` is kept, because these arguments are compared with the journals of earlier releases.
+        // The old name of `--timeline` is kept, because these arguments are compared with the
+        // journals of earlier releases.
         ("chain", options.timeline.clone()),
     ];
     Ok(flags

@@ -9,7 +9,8 @@ use crate::plan::Steps;
 use etcd_config::Config;
 use etcd_pki::files;
 
-/// The directories for new data, each with the path of the data in it; in the order of [`data::directories`].
+/// The directories for new data, each with the path of the data in it; in the order of
+/// [`data::directories`].
 pub(crate) fn staging(config: &Config) -> Vec<(PathBuf, PathBuf)> {
     let staged = data::directories(config).into_iter().map(|target| {
         let directory = data::beside(&target, ".restoring");
@@ -26,7 +27,8 @@ pub(crate) fn staging(config: &Config) -> Vec<(PathBuf, PathBuf)> {
     staged.collect()
 }
 
-/// Removes what an earlier attempt has left. The service may not be allowed to create a dedicated WAL directory, so that is created.
+/// Removes what an earlier attempt has left. The service may not be allowed to create a dedicated
+/// WAL directory, so that is created.
 pub(crate) fn clear(config: &Config) -> Outcome {
     for ((directory, data), target) in staging(config).into_iter().zip(data::directories(config)) {
         files::remove(&directory)?;
@@ -61,8 +63,9 @@ impl<'a> Steps<'a> {
         self.then(async { discard(config) });
     }
 
-    /// Updates the bootstrap settings, so that they agree with the new data, and a start without data fails instead of bootstrapping
-    /// an empty cluster. A member whose settings are flags or YAML only gets a note.
+    /// Updates the bootstrap settings, so that they agree with the new data, and a start without
+    /// data fails instead of bootstrapping an empty cluster. A member whose settings are flags or
+    /// YAML only gets a note.
     pub(crate) fn record_membership(&mut self, own_urls: &[String], cluster: &str) {
         let changes = membership_settings(own_urls, cluster.to_owned(), "existing");
         if let Err(error) = self.configure(changes, false) {
@@ -71,7 +74,8 @@ impl<'a> Steps<'a> {
         }
     }
 
-    /// Removes the other hosts from the PKI, revokes the open tokens with them, and starts the agent.
+    /// Removes the other hosts from the PKI, revokes the open tokens with them, and starts the
+    /// agent.
     pub(crate) fn continue_alone(&mut self) {
         let what = "stop trusting the other hosts, and revoke open tokens";
         self.change_pki(what, |state| {

@@ -1,11 +1,11 @@
 //! Detects settings that contradict the member's data.
 //!
-//! Bootstrap options only apply at a member's first start, which can surprise an operator who changes them later. For example,
-//! a member that was started on package installation does not join the members listed afterwards, but remains a single-member
-//! cluster.
+//! Bootstrap options only apply at a member's first start, which can surprise an operator who
+//! changes them later. For example, a member that was started on package installation does not join
+//! the members listed afterwards, but remains a single-member cluster.
 //!
-//! An outdated `--initial-cluster` is not a contradiction, however much the membership has changed. It is only reported if it
-//! can never have described this cluster.
+//! An outdated `--initial-cluster` is not a contradiction, however much the membership has changed.
+//! It is only reported if it can never have described this cluster.
 
 use crate::advice::shell_word;
 use crate::initial_cluster::InitialCluster;

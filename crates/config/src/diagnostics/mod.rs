@@ -7,8 +7,8 @@
 //! | [`pitfalls`] | Certificate files and the other members |
 //! | [`contradictions`] | The member's data |
 //!
-//! `etcd config check` prints each as a [`Problem`]. A running member logs them, and exports the last two as metrics, from
-//! which `doctor` reads them.
+//! `etcd config check` prints each as a [`Problem`]. A running member logs them, and exports the
+//! last two as metrics, from which `doctor` reads them.
 
 pub mod contradictions;
 pub mod pitfalls;

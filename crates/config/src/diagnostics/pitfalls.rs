@@ -19,7 +19,8 @@ fn pitfall(kind: Pitfall, text: String, fix: String) -> Problem {
     Problem::of_kind(ProblemKind::Pitfall(kind), text, fix)
 }
 
-/// `stored`: this member's ID and the membership, if it has data. `unread`: files with settings that its unit does not read.
+/// `stored`: this member's ID and the membership, if it has data. `unread`: files with settings
+/// that its unit does not read.
 pub fn find(
     config: &Config,
     stored: Option<(MemberId, &Membership)>,
@@ -55,7 +56,8 @@ pub fn find(
     found
 }
 
-/// Whether the settings of an enrolled host were overwritten, for example by configuration management.
+/// Whether the settings of an enrolled host were overwritten, for example by configuration
+/// management.
 pub fn has_lost_tls_settings(config: &Config, own: &Member) -> bool {
     let has_tls = config.peer_tls.auto_tls || config.peer_tls.cert_file.is_some();
     !has_tls
@@ -151,7 +153,8 @@ fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Problem> {
     of_server.into_iter().chain(of_client).collect()
 }
 
-/// For a member whose clients need credentials. [`find`] cannot know whether authentication is enabled.
+/// For a member whose clients need credentials. [`find`] cannot know whether authentication is
+/// enabled.
 pub fn unauthenticated_peer_port(config: &Config) -> Option<Problem> {
     let (url, kind) = (
         config.unauthenticated_peer_url()?,

@@ -1,4 +1,5 @@
-//! Detects authentication or encryption that is configured, but silently disabled by a URL scheme or another option.
+//! Detects authentication or encryption that is configured, but silently disabled by a URL scheme
+//! or another option.
 
 use crate::model::{Config, Tls};
 use crate::settings::Settings;
@@ -50,7 +51,8 @@ const PEER: Side = Side {
 struct Open<'a> {
     side: &'static Side,
     url: &'a Url,
-    /// Everyone may connect, although clients should need a certificate. Otherwise only encryption is missing.
+    /// Everyone may connect, although clients should need a certificate. Otherwise only encryption
+    /// is missing.
     lacks_authentication: bool,
 }
 
@@ -72,8 +74,8 @@ impl Config {
         self.listen.peer_urls.iter().find(|url| !is_protected(url))
     }
 
-    /// What is open although options ask for certificates, for the status line: `NO CLIENT AUTH at http://0.0.0.0:2379:
-    /// write https:// in …`.
+    /// What is open although options ask for certificates, for the status line:
+    /// `NO CLIENT AUTH at http://0.0.0.0:2379: write https:// in …`.
     pub fn unprotected(&self) -> Option<String> {
         let open = open_urls(self);
         let named = |what: &str, lacks_authentication: bool| {

@@ -1,7 +1,8 @@
 //! Detects settings that are accepted but probably do not do what was intended.
 //!
-//! systemd skips lines it cannot parse, and etcd ignores unknown variables, so the member starts without the setting. Values
-//! are taken literally, so `$(hostname)` becomes the name of a member. Each case is reported with the corrected line.
+//! systemd skips lines it cannot parse, and etcd ignores unknown variables, so the member starts
+//! without the setting. Values are taken literally, so `$(hostname)` becomes the name of a member.
+//! Each case is reported with the corrected line.
 
 use std::path::Path;
 
@@ -173,7 +174,8 @@ fn is_invisible(c: char) -> bool {
     is_blank || is_mark || (c.is_control() && !matches!(c, '\t' | '\n'))
 }
 
-/// The value without what a word processor or a web page has added to it; `None` if there is nothing.
+/// The value without what a word processor or a web page has added to it; `None` if there is
+/// nothing.
 fn intended(value: &str) -> Option<String> {
     let quotes = ['“', '”', '„', '‟', '‘', '’', '‚', '«', '»'];
     let visible: String = value.chars().filter(|c| !is_invisible(*c)).collect();

@@ -37,7 +37,8 @@ impl Unit {
         Self::load(name, &sources)
     }
 
-    /// The properties that give a transient unit the same view of the file system, without creating directories.
+    /// The properties that give a transient unit the same view of the file system, without creating
+    /// directories.
     pub fn namespace_properties(&self) -> Vec<String> {
         let writable = MANAGED_DIRECTORIES
             .iter()
@@ -45,7 +46,8 @@ impl Unit {
         let managed = writable
             .flat_map(|it| self.managed(it.1))
             .map(|path| format!("ReadWritePaths=\"-{path}\""));
-        // systemd makes /run/credentials inaccessible, mounts below it included, unless a unit has a credential of its own.
+        // systemd makes /run/credentials inaccessible, mounts below it included, unless a unit has
+        // a credential of its own.
         let credentials = self.managed("CREDENTIALS_DIRECTORY").flat_map(|path| {
             [
                 "SetCredential=unused:unused".to_owned(),

@@ -1,4 +1,5 @@
-//! Whether systemd can supervise the command of a unit: receive its notifications, and stop it in order.
+//! Whether systemd can supervise the command of a unit: receive its notifications, and stop it in
+//! order.
 
 use std::path::Path;
 

@@ -29,12 +29,14 @@ pub(super) fn joined_lines(text: &str) -> Vec<String> {
     joined.iter().map(|line| line.trim().to_owned()).collect()
 }
 
-/// Splits at blanks outside of quotes, and removes the quotes. A backslash protects the next character.
+/// Splits at blanks outside of quotes, and removes the quotes. A backslash protects the next
+/// character.
 pub(super) fn words(text: &str) -> Vec<String> {
     split(text, false).0
 }
 
-/// [`words`], optionally with C's escape sequences. Also returns how many words precede the first syntax error.
+/// [`words`], optionally with C's escape sequences. Also returns how many words precede the first
+/// syntax error.
 pub(super) fn split(text: &str, has_escapes: bool) -> (Vec<String>, usize) {
     let mut words: Vec<Vec<u8>> = Vec::new();
     let mut word: Option<Vec<u8>> = None;
@@ -100,8 +102,8 @@ fn unescape(text: &[u8]) -> Option<(Vec<u8>, usize)> {
     Some((bytes, end))
 }
 
-/// Replaces variables in an argument as systemd does: `$X` alone becomes any number of arguments, `${X}` is replaced in
-/// place, and anything else stays.
+/// Replaces variables in an argument as systemd does: `$X` alone becomes any number of arguments,
+/// `${X}` is replaced in place, and anything else stays.
 pub(super) fn expand_variables(word: &str, variables: &[(String, String)]) -> Vec<String> {
     let value = |name: &str| lookup(variables, name);
     if let Some(name) = word
@@ -140,7 +142,8 @@ pub(super) fn split_prefixes(command: &str) -> (&str, &str) {
     command.split_at(command.len() - rest.len())
 }
 
-/// The program and the arguments of a shell script like that of Fedora's unit; `None` if only a shell can tell.
+/// The program and the arguments of a shell script like that of Fedora's unit; `None` if only a
+/// shell can tell.
 pub(super) fn simple_command(
     script: &str,
     variables: &[(String, String)],

@@ -1,7 +1,7 @@
 //! The memory budget, which slow and stalled clients cannot monopolise (ADR 42).
 //!
-//! Waiting requests take turns by connection and purpose. While there are any, the memory of slow calls moves to a second
-//! pool, the overflow, and that of stalled ones is reclaimed.
+//! Waiting requests take turns by connection and purpose. While there are any, the memory of slow
+//! calls moves to a second pool, the overflow, and that of stalled ones is reclaimed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
@@ -22,7 +22,8 @@ const SLOW_TICKS: u32 = 2;
 const OVERDRAFT_TICKS: u32 = 3;
 /// A request that has waited this long is a reason to cancel stalled calls.
 const STARVED_TICKS: u32 = 8;
-/// While memory is short: how long a watch stream may stall, and how long events may stay in its buffer in any case.
+/// While memory is short: how long a watch stream may stall, and how long events may stay in its
+/// buffer in any case.
 const RETRACT_TICKS: u32 = 4;
 const BUFFERED_TICKS_MAX: u32 = 60;
 /// How long a call may stall while only its own connection waits, and how long in any case.
@@ -99,8 +100,8 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         self.overflow.used + self.live_bytes
     }
 
-    /// Queues a request. It is charged at most an eighth of the budget, so that it fits beside one greedy group. Call
-    /// [`Budget::grant`] after this and every other change.
+    /// Queues a request. It is charged at most an eighth of the budget, so that it fits beside one
+    /// greedy group. Call [`Budget::grant`] after this and every other change.
     pub fn request(
         &mut self,
         holder: Holder<G, C>,
@@ -118,7 +119,8 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         self.insert(id, flow, (self.charge(bytes), Stage::Waiting), owner)
     }
 
-    /// Makes a stream's live events subject to retraction. Their memory is part of [`Budget::set_live_bytes`].
+    /// Makes a stream's live events subject to retraction. Their memory is part of
+    /// [`Budget::set_live_bytes`].
     pub fn register_events(&mut self, holder: Holder<G, C>, bytes: u64, owner: T) -> ShareId {
         self.sequence += 1;
         self.insert(
@@ -172,7 +174,8 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         id
     }
 
-    /// False if a request would certainly have to wait. Unlike [`Budget::grant`], this takes constant time.
+    /// False if a request would certainly have to wait. Unlike [`Budget::grant`], this takes
+    /// constant time.
     pub fn may_fit(&self, holder: Holder<G, C>, purpose: Purpose, bytes: u64) -> bool {
         let flow = (holder, purpose);
         !self.waiting.contains_key(&flow) && self.pool.fits(&flow, self.charge(bytes))
@@ -287,7 +290,8 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         Some(&mut share.owner)
     }
 
-    /// Signals that a [`TICK`] has passed, and makes room for waiting requests. Returns whether that took the overflow.
+    /// Signals that a [`TICK`] has passed, and makes room for waiting requests. Returns whether
+    /// that took the overflow.
     pub fn tick(
         &mut self,
         mut progress: impl FnMut(&mut T) -> Progress,
@@ -361,7 +365,8 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
     /// Frees the buffers of watch streams that do not keep up, if their memory is short.
     fn retract(&mut self, mut reclaim: impl FnMut(&T, Reclaim)) {
         let mut retracted = Vec::new();
-        // Events that are being sent cannot be retracted, and must not cost other streams theirs. Nor may slow calls take all room.
+        // Events that are being sent cannot be retracted, and must not cost other streams theirs.
+        // Nor may slow calls take all room.
         let live = self.shares.values().filter(|it| it.stage == Stage::Live);
         let retractable_bytes = self.live_bytes.min(live.map(|it| it.bytes).sum());
         let Pool { used, total, .. } = self.overflow;
@@ -408,7 +413,8 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
                 }
             } else if is_urgent && (may_cancel && is_certain || stall.ticks >= STALL_TICKS_MAX) {
                 share.cancelled = Some(share.ticks);
-                // The waiting requests of a paused process would take the memory from the others again, and stall in turn.
+                // The waiting requests of a paused process would take the memory from the others
+                // again, and stall in turn.
                 let action = if has_waiting && waiting.len() > 1 && stall.is_paused() {
                     Reclaim::Disconnect
                 } else {

@@ -10,8 +10,8 @@ pub struct Ceiling {
 const BUDGETS: u64 = 4;
 
 impl Ceiling {
-    /// The default for a process that may use this much memory. The other half is for the index, the log, checkpoints and
-    /// the allocator.
+    /// The default for a process that may use this much memory. The other half is for the index,
+    /// the log, checkpoints and the allocator.
     pub fn of_memory_limit(bytes: u64) -> Self {
         Self { bytes: bytes / 2 }
     }

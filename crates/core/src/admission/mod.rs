@@ -2,11 +2,12 @@
 //!
 //! - `scheduler`: expensive requests take turns, so that clients are served in proportion to cost.
 //! - `order`: a write that waits is not overtaken by its client's later writes of the same keys.
-//! - `budget`: requests wait for memory, which is divided by `pool` and reclaimed from the clients that `stall` identifies.
+//! - `budget`: requests wait for memory, which is divided by `pool` and reclaimed from the clients
+//!   that `stall` identifies.
 //! - `ceiling`: the figure from which the limits on memory follow.
 //!
-//! All are plain values. They decide who may proceed; the caller supplies ticks, waits and wakes. None of this is
-//! replicated state.
+//! All are plain values. They decide who may proceed; the caller supplies ticks, waits and wakes.
+//! None of this is replicated state.
 
 mod budget;
 mod ceiling;

@@ -1,4 +1,5 @@
-//! Keeps waiting writes that touch the same keys in their order of arrival, whichever queue they take (ADR 42).
+//! Keeps waiting writes that touch the same keys in their order of arrival, whichever queue they
+//! take (ADR 42).
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use etcd_base::pb::etcdserverpb::TxnRequest;
 use etcd_base::pb::etcdserverpb::internal_raft_request::Command;
 use etcd_base::pb::etcdserverpb::request_op::Request;
 
-/// A write is compared with this many predecessors, and waits for any before them. That bounds the work per write.
+/// A write is compared with this many predecessors, and waits for any before them. That bounds the
+/// work per write.
 const COMPARED_MAX: usize = 128;
 
 /// A key and a range end, as in requests.
@@ -89,7 +91,8 @@ fn add_txn(txn: &TxnRequest, ranges: &mut Vec<Range>) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position(u64);
 
-/// The waiting writes of one client. `W` is returned when a write should check again whether it may proceed.
+/// The waiting writes of one client. `W` is returned when a write should check again whether it may
+/// proceed.
 #[derive(Debug)]
 pub struct Order<W> {
     /// Each write, with the later ones that wait for it.
@@ -198,7 +201,8 @@ mod tests {
             compared_max in prop::sample::select(vec![4, COMPARED_MAX]),
         ) {
             let mut order = Order::<Position> { compared_max, ..Order::default() };
-            // The ranges of each write, whether the order knows them, and whether the write may proceed.
+            // The ranges of each write, whether the order knows them, and whether the write may
+            // proceed.
             let mut writes = BTreeMap::<Position, (Ranges, bool, bool)>::new();
             for (kind, ranges, index) in events {
                 let chosen = writes.keys().nth(index.index(writes.len().max(1))).copied();
@@ -229,7 +233,8 @@ mod tests {
                     let earlier: Vec<_> = writes.range(..position).map(|(_, write)| write).collect();
                     prop_assert!(!proceeds || !earlier.iter().any(|write| share_a_key(&write.0, ranges)));
                     let is_clear = earlier.iter().all(|write| write.1 && !share_a_key(&write.0, ranges));
-                    // One that once had too many predecessors still waits for the write that was too far away.
+                    // One that once had too many predecessors still waits for the write that was
+                    // too far away.
                     let was_far = position.0 - writes.keys().next().unwrap().0 > compared_max as u64;
                     prop_assert!(*proceeds || !is_clear || was_far);
                 }

@@ -1,6 +1,8 @@
-//! An amount of memory with dynamic thresholds: a connection gets more only while it would hold no more than is free.
+//! An amount of memory with dynamic thresholds: a connection gets more only while it would hold no
+//! more than is free.
 //!
-//! So one connection can take about half, and one group of connections about seven eighths, for all purposes together.
+//! So one connection can take about half, and one group of connections about seven eighths, for all
+//! purposes together.
 
 use std::hash::Hash;
 
@@ -24,7 +26,8 @@ pub enum Purpose {
     Request,
     Response,
     Events,
-    /// The messages of range streams. A client may leave many unread, and they must not delay its other responses.
+    /// The messages of range streams. A client may leave many unread, and they must not delay its
+    /// other responses.
     Stream,
 }
 

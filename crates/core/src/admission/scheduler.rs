@@ -1,8 +1,10 @@
-//! A fair scheduler for expensive requests: bounds the cost in flight, and serves clients in proportion to cost.
+//! A fair scheduler for expensive requests: bounds the cost in flight, and serves clients in
+//! proportion to cost.
 //!
-//! Each client has a FIFO queue and a virtual time, the cost that it has been served. The client with the lowest one goes next,
-//! and a new client starts at the current virtual time, so that being idle earns no credit. A request that exceeds the
-//! budget runs alone. Nothing overtakes the next request, so a large one cannot starve.
+//! Each client has a FIFO queue and a virtual time, the cost that it has been served. The client
+//! with the lowest one goes next, and a new client starts at the current virtual time, so that
+//! being idle earns no credit. A request that exceeds the budget runs alone. Nothing overtakes the
+//! next request, so a large one cannot starve.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -49,7 +51,8 @@ impl<C: Clone + Eq + Hash, W> Scheduler<C, W> {
         }
     }
 
-    /// Queues a request. Its caller limits the memory of waiting ones. Call [`Scheduler::admit`] afterwards.
+    /// Queues a request. Its caller limits the memory of waiting ones. Call [`Scheduler::admit`]
+    /// afterwards.
     pub fn submit(&mut self, client: &C, cost: u64, waiter: W) -> Ticket {
         self.tickets += 1;
         let (ticket, now) = (Ticket(self.tickets), self.virtual_time);
@@ -77,7 +80,8 @@ impl<C: Clone + Eq + Hash, W> Scheduler<C, W> {
         })
     }
 
-    /// Ends a request, whether it was admitted or still waits. Call [`Scheduler::admit`] afterwards.
+    /// Ends a request, whether it was admitted or still waits. Call [`Scheduler::admit`]
+    /// afterwards.
     pub fn end(&mut self, client: &C, ticket: Ticket) {
         self.in_flight -= self.change(client, |account| {
             account.waiting.remove(&ticket);
@@ -101,7 +105,8 @@ impl<C: Clone + Eq + Hash, W> Scheduler<C, W> {
         if !account.waiting.is_empty() || !account.admitted.is_empty() {
             self.clients.insert(client.clone(), account);
         } else {
-            // Otherwise a client that leaves and returns would never be charged, and could starve one that stays.
+            // Otherwise a client that leaves and returns would never be charged, and could starve
+            // one that stays.
             self.virtual_time = self.virtual_time.max(account.virtual_time);
         }
         result

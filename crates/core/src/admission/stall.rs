@@ -1,6 +1,7 @@
 //! Distinguishes stalled clients from slow ones.
 
-/// For how many ticks a connection must be idle, or a call without progress, before it counts as stalled.
+/// For how many ticks a connection must be idle, or a call without progress, before it counts as
+/// stalled.
 pub(super) const STALL_TICKS_MIN: u32 = 20;
 /// A connection that transfers less in that time is idle.
 const IDLE_BYTES: u64 = 64 << 10;
@@ -54,8 +55,8 @@ impl Stall {
         self.silent_ticks = streak(self.silent_ticks, progress.received_bytes == 0);
     }
 
-    /// The calls of a slow connection share its bandwidth, and each may pause for long. One that has been passed by twice the
-    /// connection's memory is not being read.
+    /// The calls of a slow connection share its bandwidth, and each may pause for long. One that
+    /// has been passed by twice the connection's memory is not being read.
     pub(super) fn is_certain(&self, connection_bytes: u64) -> bool {
         let is_passed = self.transferred_bytes > 2 * connection_bytes.max(IDLE_BYTES);
         self.idle_ticks >= STALL_TICKS_MIN || self.ticks >= STALL_TICKS_MIN && is_passed

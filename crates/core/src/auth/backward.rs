@@ -1,8 +1,9 @@
 //! Permission checks for empty ranges, which end at or before their first key.
 //!
-//! Such a range is harmless, but in a mixed cluster all members must agree on whether to apply a transaction that contains
-//! one. etcd's verdict depends on the shape of its interval tree. Therefore the same tree (red-black, ordered by begin, then
-//! end) is built here whenever such a range is checked.
+//! Such a range is harmless, but in a mixed cluster all members must agree on whether to apply a
+//! transaction that contains one. etcd's verdict depends on the shape of its interval tree.
+//! Therefore the same tree (red-black, ordered by begin, then end) is built here whenever such a
+//! range is checked.
 
 use bytes::Bytes;
 
@@ -33,7 +34,8 @@ struct IntervalTree {
     root: Option<NodeIndex>,
 }
 
-/// Whether etcd would find the range from `key` to `end` within these intervals. `end` is not above `key`.
+/// Whether etcd would find the range from `key` to `end` within these intervals. `end` is not above
+/// `key`.
 pub(super) fn covers(intervals: impl Iterator<Item = Interval>, key: &[u8], end: &[u8]) -> bool {
     let mut tree = IntervalTree::default();
     intervals.for_each(|interval| tree.insert(interval));
@@ -76,7 +78,8 @@ impl IntervalTree {
         }
     }
 
-    /// Restores the rule that no red node has a red child, after a node was added at the end of the path.
+    /// Restores the rule that no red node has a red child, after a node was added at the end of the
+    /// path.
     fn balance(&mut self, mut path: Vec<(NodeIndex, usize)>) {
         while let [.., (grandparent, parents_side), (parent, side)] = path[..]
             && self.nodes[parent].is_red

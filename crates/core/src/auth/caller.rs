@@ -24,7 +24,8 @@ pub enum Caller {
 pub enum Right {
     /// Nothing. Tokens are ignored.
     Nothing,
-    /// If there is a token, it must be valid. Permissions are checked when keys, users or roles are accessed.
+    /// If there is a token, it must be valid. Permissions are checked when keys, users or roles are
+    /// accessed.
     Named,
     /// Any identity.
     User,
@@ -41,7 +42,8 @@ impl Caller {
         }
     }
 
-    /// The header of a log entry proposed by this caller, without the time. `auth` is the current state of the proposing member.
+    /// The header of a log entry proposed by this caller, without the time. `auth` is the current
+    /// state of the proposing member.
     pub fn into_header(self, id: u64, auth: &Auth) -> RequestHeader {
         let (username, auth_revision) = match self {
             Self::Member if auth.is_enabled => (ROOT.to_owned(), auth.revision),

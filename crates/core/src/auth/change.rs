@@ -1,7 +1,7 @@
 //! Changes of users and roles.
 //!
-//! Checks run in the same order as etcd's, and lists are ordered the same way, duplicates included, because members of mixed
-//! clusters compare hashes of these rows.
+//! Checks run in the same order as etcd's, and lists are ordered the same way, duplicates included,
+//! because members of mixed clusters compare hashes of these rows.
 
 use std::sync::Arc;
 
@@ -34,8 +34,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
 );
 
-/// The password hash in a request. Before 3.5 every member hashed the password itself; a user added that way has no hash
-/// here, and cannot log in until the password is changed.
+/// The password hash in a request. Before 3.5 every member hashed the password itself; a user added
+/// that way has no hash here, and cannot log in until the password is changed.
 fn password_hash(encoded: &str) -> Result<Bytes, AuthError> {
     let hash = BASE64.decode(encoded.replace(['\r', '\n'], ""));
     hash.map(Bytes::from).map_err(|_| AuthError::NoPasswordUser)
@@ -221,7 +221,8 @@ impl Auth {
             range_end: Bytes::copy_from_slice(&new.range_end),
         };
         let mut permissions = Vec::from_iter(&role.key_permission);
-        // As in etcd, only the first permission with this key can be replaced, so duplicates are possible.
+        // As in etcd, only the first permission with this key can be replaced, so duplicates are
+        // possible.
         let first = permissions.partition_point(|known| known.key < new.key);
         match permissions.get_mut(first) {
             Some(known) if (&known.key, &known.range_end) == (&new.key, &new.range_end) => {

@@ -1,4 +1,5 @@
-//! How releases below apply level 2 treat permissions. Their entries keep the effect that they acknowledged (ADR 47).
+//! How releases below apply level 2 treat permissions. Their entries keep the effect that they
+//! acknowledged (ADR 47).
 
 use super::{Auth, Caller};
 use etcd_base::pb::authpb::Permission;
@@ -6,7 +7,8 @@ use etcd_base::pb::authpb::Permission;
 /// The rules under which an entry is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rules {
-    /// An empty key is above all others, so a permission that begins there includes none. Roles are sorted as by Go.
+    /// An empty key is above all others, so a permission that begins there includes none. Roles are
+    /// sorted as by Go.
     Etcd,
     /// An empty key is below all others. Roles are sorted stably.
     Earlier,
@@ -28,7 +30,8 @@ impl Auth {
         user.is_some_and(|user| user.has_invalid_permission && !user.is_root())
     }
 
-    /// A state with only this caller, which gives the verdicts of earlier releases. `None`: they are those of this one.
+    /// A state with only this caller, which gives the verdicts of earlier releases. `None`: they
+    /// are those of this one.
     pub(crate) fn under_earlier_rules(&self, caller: &Caller) -> Option<Self> {
         if !self.has_invalid_permission(caller.name()) {
             return None;

@@ -1,8 +1,8 @@
 //! Users, roles and permissions.
 //!
-//! [`Auth`] is part of the replicated state: it is changed by log entries, all members reach the same decisions, and
-//! stored rows are identical to etcd's. Readers get it in the same view as the keys, so permissions and data always
-//! come from the same state.
+//! [`Auth`] is part of the replicated state: it is changed by log entries, all members reach the
+//! same decisions, and stored rows are identical to etcd's. Readers get it in the same view as the
+//! keys, so permissions and data always come from the same state.
 //!
 //! Every request has a [`Caller`], and every RPC requires a [`Right`] besides permissions for keys.
 //! Both are only checked here.
@@ -36,7 +36,8 @@ use etcd_base::pb::{authpb, lenient, names, schema};
 use etcd_storage::store::Bucket;
 use ranges::Ranges;
 
-/// While a role of this name exists, members stream their log only to archivers that encrypt (ADR 52).
+/// While a role of this name exists, members stream their log only to archivers that encrypt (ADR
+/// 52).
 pub const ENCRYPTION_ROLE: &str = "etcd-backup:require-encryption";
 
 /// Name of the user and role with all permissions.
@@ -127,7 +128,8 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Loads a row at startup; call [`Auth::restored`] after the last one. `None` if the row is invalid.
+    /// Loads a row at startup; call [`Auth::restored`] after the last one. `None` if the row is
+    /// invalid.
     pub fn restore(&mut self, bucket: Bucket, key: &[u8], value: &Bytes) -> Option<()> {
         let name = || names::escape(key.to_vec());
         match (bucket, key) {

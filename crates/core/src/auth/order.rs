@@ -1,13 +1,15 @@
 //! The order that etcd gives a role's permissions when it adds one.
 //!
-//! etcd appends the permission and sorts by key with Go's pattern-defeating quicksort, which is unstable. The order of equal keys
-//! is stored, and decides which permission a later grant replaces. So every choice of a pivot and every swap has to be Go's.
+//! etcd appends the permission and sorts by key with Go's pattern-defeating quicksort, which is
+//! unstable. The order of equal keys is stored, and decides which permission a later grant
+//! replaces. So every choice of a pivot and every swap has to be Go's.
 
 use std::ops::Range;
 
 /// Parts up to this length are sorted by insertion, which is stable.
 const STABLE_LENGTH_MAX: usize = 12;
-/// From this length on, Go notices that only the last item is out of place, and moves it like a stable sort.
+/// From this length on, Go notices that only the last item is out of place, and moves it like a
+/// stable sort.
 const NEARLY_SORTED_LENGTH_MIN: usize = 50;
 
 /// Sorts items of which all but the last are in order.
@@ -72,7 +74,8 @@ fn quicksort<T: Copy, K: Ord>(
     }
 }
 
-/// Swaps misplaced pairs from the outside in. Returns the number of first items, and whether they already came first.
+/// Swaps misplaced pairs from the outside in. Returns the number of first items, and whether they
+/// already came first.
 fn partition<T: Copy>(items: &mut [T], is_first: impl Fn(T) -> bool) -> (usize, bool) {
     let (mut open, mut had_no_swap) = (0..items.len(), true);
     while let Some(low) = open.find(|at| !is_first(items[*at]))
@@ -84,7 +87,8 @@ fn partition<T: Copy>(items: &mut [T], is_first: impl Fn(T) -> bool) -> (usize, 
     (items.partition_point(|it| is_first(*it)), had_no_swap)
 }
 
-/// Swaps three items near the middle with others, which an xorshift generator seeded with the length selects.
+/// Swaps three items near the middle with others, which an xorshift generator seeded with the
+/// length selects.
 fn perturb<T>(items: &mut [T]) {
     let length = items.len();
     let (mut random, middle) = (length as u64, length / 4 * 2);

@@ -70,7 +70,8 @@ impl Auth {
         valid.filter_map(|it| stated_interval(it, access)).collect()
     }
 
-    /// Checks a range that ends at or before its key. Invalid permissions permit none, but they shape etcd's tree.
+    /// Checks a range that ends at or before its key. Invalid permissions permit none, but they
+    /// shape etcd's tree.
     fn permits_backward(&self, user: &User, access: Access, key: &[u8], end: &[u8]) -> bool {
         let is_etcd = self.rules == Rules::Etcd;
         let permissions = self.permissions(&user.record);
@@ -101,8 +102,8 @@ impl Auth {
         bounds
     }
 
-    /// Checks the permission for a key or, with a range end, for all keys of a range. A range end of one zero byte stands
-    /// for the end of the key space.
+    /// Checks the permission for a key or, with a range end, for all keys of a range. A range end
+    /// of one zero byte stands for the end of the key space.
     pub fn check(
         &self,
         caller: &Caller,
@@ -138,8 +139,8 @@ impl Auth {
         }
     }
 
-    /// The keys of all that a caller may read, as ranges in order; each as in a `RangeRequest`. It is an error if there are
-    /// none.
+    /// The keys of all that a caller may read, as ranges in order; each as in a `RangeRequest`. It
+    /// is an error if there are none.
     pub fn readable(&self, caller: &Caller) -> Result<Vec<(Bytes, Bytes)>, AuthError> {
         let everything = Bytes::from_static(EVERYTHING);
         match self.check(caller, Access::Read, EVERYTHING, EVERYTHING) {
@@ -206,7 +207,8 @@ impl Auth {
         }
     }
 
-    /// Checks the permissions for all operations of a transaction, including those of the branch not taken.
+    /// Checks the permissions for all operations of a transaction, including those of the branch
+    /// not taken.
     pub fn check_txn(
         &self,
         caller: &Caller,

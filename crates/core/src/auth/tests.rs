@@ -267,15 +267,17 @@ fn a_denial_names_the_first_key_that_no_role_permits() {
     }
 }
 
-/// 10,000 verdicts recorded from etcd: a line with the permissions of each of a user's roles, then a line with ranges that
-/// the user may (`+`) or may not (`-`) read or write. Many of the ranges are empty.
+/// 10,000 verdicts recorded from etcd: a line with the permissions of each of a user's roles, then
+/// a line with ranges that the user may (`+`) or may not (`-`) read or write. Many of the ranges
+/// are empty.
 #[test]
 fn random_permissions_match_upstream() {
     let recording = include_str!("../../../../tests/golden/random_permissions.txt");
     assert_eq!(compare_verdicts(recording, store), 10_000);
 }
 
-/// Recorded from etcd's interval tree, with permissions that it no longer accepts: empty keys and empty ranges.
+/// Recorded from etcd's interval tree, with permissions that it no longer accepts: empty keys and
+/// empty ranges.
 #[test]
 fn invalid_permissions_match_upstream() {
     let recording = include_str!("../../../../tests/golden/invalid_permissions.txt");
@@ -321,7 +323,8 @@ fn compare_verdicts(recording: &str, store: fn(&[&[&str]]) -> Auth) -> usize {
     compared
 }
 
-/// Recorded from Go 1.26's `sort.Sort`: keys, then their positions in the order of the result. The last lines reach heapsort.
+/// Recorded from Go 1.26's `sort.Sort`: keys, then their positions in the order of the result. The
+/// last lines reach heapsort.
 #[test]
 fn equal_keys_are_ordered_as_by_go() {
     for line in include_str!("../../../../tests/golden/sort_order.txt").lines() {

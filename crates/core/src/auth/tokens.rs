@@ -1,7 +1,7 @@
 //! Simple tokens, issued after a login and valid until they have not been used for a while.
 //!
-//! A token consists of random letters and the log position of the login, so all members know the same tokens. Each member
-//! keeps track of their use separately.
+//! A token consists of random letters and the log position of the login, so all members know the
+//! same tokens. Each member keeps track of their use separately.
 
 use hashbrown::HashMap;
 
@@ -11,7 +11,8 @@ use etcd_base::fault::{Fault, is_planted};
 /// How often expired tokens are removed during one time to live.
 const SWEEPS_PER_TTL: u64 = 4;
 
-/// The tokens of all users. As in etcd, only their expiry limits their number. Times are milliseconds on the caller's clock.
+/// The tokens of all users. As in etcd, only their expiry limits their number. Times are
+/// milliseconds on the caller's clock.
 #[derive(Debug)]
 pub struct Tokens {
     ttl_milliseconds: u64,
@@ -59,8 +60,8 @@ impl Tokens {
         self.retain(|token| user.is_some_and(|user| *token.user != *user));
     }
 
-    /// Follows a snapshot: removes the tokens of the users whose deletion or new password it shows, or all if it disables
-    /// authentication.
+    /// Follows a snapshot: removes the tokens of the users whose deletion or new password it shows,
+    /// or all if it disables authentication.
     pub fn skip(&mut self, before: &Auth, after: &Auth) {
         self.retain(|Token { user, .. }| {
             before.password_hash(user) == after.password_hash(user)
@@ -81,7 +82,8 @@ impl Tokens {
         self.known.shrink_to(2 * self.known.len());
     }
 
-    /// Index of the log entry before the login that created this token. `None` if it has no valid form.
+    /// Index of the log entry before the login that created this token. `None` if it has no valid
+    /// form.
     pub fn login_index(token: &str) -> Option<u64> {
         let (_, index) = token.split_once('.')?;
         index

@@ -1,13 +1,13 @@
 //! Lease expiry. Only the leader's queue has deadlines.
 //!
-//! Every member tracks the TTL and the last checkpoint of each lease, so that it can take over. A new leader discards the
-//! deadlines that it has noted, and restarts each lease from its checkpoint or its TTL. See "Lease succession" in
-//! `docs/internals/protocol.md`.
+//! Every member tracks the TTL and the last checkpoint of each lease, so that it can take over. A
+//! new leader discards the deadlines that it has noted, and restarts each lease from its checkpoint
+//! or its TTL. See "Lease succession" in `docs/internals/protocol.md`.
 //!
 //! Invariants:
 //! - On the leader, the queue has every lease exactly once. On other members it is empty.
-//! - An expired lease cannot be renewed in the same term. It stays, and is returned again at intervals, until its
-//!   revocation is applied.
+//! - An expired lease cannot be renewed in the same term. It stays, and is returned again at
+//!   intervals, until its revocation is applied.
 //! - A renewal does not cancel the allowance for what an earlier leader may still acknowledge.
 //! - A checkpoint counts from the moment it is begun, so that no renewal overlooks one in flight.
 
@@ -57,7 +57,8 @@ struct Entry {
     deadline: Deadline,
     /// Number of the grant or renewal that set the deadline.
     armed: u64,
-    /// When it is to be revoked: at its deadline, then again at intervals until a revocation is applied.
+    /// When it is to be revoked: at its deadline, then again at intervals until a revocation is
+    /// applied.
     due: Deadline,
 }
 
@@ -121,14 +122,16 @@ impl Expiry {
         }
     }
 
-    /// Whether the next leader may give a lease less than its TTL. A renewal must then wait for a checkpoint of 0.
+    /// Whether the next leader may give a lease less than its TTL. A renewal must then wait for a
+    /// checkpoint of 0.
     pub fn has_checkpoint(&self, id: LeaseId) -> bool {
         let has = |entry: &Entry| entry.remaining_seconds > 0 || entry.checkpoints_pending > 0;
         self.leases.get(&id).is_some_and(has) && !is_planted(Fault::KeepLeaseCheckpoint)
     }
 
-    /// Starts tracking expiry on a new leader: every lease gets its remaining time plus `extend_milliseconds`, and
-    /// large numbers of leases are spread out so that they do not expire all at once.
+    /// Starts tracking expiry on a new leader: every lease gets its remaining time plus
+    /// `extend_milliseconds`, and large numbers of leases are spread out so that they do not expire
+    /// all at once.
     pub fn lead(&mut self, now: Deadline, extend_milliseconds: u64) {
         (self.leading, self.overlap_end) = (true, now + extend_milliseconds);
         let mut deadlines: Vec<_> = self
@@ -179,7 +182,8 @@ impl Expiry {
         }
         self.armed += 1;
         entry.armed = self.armed;
-        // The holder may return to the earlier leader. The deadline may still be earlier than one that was spread out.
+        // The holder may return to the earlier leader. The deadline may still be earlier than one
+        // that was spread out.
         let overlap_end = if entry.is_inherited {
             self.overlap_end
         } else {
@@ -200,8 +204,8 @@ impl Expiry {
             .is_some_and(|entry| now >= entry.deadline)
     }
 
-    /// Remaining seconds (truncated; negative if overdue) and granted seconds. Some time has always passed since the
-    /// grant, so a TTL of 60 seconds reads as 59 immediately.
+    /// Remaining seconds (truncated; negative if overdue) and granted seconds. Some time has always
+    /// passed since the grant, so a TTL of 60 seconds reads as 59 immediately.
     pub fn time_to_live(&self, id: LeaseId, now: Deadline) -> Option<(i64, i64)> {
         let entry = self.leases.get(&id)?;
         let left = entry.deadline as i64 - now as i64 - 1;
@@ -214,8 +218,8 @@ impl Expiry {
         leases.map(|(id, e)| (e.deadline, e.armed, *id)).collect()
     }
 
-    /// Returns the leases that have expired by `now`, for the caller to revoke. Only a leader's leases expire. One that
-    /// is not revoked within `retry_milliseconds` is returned again.
+    /// Returns the leases that have expired by `now`, for the caller to revoke. Only a leader's
+    /// leases expire. One that is not revoked within `retry_milliseconds` is returned again.
     pub fn tick(&mut self, now: Deadline, leads: bool, retry_milliseconds: u64) -> Vec<LeaseId> {
         if !leads {
             self.follow();
@@ -257,8 +261,8 @@ impl Expiry {
         self.leases.iter().filter_map(left).collect()
     }
 
-    /// The remaining times of leases with a TTL above `interval_seconds`. The caller must propose them before it handles
-    /// another renewal.
+    /// The remaining times of leases with a TTL above `interval_seconds`. The caller must propose
+    /// them before it handles another renewal.
     pub fn begin_checkpoint(
         &mut self,
         now: Deadline,

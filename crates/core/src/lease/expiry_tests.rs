@@ -1,4 +1,5 @@
-//! Random grants, renewals, revocations and elections, against a model of when each lease may and must end.
+//! Random grants, renewals, revocations and elections, against a model of when each lease may and
+//! must end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,8 @@ const RETRY: u64 = 3000;
 struct Lease {
     ttl: u64,
     checkpoint: u64,
-    /// The bounds of its next revocation. They differ only while a new leader may have spread it out.
+    /// The bounds of its next revocation. They differ only while a new leader may have spread it
+    /// out.
     earliest: u64,
     latest: u64,
     is_expired: bool,

@@ -1,8 +1,8 @@
 //! Leases: the replicated table ([`Table`]) and, separately, their expiry ([`Expiry`]).
 //!
-//! The table changes only through log entries and is identical on every member. Deadlines exist only on the leader:
-//! they are kept in memory, use the leader's clock (passed in as an argument), and move with every keep-alive without
-//! involving the log.
+//! The table changes only through log entries and is identical on every member. Deadlines exist
+//! only on the leader: they are kept in memory, use the leader's clock (passed in as an argument),
+//! and move with every keep-alive without involving the log.
 
 mod expiry;
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The replicated lease table: leases, their TTLs, and the keys attached to them.
 //!
-//! A lease's row has its TTL and its last checkpoint, but no keys: each key's record names its lease. Attachments are
-//! therefore rebuilt at startup, and follow the changes of every write. A revocation returns the keys in byte order, so
-//! that all members delete them in the same order.
+//! A lease's row has its TTL and its last checkpoint, but no keys: each key's record names its
+//! lease. Attachments are therefore rebuilt at startup, and follow the changes of every write. A
+//! revocation returns the keys in byte order, so that all members delete them in the same order.
 
 use std::collections::BTreeMap;
 
@@ -67,8 +67,8 @@ impl Table {
         Some(id)
     }
 
-    /// Attaches a key to a lease at startup, as stored with the key's last revision. Unknown leases are ignored, as in
-    /// etcd: the key never expires.
+    /// Attaches a key to a lease at startup, as stored with the key's last revision. Unknown leases
+    /// are ignored, as in etcd: the key never expires.
     pub fn attach(&mut self, id: LeaseId, key: &Bytes) {
         if let Some(lease) = self.leases.get_mut(&id) {
             // The key of a change is a slice of its record, which would stay in memory.
@@ -103,15 +103,16 @@ impl Table {
         Ok((keys, BucketWrite::delete(Bucket::Lease, row_key(id))))
     }
 
-    /// Records the remaining time of a lease, so that a new leader does not start again from the full TTL.
+    /// Records the remaining time of a lease, so that a new leader does not start again from the
+    /// full TTL.
     pub fn checkpoint(&mut self, id: LeaseId, remaining_seconds: i64) -> Option<BucketWrite> {
         let lease = self.leases.get_mut(&id)?;
         lease.remaining_seconds = remaining_seconds;
         Some(row(id, lease))
     }
 
-    /// Updates attachments after a write transaction: a put attaches its key to the lease it names, a delete detaches
-    /// it.
+    /// Updates attachments after a write transaction: a put attaches its key to the lease it names,
+    /// a delete detaches it.
     pub fn follow(&mut self, changes: &[Change]) {
         for change in changes {
             let (old, new) = (LeaseId(change.previous_lease), LeaseId(change.row.lease));

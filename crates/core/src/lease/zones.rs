@@ -1,8 +1,9 @@
 //! A summary of each lease's keys that is sufficient to check permissions.
 //!
-//! Renewing a lease requires write permission on its keys, which only the state machine knows. The bounds of all permissions divide
-//! the key space into zones, within which all keys have the same permissions. A count of keys per lease and zone is small enough to
-//! share with other threads, so a keep-alive does not wait for writes.
+//! Renewing a lease requires write permission on its keys, which only the state machine knows. The
+//! bounds of all permissions divide the key space into zones, within which all keys have the same
+//! permissions. A count of keys per lease and zone is small enough to share with other threads, so
+//! a keep-alive does not wait for writes.
 
 use std::sync::Arc;
 

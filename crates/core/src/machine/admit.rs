@@ -40,8 +40,9 @@ fn branch_cost_bytes(ops: &[RequestOp]) -> i64 {
 }
 
 impl Machine {
-    /// Rejects commands that alarms or missing permissions forbid. Otherwise returns whether the command exceeds the quota:
-    /// it is applied nevertheless, so that members with different quotas stay consistent.
+    /// Rejects commands that alarms or missing permissions forbid. Otherwise returns whether the
+    /// command exceeds the quota: it is applied nevertheless, so that members with different quotas
+    /// stay consistent.
     pub(super) fn admit(
         &self,
         header: RequestHeader,

@@ -310,7 +310,8 @@ fn a_wide_transaction_is_checked_for_deleted_keys() {
     assert!(!request.keeps_deleted_key());
 }
 
-/// The time and level in the entries of upstream etcd, this release and earlier ones, and whether they have etcd's effect.
+/// The time and level in the entries of upstream etcd, this release and earlier ones, and whether
+/// they have etcd's effect.
 const PROPOSERS: [((u64, u32), bool); 4] = [
     ((0, 0), true),
     ((1, APPLY_LEVEL), true),

@@ -1,8 +1,9 @@
 //! Applies a transaction of any depth without recursion (ADR 47).
 //!
-//! All conditions of a transaction, nested ones included, refer to the state before it. So they can be evaluated first, which
-//! leaves a plain list of operations with the same effect. Only the response has another shape, and nobody waits for it: this
-//! path is for entries of upstream members that prost cannot decode.
+//! All conditions of a transaction, nested ones included, refer to the state before it. So they can
+//! be evaluated first, which leaves a plain list of operations with the same effect. Only the
+//! response has another shape, and nobody waits for it: this path is for entries of upstream
+//! members that prost cannot decode.
 
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{Compare, RequestOp, TxnRequest};
@@ -54,7 +55,8 @@ impl FlatTxn {
         Some(Self(nodes))
     }
 
-    /// Lists all conditions and operations in one transaction, for readers of the log. A leading empty operation, which no member proposes, marks the result as a listing.
+    /// Lists all conditions and operations in one transaction, for readers of the log. A leading
+    /// empty operation, which no member proposes, marks the result as a listing.
     pub(super) fn listing(self) -> TxnRequest {
         let mut listing = TxnRequest::default();
         listing.success.push(RequestOp::default());
@@ -71,7 +73,9 @@ impl FlatTxn {
         txn.success.first().is_some_and(|op| op.request.is_none())
     }
 
-    /// Returns a flat transaction with the same effect, using `hold` to evaluate conditions. Operations that do not run go into the failure branch, because permissions and the NOSPACE alarm apply to them too.
+    /// Returns a flat transaction with the same effect, using `hold` to evaluate conditions.
+    /// Operations that do not run go into the failure branch, because permissions and the NOSPACE
+    /// alarm apply to them too.
     pub(super) fn resolve<E>(
         self,
         hold: impl Fn(&[Compare]) -> Result<bool, E>,

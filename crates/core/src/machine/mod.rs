@@ -1,15 +1,17 @@
 //! The replicated state machine: applies log entries and returns their outcomes.
 //!
-//! [`Machine::apply`] is synchronous and uses no clock, randomness or I/O of its own (values that are no longer in
-//! memory are read through `store::Values`). Members that have applied the same entries have identical state, byte for
-//! byte. A rejected request is a normal outcome: [`ApplyError`]s are the same on every member, and storage errors are
-//! never converted into one. Storage errors are [`Fatal`]: the process stops, because its state can no longer follow
-//! from its log.
+//! [`Machine::apply`] is synchronous and uses no clock, randomness or I/O of its own (values that
+//! are no longer in memory are read through `store::Values`). Members that have applied the same
+//! entries have identical state, byte for byte. A rejected request is a normal outcome:
+//! [`ApplyError`]s are the same on every member, and storage errors are never converted into one.
+//! Storage errors are [`Fatal`]: the process stops, because its state can no longer follow from its
+//! log.
 //!
-//! A value corrupt on disk does not have to stop a single-member cluster: a request whose effect depends on the value
-//! (because it compares or keeps it) is rejected, as it will be after every restart. If there are other members, this
-//! one must stop so that it does not diverge from them. If only the response depends on the value, the request is
-//! applied everywhere, and the response is the error.
+//! A value corrupt on disk does not have to stop a single-member cluster: a request whose effect
+//! depends on the value (because it compares or keeps it) is rejected, as it will be after every
+//! restart. If there are other members, this one must stop so that it does not diverge from them.
+//! If only the response depends on the value, the request is applied everywhere, and the response
+//! is the error.
 //!
 //! Changes since the last [`Machine::take_checkpoint`] are collected here until the next one.
 
@@ -67,8 +69,8 @@ pub struct Config {
     pub quota_bytes: Option<i64>,
 }
 
-/// Why a request had no effect. With [`ApplyError::NoSpace`] it may still have been applied, as the last one before the
-/// alarm.
+/// Why a request had no effect. With [`ApplyError::NoSpace`] it may still have been applied, as the
+/// last one before the alarm.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum ApplyError {
     /// A CORRUPT alarm is raised.
@@ -92,7 +94,8 @@ pub enum ApplyError {
     /// An alarm request with an unknown action.
     #[error("unknown alarm action {0}")]
     UnknownAlarmAction(i32),
-    /// A value needed by the request is corrupt on disk. If only the response needed it, the request was applied.
+    /// A value needed by the request is corrupt on disk. If only the response needed it, the
+    /// request was applied.
     #[error("{0}")]
     Damaged(String),
     /// A request to etcd's v2 store, which has no effect on this state.
@@ -226,7 +229,8 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// Updates the lease clock. `led_term` is the term that this member leads, or 0. When that term starts, every lease's timer restarts, extended by `extension_milliseconds`.
+    /// Updates the lease clock. `led_term` is the term that this member leads, or 0. When that term
+    /// starts, every lease's timer restarts, extended by `extension_milliseconds`.
     pub fn set_clock(
         &self,
         clock: &mut Expiry,
@@ -293,7 +297,8 @@ pub struct Published {
     pub quotas: Option<Quotas>,
     /// Size of the data at the last refresh, history that is not compacted yet included.
     pub size_bytes: i64,
-    /// The size that counts against the quota: `size_bytes`, or only the live data while compacted history is being pruned.
+    /// The size that counts against the quota: `size_bytes`, or only the live data while compacted
+    /// history is being pruned.
     pub counted_bytes: i64,
     /// Whether a write has exceeded this member's quota since the last compaction.
     pub has_exceeded_quota: bool,
@@ -415,12 +420,13 @@ impl Machine {
         taken
     }
 
-    /// Does nothing, and remains for callers of earlier releases. Checkpoints derive the configuration from the membership.
+    /// Does nothing, and remains for callers of earlier releases. Checkpoints derive the
+    /// configuration from the membership.
     #[doc(hidden)]
     pub fn set_conf_state(&mut self, _: ConfState) {}
 
-    /// Removes the compacted history of up to `entries_max` keys. Returns the compact revision if this completes it,
-    /// and the number of removed revisions.
+    /// Removes the compacted history of up to `entries_max` keys. Returns the compact revision if
+    /// this completes it, and the number of removed revisions.
     pub fn prune(&mut self, entries_max: usize) -> (Option<i64>, usize) {
         let pruned = self.mvcc.prune(entries_max);
         let count = pruned.removed.len();
@@ -438,19 +444,21 @@ impl Machine {
         self.mvcc.merge_compactions();
     }
 
-    /// Sets how later entries read records that are not in memory. This changes their responses, never their effects.
+    /// Sets how later entries read records that are not in memory. This changes their responses,
+    /// never their effects.
     pub fn set_cold_reads(&mut self, cold_reads: ColdReads) {
         self.mvcc.set_cold_reads(cold_reads);
     }
 
-    /// Stores the auth revision, as etcd does at startup. An upstream member would take a snapshot without it for revision 0,
-    /// and stay one behind the others.
+    /// Stores the auth revision, as etcd does at startup. An upstream member would take a snapshot
+    /// without it for revision 0, and stay one behind the others.
     pub fn store_auth_revision(&mut self) {
         self.write([self.auth.revision_row()]);
     }
 
-    /// Promotes the learners that a stored raft configuration lists as voters, and returns their number. A voter is never
-    /// demoted, so their promotion was committed; etcd 3.5 could leave it out of the database.
+    /// Promotes the learners that a stored raft configuration lists as voters, and returns their
+    /// number. A voter is never demoted, so their promotion was committed; etcd 3.5 could leave it
+    /// out of the database.
     pub fn complete_promotions(&mut self, voters: &[u64]) -> usize {
         let rows = Arc::make_mut(&mut self.membership).promote_all(voters);
         let count = rows.len();
@@ -463,7 +471,8 @@ impl Machine {
         self.write([compaction_mark("finishedCompactRev", revision)]);
     }
 
-    /// Updates the size, in the whole pages that etcd would need. etcd updates its size at each periodic backend commit, so call this on a timer.
+    /// Updates the size, in the whole pages that etcd would need. etcd updates its size at each
+    /// periodic backend commit, so call this on a timer.
     pub fn refresh_size(&mut self) {
         let stored = self.mvcc.stored_bytes() as i64;
         let pages = stored * 100 / PAGE_FILL_PERCENT / PAGE_BYTES;
@@ -498,7 +507,8 @@ fn compaction_mark(name: &'static str, revision: i64) -> BucketWrite {
     BucketWrite::put(Bucket::Meta, name, key.to_vec())
 }
 
-/// Separates deterministic errors, which are the same on every member, from those that stop the process.
+/// Separates deterministic errors, which are the same on every member, from those that stop the
+/// process.
 fn deterministic<T>(result: Result<T, MvccError>) -> Result<Result<T, ApplyError>, Fatal> {
     let error = match result {
         Ok(value) => return Ok(Ok(value)),

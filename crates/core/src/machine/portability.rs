@@ -1,4 +1,5 @@
-//! Which members can apply a request. One that some member would apply differently must not be proposed (ADR 47).
+//! Which members can apply a request. One that some member would apply differently must not be
+//! proposed (ADR 47).
 
 use super::rights::check_command;
 use super::{Command, Request};
@@ -11,7 +12,8 @@ use etcd_base::pb::etcdserverpb::{RequestHeader, TxnRequest};
 use etcd_base::pb::names::is_escaped;
 use etcd_storage::bbolt::KEY_BYTES_MAX;
 
-/// Incremented by each release that corrects the effect of some entries. Releases that do not report it have level 0.
+/// Incremented by each release that corrects the effect of some entries. Releases that do not
+/// report it have level 0.
 pub const APPLY_LEVEL: u32 = 2;
 
 /// Lower levels have [`Rules::Earlier`].
@@ -28,7 +30,8 @@ pub fn apply_level(command: &Command) -> u32 {
     }
 }
 
-/// The lowest apply level at which a command has etcd's effect with these users and roles. `lease` checks the permissions for a lease.
+/// The lowest apply level at which a command has etcd's effect with these users and roles. `lease`
+/// checks the permissions for a lease.
 pub fn permissions_level(
     auth: &Auth,
     caller: &Caller,
@@ -48,7 +51,8 @@ pub fn permissions_level(
     if differs { PERMISSIONS_LEVEL } else { 0 }
 }
 
-/// The rules that an entry's proposer applies. Upstream etcd writes no time, and earlier releases no level.
+/// The rules that an entry's proposer applies. Upstream etcd writes no time, and earlier releases
+/// no level.
 pub(super) fn rules(header: &RequestHeader) -> Rules {
     if header.time_milliseconds != 0 && header.apply_level < PERMISSIONS_LEVEL {
         Rules::Earlier
@@ -66,7 +70,9 @@ fn message_depth(txn: &TxnRequest) -> usize {
     1 + depths.max().unwrap_or(txn.compare.len().min(1))
 }
 
-/// Whether a put may keep the value or lease of a key that the transaction has deleted. `deleted_from` tracks the lowest start key of the open-ended deletions that may have run. Validation already rejects puts that overlap other deletions.
+/// Whether a put may keep the value or lease of a key that the transaction has deleted.
+/// `deleted_from` tracks the lowest start key of the open-ended deletions that may have run.
+/// Validation already rejects puts that overlap other deletions.
 fn keeps_deleted_key<'a>(txn: &'a TxnRequest, deleted_from: &mut Option<&'a [u8]>) -> bool {
     let before = *deleted_from;
     [&txn.success, &txn.failure].into_iter().any(|branch| {
@@ -88,15 +94,17 @@ fn keeps_deleted_key<'a>(txn: &'a TxnRequest, deleted_from: &mut Option<&'a [u8]
 }
 
 impl Request {
-    /// Whether the request's header needs an apply level. `auth` is the state that the header was made from. Later changes of `auth` get the request rejected anyway, unless it is a grant or its token has a newer auth revision.
+    /// Whether the request's header needs an apply level. `auth` is the state that the header was
+    /// made from. Later changes of `auth` get the request rejected anyway, unless it is a grant or
+    /// its token has a newer auth revision.
     pub fn depends_on_level(&self, auth: &Auth) -> bool {
         matches!(self.command, Command::AuthRoleGrantPermission(_))
             || self.header.auth_revision > auth.revision()
             || auth.has_invalid_permission(&self.header.username)
     }
 
-    /// Whether a request that has passed [`check_txn`](crate::mvcc::check_txn) may delete a key and then put it with `ignore_value`
-    /// or `ignore_lease`. etcd panics on that, also in a replay.
+    /// Whether a request that has passed [`check_txn`](crate::mvcc::check_txn) may delete a key and
+    /// then put it with `ignore_value` or `ignore_lease`. etcd panics on that, also in a replay.
     pub fn keeps_deleted_key(&self) -> bool {
         matches!(&self.command, Command::Txn(txn) if keeps_deleted_key(txn, &mut None))
     }

@@ -1,7 +1,7 @@
 //! Removes the secrets that a replay does not need from entries that go to an archive (ADR 32).
 //!
-//! These are the token of a login, and passwords in clear text, which upstream etcd leaves in some entries. Password hashes are part
-//! of the state.
+//! These are the token of a login, and passwords in clear text, which upstream etcd leaves in some
+//! entries. Password hashes are part of the state.
 
 use aws_lc_rs::digest::{self, SHA256};
 use prost::Message;
@@ -11,7 +11,8 @@ use etcd_base::pb::archivepb::{FollowResponse, Redaction};
 use etcd_base::pb::lenient;
 use etcd_base::pb::raftpb::Entry;
 
-/// The field numbers of the commands that [`without_secrets`] changes. Decoding all others would be wasted.
+/// The field numbers of the commands that [`without_secrets`] changes. Decoding all others would be
+/// wasted.
 const FIELDS_WITH_SECRETS: [u64; 3] = [1012, 1100, 1103];
 
 /// The digest of an entry, chained to the digest `before` it.
@@ -26,7 +27,8 @@ pub fn entry_digest(before: u64, entry: &Entry) -> u64 {
     u64::from_be_bytes(first)
 }
 
-/// Removes the secrets from a response's entries, and adds the digests that these had. Doing it again changes nothing.
+/// Removes the secrets from a response's entries, and adds the digests that these had. Doing it
+/// again changes nothing.
 pub fn redact(response: &mut FollowResponse) {
     for encoded in &mut response.entries {
         if let Ok(mut entry) = Entry::decode(encoded.clone())

@@ -21,13 +21,15 @@ const HEADER: u32 = 100;
 /// A request in the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Request {
-    /// The request ID, the user, the revision of users and roles at which the user was identified, and the time.
+    /// The request ID, the user, the revision of users and roles at which the user was identified,
+    /// and the time.
     pub header: RequestHeader,
     pub command: Command,
 }
 
 impl Request {
-    /// The size of the header's timestamp: its tag and, until the year 2109, six bytes. etcd has no such field, so it does not count towards the request size limit.
+    /// The size of the header's timestamp: its tag and, until the year 2109, six bytes. etcd has no
+    /// such field, so it does not count towards the request size limit.
     pub const TIME_BYTES: usize = 8;
 
     /// The size of the header's fields that etcd lacks.
@@ -39,8 +41,9 @@ impl Request {
         Self::TIME_BYTES + level.encoded_len()
     }
 
-    /// The request of an entry. `None` if it has none or cannot be interpreted; [`Machine::apply`](super::Machine::apply)
-    /// tells the two apart. A transaction that prost cannot decode becomes a flat list of its conditions and operations.
+    /// The request of an entry. `None` if it has none or cannot be interpreted;
+    /// [`Machine::apply`](super::Machine::apply) tells the two apart. A transaction that prost
+    /// cannot decode becomes a flat list of its conditions and operations.
     pub fn of_entry(entry: &Entry) -> Option<Self> {
         Self::decode(entry).ok().flatten()
     }
@@ -63,14 +66,16 @@ impl Request {
         }))
     }
 
-    /// Encodes the request as the data of a log entry. The bytes are etcd's, except for the header fields that etcd lacks.
+    /// Encodes the request as the data of a log entry. The bytes are etcd's, except for the header
+    /// fields that etcd lacks.
     pub fn to_data(&self) -> Bytes {
         let command_bytes = self.command.encoded_len();
         let header_bytes = message::encoded_len(HEADER, &self.header);
         let mut data = Vec::with_capacity(command_bytes + header_bytes);
         self.command.encode(&mut data);
         message::encode(HEADER, &self.header, &mut data);
-        // Fields are encoded in the order of their numbers. Those whose tag is longer than one byte follow the header.
+        // Fields are encoded in the order of their numbers. Those whose tag is longer than one byte
+        // follow the header.
         if data[0] >= 0x80 {
             data.rotate_left(command_bytes);
         }
@@ -132,8 +137,8 @@ const OLD_ID_TAG: u8 = 1 << 3;
 /// What a request to the v2 store can ask for.
 const OLD_METHODS: [&str; 5] = ["PUT", "POST", "DELETE", "QGET", "SYNC"];
 
-/// A request to etcd's v2 store, in which 3.4 and 3.5 still publish members and the cluster version. All others have no
-/// effect here.
+/// A request to etcd's v2 store, in which 3.4 and 3.5 still publish members and the cluster
+/// version. All others have no effect here.
 #[derive(Clone, PartialEq, Message)]
 struct OldRequest {
     #[prost(uint64, tag = "1")]
@@ -164,7 +169,8 @@ struct OldAttributes {
 }
 
 impl OldRequest {
-    /// Decodes a v2 request. The method identifies it, because a v2 request without a path and value also decodes as an empty v3 range or put.
+    /// Decodes a v2 request. The method identifies it, because a v2 request without a path and
+    /// value also decodes as an empty v3 range or put.
     fn of_entry(entry: &Entry) -> Option<Self> {
         if entry.entry_type() != EntryType::EntryNormal || entry.data.first() != Some(&OLD_ID_TAG) {
             return None;

@@ -3,7 +3,8 @@
 use super::Command;
 use crate::auth::{Access, Auth, AuthError, Caller, Right};
 
-/// Checks the caller's permissions for a command. `lease` checks those for all keys attached to a lease.
+/// Checks the caller's permissions for a command. `lease` checks those for all keys attached to a
+/// lease.
 pub(super) fn check_command(
     auth: &Auth,
     caller: &Caller,

@@ -352,7 +352,8 @@ fn a_corrupt_value_fails_only_requests_that_depend_on_it() {
         })
     };
 
-    // What it would write is unknown, and it may have been acknowledged: even a single member must not go on.
+    // What it would write is unknown, and it may have been acknowledged: even a single member must
+    // not go on.
     for request in [lost(false, true), txn(vec![value_is("lost", b"x")])] {
         fixture.index += 1;
         let entry = Entry {

@@ -98,7 +98,8 @@ impl Machine {
         Ok(Outcome::new(Response::Done, effect))
     }
 
-    /// The member that received the login has verified the password. All members create the same token.
+    /// The member that received the login has verified the password. All members create the same
+    /// token.
     fn log_in(&self, login: &InternalAuthenticateRequest) -> Result<Outcome, ApplyError> {
         let known = self.auth.password_hash(&login.name);
         known.map_err(|error| match error {

@@ -76,8 +76,9 @@ struct Limited<T> {
 }
 
 impl ConfigurationChange {
-    /// The limit on learners under which an entry was proposed. It replaces the setting of the member that applies the entry,
-    /// which may differ between members and over time. Entries of etcd and of releases up to 0.2.0+d6e76ab have none.
+    /// The limit on learners under which an entry was proposed. It replaces the setting of the
+    /// member that applies the entry, which may differ between members and over time. Entries of
+    /// etcd and of releases up to 0.2.0+d6e76ab have none.
     pub fn learners_max(data: &[u8]) -> Option<usize> {
         let context = ConfChange::decode(data).ok()?.context;
         let limited: Limited<Context> = serde_json::from_slice(&context).ok()?;
@@ -110,7 +111,8 @@ impl ConfigurationChange {
         Ok((change.id, decoded))
     }
 
-    /// The data of the log entry, exactly as etcd writes it. `request_id` identifies the waiting request; 0 for none.
+    /// The data of the log entry, exactly as etcd writes it. `request_id` identifies the waiting
+    /// request; 0 for none.
     pub fn encode(&self, request_id: u64) -> Bytes {
         self.encode_with_limit(request_id, None)
     }

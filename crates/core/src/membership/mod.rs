@@ -1,7 +1,8 @@
 //! Cluster membership: members, IDs that must never return, cluster version and downgrade state.
 //!
-//! This is replicated state. Configuration changes arrive as etcd's `ConfChange` entries with a JSON context. Their
-//! effect depends only on the state here, so that every member reaches the same decision.
+//! This is replicated state. Configuration changes arrive as etcd's `ConfChange` entries with a
+//! JSON context. Their effect depends only on the state here, so that every member reaches the same
+//! decision.
 
 mod change;
 mod identity;
@@ -98,7 +99,8 @@ pub struct Downgrade {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     members: BTreeMap<u64, Member>,
-    /// It is stored like a member, with its location as its peer URL, but is none for clients and peers.
+    /// It is stored like a member, with its location as its peer URL, but is none for clients and
+    /// peers.
     witness: Option<Member>,
     removed: BTreeSet<u64>,
     /// `major.minor.0`; `None` until the leader has set it.
@@ -239,7 +241,8 @@ impl Membership {
         BucketWrite::put(Bucket::Cluster, "downgrade", value)
     }
 
-    /// Sets the name and client URLs that a member has published. Ignored if the member has been removed.
+    /// Sets the name and client URLs that a member has published. Ignored if the member has been
+    /// removed.
     pub fn set_attributes(
         &mut self,
         id: MemberId,
@@ -256,7 +259,8 @@ impl Membership {
 /// The storage version that etcd assumes for data without one.
 pub const FIRST_STORAGE_VERSION: &str = "3.5.0";
 
-/// The storage version that belongs to a cluster version. New clusters start at version 3.0 until all members are known.
+/// The storage version that belongs to a cluster version. New clusters start at version 3.0 until
+/// all members are known.
 pub fn storage_version(cluster_version: &str) -> &str {
     match cluster_version {
         "3.0.0" => FIRST_STORAGE_VERSION,

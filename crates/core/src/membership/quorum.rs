@@ -1,8 +1,8 @@
 //! etcd's strict reconfiguration checks: whether a membership change may be proposed.
 //!
-//! They prevent changes that would cost the cluster its quorum, judging by which members have ever started and which
-//! are connected to this member. They are not part of the replicated state: other members may come to other results, so
-//! log entries never depend on them.
+//! They prevent changes that would cost the cluster its quorum, judging by which members have ever
+//! started and which are connected to this member. They are not part of the replicated state: other
+//! members may come to other results, so log entries never depend on them.
 
 use std::time::Duration;
 
@@ -40,8 +40,8 @@ pub enum ChangeRejected {
 }
 
 impl Membership {
-    /// Checks a change on the member `own`. `connected_for` returns how long another member has been connected, or
-    /// `None` if it is not.
+    /// Checks a change on the member `own`. `connected_for` returns how long another member has
+    /// been connected, or `None` if it is not.
     ///
     /// # Errors
     /// Why the change could cost the cluster its quorum.
@@ -95,7 +95,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Whether enough voters have started, excluding `leaving` and including new ones, of which `started` have.
+    /// Whether enough voters have started, excluding `leaving` and including new ones, of which
+    /// `started` have.
     fn check_started(
         &self,
         leaving: Option<MemberId>,
@@ -118,7 +119,8 @@ impl Membership {
     }
 }
 
-/// Checks how much of the leader's log a learner has. Both indexes are the last ones known to be on disk.
+/// Checks how much of the leader's log a learner has. Both indexes are the last ones known to be on
+/// disk.
 ///
 /// # Errors
 /// The learner has too little of the log.

@@ -1,5 +1,5 @@
-//! The members in the format of etcd's v2 store. Raft snapshots still contain it: etcd 3.5 loads its members from
-//! there, and 3.6 must be able to read it.
+//! The members in the format of etcd's v2 store. Raft snapshots still contain it: etcd 3.5 loads
+//! its members from there, and 3.6 must be able to read it.
 
 use bytes::Bytes;
 use serde_json::{Map, Value, json};

@@ -1,5 +1,5 @@
-//! Whether the available voters are a quorum, and how many more may fail. Every diagnosis and every safety check outside of raft
-//! counts this way.
+//! Whether the available voters are a quorum, and how many more may fail. Every diagnosis and every
+//! safety check outside of raft counts this way.
 
 /// The voters of a cluster, as somebody sees them.
 #[derive(Clone, Copy, Debug)]
@@ -16,7 +16,8 @@ impl Votes {
         Self { voters, available }
     }
 
-    /// Adds the vote of a witness, if it would cast it. Only a pair has one, and two of three are a majority like two of two.
+    /// Adds the vote of a witness, if it would cast it. Only a pair has one, and two of three are a
+    /// majority like two of two.
     pub fn with_witness(mut self, would_vote: bool) -> Self {
         self.available += usize::from(would_vote && self.voters == 2);
         self

@@ -1,10 +1,11 @@
 //! Past changes, for watchers that start at an old revision or have fallen behind.
 //!
-//! There are two ways to find them. If a range has few changes, the index lists their revisions, which are then sorted.
-//! Otherwise the rows of all keys are scanned in revision order, and filtered.
+//! There are two ways to find them. If a range has few changes, the index lists their revisions,
+//! which are then sorted. Otherwise the rows of all keys are scanned in revision order, and
+//! filtered.
 //!
-//! Either way, a batch is in the order of history, has whole main revisions, and lacks no change of the range before its
-//! `next`. If a compaction may have removed one, the read fails.
+//! Either way, a batch is in the order of history, has whole main revisions, and lacks no change of
+//! the range before its `next`. If a compaction may have removed one, the read fails.
 
 use std::ops::ControlFlow;
 
@@ -37,11 +38,12 @@ pub struct Changes {
 }
 
 impl View {
-    /// The changes to a range's keys at main revisions >= `from`, in order. Returns about `changes_max`, or fewer if
-    /// they are large or there are many unrelated changes in between. There may be more unless `next` is above the view's revision.
+    /// The changes to a range's keys at main revisions >= `from`, in order. Returns about
+    /// `changes_max`, or fewer if they are large or there are many unrelated changes in between.
+    /// There may be more unless `next` is above the view's revision.
     ///
-    /// Fails with [`MvccError::Compacted`] if changes may be missing, and with the store's error if a record at `from`
-    /// is corrupt. Changes before a corrupt record are returned first.
+    /// Fails with [`MvccError::Compacted`] if changes may be missing, and with the store's error if
+    /// a record at `from` is corrupt. Changes before a corrupt record are returned first.
     pub fn changes(
         &self,
         range: &KeyRange<'_>,
@@ -51,7 +53,8 @@ impl View {
         self.changes_within(range, from, changes_max, u64::MAX)
     }
 
-    /// Like [`Self::changes`], but reads no further main revision once the records have reached `bytes_max`.
+    /// Like [`Self::changes`], but reads no further main revision once the records have reached
+    /// `bytes_max`.
     pub(crate) fn changes_within(
         &self,
         range: &KeyRange<'_>,
@@ -151,8 +154,8 @@ impl View {
         Ok(Changes { changes, next })
     }
 
-    /// Adds the records and, if the rows lack it, the metadata they contain. If a record at a main revision after
-    /// `from` is corrupt, stops before that revision and returns it.
+    /// Adds the records and, if the rows lack it, the metadata they contain. If a record at a main
+    /// revision after `from` is corrupt, stops before that revision and returns it.
     fn with_records(
         &self,
         mut rows: Vec<(RevisionRow, bool)>,
@@ -200,8 +203,8 @@ fn fitting(lengths: impl Iterator<Item = u32>, bytes_max: u64) -> usize {
     lengths.take_while(has_room).count()
 }
 
-/// Truncates a list to `max` items, but never within the first main revision, and returns the main revision at which it
-/// was truncated.
+/// Truncates a list to `max` items, but never within the first main revision, and returns the main
+/// revision at which it was truncated.
 fn cut<T>(items: &mut Vec<T>, max: usize, main: impl Fn(&T) -> i64) -> Option<i64> {
     let over = main(items.get(max)?);
     let mut end = items.partition_point(|item| main(item) < over);

@@ -83,8 +83,8 @@ pub fn check_delete(request: &DeleteRangeRequest) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Validates a transaction with at most `ops_max` conditions and operations per branch. Nested transactions share the
-/// limit.
+/// Validates a transaction with at most `ops_max` conditions and operations per branch. Nested
+/// transactions share the limit.
 pub fn check_txn(request: &TxnRequest, ops_max: usize) -> Result<(), RequestError> {
     check_ops(request, ops_max)?;
     Effects::of(&request.success)?;
@@ -121,8 +121,9 @@ struct Effects<'a> {
 }
 
 impl<'a> Effects<'a> {
-    /// Rejects keys that are put twice, or put after being deleted. "After" follows etcd's order: first all deletes of
-    /// this level, then nested transactions in order, then the puts of this level.
+    /// Rejects keys that are put twice, or put after being deleted. "After" follows etcd's order:
+    /// first all deletes of this level, then nested transactions in order, then the puts of this
+    /// level.
     fn of(ops: &'a [RequestOp]) -> Result<Self, RequestError> {
         let mut effects = Self::default();
         for op in ops {
@@ -171,8 +172,8 @@ impl<'a> Effects<'a> {
 pub(super) struct Intervals(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Intervals {
-    /// Adds the keys of a delete. As in etcd, deletes without an upper bound are ignored, and so are those whose end is
-    /// not above their start.
+    /// Adds the keys of a delete. As in etcd, deletes without an upper bound are ignored, and so
+    /// are those whose end is not above their start.
     pub(super) fn add(&mut self, key: &[u8], range_end: &[u8]) {
         let end = match range_end {
             [] => [key, &[0]].concat(),

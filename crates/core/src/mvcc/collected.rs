@@ -1,8 +1,10 @@
-//! The rows collected at startup: sorted by key, and encoded in a few large blocks because there may be many millions.
+//! The rows collected at startup: sorted by key, and encoded in a few large blocks because there
+//! may be many millions.
 //!
-//! Rows stay where they were encoded; only small positions are sorted. Each carries a *rank*, the next few bytes of its key
-//! after the common prefix, so most comparisons read no key. Rows of equal rank are sorted again by the bytes that follow.
-//! The rows of one key stay in the order of history.
+//! Rows stay where they were encoded; only small positions are sorted. Each carries a *rank*, the
+//! next few bytes of its key after the common prefix, so most comparisons read no key. Rows of
+//! equal rank are sorted again by the bytes that follow. The rows of one key stay in the order of
+//! history.
 
 use prost::encoding::{decode_varint, encode_varint};
 
@@ -15,7 +17,8 @@ use etcd_base::types::Revision;
 const BLOCK_BYTES: usize = 256 << 10;
 /// Maximum size of an encoded row without its key.
 const ROW_BYTES_MAX: usize = 7 * 10;
-/// Number of times that rows are compared by a few bytes of their keys. Afterwards whole keys are compared.
+/// Number of times that rows are compared by a few bytes of their keys. Afterwards whole keys are
+/// compared.
 const LEVELS_MAX: usize = 64;
 
 /// Rows in the order of history.
@@ -34,8 +37,8 @@ struct Block {
 /// The location and sort key of a row. The derived order is by `rank`, then by history.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RowPosition {
-    /// While sorting, a part of the key: most comparisons then need not read it. Afterwards 1 for the first row of a key, 0 for
-    /// the others.
+    /// While sorting, a part of the key: most comparisons then need not read it. Afterwards 1 for
+    /// the first row of a key, 0 for the others.
     rank: u64,
     /// The number of the block, and the offset in it.
     at: u64,

@@ -1,10 +1,12 @@
 //! The hash of a compaction, at a cost that depends on what has changed since the previous one.
 //!
-//! etcd hashes every revision up to the compact revision (see `hash.rs`). The CRC of a concatenation follows from the CRCs and the
-//! lengths of its parts, so history is divided into *segments*, and a segment is only read again if it has lost a revision.
+//! etcd hashes every revision up to the compact revision (see `hash.rs`). The CRC of a
+//! concatenation follows from the CRCs and the lengths of its parts, so history is divided into
+//! *segments*, and a segment is only read again if it has lost a revision.
 //!
-//! Invariant: a segment's CRC covers exactly the revisions that the index has in its range, and none of them is a tombstone by
-//! the time that it is used again, because a compaction removes all tombstones below it.
+//! Invariant: a segment's CRC covers exactly the revisions that the index has in its range, and
+//! none of them is a tombstone by the time that it is used again, because a compaction removes all
+//! tombstones below it.
 
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
@@ -54,8 +56,9 @@ struct Segment {
 }
 
 impl CompactionHasher {
-    /// The hash that [`View::hash_compaction`] computes before pruning. `view` is from after it. There is none if merged compactions
-    /// have left no key, since [`KvHash::legacy_hash`] is unknown then.
+    /// The hash that [`View::hash_compaction`] computes before pruning. `view` is from after it.
+    /// There is none if merged compactions have left no key, since [`KvHash::legacy_hash`] is
+    /// unknown then.
     pub fn hash(
         &mut self,
         view: &View,
@@ -81,7 +84,8 @@ impl CompactionHasher {
         }))
     }
 
-    /// `counts` selects the puts up to the previous compaction. After an error, no segment is known.
+    /// `counts` selects the puts up to the previous compaction. After an error, no segment is
+    /// known.
     fn advance(
         &mut self,
         view: &View,
@@ -143,7 +147,8 @@ impl Pass<'_> {
         self.removed.first().is_none_or(|it| it.main > *mains.end())
     }
 
-    /// Hashes the rows of some main revisions that the index has kept, or all of them. Returns their size.
+    /// Hashes the rows of some main revisions that the index has kept, or all of them. Returns
+    /// their size.
     fn read(
         &mut self,
         mains: RangeInclusive<i64>,
@@ -191,8 +196,8 @@ impl Pass<'_> {
     }
 }
 
-/// The product of two polynomials modulo [`POLYNOMIAL`]. The library's `crc32c_combine` builds a matrix for every call, which takes
-/// longer than hashing a segment.
+/// The product of two polynomials modulo [`POLYNOMIAL`]. The library's `crc32c_combine` builds a
+/// matrix for every call, which takes longer than hashing a segment.
 const fn multiply(one: u32, mut other: u32) -> u32 {
     let (mut product, mut bit) = (0, 32);
     while bit > 0 {
@@ -203,7 +208,8 @@ const fn multiply(one: u32, mut other: u32) -> u32 {
     product
 }
 
-/// What a CRC contributes to that of its data followed by this many bytes: it is multiplied by x once for each bit.
+/// What a CRC contributes to that of its data followed by this many bytes: it is multiplied by x
+/// once for each bit.
 fn shifted(crc: u32, bytes: u64) -> u32 {
     let digits = bytes.to_le_bytes().into_iter().zip(&POWERS);
     let factors = digits.filter(|(digit, _)| *digit > 0);
@@ -279,7 +285,8 @@ mod tests {
             self.mvcc.values.durable(self.mvcc.revision());
         }
 
-        /// Merges compactions. Returns the hash, that of a full scan, and the number of records read for the former.
+        /// Merges compactions. Returns the hash, that of a full scan, and the number of records
+        /// read for the former.
         fn compact(&mut self, revisions: &[i64]) -> (Option<KvHash>, KvHash, usize) {
             let mut previous = 0;
             for revision in revisions {

@@ -22,8 +22,8 @@ pub(super) fn hold(reader: &StateReader<'_>, compares: &[Compare]) -> Result<boo
     Ok(true)
 }
 
-/// Whether a condition is met for every key in its range. An empty range counts as one missing key: its metadata is 0,
-/// and no condition on its value is met.
+/// Whether a condition is met for every key in its range. An empty range counts as one missing key:
+/// its metadata is 0, and no condition on its value is met.
 fn holds(reader: &StateReader<'_>, compare: &Compare) -> Result<bool, MvccError> {
     let range = KeyRange::new(&compare.key, &compare.range_end);
     if target(compare) == Some(CompareTarget::Value) {
@@ -74,7 +74,8 @@ fn batch_holds(
         Some(TargetUnion::Value(value)) => value.as_ref(),
         _ => &[],
     };
-    // After an error they are read one by one: a corrupt record behind one that fails the condition must not matter.
+    // After an error they are read one by one: a corrupt record behind one that fails the condition
+    // must not matter.
     let records = (revisions.len() > 1).then(|| reader.values.records(revisions, false).ok());
     let mut records = records.flatten().into_iter().flatten();
     for &revision in revisions {
@@ -92,7 +93,8 @@ fn batch_holds(
     Ok(true)
 }
 
-/// Compares metadata, which is 0 for a missing key. At the current revision the index has all of it.
+/// Compares metadata, which is 0 for a missing key. At the current revision the index has all of
+/// it.
 fn number(compare: &Compare, found: Option<&Found<'_>>) -> Ordering {
     let head = found.and_then(|found| found.head.as_ref());
     let head = |field: fn(&Head) -> i64| head.map_or(0, field);

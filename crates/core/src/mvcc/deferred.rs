@@ -1,6 +1,8 @@
-//! The response to a write whose large ranges are read afterwards, from views that were frozen while it ran.
+//! The response to a write whose large ranges are read afterwards, from views that were frozen
+//! while it ran.
 //!
-//! They cannot change what the write does, so the apply thread need not read them, and members without a waiting caller never do.
+//! They cannot change what the write does, so the apply thread need not read them, and members
+//! without a waiting caller never do.
 
 use prost::Message;
 
@@ -11,7 +13,8 @@ use super::view::View;
 use etcd_base::pb::etcdserverpb::response_op::Response;
 use etcd_base::pb::etcdserverpb::{DeleteRangeResponse, RangeRequest, ResponseOp, TxnResponse};
 
-/// Field numbers of `DeleteRangeResponse.prev_kvs`, `ResponseOp.response_delete_range` and `ResponseOp.response_txn`.
+/// Field numbers of `DeleteRangeResponse.prev_kvs`, `ResponseOp.response_delete_range` and
+/// `ResponseOp.response_txn`.
 const PREV_KVS: u32 = 3;
 const RESPONSE_DELETE_RANGE: u32 = 3;
 const RESPONSE_TXN: u32 = 4;
@@ -57,7 +60,8 @@ impl Deferred {
             at if at > 0 => at,
             _ => read.view.revision,
         });
-        // A view from within the write has its revision, but also records that the write went on to replace.
+        // A view from within the write has its revision, but also records that the write went on to
+        // replace.
         revisions
             .min()
             .unwrap_or(self.revision)

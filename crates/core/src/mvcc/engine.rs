@@ -1,10 +1,11 @@
 //! [`Mvcc`]: the owner of the key-value state.
 //!
-//! The state is the index (`tree.rs`), the current revision and the compact revision; records are in [`Values`]. A view is
-//! a copy of these, and shares the tree's nodes.
+//! The state is the index (`tree.rs`), the current revision and the compact revision; records are
+//! in [`Values`]. A view is a copy of these, and shares the tree's nodes.
 //!
-//! A compaction takes effect at once, by raising the compact revision. Its revisions then leave the index in bounded steps
-//! between writes, so what a read returns never depends on how far a member has pruned.
+//! A compaction takes effect at once, by raising the compact revision. Its revisions then leave the
+//! index in bounded steps between writes, so what a read returns never depends on how far a member
+//! has pruned.
 //!
 //! Invariants:
 //! - The compact revision only grows, and never exceeds the current revision.
@@ -28,7 +29,8 @@ use etcd_storage::store::{Change, StoreError, Values};
 
 /// The key-value state. It has a single owner; readers get [`View`]s.
 ///
-/// After a write fails with [`MvccError::Store`] or [`MvccError::Broken`], it must not be used any more.
+/// After a write fails with [`MvccError::Store`] or [`MvccError::Broken`], it must not be used any
+/// more.
 pub struct Mvcc {
     pub(super) tree: Tree,
     pub(super) values: Arc<Values>,
@@ -51,7 +53,8 @@ pub struct Mvcc {
     pub(super) tallies: Option<Arc<Tallies>>,
 }
 
-/// What a write does about records that only its response needs, if reading them is likely to wait for the disk.
+/// What a write does about records that only its response needs, if reading them is likely to wait
+/// for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ColdReads {
     Wait,
@@ -114,8 +117,8 @@ impl Mvcc {
         self.compact_revision
     }
 
-    /// The total size of all stored revisions in a database file with etcd's layout: for each, a key of 17 bytes (18
-    /// for a tombstone), the record, and a page element of 16 bytes.
+    /// The total size of all stored revisions in a database file with etcd's layout: for each, a
+    /// key of 17 bytes (18 for a tombstone), the record, and a page element of 16 bytes.
     pub fn stored_bytes(&self) -> u64 {
         self.stored_bytes
     }
@@ -125,13 +128,15 @@ impl Mvcc {
         self.tombstone_bytes
     }
 
-    /// Returns why the response to the last write is incomplete although the write was applied: a record that only the
-    /// response needs is corrupt. What a write changes must not depend on one member's disk.
+    /// Returns why the response to the last write is incomplete although the write was applied: a
+    /// record that only the response needs is corrupt. What a write changes must not depend on one
+    /// member's disk.
     pub fn take_response_error(&mut self) -> Option<StoreError> {
         self.unread.take()
     }
 
-    /// From now on, responses to writes lack the pairs of ranges beyond this cost. Complete them with [`Mvcc::take_deferred`].
+    /// From now on, responses to writes lack the pairs of ranges beyond this cost. Complete them
+    /// with [`Mvcc::take_deferred`].
     pub fn defer_reads_beyond(&mut self, work: u64) {
         self.eager_work_max = work;
     }
@@ -145,7 +150,8 @@ impl Mvcc {
         std::mem::take(&mut self.deferred)
     }
 
-    /// Keeps totals for these prefixes, which are distinct and in order, instead of the previous ones.
+    /// Keeps totals for these prefixes, which are distinct and in order, instead of the previous
+    /// ones.
     pub fn tally(&mut self, prefixes: impl ExactSizeIterator<Item = Bytes>) {
         self.tallies = (prefixes.len() > 0).then(|| Arc::new(Tallies::new(prefixes, &self.tree)));
     }
@@ -170,8 +176,9 @@ impl Mvcc {
         }
     }
 
-    /// Makes revisions below `revision` unreadable. [`prune`](Self::prune) removes them later. If a hash of the
-    /// compacted history is needed, compute it after earlier compactions are pruned and before this one is.
+    /// Makes revisions below `revision` unreadable. [`prune`](Self::prune) removes them later. If a
+    /// hash of the compacted history is needed, compute it after earlier compactions are pruned and
+    /// before this one is.
     pub fn compact(&mut self, revision: i64) -> Result<(), MvccError> {
         if revision <= self.compact_revision {
             return Err(MvccError::Compacted);
@@ -198,7 +205,8 @@ impl Mvcc {
         self.pruning.drain(..self.pruning.len().saturating_sub(1));
     }
 
-    /// [`Mvcc::prune_index`] for a caller whose next checkpoint removes the revisions from the database.
+    /// [`Mvcc::prune_index`] for a caller whose next checkpoint removes the revisions from the
+    /// database.
     pub fn prune(&mut self, entries_max: usize) -> Pruned {
         if let Some(pruning) = self.pruning.front() {
             self.values.prune(pruning.revision);
@@ -208,8 +216,9 @@ impl Mvcc {
         pruned
     }
 
-    /// Removes revisions of the oldest unfinished compaction from the index, until about `entries_max` keys and revisions have been
-    /// examined, besides one for each put since the previous step. New keys therefore add no step, however fast they are written. Call it
+    /// Removes revisions of the oldest unfinished compaction from the index, until about
+    /// `entries_max` keys and revisions have been examined, besides one for each put since the
+    /// previous step. New keys therefore add no step, however fast they are written. Call it
     /// repeatedly between other work. Existing views keep their part of the index.
     pub fn prune_index(&mut self, entries_max: usize) -> Pruned {
         let mut pruned = Pruned::default();

@@ -44,8 +44,8 @@ impl View {
         self.growth_over(put, self.live_head(&put.key))
     }
 
-    /// The growth of a prefix by a branch of a transaction. A nested transaction counts with the larger of its branches and
-    /// without its deletions.
+    /// The growth of a prefix by a branch of a transaction. A nested transaction counts with the
+    /// larger of its branches and without its deletions.
     pub fn branch_growth(
         &self,
         prefix: &[u8],
@@ -99,7 +99,8 @@ impl View {
             0 => 0,
             length => key_len(VALUE) + encoded_len_varint(length as u64) + length,
         };
-        // With the previous revisions and version, so that their longer encodings do not count as growth.
+        // With the previous revisions and version, so that their longer encodings do not count as
+        // growth.
         let others = KeyValueFields {
             key: put.key.clone(),
             create_revision: previous.map_or(self.revision + 1, |head| head.create_revision),

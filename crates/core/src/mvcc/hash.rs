@@ -1,12 +1,13 @@
 //! HashKV: a hash that is equal on members with the same history.
 //!
-//! Like etcd's hash of its `key` bucket, it is the CRC-32C of the word `key` followed by the database key and record of
-//! each revision in historical order. Revisions that a compaction removes must not count, whether or not they have
-//! already been removed: at or below the compact revision, only the latest revision of each existing key counts.
+//! Like etcd's hash of its `key` bucket, it is the CRC-32C of the word `key` followed by the
+//! database key and record of each revision in historical order. Revisions that a compaction
+//! removes must not count, whether or not they have already been removed: at or below the compact
+//! revision, only the latest revision of each existing key counts.
 //!
-//! etcd has one exception: if its set of revisions to keep is empty, all that the last compaction left counts. For
-//! HashKV, that set omits every key with a tombstone at the hashed revision. For a compaction it includes those
-//! tombstones, so the exception never applies.
+//! etcd has one exception: if its set of revisions to keep is empty, all that the last compaction
+//! left counts. For HashKV, that set omits every key with a tombstone at the hashed revision. For a
+//! compaction it includes those tombstones, so the exception never applies.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -32,8 +33,9 @@ pub struct KvHash {
     pub compact_revision: i64,
     /// The last revision covered.
     pub revision: i64,
-    /// What releases up to 0.2.0+d6e76ab compute for the same data, if that differs, which it can only at a revision that
-    /// deletes all keys. A mismatch with another member is then no evidence of corruption.
+    /// What releases up to 0.2.0+d6e76ab compute for the same data, if that differs, which it can
+    /// only at a revision that deletes all keys. A mismatch with another member is then no evidence
+    /// of corruption.
     pub legacy_hash: Option<u32>,
 }
 
@@ -77,8 +79,8 @@ impl Hashing {
 
     /// Processes about a thousand records; returns the hash when it is complete.
     ///
-    /// Fails with [`MvccError::Stale`] if a compaction has removed records in the meantime; start again with a new
-    /// view.
+    /// Fails with [`MvccError::Stale`] if a compaction has removed records in the meantime; start
+    /// again with a new view.
     pub fn step(&mut self) -> Result<Option<KvHash>, MvccError> {
         let KvHash {
             compact_revision,
@@ -139,9 +141,9 @@ impl View {
         Ok(Hashing::new(self, self.compact_revision, at, keeps_any))
     }
 
-    /// Starts computing the hash for a compaction at `revision`: of everything up to there, as left by the previous
-    /// compaction at `previous`. [`prune`](super::Mvcc::prune) must not run between the compaction and the end of
-    /// hashing; if it does, this fails with [`MvccError::Stale`].
+    /// Starts computing the hash for a compaction at `revision`: of everything up to there, as left
+    /// by the previous compaction at `previous`. [`prune`](super::Mvcc::prune) must not run between
+    /// the compaction and the end of hashing; if it does, this fails with [`MvccError::Stale`].
     pub fn hash_compaction(&self, previous: i64, revision: i64) -> Result<KvHash, MvccError> {
         Hashing::new(self, previous, revision, true).finish()
     }
@@ -181,7 +183,8 @@ impl View {
         Ok(hash)
     }
 
-    /// Calls `visit` with the parts of what a hash covers of some rows, each with its main revision.
+    /// Calls `visit` with the parts of what a hash covers of some rows, each with its main
+    /// revision.
     pub(super) fn hashed_bytes(
         &self,
         rows: &[&RevisionRow],

@@ -1,16 +1,18 @@
 //! The older revisions of a leaf's keys.
 //!
-//! They are stored per leaf, not per key: recent ones in a small log that is copied with the leaf, the others in a
-//! chain of shared immutable blocks. A put therefore only copies bytes and one reference, however much history there
-//! is. Each key is identified by a tag that is unique in the leaf over its whole lifetime. After a split, a half with much history
-//! shares the chain, and looks up only its own tags. One with little copies its rows: otherwise the leaves that a job queue leaves
-//! behind would each have a chain with the rows of all earlier ones.
+//! They are stored per leaf, not per key: recent ones in a small log that is copied with the leaf,
+//! the others in a chain of shared immutable blocks. A put therefore only copies bytes and one
+//! reference, however much history there is. Each key is identified by a tag that is unique in the
+//! leaf over its whole lifetime. After a split, a half with much history shares the chain, and
+//! looks up only its own tags. One with little copies its rows: otherwise the leaves that a job
+//! queue leaves behind would each have a chain with the rows of all earlier ones.
 //!
-//! Invariant: the rows of *one key* are newest first, from the end of the log along the chain. There is no order across
-//! keys: a row is added when it is superseded, so the newest block may hold a very old row of a quiet key.
+//! Invariant: the rows of *one key* are newest first, from the end of the log along the chain.
+//! There is no order across keys: a row is added when it is superseded, so the newest block may
+//! hold a very old row of a quiet key.
 //!
-//! New blocks are merged so that sizes roughly double along the chain, up to [`BLOCK_ROWS_MAX`]: a row is only moved a
-//! few times, and a lookup visits few blocks.
+//! New blocks are merged so that sizes roughly double along the chain, up to [`BLOCK_ROWS_MAX`]: a
+//! row is only moved a few times, and a lookup visits few blocks.
 
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
@@ -41,7 +43,8 @@ impl Row {
     pub(super) fn new(tag: u32, revision: Revision, tombstone: bool, record_bytes: u32) -> Self {
         Self {
             main: revision.main,
-            // The range is checked earlier: writes have fewer changes, and loaded rows are validated.
+            // The range is checked earlier: writes have fewer changes, and loaded rows are
+            // validated.
             sub: revision.sub as u32,
             tag: if tombstone { tag | TOMBSTONE } else { tag },
             record_bytes,
@@ -280,7 +283,8 @@ impl History {
         self.blocks = Self::from_sorted(rows).blocks;
     }
 
-    /// All rows of some tags (in ascending order) in historical order; `None` if there are more than `rows_max`.
+    /// All rows of some tags (in ascending order) in historical order; `None` if there are more
+    /// than `rows_max`.
     pub(super) fn log(&self, tags: &[u32], rows_max: usize) -> Option<Vec<Row>> {
         let mut rows = Vec::new();
         let all = self.blocks().flat_map(|block| block.rows.iter());
@@ -296,7 +300,8 @@ impl History {
         Some(rows)
     }
 
-    /// Filters the rows, newest first for each key. Blocks without a row at or below `revision` are left unchanged.
+    /// Filters the rows, newest first for each key. Blocks without a row at or below `revision` are
+    /// left unchanged.
     pub(super) fn filter(&self, revision: i64, mut keep: impl FnMut(Row) -> bool) -> Self {
         let mut recent: Vec<Row> = self.recent.iter().rev().copied().collect();
         recent.retain(|&row| keep(row));
@@ -304,7 +309,8 @@ impl History {
         let chain: Vec<_> = self.blocks().collect();
         let is_affected = |block: &Block| block.oldest_main <= revision;
         let mut filtered = Vec::new();
-        // Only adjacent blocks are merged: moving rows past another block would reorder the rows of a key.
+        // Only adjacent blocks are merged: moving rows past another block would reorder the rows of
+        // a key.
         for run in chain.chunk_by(|one, next| is_affected(one) && is_affected(next)) {
             if !is_affected(run[0]) {
                 filtered.push(Arc::clone(run[0]));

@@ -1,8 +1,8 @@
 //! Sorted keys packed into one buffer that stores their common prefix once.
 //!
-//! Nearly every put copies a tree node, so keys must be copyable as plain bytes: separately allocated keys would each
-//! cost a reference count update and a cache miss. Keys in etcd also tend to be paths that share long prefixes with
-//! their neighbours.
+//! Nearly every put copies a tree node, so keys must be copyable as plain bytes: separately
+//! allocated keys would each cost a reference count update and a cache miss. Keys in etcd also tend
+//! to be paths that share long prefixes with their neighbours.
 
 use std::cmp::Ordering;
 

@@ -1,7 +1,8 @@
 //! A leaf of the index: consecutive keys, each with its latest revision, and their older revisions.
 //!
-//! All of it is copyable as plain bytes; see [`super::keys`] and [`super::history`]. A key takes 44 bytes plus 4 for
-//! its offset in the key buffer and the part not shared with its neighbours; each older revision takes 20 bytes.
+//! All of it is copyable as plain bytes; see [`super::keys`] and [`super::history`]. A key takes 44
+//! bytes plus 4 for its offset in the key buffer and the part not shared with its neighbours; each
+//! older revision takes 20 bytes.
 
 use std::ops::ControlFlow;
 
@@ -105,7 +106,8 @@ impl Entry {
 pub(super) struct Summary {
     /// The space usage of the subtree's keys.
     pub(super) usage: Usage,
-    /// Number of keys that compaction may have to process: deleted ones, and those with older revisions.
+    /// Number of keys that compaction may have to process: deleted ones, and those with older
+    /// revisions.
     pub(super) prunable: u64,
     /// Upper bound for the main revisions in the subtree.
     pub(super) newest: i64,
@@ -190,7 +192,8 @@ pub(super) struct Leaf {
 }
 
 impl Leaf {
-    /// Creates a leaf from sorted keys, each with its latest revision followed by older ones, newest first.
+    /// Creates a leaf from sorted keys, each with its latest revision followed by older ones,
+    /// newest first.
     pub(super) fn load<'a>(
         keys: impl DoubleEndedIterator<Item = KeyRef<'a>> + Clone,
         heads: impl Iterator<Item = Head>,
@@ -257,7 +260,8 @@ impl Leaf {
         })
     }
 
-    /// Calls `visit` with the revisions of a key, newest first, whether each is a tombstone, and the size of its record.
+    /// Calls `visit` with the revisions of a key, newest first, whether each is a tombstone, and
+    /// the size of its record.
     pub(super) fn revisions<B>(
         &self,
         at: usize,
@@ -342,7 +346,8 @@ impl Leaf {
         right
     }
 
-    /// Appends the keys of the next leaf, unless the two have too much history. Returns whether it did.
+    /// Appends the keys of the next leaf, unless the two have too much history. Returns whether it
+    /// did.
     pub(super) fn join(&mut self, right: &Self, limits: &StoreLimits) -> bool {
         if self.len() + right.len() > limits.leaf_keys_max * 3 / 4 {
             return false;
@@ -368,10 +373,12 @@ impl Leaf {
         true
     }
 
-    /// The leaf after a compaction at `revision`, or `None` if there is nothing to remove. Calls `removed` with each
-    /// removed revision, the length of its record and whether it was a tombstone.
+    /// The leaf after a compaction at `revision`, or `None` if there is nothing to remove. Calls
+    /// `removed` with each removed revision, the length of its record and whether it was a
+    /// tombstone.
     ///
-    /// The latest revision at or below `revision` of every key is kept, unless it is a tombstone below it.
+    /// The latest revision at or below `revision` of every key is kept, unless it is a tombstone
+    /// below it.
     pub(super) fn pruned(
         &self,
         revision: i64,

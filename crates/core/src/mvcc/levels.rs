@@ -1,7 +1,8 @@
 //! The key hierarchy, one level at a time, with totals for each row.
 //!
-//! The index has sums for every subtree, so the time depends on the number of rows and not on the number of keys. Even
-//! a level with millions of rows is not scanned: sorting by size skips whole subtrees that are too small to be shown.
+//! The index has sums for every subtree, so the time depends on the number of rows and not on the
+//! number of keys. Even a level with millions of rows is not scanned: sorting by size skips whole
+//! subtrees that are too small to be shown.
 
 use std::ops::ControlFlow;
 
@@ -27,7 +28,8 @@ const LARGEST_PART: u64 = 3;
 /// Maximum number of levels that are descended to find the largest prefix.
 const LARGEST_DEPTH_MAX: usize = 16;
 
-/// Ranges of keys that a caller may read, in order and without overlaps; each as in a `RangeRequest`.
+/// Ranges of keys that a caller may read, in order and without overlaps; each as in a
+/// `RangeRequest`.
 pub struct Visible {
     pub(super) view: View,
     ranges: Vec<(Bytes, Bytes)>,
@@ -62,7 +64,8 @@ impl View {
 }
 
 impl Visible {
-    /// Rows below a prefix: in order, or the largest ones by some measure. The response has no header.
+    /// Rows below a prefix: in order, or the largest ones by some measure. The response has no
+    /// header.
     pub fn level(&self, request: &LevelRequest) -> LevelResponse {
         let prefix = &request.prefix[..];
         let rows_max = match request.limit {

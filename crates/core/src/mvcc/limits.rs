@@ -26,16 +26,18 @@ pub struct StoreLimits {
     pub(crate) batch_records: usize,
     /// Keys per step of a search or a usage scan, which takes about a millisecond.
     pub(crate) scan_step_keys: usize,
-    /// Rows of a level that are compared to find the largest. Beyond it, only rows with this fraction of the total count.
+    /// Rows of a level that are compared to find the largest. Beyond it, only rows with this
+    /// fraction of the total count.
     pub(crate) compared_rows_max: u64,
-    /// Past changes that are collected from the index. With more, all rows are scanned, which needs no sorting.
+    /// Past changes that are collected from the index. With more, all rows are scanned, which needs
+    /// no sorting.
     pub(crate) index_revisions_max: usize,
     /// Size of past changes after which no further main revision is read.
     pub(crate) changes_bytes_max: u64,
     /// A segment of a compaction's hash ends with the main revision at which it reaches this size.
     pub(crate) hash_segment_bytes: u64,
-    /// Unchanged segments are read again in turn, which finds corruption: this much per compaction, or a quarter of what was
-    /// written before the previous one.
+    /// Unchanged segments are read again in turn, which finds corruption: this much per compaction,
+    /// or a quarter of what was written before the previous one.
     pub(crate) verified_bytes_min: u64,
     /// Changes after which a step of a catch-up ends.
     pub(crate) catch_up_changes_max: usize,

@@ -1,11 +1,11 @@
 //! Loads the index from stored rows at startup without reading values.
 //!
-//! The database has rows in the order of history, and the index needs them by key. They are collected and sorted
-//! (`collected.rs`), and the tree is built bottom-up (`build.rs`), which avoids an insertion per row. Parts of the key
-//! space can be built on several cores.
+//! The database has rows in the order of history, and the index needs them by key. They are
+//! collected and sorted (`collected.rs`), and the tree is built bottom-up (`build.rs`), which
+//! avoids an insertion per row. Parts of the key space can be built on several cores.
 //!
-//! Rows must arrive in ascending revisions; one that contradicts the others fails the load. An unfinished compaction is
-//! resumed.
+//! Rows must arrive in ascending revisions; one that contradicts the others fails the load. An
+//! unfinished compaction is resumed.
 
 use std::sync::Arc;
 
@@ -187,8 +187,9 @@ fn head(row: &RowRef<'_>) -> Head {
     }
 }
 
-/// A restore with a raised revision leaves a row without any content. etcd treats it as a put of the empty key, which
-/// no request can name, and includes it in its hashes as long as that key exists.
+/// A restore with a raised revision leaves a row without any content. etcd treats it as a put of
+/// the empty key, which no request can name, and includes it in its hashes as long as that key
+/// exists.
 fn with_marker_alive(mut row: RowRef<'_>) -> RowRef<'_> {
     if row.key.is_empty() && !row.tombstone && row.version == 0 {
         row.version = 1;

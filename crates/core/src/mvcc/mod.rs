@@ -1,20 +1,24 @@
 //! The key-value store: all keys with their history, in memory except for the values.
 //!
-//! [`Mvcc`] is owned by the single thread that applies the log. Each write creates a new revision with its
-//! [`Change`](etcd_storage::store::Change)s, which are also passed to [`Values`](etcd_storage::store::Values), from which records are
-//! read. Readers take a [`View`]: an immutable state of the index (a copy-on-write tree, `tree.rs`) that costs a few
-//! reference counts, so readers and the writer never wait for each other.
+//! [`Mvcc`] is owned by the single thread that applies the log. Each write creates a new revision
+//! with its [`Change`](etcd_storage::store::Change)s, which are also passed to
+//! [`Values`](etcd_storage::store::Values), from which records are read. Readers take a [`View`]:
+//! an immutable state of the index (a copy-on-write tree, `tree.rs`) that costs a few reference
+//! counts, so readers and the writer never wait for each other.
 //!
-//! Reading order: `range.rs` (key ranges of requests), `keys.rs`, `history.rs`, `leaf.rs`, `tree.rs` (the index),
-//! `read.rs` (ranges), `response.rs` (encoded responses), `engine.rs` and `write.rs` (writes), `txn.rs`, `deferred.rs`, `prune.rs`
-//! (compaction), `view.rs` and its uses: `stream.rs`, `changes.rs`, `hash.rs`, `compaction_hash.rs`, `work.rs` (cost estimates), `usage.rs`
-//! (space usage), `levels.rs` (keys as a tree of paths), `search.rs`, `versions.rs` (history of a key), `tally.rs` and `growth.rs` (for quotas).
+//! Reading order: `range.rs` (key ranges of requests), `keys.rs`, `history.rs`, `leaf.rs`,
+//! `tree.rs` (the index), `read.rs` (ranges), `response.rs` (encoded responses), `engine.rs` and
+//! `write.rs` (writes), `txn.rs`, `deferred.rs`, `prune.rs` (compaction), `view.rs` and its uses:
+//! `stream.rs`, `changes.rs`, `hash.rs`, `compaction_hash.rs`, `work.rs` (cost estimates),
+//! `usage.rs` (space usage), `levels.rs` (keys as a tree of paths), `search.rs`, `versions.rs`
+//! (history of a key), `tally.rs` and `growth.rs` (for quotas).
 //!
-//! Invariants: revisions have no gaps; the record of a revision never changes; compacted revisions are removed from the
-//! index first, so that only older views can miss a record, which they report as [`MvccError::Stale`].
+//! Invariants: revisions have no gaps; the record of a revision never changes; compacted revisions
+//! are removed from the index first, so that only older views can miss a record, which they report
+//! as [`MvccError::Stale`].
 //!
-//! Deliberately absent: leases (the caller checks that a put's lease exists, and updates attachments from the changes),
-//! permissions, quotas, watchers.
+//! Deliberately absent: leases (the caller checks that a put's lease exists, and updates
+//! attachments from the changes), permissions, quotas, watchers.
 
 mod build;
 mod changes;
@@ -119,7 +123,8 @@ pub enum MvccError {
         revision: Revision,
         reason: &'static str,
     },
-    /// The database failed. If this happens in a write, the state in memory must not be used any more.
+    /// The database failed. If this happens in a write, the state in memory must not be used any
+    /// more.
     #[error(transparent)]
     Store(#[from] StoreError),
 }

@@ -1,5 +1,5 @@
-//! A simple model of the store to test the real one against: a single map of all revisions of all keys, with requests
-//! handled the way etcd describes them.
+//! A simple model of the store to test the real one against: a single map of all revisions of all
+//! keys, with requests handled the way etcd describes them.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

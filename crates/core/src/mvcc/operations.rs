@@ -1,8 +1,8 @@
 //! Counts reads and writes the way etcd's metrics do.
 //!
-//! etcd counts operations, not requests: a put that also returns the previous pair counts as a put and a range, a
-//! condition of a transaction as a range. Several operations on the same state count as a transaction, where the
-//! conditions and the writes of a transaction are counted separately.
+//! etcd counts operations, not requests: a put that also returns the previous pair counts as a put
+//! and a range, a condition of a transaction as a range. Several operations on the same state count
+//! as a transaction, where the conditions and the writes of a transaction are counted separately.
 
 use super::txn::branch;
 use etcd_base::pb::etcdserverpb::request_op::Request;
@@ -40,7 +40,8 @@ impl Operations {
         }
     }
 
-    /// The operations needed to evaluate a transaction: its conditions, and puts that need the previous pair.
+    /// The operations needed to evaluate a transaction: its conditions, and puts that need the
+    /// previous pair.
     pub(super) fn of_decisions(
         request: &TxnRequest,
         steps: &mut impl Iterator<Item = bool>,
@@ -142,8 +143,8 @@ mod tests {
                 op(Request::RequestTxn(nested)),
             ],
         };
-        // Evaluation takes two conditions and one pair to return; then a range and a put that returns the previous pair
-        // run.
+        // Evaluation takes two conditions and one pair to return; then a range and a put that
+        // returns the previous pair run.
         mvcc.txn(&txn, &|_| true).unwrap();
         assert_eq!(counted(&mvcc), [9, 0, 3, 6, 3]);
         let delete = DeleteRangeRequest {

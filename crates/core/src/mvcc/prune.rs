@@ -1,8 +1,8 @@
 //! Removes compacted revisions from the index leaf by leaf, so that it can be done in small steps.
 //!
-//! Each node's summary says whether it has prunable keys, so a step skips all subtrees without any. It replaces one leaf,
-//! copies the nodes above it if a view shares them, and merges small neighbours. The position between steps is a key, so
-//! writes may change the tree meanwhile.
+//! Each node's summary says whether it has prunable keys, so a step skips all subtrees without any.
+//! It replaces one leaf, copies the nodes above it if a view shares them, and merges small
+//! neighbours. The position between steps is a key, so writes may change the tree meanwhile.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use super::limits::StoreLimits;
 use super::tree::{Child, Inner, Node, Tree};
 
 impl Tree {
-    /// Prunes the next leaf with prunable keys, starting with the one that contains `from`. Returns where to continue
-    /// (`None`: this was the last) and the number of keys examined.
+    /// Prunes the next leaf with prunable keys, starting with the one that contains `from`. Returns
+    /// where to continue (`None`: this was the last) and the number of keys examined.
     pub(super) fn prune_next(
         &mut self,
         from: &[u8],
@@ -45,7 +45,8 @@ impl Tree {
     }
 }
 
-/// The first leaf with prunable keys that may have keys at or above `from`, and the separator after it.
+/// The first leaf with prunable keys that may have keys at or above `from`, and the separator after
+/// it.
 fn next_prunable<'a>(
     child: &'a Child,
     from: &[u8],
@@ -102,7 +103,8 @@ impl Node {
 }
 
 impl Inner {
-    /// Removes a child that has become empty, and merges one that has become small with a neighbour.
+    /// Removes a child that has become empty, and merges one that has become small with a
+    /// neighbour.
     fn rebalance(&mut self, at: usize, limits: &StoreLimits) {
         if self.children[at].node.is_empty() {
             self.children.remove(at);

@@ -4,8 +4,9 @@ use std::ops::Bound;
 
 /// The keys selected by `key` and `range_end` of a request.
 ///
-/// Without an end it is a single key. An end of one zero byte selects all keys from `key` on, any other end the keys
-/// from `key` up to but excluding the end; that is empty if the end is not above the key.
+/// Without an end it is a single key. An end of one zero byte selects all keys from `key` on, any
+/// other end the keys from `key` up to but excluding the end; that is empty if the end is not above
+/// the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyRange<'a> {
     pub start: &'a [u8],

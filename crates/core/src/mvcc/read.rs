@@ -1,13 +1,16 @@
 //! Reads from the index and the records it refers to, at any revision not yet compacted.
 //!
-//! A range is read in two phases. *Picking* selects, filters and orders the pairs from the index, and reads the database only
-//! for what that lacks: the metadata of deleted keys, and values to sort by. The records of the picked pairs are read
-//! afterwards, in batches. The size of a response is thus known before its values are read.
+//! A range is read in two phases. *Picking* selects, filters and orders the pairs from the index,
+//! and reads the database only for what that lacks: the metadata of deleted keys, and values to
+//! sort by. The records of the picked pairs are read afterwards, in batches. The size of a response
+//! is thus known before its values are read.
 //!
-//! Views and writes share this code. A write also sees its own changes, whose records are nowhere else yet.
+//! Views and writes share this code. A write also sees its own changes, whose records are nowhere
+//! else yet.
 //!
-//! A missing record is always an error, never a missing key: [`MvccError::Stale`] or [`MvccError::Compacted`] for a view
-//! that a compaction has overtaken, and [`MvccError::Broken`] in a write.
+//! A missing record is always an error, never a missing key: [`MvccError::Stale`] or
+//! [`MvccError::Compacted`] for a view that a compaction has overtaken, and [`MvccError::Broken`]
+//! in a write.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -181,8 +184,8 @@ impl<'a> StateReader<'a> {
         })
     }
 
-    /// Finds the pairs of a range request. Uses only the index, except for what it lacks: the metadata of deleted
-    /// keys, and values to sort by.
+    /// Finds the pairs of a range request. Uses only the index, except for what it lacks: the
+    /// metadata of deleted keys, and values to sort by.
     pub(super) fn pick(&self, request: &RangeRequest, at: i64) -> Result<Picked, MvccError> {
         let range = KeyRange::new(&request.key, &request.range_end);
         if range.is_point() && !request.count_only && !request.keys_only && !has_filters(request) {
@@ -196,7 +199,8 @@ impl<'a> StateReader<'a> {
         self.pick_among(request, at, self.tree.count(&range, at))
     }
 
-    /// Like [`Self::range`], but may stop counting one key after the limit: at a past revision, a count visits every changed leaf.
+    /// Like [`Self::range`], but may stop counting one key after the limit: at a past revision, a
+    /// count visits every changed leaf.
     pub(super) fn range_part(&self, request: &RangeRequest) -> Result<RangeResponse, MvccError> {
         if request.count_only || request.sort_order() == SortOrder::Descend {
             return self.range(request);
@@ -291,7 +295,8 @@ impl<'a> StateReader<'a> {
                 first.push(order.rank(item));
             }
             more |= first.len() > limit;
-            // Keep at most twice the number requested: out of a million keys, only the latest may be wanted.
+            // Keep at most twice the number requested: out of a million keys, only the latest may
+            // be wanted.
             if first.len() / 2 > limit {
                 order.keep_first(&mut first, limit);
             }
@@ -443,8 +448,8 @@ impl<'a> StateReader<'a> {
         change.map(|change| change.record.clone())
     }
 
-    /// The error for a missing record. A compaction may have removed it from under a view, but never from under a
-    /// write.
+    /// The error for a missing record. A compaction may have removed it from under a view, but
+    /// never from under a write.
     pub(super) fn lost(&self, revision: Revision, at: i64) -> MvccError {
         if self.own.is_some() {
             let reason = "its record is missing";

@@ -10,8 +10,8 @@ use etcd_base::keys::ALL_KEYS;
 const PARTS: i64 = 1024;
 
 impl View {
-    /// About the oldest revision at which a compaction frees half of the history's bytes; `None` if none frees anything.
-    /// Visits every changed key.
+    /// About the oldest revision at which a compaction frees half of the history's bytes; `None` if
+    /// none frees anything. Visits every changed key.
     pub fn revision_freeing_half(&self) -> Option<i64> {
         let first = self.compact_revision.max(0);
         let width = (self.revision - first) / PARTS + 1;

@@ -30,7 +30,8 @@ pub(super) fn tombstone(key: &[u8]) -> Bytes {
     pair.encode_to_vec().into()
 }
 
-/// Decodes a record. All records were written or checked by this program, so an error means corruption.
+/// Decodes a record. All records were written or checked by this program, so an error means
+/// corruption.
 pub(super) fn fields(revision: Revision, record: &Bytes) -> Result<KeyValueFields, MvccError> {
     KeyValueFields::decode(record.clone()).map_err(|_| MvccError::Broken {
         revision,

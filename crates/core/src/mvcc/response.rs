@@ -213,7 +213,8 @@ impl Plan {
         self.end.extend(content.end);
     }
 
-    /// Appends the response to a range without its header or, for another field than [`KVS`], only its records.
+    /// Appends the response to a range without its header or, for another field than [`KVS`], only
+    /// its records.
     pub(super) fn add_range(
         &mut self,
         reader: &StateReader<'_>,
@@ -266,11 +267,12 @@ impl PlannedResponse {
         parts.map(|part| part.pairs.len()).sum::<usize>() - self.next.1
     }
 
-    /// Continues writing until `out` has about `bytes_max` bytes or the end is reached; returns whether it is. With
-    /// `in_memory` it also stops before records that must be read from the database.
+    /// Continues writing until `out` has about `bytes_max` bytes or the end is reached; returns
+    /// whether it is. With `in_memory` it also stops before records that must be read from the
+    /// database.
     ///
-    /// Fails with [`MvccError::Stale`] or [`MvccError::Compacted`] if a compaction has removed a record in the
-    /// meantime.
+    /// Fails with [`MvccError::Stale`] or [`MvccError::Compacted`] if a compaction has removed a
+    /// record in the meantime.
     pub fn write(
         &mut self,
         values: &Values,
@@ -344,8 +346,8 @@ fn field_bytes(field: u32, content_bytes: usize) -> usize {
 
 #[cfg(test)]
 impl PlannedResponse {
-    /// Writes the whole response, `bytes_max` at a time, with a header that only contains the revision, and checks that
-    /// it has the planned length.
+    /// Writes the whole response, `bytes_max` at a time, with a header that only contains the
+    /// revision, and checks that it has the planned length.
     pub(super) fn finish<M: Message + Default>(
         mut self,
         values: &Values,

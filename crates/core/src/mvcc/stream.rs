@@ -45,8 +45,8 @@ impl RangeStream {
         self.view = view.clone();
     }
 
-    /// The next message with at most `keys_max` keys; `None` after the last one. As in etcd, only the last message has
-    /// header, `more` and `count`.
+    /// The next message with at most `keys_max` keys; `None` after the last one. As in etcd, only
+    /// the last message has header, `more` and `count`.
     ///
     /// Only the first message can fail with [`MvccError::Stale`]; start again with a new view then.
     pub fn next(&mut self, keys_max: usize) -> Result<Option<RangeResponse>, MvccError> {
@@ -89,8 +89,8 @@ impl RangeStream {
         Ok(Some(response))
     }
 
-    /// Number of keys after the last one sent. With a sort target each chunk is sorted separately, so these are not all
-    /// unsent keys, but etcd counts them this way.
+    /// Number of keys after the last one sent. With a sort target each chunk is sorted separately,
+    /// so these are not all unsent keys, but etcd counts them this way.
     fn left(&self) -> Result<i64, MvccError> {
         let rest = RangeRequest {
             count_only: true,

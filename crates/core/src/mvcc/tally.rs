@@ -1,6 +1,7 @@
 //! Running totals of the usage of chosen prefixes.
 //!
-//! The index can sum any range, but it walks the history of the keys at both ends, which is slow if they are rewritten often.
+//! The index can sum any range, but it walks the history of the keys at both ends, which is slow if
+//! they are rewritten often.
 
 use std::sync::Arc;
 

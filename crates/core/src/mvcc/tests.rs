@@ -1,4 +1,5 @@
-//! Compares every option of every request with the model, on short histories. `workloads` covers long ones.
+//! Compares every option of every request with the model, on short histories. `workloads` covers
+//! long ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

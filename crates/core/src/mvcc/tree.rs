@@ -1,10 +1,12 @@
 //! The key index: a copy-on-write B+tree.
 //!
-//! A clone is O(1) and immutable: a writer copies the path it changes unless it already owns it. Each child is stored
-//! with a [`Summary`] of its subtree. Counting at the current revision is therefore O(log n), counting at a recent one
-//! only visits what has changed since, and compaction skips subtrees without prunable keys.
+//! A clone is O(1) and immutable: a writer copies the path it changes unless it already owns it.
+//! Each child is stored with a [`Summary`] of its subtree. Counting at the current revision is
+//! therefore O(log n), counting at a recent one only visits what has changed since, and compaction
+//! skips subtrees without prunable keys.
 //!
-//! Inner nodes have a small fan-out, because copying a node costs one reference count update per child.
+//! Inner nodes have a small fan-out, because copying a node costs one reference count update per
+//! child.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -25,7 +27,8 @@ pub(super) enum Node {
 #[derive(Clone, Default)]
 pub(super) struct Inner {
     pub(super) children: Vec<Child>,
-    /// One fewer than children: keys below separator `i` are in children up to `i`, all others after it.
+    /// One fewer than children: keys below separator `i` are in children up to `i`, all others
+    /// after it.
     pub(super) separators: Keys,
 }
 
@@ -172,8 +175,8 @@ impl Tree {
         }
     }
 
-    /// Estimates the keys that a range had at a main revision and their `live_bytes`, which `history_bytes` completes to an upper
-    /// bound. Only the two ends of the range are visited.
+    /// Estimates the keys that a range had at a main revision and their `live_bytes`, which
+    /// `history_bytes` completes to an upper bound. Only the two ends of the range are visited.
     pub(super) fn usage_at(&self, range: &KeyRange<'_>, main: i64) -> Usage {
         let mut sum = Usage::default();
         add_up_at(&self.root.node, range, main, &mut sum);
@@ -197,7 +200,8 @@ impl Tree {
         reach(&self.root.node, range, measure, &mut left)
     }
 
-    /// Calls `visit` with the keys of a range that existed at a main revision, in order, except the first `skip`.
+    /// Calls `visit` with the keys of a range that existed at a main revision, in order, except the
+    /// first `skip`.
     pub(super) fn walk<'a, B>(
         &'a self,
         range: &KeyRange<'_>,
@@ -215,7 +219,8 @@ impl Tree {
         walk(&self.root.node, range, main, &mut skip, &mut visit)
     }
 
-    /// Calls `visit` with the keys of a range that changed at or after a main revision: the leaf, and the index in it.
+    /// Calls `visit` with the keys of a range that changed at or after a main revision: the leaf,
+    /// and the index in it.
     pub(super) fn walk_changed<'a, B>(
         &'a self,
         range: &KeyRange<'_>,
@@ -225,8 +230,8 @@ impl Tree {
         walk_changed(&self.root, range, from, &mut visit)
     }
 
-    /// Adds a revision of a key, newer than all others, computed by `head` from the previous one. Returns the previous
-    /// one.
+    /// Adds a revision of a key, newer than all others, computed by `head` from the previous one.
+    /// Returns the previous one.
     pub(super) fn put(
         &mut self,
         key: &[u8],

@@ -1,5 +1,5 @@
-//! Plans a transaction before it runs: first all conditions are evaluated, including nested ones, then all operations
-//! in the chosen branches are checked.
+//! Plans a transaction before it runs: first all conditions are evaluated, including nested ones,
+//! then all operations in the chosen branches are checked.
 
 use super::MvccError;
 use super::check::Intervals;
@@ -10,8 +10,8 @@ use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::response_op::Response;
 use etcd_base::pb::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse};
 
-/// Whether both branches contain only ranges, so that the transaction need not go through the log. Nested transactions
-/// count as writes, whatever they contain.
+/// Whether both branches contain only ranges, so that the transaction need not go through the log.
+/// Nested transactions count as writes, whatever they contain.
 pub fn is_read_only(request: &TxnRequest) -> bool {
     all_ranges(request, |_| true)
 }
@@ -56,7 +56,8 @@ pub(super) fn read_only<'a>(
     Ok((succeeded, ranges))
 }
 
-/// Whether the conditions were met in each nested transaction that ran, in the order of the request.
+/// Whether the conditions were met in each nested transaction that ran, in the order of the
+/// request.
 pub fn nested_outcomes(response: &TxnResponse) -> Vec<bool> {
     let mut outcomes = Vec::new();
     for op in &response.responses {
@@ -76,8 +77,8 @@ pub(super) fn branch(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     }
 }
 
-/// Evaluates all relevant conditions in the state before the transaction. Adds to `path` the branches chosen in it and,
-/// in order of operations, in nested ones.
+/// Evaluates all relevant conditions in the state before the transaction. Adds to `path` the
+/// branches chosen in it and, in order of operations, in nested ones.
 pub(super) fn decide(
     reader: &StateReader<'_>,
     request: &TxnRequest,

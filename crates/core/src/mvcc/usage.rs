@@ -1,8 +1,8 @@
 //! Space usage by prefix, and the keys that use the most.
 //!
-//! Only the index is read, never a value. Keys are visited in order and in steps, so that scanning millions of them
-//! blocks nothing else. Memory use is bounded: only the largest entries of each list are kept, and the others are
-//! summed.
+//! Only the index is read, never a value. Keys are visited in order and in steps, so that scanning
+//! millions of them blocks nothing else. Memory use is bounded: only the largest entries of each
+//! list are kept, and the others are summed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -166,8 +166,8 @@ impl UsageScan {
         }
     }
 
-    /// Makes the prefix that a key is counted under the last open one. Keys come in order. Returns whether every key that
-    /// begins like this belongs to it.
+    /// Makes the prefix that a key is counted under the last open one. Keys come in order. Returns
+    /// whether every key that begins like this belongs to it.
     fn enter_group(&mut self, key: KeyRef<'_>) -> bool {
         while let Some(left) = self.open.pop_if(|group| !key.starts_with(&group.prefix)) {
             self.close(left);
@@ -189,7 +189,8 @@ impl UsageScan {
         is_whole
     }
 
-    /// The length of a key's prefix with as many parts as asked for, or with all it has; and whether it has that many.
+    /// The length of a key's prefix with as many parts as asked for, or with all it has; and
+    /// whether it has that many.
     fn parts_of(&self, key: KeyRef<'_>) -> (usize, bool) {
         let given = if key.starts_with(&self.request.key) {
             self.request.key.len()

@@ -44,8 +44,8 @@ impl View {
         Ok(response)
     }
 
-    /// The main revisions at which a key was changed, newest first, and whether it was deleted there. Of several changes in
-    /// one transaction, only the last has ever been visible.
+    /// The main revisions at which a key was changed, newest first, and whether it was deleted
+    /// there. Of several changes in one transaction, only the last has ever been visible.
     fn revisions_of(&self, key: &[u8], revisions_max: usize) -> Vec<(i64, bool)> {
         let mut revisions: Vec<(i64, bool)> = Vec::new();
         self.tree.revisions(key, |revision, is_tombstone| {

@@ -15,8 +15,9 @@ use etcd_storage::store::Values;
 
 /// The store as of some revision. Cheap to clone, immutable, and never blocks anyone.
 ///
-/// A later compaction may remove records that the view needs. Such reads fail with [`MvccError::Stale`] at the view's
-/// own revision (repeat them with a new view) and with [`MvccError::Compacted`] otherwise.
+/// A later compaction may remove records that the view needs. Such reads fail with
+/// [`MvccError::Stale`] at the view's own revision (repeat them with a new view) and with
+/// [`MvccError::Compacted`] otherwise.
 #[derive(Clone)]
 pub struct View {
     pub(super) tree: Tree,
@@ -60,8 +61,8 @@ impl View {
         StateReader { wanted, ..reader }.range_response(request)
     }
 
-    /// Plans the response to a transaction for which [`is_read_only`](super::is_read_only) is true, like
-    /// [`View::range_response`].
+    /// Plans the response to a transaction for which [`is_read_only`](super::is_read_only) is true,
+    /// like [`View::range_response`].
     pub fn txn_response(
         &self,
         request: &TxnRequest,
@@ -114,7 +115,8 @@ impl View {
         reader.pair(key, reader.at(revision)?)
     }
 
-    /// The revision of a key's pair at a main revision (0 or less: the current one), and the length of its record.
+    /// The revision of a key's pair at a main revision (0 or less: the current one), and the length
+    /// of its record.
     pub fn locate(&self, key: &[u8], revision: i64) -> Result<Option<(Revision, u32)>, MvccError> {
         let found = self.tree.get(key, self.reader().at(revision)?);
         Ok(found.map(|found| (found.revision, found.record_bytes)))

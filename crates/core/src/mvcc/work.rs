@@ -1,4 +1,5 @@
-//! Estimates the cost of a request before it runs: its work, in keys visited, and the memory that its response holds.
+//! Estimates the cost of a request before it runs: its work, in keys visited, and the memory that
+//! its response holds.
 //!
 //! The index counts and sums a range of any size quickly, so the estimates are nearly free.
 
@@ -17,7 +18,8 @@ use etcd_base::pb::inspectpb::Usage;
 const BYTES_PER_KEY: u64 = 512;
 /// Reading a row takes about as long as visiting this many keys.
 const ROW_WORK: u64 = 4;
-/// The memory of a pair that is being sorted, or of one without its value, assuming an ordinary key.
+/// The memory of a pair that is being sorted, or of one without its value, assuming an ordinary
+/// key.
 const ITEM_BYTES: u64 = 192;
 /// The cost of the ranges that the apply thread reads for the response to one write.
 pub const EAGER_WORK_MAX: u64 = 1024;
@@ -32,7 +34,8 @@ impl StateReader<'_> {
         if range.is_point() {
             return 1;
         }
-        // If nothing has changed since the requested revision, keys need not be counted individually.
+        // If nothing has changed since the requested revision, keys need not be counted
+        // individually.
         let past = self.past_revision(request);
         if request.count_only && past.is_none() {
             return 0;
@@ -65,7 +68,8 @@ impl StateReader<'_> {
             SortTarget::Value => bytes_work(usage.live_bytes + usage.history_bytes),
             _ => 0,
         };
-        // Only its row has the create revision and the version of a key that has been deleted since.
+        // Only its row has the create revision and the version of a key that has been deleted
+        // since.
         let numbers = match past {
             Some(_) if request.keys_only || needs_numbers(request) => {
                 ROW_WORK * picked.min(counted)
@@ -89,7 +93,8 @@ impl StateReader<'_> {
     }
 }
 
-/// The mean size of the records that a range reads. Those of overwritten keys are among the history.
+/// The mean size of the records that a range reads. Those of overwritten keys are among the
+/// history.
 fn record_bytes(usage: &Usage) -> u64 {
     let keys = usage.keys.max(1);
     (usage.live_bytes / keys).max(usage.history_bytes / usage.changes.max(keys))

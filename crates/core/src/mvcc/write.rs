@@ -1,13 +1,14 @@
 //! [`WriteTxn`]: builds the changes of one revision.
 //!
-//! A write changes the index as it goes, and there is no undo. So everything that can reject a request is checked first;
-//! afterwards only the database can fail, which is fatal. Readers see nothing before the next view is taken.
+//! A write changes the index as it goes, and there is no undo. So everything that can reject a
+//! request is checked first; afterwards only the database can fail, which is fatal. Readers see
+//! nothing before the next view is taken.
 //!
 //! Invariants:
-//! - All changes of a write have the next main revision, and consecutive sub revisions from 0. A write without changes
-//!   creates no revision.
-//! - What a write changes does not depend on reads that only its response needs. Those may be deferred, or fail on a
-//!   corrupt record.
+//! - All changes of a write have the next main revision, and consecutive sub revisions from 0. A
+//!   write without changes creates no revision.
+//! - What a write changes does not depend on reads that only its response needs. Those may be
+//!   deferred, or fail on a corrupt record.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -36,7 +37,8 @@ use etcd_base::pb::{KeyValue, KeyValueFields};
 use etcd_base::types::Revision;
 use etcd_storage::store::{Change, RevisionRow, StoreError};
 
-/// While the database is cold, ranges with more keys are deferred without looking for their records in memory.
+/// While the database is cold, ranges with more keys are deferred without looking for their records
+/// in memory.
 const COLD_CHECK_KEYS_MAX: usize = 16;
 
 /// A response, and the changes of the revision that the request created, if any.
@@ -76,7 +78,8 @@ impl Mvcc {
         Ok((response, write.finish()))
     }
 
-    /// Runs a transaction completely, or not at all if an operation in the chosen branches is rejected.
+    /// Runs a transaction completely, or not at all if an operation in the chosen branches is
+    /// rejected.
     pub fn txn(
         &mut self,
         request: &TxnRequest,
@@ -89,7 +92,8 @@ impl Mvcc {
 }
 
 impl super::view::View {
-    /// Runs a transaction that [only reads](super::txn::only_reads) as [`Mvcc::txn`] would, and defers its ranges.
+    /// Runs a transaction that [only reads](super::txn::only_reads) as [`Mvcc::txn`] would, and
+    /// defers its ranges.
     pub fn read_nested(
         &self,
         request: &TxnRequest,
@@ -112,16 +116,18 @@ impl super::view::View {
     }
 }
 
-/// A write. All its changes share a main revision and become visible together with [`finish`](Self::finish).
+/// A write. All its changes share a main revision and become visible together with
+/// [`finish`](Self::finish).
 ///
-/// Every write must be finished. Puts have preconditions (their lease exists, and so does a key whose value or lease is
-/// to be kept), which [`Mvcc::put`] and [`Mvcc::txn`] check beforehand.
+/// Every write must be finished. Puts have preconditions (their lease exists, and so does a key
+/// whose value or lease is to be kept), which [`Mvcc::put`] and [`Mvcc::txn`] check beforehand.
 #[must_use = "a write must be finished"]
 pub struct WriteTxn<'a> {
     mvcc: &'a mut Mvcc,
     changes: Vec<Change>,
     done: Operations,
-    /// The remaining work budget for reads that only the response needs. Reads that exceed it are deferred.
+    /// The remaining work budget for reads that only the response needs. Reads that exceed it are
+    /// deferred.
     eager_work: u64,
     /// The number of ranges and deletions so far.
     reads: usize,
@@ -290,7 +296,8 @@ impl WriteTxn<'_> {
         self.for_response(response)
     }
 
-    /// Reads a range now, or returns `None` if the read exceeds the work budget or may wait for the disk.
+    /// Reads a range now, or returns `None` if the read exceeds the work budget or may wait for the
+    /// disk.
     fn eager_range(&mut self, request: &RangeRequest) -> Result<Option<RangeResponse>, MvccError> {
         if !self.try_charge(self.reader().range_work(request)) {
             return Ok(None);
@@ -333,7 +340,8 @@ impl WriteTxn<'_> {
         left.is_some()
     }
 
-    /// Queues a range to be read later, from a view that includes this write's changes so far. The records of those changes become readable when the write finishes.
+    /// Queues a range to be read later, from a view that includes this write's changes so far. The
+    /// records of those changes become readable when the write finishes.
     fn defer(&mut self, request: RangeRequest) {
         let view = View {
             revision: self.revision(),
@@ -346,8 +354,8 @@ impl WriteTxn<'_> {
         });
     }
 
-    /// Handles a read that only the response needs. If a record is corrupt, the result is empty and the error is
-    /// reported with the response.
+    /// Handles a read that only the response needs. If a record is corrupt, the result is empty and
+    /// the error is reported with the response.
     fn for_response<T: Default>(&mut self, read: Result<T, MvccError>) -> Result<T, MvccError> {
         match read {
             Err(MvccError::Store(error @ StoreError::DamagedRecord { .. })) => {
@@ -376,7 +384,8 @@ impl WriteTxn<'_> {
         Ok(response)
     }
 
-    /// Runs the operations in the chosen branches. They have been checked, so only the database can fail.
+    /// Runs the operations in the chosen branches. They have been checked, so only the database can
+    /// fail.
     fn run(
         &mut self,
         request: &TxnRequest,
@@ -411,8 +420,8 @@ impl WriteTxn<'_> {
         })
     }
 
-    /// Commits the changes as the new current revision and returns them. Returns `None` if there are none; the revision
-    /// then stays the same.
+    /// Commits the changes as the new current revision and returns them. Returns `None` if there
+    /// are none; the revision then stays the same.
     pub fn finish(mut self) -> Option<Arc<[Change]>> {
         let mut changes = std::mem::take(&mut self.changes);
         let batch: Option<Arc<[Change]>> =

@@ -1,4 +1,5 @@
-//! A quota, and its encoding as the name of a role: `etcd-quota:GENERATION:bytes=N,history-bytes=N,keys=N:PREFIX`.
+//! A quota, and its encoding as the name of a role:
+//! `etcd-quota:GENERATION:bytes=N,history-bytes=N,keys=N:PREFIX`.
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
@@ -12,7 +13,8 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
 pub struct Quota {
     /// The key prefix; never empty.
     pub prefix: Bytes,
-    /// A quota is changed by adding a role and then deleting the old one. Meanwhile the highest generation is in force.
+    /// A quota is changed by adding a role and then deleting the old one. Meanwhile the highest
+    /// generation is in force.
     pub generation: u64,
     /// Limits the current records.
     pub bytes: Option<u64>,

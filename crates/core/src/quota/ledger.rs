@@ -1,7 +1,9 @@
-//! Checks writes against quotas before they are proposed, and counts their growth until they are applied.
+//! Checks writes against quotas before they are proposed, and counts their growth until they are
+//! applied.
 //!
-//! The state machine does not enforce quotas, because members of etcd would not (ADR 36). The proposer checks a write
-//! against the usage in its view plus the *charges* of its own writes in flight. It does not know those of other members.
+//! The state machine does not enforce quotas, because members of etcd would not (ADR 36). The
+//! proposer checks a write against the usage in its view plus the *charges* of its own writes in
+//! flight. It does not know those of other members.
 //!
 //! Invariants:
 //! - A charge is released only once the view includes its write, or that has failed.
@@ -64,7 +66,8 @@ impl fmt::Display for Exceeded {
 pub struct Charges {
     id: u64,
     growths: Vec<(Bytes, Growth)>,
-    /// Set if a branch was replaced by one that fails with "future revision". That error then stands for this one.
+    /// Set if a branch was replaced by one that fails with "future revision". That error then
+    /// stands for this one.
     pub guarded: Option<Exceeded>,
 }
 
@@ -81,7 +84,8 @@ pub struct Ledger {
 impl Ledger {
     /// Checks a command against `view`, which must include all writes whose charges were released.
     ///
-    /// Which branch a transaction takes is only known when it is applied. If just one exceeds a quota, it is replaced by a guard.
+    /// Which branch a transaction takes is only known when it is applied. If just one exceeds a
+    /// quota, it is replaced by a guard.
     pub fn reserve(
         &mut self,
         quotas: &Quotas,
@@ -186,7 +190,8 @@ impl Ledger {
         find_written(quotas, ops, &mut written);
         let check = |at: usize| {
             let (quota, usage) = (&quotas.quotas[at], quotas.tallies.usage()[at]);
-            // Concurrent transactions can each count on deleting the same key. That must not go on beyond a limit.
+            // Concurrent transactions can each count on deleting the same key. That must not go on
+            // beyond a limit.
             let is_within = quota.keys.is_none_or(|keys| usage.keys <= keys)
                 && quota.bytes.is_none_or(|bytes| usage.live_bytes <= bytes);
             let puts = ops.iter().filter_map(|op| match &op.request {
@@ -199,7 +204,8 @@ impl Ledger {
         written.into_iter().map(check).collect()
     }
 
-    /// Returns the charge of a write that is certain to run `puts`. Space that it frees is only available once it is applied.
+    /// Returns the charge of a write that is certain to run `puts`. Space that it frees is only
+    /// available once it is applied.
     fn check<'a>(
         &self,
         quotas: &Quotas,
@@ -215,7 +221,8 @@ impl Ledger {
             if exceeded.limit == Limit::History {
                 return Err(exceeded);
             }
-            // Counting each key once takes a pass over all writes in flight, so it is only done where it can help.
+            // Counting each key once takes a pass over all writes in flight, so it is only done
+            // where it can help.
             check_limits(quota, usage, Growth::default(), growth)?;
             let mut by_key = self.pending_by_key(&quota.prefix, view);
             for put in puts {

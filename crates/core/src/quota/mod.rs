@@ -1,7 +1,8 @@
 //! Quotas per key prefix (ADR 36).
 //!
-//! A quota is stored in the name of a role without permissions, so that every release of etcd replicates, snapshots and restores
-//! it. Applying an entry never depends on a quota: the member that receives a write checks it before it proposes it.
+//! A quota is stored in the name of a role without permissions, so that every release of etcd
+//! replicates, snapshots and restores it. Applying an entry never depends on a quota: the member
+//! that receives a write checks it before it proposes it.
 
 mod definition;
 mod ledger;

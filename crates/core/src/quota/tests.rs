@@ -135,7 +135,8 @@ proptest! {
                 }
                 Err(exceeded) => {
                     prop_assert!(matches!(command, Command::Put(_) | Command::Txn(_)), "deletions always work");
-                    // A transaction whose branches both exceed a limit is rejected with the reason of the first.
+                    // A transaction whose branches both exceed a limit is rejected with the reason
+                    // of the first.
                     prop_assert!(!unlimited.is_within_live_limits() || unlimited.stored_bytes() > 320 || has_undone_put(&command), "{exceeded}");
                 }
             }
@@ -212,7 +213,8 @@ proptest! {
     }
 }
 
-/// etcd's check for duplicate keys misses a put that an unbounded deletion removes again; it counts as if it stayed.
+/// etcd's check for duplicate keys misses a put that an unbounded deletion removes again; it counts
+/// as if it stayed.
 fn has_undone_put(command: &Command) -> bool {
     let Command::Txn(txn) = command else {
         return false;

@@ -1,7 +1,8 @@
 //! The size of what a member has accepted but not yet persisted or applied.
 //!
-//! Two queues of sizes shadow the owner's queues: writes by number, and entries by index. Positions ascend in each, and its
-//! sum is that of its items. Entries that a write replaces are no longer counted. `core/backpressure.rs` acts on the sums.
+//! Two queues of sizes shadow the owner's queues: writes by number, and entries by index. Positions
+//! ascend in each, and its sum is that of its items. Entries that a write replaces are no longer
+//! counted. `core/backpressure.rs` acts on the sums.
 
 use std::collections::VecDeque;
 
@@ -86,6 +87,7 @@ impl Backlog {
 pub(super) struct Deferred {
     /// A leader that probes waits for the response to this one.
     pub(super) first: Message,
-    /// An empty append after the latest entry that was sent. Its rejection makes the leader repeat the dropped ones.
+    /// An empty append after the latest entry that was sent. Its rejection makes the leader repeat
+    /// the dropped ones.
     pub(super) last: Option<Message>,
 }

@@ -1,8 +1,8 @@
 //! Configuration changes in etcd's encoding.
 //!
-//! A change is a `raftpb.ConfChange` with etcd's types: 0 add a voter (or promote a learner), 1 remove, 2 update (only
-//! URLs, which do not concern raft), 3 add a learner. The generated enum has no variant for 2, so the type is read from
-//! the raw field; the getter would return 0.
+//! A change is a `raftpb.ConfChange` with etcd's types: 0 add a voter (or promote a learner), 1
+//! remove, 2 update (only URLs, which do not concern raft), 3 add a learner. The generated enum has
+//! no variant for 2, so the type is read from the raw field; the getter would return 0.
 
 use bytes::Bytes;
 use etcd_witness::is_witness;

@@ -7,15 +7,16 @@ const BACKLOG_BYTES_MAX: u64 = 256 << 20;
 pub struct Config {
     /// This member's ID; never 0.
     pub id: u64,
-    /// Must differ each time the process starts: it randomises election timeouts and makes read-index contexts unique
-    /// across restarts. The same seed and inputs yield the same outputs.
+    /// Must differ each time the process starts: it randomises election timeouts and makes
+    /// read-index contexts unique across restarts. The same seed and inputs yield the same outputs.
     pub seed: u64,
-    /// Minimum number of ticks without contact from the leader before an election; the actual timeout is up to twice as
-    /// long. Must be greater than `heartbeat_ticks`.
+    /// Minimum number of ticks without contact from the leader before an election; the actual
+    /// timeout is up to twice as long. Must be greater than `heartbeat_ticks`.
     pub election_ticks: usize,
     /// Number of ticks between heartbeats of the leader.
     pub heartbeat_ticks: usize,
-    /// Run a pre-vote round before an election, so that a member that was disconnected does not depose the leader.
+    /// Run a pre-vote round before an election, so that a member that was disconnected does not
+    /// depose the leader.
     pub pre_vote: bool,
     /// A healthy voter with a higher priority than the leader's becomes the leader.
     pub priority: i64,
@@ -27,20 +28,21 @@ pub struct Config {
     pub inflight_messages_max: usize,
     /// Maximum size of uncommitted payloads on the leader before it rejects proposals.
     pub uncommitted_bytes_max: u64,
-    /// Size of the entries that wait for the disk or the state machine, above which a member accepts no further ones.
-    /// Any value permits progress.
+    /// Size of the entries that wait for the disk or the state machine, above which a member
+    /// accepts no further ones. Any value permits progress.
     pub backlog_bytes_max: u64,
     /// Maximum size of committed entries per output, unless it is a single entry.
     pub committed_bytes_max: u64,
-    /// Maximum size of applied entries kept in memory for followers that keep up; older ones are read from disk.
+    /// Maximum size of applied entries kept in memory for followers that keep up; older ones are
+    /// read from disk.
     pub log_bytes_max: u64,
     /// Minimum number of entries kept on disk after a checkpoint, whatever their size.
     pub catch_up_entries: u64,
-    /// Minimum size of the entries kept on disk after a checkpoint for members that were down. If it is 0, members that
-    /// are more than `catch_up_entries` behind get a snapshot.
+    /// Minimum size of the entries kept on disk after a checkpoint for members that were down. If
+    /// it is 0, members that are more than `catch_up_entries` behind get a snapshot.
     pub catch_up_bytes: u64,
-    /// Maximum size of the entries kept on disk for a member that needs them, unless the database is large and the
-    /// disk is known to have room.
+    /// Maximum size of the entries kept on disk for a member that needs them, unless the database
+    /// is large and the disk is known to have room.
     pub lag_bytes_max: u64,
 }
 
@@ -75,7 +77,8 @@ impl Config {
             .max(self.heartbeat_ticks + 1)
     }
 
-    /// A follower hears of an election within this time after its leader has failed, unless it is partitioned itself.
+    /// A follower hears of an election within this time after its leader has failed, unless it is
+    /// partitioned itself.
     pub(super) fn failover_ticks(&self) -> u64 {
         let timeouts = if self.pre_vote { 1 } else { 2 };
         (timeouts * self.election_ticks + self.lag_ticks()) as u64
@@ -97,8 +100,8 @@ impl Config {
         }
     }
 
-    /// The number of ticks until the next campaign, in `election_ticks..2 * election_ticks`. It is a hash instead of a
-    /// random number; `campaigns` distinguishes attempts in the same term.
+    /// The number of ticks until the next campaign, in `election_ticks..2 * election_ticks`. It is
+    /// a hash instead of a random number; `campaigns` distinguishes attempts in the same term.
     pub(super) fn election_timeout_ticks(&self, term: u64, campaigns: u64) -> usize {
         let mut hash = self.seed;
         for word in [self.id, term, campaigns] {

@@ -1,10 +1,11 @@
 //! [`Core`]: one member of a raft group, with inputs and outputs. See the parent module for the rules.
 //!
-//! Inputs change the adapter (`node.rs`) and the state of the extensions; [`Core::take_output`] collects what follows. Each
-//! extension has its logic in `core/`, and its state in a file beside this one. `docs/internals/protocol.md` has their safety
-//! arguments.
+//! Inputs change the adapter (`node.rs`) and the state of the extensions; [`Core::take_output`]
+//! collects what follows. Each extension has its logic in `core/`, and its state in a file beside
+//! this one. `docs/internals/protocol.md` has their safety arguments.
 //!
-//! This file decides which messages depend on a write, and [`Writes`] holds them until that write is durable. `raft` is told that an entry is applied only once it is also durable here.
+//! This file decides which messages depend on a write, and [`Writes`] holds them until that write
+//! is durable. `raft` is told that an entry is applied only once it is also durable here.
 
 mod backpressure;
 mod catch_up;
@@ -88,7 +89,8 @@ pub struct Core {
     withheld: VecDeque<Entry>,
     /// The last index reported as applied; `raft` is told once it is durable too.
     applied: u64,
-    /// The commit index when the configuration last changed. Members that it removed may have applied as much.
+    /// The commit index when the configuration last changed. Members that it removed may have
+    /// applied as much.
     shared_commit: u64,
     campaign: Campaign,
     /// Whether it gives up leadership as soon as possible.
@@ -197,7 +199,8 @@ impl Core {
     /// Processes a message from a peer.
     ///
     /// # Errors
-    /// The message was rejected; [`Rejected::is_malformed`] distinguishes a faulty peer from a late message.
+    /// The message was rejected; [`Rejected::is_malformed`] distinguishes a faulty peer from a late
+    /// message.
     pub fn step(&mut self, mut message: Message) -> Result<(), Rejected> {
         // Validation clears it, because `raft` would reject votes by it.
         let priority = message.priority;
@@ -209,8 +212,8 @@ impl Core {
         self.step_unchecked(message, priority)
     }
 
-    /// Rejects entries and snapshots of a leader that lacks committed entries. `raft` would acknowledge the former as its own,
-    /// and replace this member's data with the latter.
+    /// Rejects entries and snapshots of a leader that lacks committed entries. `raft` would
+    /// acknowledge the former as its own, and replace this member's data with the latter.
     fn check_history(&self, message: &Message) -> Result<(), Rejected> {
         let snapshot = message.get_snapshot().get_metadata();
         let previous = match message.get_msg_type() {
@@ -242,7 +245,8 @@ impl Core {
         let is_leader = self.node.role() == Role::Leader;
         let kind = message.get_msg_type();
         if is_leader && kind == MessageType::MsgReadIndex && message.from == self.config.id {
-            // Sent as a follower and forwarded back to this member, which now leads and has already requeued the round.
+            // Sent as a follower and forwarded back to this member, which now leads and has already
+            // requeued the round.
             return Ok(());
         }
         if is_leader && kind == MessageType::MsgReadIndex {
@@ -281,7 +285,8 @@ impl Core {
             && is_response_to_leader(kind)
             && message.term == self.node.term()
             && self.node.is_member(from);
-        // A fenced follower counts as silent, so the witness stays engaged and leadership stays here.
+        // A fenced follower counts as silent, so the witness stays engaged and leadership stays
+        // here.
         if is_from_follower && (message.features & FENCED == 0 || self.is_fenced()) {
             self.preference.heard(message.term, from, priority);
         }
@@ -314,22 +319,23 @@ impl Core {
         result
     }
 
-    /// Whether this leader and another member are a quorum, and no membership change is in progress.
+    /// Whether this leader and another member are a quorum, and no membership change is in
+    /// progress.
     fn is_quorum_with(&self, other: u64) -> bool {
         let node = &self.node;
         (node.is_quorum([node.id(), other]) && !node.has_pending_conf())
             || is_planted(Fault::TwoAreQuorum)
     }
 
-    /// Whether the snapshot at `index`, which was just stepped, replaces log and state. Otherwise this member already
-    /// has its contents.
+    /// Whether the snapshot at `index`, which was just stepped, replaces log and state. Otherwise
+    /// this member already has its contents.
     #[must_use]
     pub fn takes_snapshot(&self, index: u64) -> bool {
         self.node.restored_snapshot() == Some(index)
     }
 
-    /// Requests the index that a linearizable read must wait for. The ticket is returned once in `Output::reads`. It
-    /// stays pending while there is no leader; timeouts are up to the caller.
+    /// Requests the index that a linearizable read must wait for. The ticket is returned once in
+    /// `Output::reads`. It stays pending while there is no leader; timeouts are up to the caller.
     pub fn read_index(&mut self, ticket: u64) {
         let view = self.read_view();
         self.reads.ask(ticket, &view);
@@ -363,7 +369,8 @@ impl Core {
         self.settle_applied();
     }
 
-    /// Applies a committed configuration change that the state machine has accepted. Returns the new configuration.
+    /// Applies a committed configuration change that the state machine has accepted. Returns the
+    /// new configuration.
     ///
     /// # Errors
     /// The change is invalid; the configuration is unchanged.
@@ -388,8 +395,8 @@ impl Core {
             .retain(|&id, _| self.node.is_member(id));
         let node = &mut self.node;
         if !node.is_promotable() && node.role() != Role::Follower {
-            // `raft` would continue to lead and panic at the next commit because it has no progress of its own. Notify
-            // the others of this commit, then step down.
+            // `raft` would continue to lead and panic at the next commit because it has no progress
+            // of its own. Notify the others of this commit, then step down.
             node.send_heartbeats();
             let term = node.term();
             node.step_down(term);
@@ -405,7 +412,8 @@ impl Core {
         }
     }
 
-    /// Moves leadership to another member: the best one if this member leads, otherwise this one if it is fit to lead.
+    /// Moves leadership to another member: the best one if this member leads, otherwise this one if
+    /// it is fit to lead.
     pub fn request_leadership_transfer(&mut self) {
         if self.node.role() == Role::Leader {
             self.transfer_to_any();
@@ -421,7 +429,8 @@ impl Core {
         self.transfer_to_any();
     }
 
-    /// Skips most of an election timeout unless there is a leader. Members that start together need not wait for one.
+    /// Skips most of an election timeout unless there is a leader. Members that start together need
+    /// not wait for one.
     pub fn fast_forward_election(&mut self) {
         let node = &mut self.node;
         if node.role() == Role::Follower && node.leader() == 0 {
@@ -463,7 +472,8 @@ impl Core {
         self.writes.in_flight()
     }
 
-    /// Campaigns immediately if there is no other voter: a single-member cluster need not wait for a timeout.
+    /// Campaigns immediately if there is no other voter: a single-member cluster need not wait for
+    /// a timeout.
     pub fn lead_if_alone(&mut self) {
         if !self.node.is_promotable() || !self.node.has_single_voter() {
             return;
@@ -476,8 +486,8 @@ impl Core {
         }
     }
 
-    /// Whether this member leads and has applied an entry of its term. Its state then includes everything acknowledged
-    /// before its term, including by itself before a restart.
+    /// Whether this member leads and has applied an entry of its term. Its state then includes
+    /// everything acknowledged before its term, including by itself before a restart.
     #[must_use]
     pub fn has_applied_own_term(&self) -> bool {
         let node = &self.node;
@@ -595,8 +605,9 @@ impl Core {
     fn take_ready(&mut self, output: &mut Output) {
         let ready = self.node.take_ready();
         let (number, snapshot, entries) = (ready.number, ready.snapshot, ready.entries);
-        // A changed commit index alone is not worth a write, unless it commits a configuration change: if the members
-        // that saw it committed forgot that, they would need the removed members to learn it again.
+        // A changed commit index alone is not worth a write, unless it commits a configuration
+        // change: if the members that saw it committed forgot that, they would need the removed
+        // members to learn it again.
         let commits_members = ready.committed.iter().any(is_conf_change);
         if snapshot.is_some() {
             self.withheld.clear();
@@ -629,7 +640,8 @@ impl Core {
                 snapshot,
                 entries,
                 hard_state: has_changed.then_some(hard_state),
-                // A snapshot can only be sent with its database, which the owner adds to messages of outputs.
+                // A snapshot can only be sent with its database, which the owner adds to messages
+                // of outputs.
                 messages: if late.iter().any(is_snapshot) {
                     Vec::new()
                 } else {
@@ -643,11 +655,13 @@ impl Core {
         self.writes.send_after(late, &mut output.messages);
     }
 
-    /// Puts messages that may be sent immediately into the output and returns those that depend on the disk.
+    /// Puts messages that may be sent immediately into the output and returns those that depend on
+    /// the disk.
     fn sort_messages(&mut self, messages: Vec<Message>, output: &mut Output) -> Vec<Message> {
         let mut late = Vec::new();
         let must_hide_commit = self.must_hide_commit(output);
-        // `raft` distinguishes the two kinds by role; what each message promises is a more precise criterion.
+        // `raft` distinguishes the two kinds by role; what each message promises is a more precise
+        // criterion.
         for mut message in messages {
             // Those for a witness that has just been removed.
             if is_witness(message.to) || !self.add_features(&mut message) {
@@ -694,8 +708,8 @@ impl Core {
         (now != before).then_some(now)
     }
 
-    /// Whether this member could win an election without causing a panic in `raft`: everything it has promised or will
-    /// promise is on disk, and the log reaches back to the applied index.
+    /// Whether this member could win an election without causing a panic in `raft`: everything it
+    /// has promised or will promise is on disk, and the log reaches back to the applied index.
     fn can_campaign(&self) -> bool {
         let node = &self.node;
         self.writes.is_idle()
@@ -776,9 +790,9 @@ fn can_send(message: &Message, persisted_term: u64) -> bool {
         | MessageType::MsgPropose
         | MessageType::MsgReadIndex
         | MessageType::MsgTransferLeader => true,
-        // Messages of a leader are valid once its term is durable. Usually it was before the votes arrived. A sole
-        // voter, however, wins as it votes for itself, and if its entries reached a learner before that vote is on
-        // disk, a crash could let it use the same term again.
+        // Messages of a leader are valid once its term is durable. Usually it was before the votes
+        // arrived. A sole voter, however, wins as it votes for itself, and if its entries reached a
+        // learner before that vote is on disk, a crash could let it use the same term again.
         MessageType::MsgAppend
         | MessageType::MsgHeartbeat
         | MessageType::MsgSnapshot

@@ -1,14 +1,18 @@
-//! Verdicts on slow disks: whether a leader gives way, and when time counts for an election. `core/disks.rs` acts on them.
+//! Verdicts on slow disks: whether a leader gives way, and when time counts for an election.
+//! `core/disks.rs` acts on them.
 //!
-//! A disk is only slow in comparison with another. A leader measures its followers by their acknowledgements, which every
-//! implementation sends only after a sync. An idle or silent follower proves nothing.
+//! A disk is only slow in comparison with another. A leader measures its followers by their
+//! acknowledgements, which every implementation sends only after a sync. An idle or silent follower
+//! proves nothing.
 
 use super::config::Config;
 use super::output::Role;
 
-/// A follower is better off once it has been ahead of the leader's disk for this many of its own slowest writes.
+/// A follower is better off once it has been ahead of the leader's disk for this many of its own
+/// slowest writes.
 const BETTER_FACTOR: usize = 4;
-/// Election timeouts of a slow write that count after the next acknowledgement, or for a candidate's patience.
+/// Election timeouts of a slow write that count after the next acknowledgement, or for a
+/// candidate's patience.
 const SLOW_ELECTIONS_MAX: usize = 5;
 /// Each tick with an acknowledgement forgets this part of the slowest write.
 const DECAY_DIVISOR: usize = 8;
@@ -37,7 +41,8 @@ impl FollowerDisk {
         self.ahead_ticks = (self.ahead_ticks + 1) * usize::from(matched > persisted);
     }
 
-    /// For how long it has clearly been better off than a leader whose oldest write has this age; 0: it is not.
+    /// For how long it has clearly been better off than a leader whose oldest write has this age;
+    /// 0: it is not.
     pub(super) fn advantage_ticks(&self, write_ticks: usize) -> usize {
         let ticks = self.ahead_ticks.min(write_ticks);
         ticks * usize::from(ticks > BETTER_FACTOR * self.slowest_ticks.max(self.wait_ticks))
@@ -51,11 +56,11 @@ pub(super) enum Leadership {
     HandOver,
 }
 
-/// `advantage_ticks`: the greatest of any voter that responds. `is_quorum`: those with more than an election timeout can elect
-/// a successor without this leader's disk.
+/// `advantage_ticks`: the greatest of any voter that responds. `is_quorum`: those with more than an
+/// election timeout can elect a successor without this leader's disk.
 pub(super) fn judge_leader(advantage_ticks: usize, is_quorum: bool, config: &Config) -> Leadership {
-    // An election that needs this disk may fail, so it waits until requests fail anyway. The successor may reach voters that this
-    // leader does not.
+    // An election that needs this disk may fail, so it waits until requests fail anyway. The
+    // successor may reach voters that this leader does not.
     let is_useless = advantage_ticks as u64 > config.request_ticks;
     if advantage_ticks > config.election_ticks && (is_quorum || is_useless) {
         Leadership::HandOver
@@ -75,7 +80,8 @@ pub(super) struct TimerFacts {
     pub(super) role: Role,
     /// The age of this member's oldest write; 0: it has none, or a new one.
     pub(super) write_ticks: usize,
-    /// Whether its leader, or a voter that it leads, may be etcd, which sends nothing while it syncs.
+    /// Whether its leader, or a voter that it leads, may be etcd, which sends nothing while it
+    /// syncs.
     pub(super) awaits_upstream: bool,
     pub(super) is_transferring: bool,
     /// The request timeout.
@@ -115,7 +121,8 @@ mod tests {
     #[test]
     fn a_follower_is_better_off_only_by_a_wide_margin() {
         let config = Config::new(1, 1);
-        // The ticks that its writes took, of which the leader has finished all but the last, and the ticks since then.
+        // The ticks that its writes took, of which the leader has finished all but the last, and
+        // the ticks since then.
         for (writes, later, expected) in [
             (&[][..], 100, 0),
             (&[0], 11, 11),

@@ -1,11 +1,11 @@
 //! [`Driver`]: runs a member's raft on behalf of its single owner.
 //!
-//! [`Core`] deals with entries and tickets. The driver knows who is waiting for them: it holds proposals until the log
-//! can accept them, repeats those that a leader change has voided, finds the waiter of each committed entry, and releases
-//! readers once the required state is applied.
+//! [`Core`] deals with entries and tickets. The driver knows who is waiting for them: it holds
+//! proposals until the log can accept them, repeats those that a leader change has voided, finds
+//! the waiter of each committed entry, and releases readers once the required state is applied.
 //! Like the core it is a plain value: inputs are method calls, all resulting work is returned by
-//! [`Driver::take_actions`], and time is [`Driver::tick`]. The `raft` thread runs it with channels and a real clock,
-//! the simulation with virtual ones.
+//! [`Driver::take_actions`], and time is [`Driver::tick`]. The `raft` thread runs it with channels
+//! and a real clock, the simulation with virtual ones.
 //!
 //! The types of waiters are up to the caller: `W` for writers, `R` for readers. Each waiter is
 //! returned exactly once: with its entry, as a reader that may proceed, or as
@@ -30,11 +30,11 @@ use etcd_base::fault::{Fault, is_planted};
 const APPEND_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of writes in progress; further proposals wait and make the next append larger.
 const WRITES_MAX: usize = 256;
-/// Maximum number of entries between commit and apply, and of proposals waiting for the log; as in etcd, further ones
-/// are rejected.
+/// Maximum number of entries between commit and apply, and of proposals waiting for the log; as in
+/// etcd, further ones are rejected.
 const APPLY_GAP_MAX: u64 = 5000;
-/// Maximum size of other members' proposals that wait for a leader or its backlog. Further ones are dropped, and their
-/// callers time out.
+/// Maximum size of other members' proposals that wait for a leader or its backlog. Further ones are
+/// dropped, and their callers time out.
 const FORWARDED_BYTES_MAX: usize = 64 << 20;
 
 /// Work for the owner of the driver. Every part may be empty.
@@ -44,13 +44,14 @@ pub struct Actions<W, R> {
     pub messages: Vec<Message>,
     /// Append to the log and sync, then call [`Core::persisted`].
     pub write: Option<Write>,
-    /// Replace the state machine by the received snapshot that ends at this index, then call [`Driver::applied`]. From
-    /// now on, a restart finds the snapshot in the log.
+    /// Replace the state machine by the received snapshot that ends at this index, then call
+    /// [`Driver::applied`]. From now on, a restart finds the snapshot in the log.
     pub install: Option<u64>,
     /// Always empty. Earlier releases exported it.
     #[doc(hidden)]
     pub committed_by_write: Vec<(Entry, Option<W>)>,
-    /// Afterwards apply these in order, each with its waiting caller, then call [`Driver::applied`].
+    /// Afterwards apply these in order, each with its waiting caller, then call
+    /// [`Driver::applied`].
     pub committed: Vec<(Entry, Option<W>)>,
     /// Writers that get no entry.
     pub refused: Vec<(W, RequestRejected)>,
@@ -103,13 +104,14 @@ pub struct Driver<W, R> {
     changes: VecDeque<Accepted<W>>,
     /// Term, role and leader at the last check of proposals that are limited to a term.
     state: SoftState,
-    /// Whether a message to the leader was lost, and none has come from it since. It would lose proposals, too.
+    /// Whether a message to the leader was lost, and none has come from it since. It would lose
+    /// proposals, too.
     is_leader_unreachable: bool,
     /// Whether `proposals` or `changes` have had to wait for a leader, or for room in the log.
     is_stalled: bool,
     pending: Pending<W>,
-    /// Their origins repeat them only in a later term, if at all. They and `proposals` enter the log in order of arrival, so
-    /// that a write that has timed out does not overwrite a later one.
+    /// Their origins repeat them only in a later term, if at all. They and `proposals` enter the
+    /// log in order of arrival, so that a write that has timed out does not overwrite a later one.
     forwarded: VecDeque<Forwarded>,
     forwarded_bytes: usize,
     /// Readers without a ticket.
@@ -178,8 +180,8 @@ impl<W: Proposer, R> Driver<W, R> {
         }
     }
 
-    /// Signals that this member did not run for so many heartbeat intervals. They count for deadlines, but not for elections:
-    /// the leader's messages may be waiting.
+    /// Signals that this member did not run for so many heartbeat intervals. They count for
+    /// deadlines, but not for elections: the leader's messages may be waiting.
     pub fn resume_after(&mut self, ticks: u64) {
         if is_planted(Fault::RepeatOutOfContact) {
             return;
@@ -215,7 +217,8 @@ impl<W: Proposer, R> Driver<W, R> {
         self.repeat_until(0);
     }
 
-    /// Moves the time limit for repetitions, of all proposals that have been sent and may still be repeated.
+    /// Moves the time limit for repetitions, of all proposals that have been sent and may still be
+    /// repeated.
     fn repeat_until(&mut self, tick: u64) {
         for sent in self.pending.bound().chain(&mut self.proposals) {
             if sent.repeat_until.is_some() && !sent.is_stale(self.now) {
@@ -261,8 +264,8 @@ impl<W: Proposer, R> Driver<W, R> {
             self.leader_heard = self.now;
         }
         let outcome = self.core.step(message);
-        // The leader has not failed, so this member was partitioned from it. Without silence, a death notice has only overtaken
-        // the leader's last messages.
+        // The leader has not failed, so this member was partitioned from it. Without silence, a
+        // death notice has only overtaken the leader's last messages.
         if was_silent && was_suspected && !self.core.suspects(before) {
             self.forbid_repetitions();
         }
@@ -303,7 +306,8 @@ impl<W: Proposer, R> Driver<W, R> {
         self.has_leader() && self.pending.is_ready_for(self.core.soft_state().term)
     }
 
-    /// Other members' proposals go into the log or, if they are not bound to a term, on to the new leader.
+    /// Other members' proposals go into the log or, if they are not bound to a term, on to the new
+    /// leader.
     fn step_forwarded(&mut self) {
         if self.forwarded.is_empty() || !self.has_leader() {
             return;
@@ -372,7 +376,8 @@ impl<W: Proposer, R> Driver<W, R> {
         self.add_reader(reader, true);
     }
 
-    /// Releases a reader once a quorum has confirmed the leader after this call, however far the state machine lags.
+    /// Releases a reader once a quorum has confirmed the leader after this call, however far the
+    /// state machine lags.
     pub fn confirm_leader(&mut self, reader: R) {
         self.add_reader(reader, false);
     }
@@ -411,7 +416,8 @@ impl<W: Proposer, R> Driver<W, R> {
         self.committed
     }
 
-    /// The number of the latest read index request, and for how many ticks the oldest reader has waited for a response.
+    /// The number of the latest read index request, and for how many ticks the oldest reader has
+    /// waited for a response.
     pub fn unconfirmed_reads(&self) -> Option<(u64, u64)> {
         let asked = self
             .awaiting_read_index
@@ -424,8 +430,8 @@ impl<W: Proposer, R> Driver<W, R> {
         ))
     }
 
-    /// Whether something is held back until more is applied. If not, [`Driver::applied`] can be called together with
-    /// the next input.
+    /// Whether something is held back until more is applied. If not, [`Driver::applied`] can be
+    /// called together with the next input.
     pub fn awaits_applied(&self) -> bool {
         let begins_to_lead =
             self.core.soft_state().role == Role::Leader && !self.core.has_applied_own_term();
@@ -512,8 +518,9 @@ impl<W: Proposer, R> Driver<W, R> {
         entries
     }
 
-    /// Requeues the proposals of earlier terms once the committed log has reached `term` without them (ADR 40). Only a member
-    /// that has stayed in contact knows that their callers still wait, and a deposed leader has not.
+    /// Requeues the proposals of earlier terms once the committed log has reached `term` without
+    /// them (ADR 40). Only a member that has stayed in contact knows that their callers still wait,
+    /// and a deposed leader has not.
     fn propose_again(&mut self, term: u64) {
         for dead in self
             .pending
@@ -544,8 +551,8 @@ impl<W: Proposer, R> Driver<W, R> {
         }
     }
 
-    /// Drops the proposals whose callers have given up during the wait for a leader or for room, as etcd does, and stale
-    /// repetitions.
+    /// Drops the proposals whose callers have given up during the wait for a leader or for room, as
+    /// etcd does, and stale repetitions.
     fn drop_abandoned(&mut self) {
         let is_idle = self.proposals.is_empty() && self.changes.is_empty();
         let is_stalled = !(is_idle || self.can_propose() && self.has_room());
@@ -569,8 +576,9 @@ impl<W: Proposer, R> Driver<W, R> {
         }
     }
 
-    /// Campaigns alone, if possible, once all entries committed before the start are applied: the log may contain the
-    /// change that makes this member the only one, and raft does not campaign before applying it.
+    /// Campaigns alone, if possible, once all entries committed before the start are applied: the
+    /// log may contain the change that makes this member the only one, and raft does not campaign
+    /// before applying it.
     fn start(&mut self) {
         if self.is_starting && self.applied >= self.core.hard_state().commit {
             self.is_starting = false;
@@ -600,7 +608,8 @@ impl<W: Proposer, R> Driver<W, R> {
             .extend(late.map(|waiter| (waiter, RequestRejected::LeaderChanged)));
     }
 
-    /// Appends all waiting proposals at once, which takes a single write and one message per follower.
+    /// Appends all waiting proposals at once, which takes a single write and one message per
+    /// follower.
     fn append(&mut self) {
         if self.proposals.is_empty() || !self.has_room() || !self.can_propose() {
             return;
@@ -643,7 +652,8 @@ impl<W: Proposer, R> Driver<W, R> {
         }
     }
 
-    /// Records the result of a proposal: it is in the log at `index`, was forwarded to the leader, or was rejected.
+    /// Records the result of a proposal: it is in the log at `index`, was forwarded to the leader,
+    /// or was rejected.
     fn proposed(
         &mut self,
         index: u64,

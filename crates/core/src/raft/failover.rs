@@ -1,8 +1,8 @@
 //! What a member knows about failures of the others. `core/failover.rs` acts on it.
 //!
-//! A *death notice* concerns any member and expires after an election timeout. A *suspicion* concerns the leader of one
-//! term, and ends with that leader's next append, heartbeat or snapshot. Both are hints: they decide when an election
-//! starts, and not who may win it.
+//! A *death notice* concerns any member and expires after an election timeout. A *suspicion*
+//! concerns the leader of one term, and ends with that leader's next append, heartbeat or snapshot.
+//! Both are hints: they decide when an election starts, and not who may win it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,9 +1,10 @@
-//! Feeds random bytes and random messages to members in every role. None may cause a panic or violate an invariant.
+//! Feeds random bytes and random messages to members in every role. None may cause a panic or
+//! violate an invariant.
 //!
-//! Messages are generated close to the member's current state (terms and indices just below, at and above its own,
-//! contexts that it has sent), because others are rejected by their first field. Between messages, the driver's inputs
-//! are random too: ticks, late writes, applied entries, proposals, reads, snapshots. A failure prints its case number,
-//! which reproduces it.
+//! Messages are generated close to the member's current state (terms and indices just below, at and
+//! above its own, contexts that it has sent), because others are rejected by their first field.
+//! Between messages, the driver's inputs are random too: ticks, late writes, applied entries,
+//! proposals, reads, snapshots. A failure prints its case number, which reproduces it.
 
 use std::collections::VecDeque;
 
@@ -30,8 +31,8 @@ struct Member {
 
 impl Member {
     fn new(case: u64, restored: Restored) -> Self {
-        // Half of the members drop applied entries from memory immediately and need the disk or a snapshot for
-        // followers.
+        // Half of the members drop applied entries from memory immediately and need the disk or a
+        // snapshot for followers.
         let kept = if case % 4 < 2 { 0 } else { 1 << 20 };
         let config = Config {
             pre_vote: case.is_multiple_of(2),

@@ -1,12 +1,12 @@
 //! `raft`'s log lines with etcd's wording.
 //!
-//! The crate logs through `slog`. A drain collects its lines here, and the core returns them with its output, so that
-//! no module below the shell needs a logging framework. The texts are those of etcd's raft: the member's ID first, IDs
-//! in hexadecimal, short names of message types. Lines that the crate lacks are added, and those it words differently
-//! are rewritten.
+//! The crate logs through `slog`. A drain collects its lines here, and the core returns them with
+//! its output, so that no module below the shell needs a logging framework. The texts are those of
+//! etcd's raft: the member's ID first, IDs in hexadecimal, short names of message types. Lines that
+//! the crate lacks are added, and those it words differently are rewritten.
 //!
-//! The mutex is needed because `slog` requires a drain that can be shared between threads. Drain and core are always on
-//! the same thread, so there is no contention.
+//! The mutex is needed because `slog` requires a drain that can be shared between threads. Drain
+//! and core are always on the same thread, so there is no contention.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -248,8 +248,8 @@ fn rewrite(id: u64, text: &str, fields: &KeyValues) -> Vec<String> {
     }
 }
 
-/// The general rule: the member's ID first, IDs in hexadecimal, the message type in lines about votes, and other
-/// key-value pairs in brackets at the end.
+/// The general rule: the member's ID first, IDs in hexadecimal, the message type in lines about
+/// votes, and other key-value pairs in brackets at the end.
 fn rewrite_any(id: u64, text: &str, fields: &KeyValues) -> String {
     let mut words = Vec::new();
     let mut before = "";
@@ -269,7 +269,8 @@ fn rewrite_any(id: u64, text: &str, fields: &KeyValues) -> String {
     if is_vote {
         text = text.replace(" vote f", &format!(" {kind} f"));
     }
-    // Named parts of the text are also passed as values and must not be repeated. slog passes the last value first.
+    // Named parts of the text are also passed as values and must not be repeated. slog passes the
+    // last value first.
     let is_said = |value: &String| {
         original
             .split([' ', ',', ';', ':', '[', ']'])

@@ -11,8 +11,8 @@
 //! yet", the owner reads a [`Fetch`] in the background, and the result is kept here while it is
 //! sent. Entries up to `start` only reach a member as part of a snapshot.
 //!
-//! Invariant: every entry above the applied index is in memory, because `raft` reads these to apply them and before it
-//! campaigns, and does not accept "not yet" there.
+//! Invariant: every entry above the applied index is in memory, because `raft` reads these to apply
+//! them and before it campaigns, and does not accept "not yet" there.
 //!
 //! `raft` requests snapshots through a shared reference and expects an immediate result. It gets
 //! "not yet", and the request is recorded for the driver. A snapshot offered by the driver is
@@ -44,7 +44,8 @@ pub(super) struct Log {
     start: u64,
     /// Index before the first entry of each term, with the term; the first item is at `start`.
     terms: VecDeque<(u64, u64)>,
-    /// Total size of all entries up to an index, at regular intervals; the first item is at `start`.
+    /// Total size of all entries up to an index, at regular intervals; the first item is at
+    /// `start`.
     milestones: VecDeque<(u64, u64)>,
     /// Total size of all entries.
     written_bytes: u64,
@@ -200,7 +201,8 @@ impl Log {
         self.milestones = [(index, self.written_bytes)].into();
     }
 
-    /// Drops entries up to and including `index`, which must be applied; they may no longer be on disk.
+    /// Drops entries up to and including `index`, which must be applied; they may no longer be on
+    /// disk.
     pub(super) fn compact(&mut self, index: u64) {
         let index = index.min(self.last_index());
         if index <= self.start {
@@ -240,7 +242,8 @@ impl Log {
         milestone.map_or(self.last_index(), |&(index, _)| index)
     }
 
-    /// The size of the entries after one index up to another, with the granularity of [`Self::newest`].
+    /// The size of the entries after one index up to another, with the granularity of
+    /// [`Self::newest`].
     pub(super) fn bytes_between(&self, after: u64, last: u64) -> u64 {
         let through = |index| {
             let behind = self.milestones.partition_point(|&(at, _)| at <= index);
@@ -308,7 +311,8 @@ pub(super) fn entry_bytes(entry: &Entry) -> u64 {
     entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES
 }
 
-/// The minor version, if an entry sets the cluster version. That is its last field, so other entries are rarely decoded.
+/// The minor version, if an entry sets the cluster version. That is its last field, so other
+/// entries are rarely decoded.
 fn minor_version_set(entry: &Entry) -> Option<u8> {
     let [.., 5, b'3', b'.', minor @ b'0'..=b'9', b'.', b'0'] = entry.data[..] else {
         return None;

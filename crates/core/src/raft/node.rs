@@ -1,6 +1,7 @@
 //! [`Node`]: the adapter for the `raft` crate's `RawNode`, and the only code that accesses its internals.
 //!
-//! Many of them are public but undocumented. `node/tests.rs` has a test for each assumption about them.
+//! Many of them are public but undocumented. `node/tests.rs` has a test for each assumption about
+//! them.
 
 mod replication;
 
@@ -62,7 +63,8 @@ pub(super) struct Node {
     newest: u64,
     /// Whether that is not reported as persisted yet.
     is_writing: bool,
-    /// The unpersisted writes that replace entries: their numbers, and the first index that each changes.
+    /// The unpersisted writes that replace entries: their numbers, and the first index that each
+    /// changes.
     overwrites: Vec<(u64, u64)>,
     /// The paused followers that got another append since the last tick.
     retried: Vec<u64>,
@@ -298,7 +300,8 @@ impl Node {
         self.raw.raft.msgs.extend(messages);
     }
 
-    /// Drops the latest queued message, which after an append is the response. Returns whether it did.
+    /// Drops the latest queued message, which after an append is the response. Returns whether it
+    /// did.
     pub(super) fn retract_if(&mut self, is_unwanted: impl FnOnce(&Message) -> bool) -> bool {
         self.raw.raft.msgs.pop_if(|it| is_unwanted(it)).is_some()
     }
@@ -333,8 +336,8 @@ impl Node {
         result
     }
 
-    /// Campaigns with the grants of a pre-vote round that is already won. Does nothing while a membership change is
-    /// committed but not applied.
+    /// Campaigns with the grants of a pre-vote round that is already won. Does nothing while a
+    /// membership change is committed but not applied.
     pub(super) fn campaign(&mut self, grants: impl Iterator<Item = Message>) {
         let queued = self.raw.raft.msgs.len();
         let _ = self.raw.campaign();
@@ -367,7 +370,8 @@ impl Node {
         self.log_mut().withdraw()
     }
 
-    /// Makes a follower's progress visible within an election timeout even on a slow link, or ends that: appends are small.
+    /// Makes a follower's progress visible within an election timeout even on a slow link, or ends
+    /// that: appends are small.
     pub(super) fn expect_slow_links(&mut self, is_expected: bool, config: &Config) {
         self.raw.raft.max_msg_size = if is_expected {
             config.message_bytes_max.min(SLOW_LINK_APPEND_BYTES_MAX)
@@ -376,7 +380,8 @@ impl Node {
         };
     }
 
-    /// For the rest of the term, the member gets heartbeats but no entries or snapshots. Its acknowledgements still count.
+    /// For the rest of the term, the member gets heartbeats but no entries or snapshots. Its
+    /// acknowledgements still count.
     pub(super) fn stop_replication(&mut self, id: u64) {
         if let Some(progress) = self.raw.raft.mut_prs().get_mut(id)
             && progress.state != ProgressState::Snapshot
@@ -429,7 +434,8 @@ impl Node {
     pub(super) fn on_persisted(&mut self, number: u64) {
         self.raw.on_persist_ready(number);
         self.is_writing = number < self.newest;
-        // `raft` only compares index and term, which also match if an entry was replaced and then brought back.
+        // `raft` only compares index and term, which also match if an entry was replaced and then
+        // brought back.
         self.overwrites.retain(|(write, _)| *write > number);
         let log = &mut self.raw.raft.raft_log;
         for (_, first) in &self.overwrites {

@@ -22,7 +22,8 @@ pub struct Output {
     pub messages: Vec<Message>,
     /// Append to the log and sync.
     pub write: Option<Write>,
-    /// Replace the state machine by the received snapshot that ends at this index. It has been recorded in the log.
+    /// Replace the state machine by the received snapshot that ends at this index. It has been
+    /// recorded in the log.
     pub install: Option<u64>,
     /// Afterwards apply these in order.
     pub committed: Vec<Entry>,
@@ -39,8 +40,8 @@ pub struct Output {
     pub lines: Vec<LogLine>,
 }
 
-/// A durable write: first the snapshot, then the entries (replacing existing ones from the first new index on), then
-/// the hard state.
+/// A durable write: first the snapshot, then the entries (replacing existing ones from the first
+/// new index on), then the hard state.
 #[derive(Debug, Default)]
 pub struct Write {
     /// To be passed to [`Core::persisted`](super::Core::persisted) after the sync.
@@ -55,8 +56,8 @@ pub struct Write {
     pub messages: Vec<Message>,
 }
 
-/// A range of the log to read from disk for slow followers. Its entries are committed; the log may contain other
-/// entries with the same indices but different terms.
+/// A range of the log to read from disk for slow followers. Its entries are committed; the log may
+/// contain other entries with the same indices but different terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetch {
     /// Index of the first entry to read.
@@ -128,7 +129,8 @@ pub(super) struct Watermarks {
     pub(super) delivered: (u64, u64),
 }
 
-/// A request to the store of a witness. Its response goes to [`Core::witness_responded`](super::Core::witness_responded).
+/// A request to the store of a witness. Its response goes to
+/// [`Core::witness_responded`](super::Core::witness_responded).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WitnessRequest {
     pub witness: u64,

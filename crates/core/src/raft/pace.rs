@@ -1,8 +1,9 @@
 //! [`Pace`]: how the follower of a pair keeps up, and how fast a leader that has engaged the witness may therefore commit.
 //!
-//! An engaged leader needs no follower, so on a slow link it would never have a second copy again. While the follower makes
-//! progress, the leader therefore commits alone only half as many bytes as the follower acknowledges. The follower then catches up
-//! in at most twice the time that its backlog takes.
+//! An engaged leader needs no follower, so on a slow link it would never have a second copy again.
+//! While the follower makes progress, the leader therefore commits alone only half as many bytes as
+//! the follower acknowledges. The follower then catches up in at most twice the time that its
+//! backlog takes.
 
 use std::collections::VecDeque;
 
@@ -20,7 +21,8 @@ pub(super) struct Pace {
     matched: u64,
     /// Ticks for which the follower has lacked entries and acknowledged none.
     pub(super) stalled_ticks: usize,
-    /// Bytes that the leader may still commit alone; `None`: any number, because the follower makes no progress.
+    /// Bytes that the leader may still commit alone; `None`: any number, because the follower makes
+    /// no progress.
     credit: Option<i64>,
 }
 
@@ -48,14 +50,16 @@ impl Pace {
     }
 
     pub(super) fn tick(&mut self, durable: u64) {
-        // What a long catch-up has earned would otherwise keep the leader ahead of a distant follower for hours.
+        // What a long catch-up has earned would otherwise keep the leader ahead of a distant
+        // follower for hours.
         if let Some(credit @ 1..) = &mut self.credit {
             *credit -= *credit / CREDIT_DECAY_TICKS;
         }
         self.stalled_ticks = (self.stalled_ticks + 1) * usize::from(self.matched < durable);
     }
 
-    /// Lifts the limit until the follower acknowledges entries again, and forgets what it has earned.
+    /// Lifts the limit until the follower acknowledges entries again, and forgets what it has
+    /// earned.
     pub(super) fn suspend(&mut self) {
         self.credit = None;
     }
@@ -70,7 +74,8 @@ impl Pace {
         self.sent.back().map_or(0, |it| it.0).max(self.matched)
     }
 
-    /// Deducts from the credit the entries after `index`, and returns the last that the leader may commit alone.
+    /// Deducts from the credit the entries after `index`, and returns the last that the leader may
+    /// commit alone.
     pub(super) fn spend_credit(
         &mut self,
         mut index: u64,

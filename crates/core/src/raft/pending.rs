@@ -1,14 +1,15 @@
 //! Proposals that were appended or sent to the leader, and their waiters (ADR 40).
 //!
-//! For its own proposals the leader knows the index and finds the waiter there. A follower's proposals may be committed
-//! at any index and are identified by the ID in the entry.
+//! For its own proposals the leader knows the index and finds the waiter there. A follower's
+//! proposals may be committed at any index and are identified by the ID in the entry.
 //!
 //! Invariants:
-//! - Placed and bound proposals all belong to one term, and can only be committed in it. No proposal is made in a later
-//!   term while any is left.
-//! - [`Pending::reach`] returns a proposal only if it can never be committed. One that a snapshot may hide is rejected
-//!   instead.
-//! - An unbound proposal may be committed in any term, so it ends only with its entry or its deadline.
+//! - Placed and bound proposals all belong to one term, and can only be committed in it. No
+//!   proposal is made in a later term while any is left.
+//! - [`Pending::reach`] returns a proposal only if it can never be committed. One that a snapshot
+//!   may hide is rejected instead.
+//! - An unbound proposal may be committed in any term, so it ends only with its entry or its
+//!   deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -52,7 +53,8 @@ impl<W: Proposer> Pending<W> {
         }
     }
 
-    /// Whether proposals can be made in this term. Those of an earlier one may have to be made again first.
+    /// Whether proposals can be made in this term. Those of an earlier one may have to be made
+    /// again first.
     pub(super) fn is_ready_for(&self, term: u64) -> bool {
         self.term == term || (self.placed.is_empty() && self.bound.is_empty())
     }
@@ -102,7 +104,8 @@ impl<W: Proposer> Pending<W> {
         }
     }
 
-    /// The log up to this index was replaced by a snapshot, so [`Pending::take`] never sees it. `term`: of that index, if known.
+    /// The log up to this index was replaced by a snapshot, so [`Pending::take`] never sees it.
+    /// `term`: of that index, if known.
     pub(super) fn skip_to(&mut self, index: u64, term: Option<u64>, rejected: &mut Rejections<W>) {
         if term.is_some_and(|term| term < self.term) {
             return;
@@ -120,7 +123,8 @@ impl<W: Proposer> Pending<W> {
         self.bound.values_mut().map(|it| &mut it.accepted)
     }
 
-    /// The committed log has reached this term. Returns the proposals that can never be committed now, oldest first.
+    /// The committed log has reached this term. Returns the proposals that can never be committed
+    /// now, oldest first.
     pub(super) fn reach(&mut self, term: u64, rejected: &mut Rejections<W>) -> Vec<Accepted<W>> {
         if is_planted(Fault::FailEarly) {
             let (early, rest) = std::mem::take(&mut self.unbound)
@@ -150,8 +154,9 @@ impl<W: Proposer> Pending<W> {
         dead
     }
 
-    /// Rejects proposals whose deadline has passed. A leader's own ones for its term wait for their outcome instead: after a
-    /// timeout, it would revoke a lease a second time, and hit the next holder of that ID.
+    /// Rejects proposals whose deadline has passed. A leader's own ones for its term wait for their
+    /// outcome instead: after a timeout, it would revoke a lease a second time, and hit the next
+    /// holder of that ID.
     pub(super) fn expire(&mut self, now: u64, rejected: &mut Rejections<W>) {
         let late = self
             .placed

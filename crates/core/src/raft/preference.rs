@@ -1,13 +1,15 @@
 //! The state from which `core/preference.rs` chooses the preferred leader.
 //!
-//! A follower must be healthy for a *probation* before its priority moves leadership. Each *strike* doubles that time, up
-//! to a limit. What is known about followers holds for one term; strikes outlast terms, but not this process.
+//! A follower must be healthy for a *probation* before its priority moves leadership. Each *strike*
+//! doubles that time, up to a limit. What is known about followers holds for one term; strikes
+//! outlast terms, but not this process.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::output::SoftState;
 
-/// For how many election timeouts a member must be healthy before it gets leadership. Doubles with each strike.
+/// For how many election timeouts a member must be healthy before it gets leadership. Doubles with
+/// each strike.
 pub(super) const PROBATION_ELECTIONS: usize = 10;
 const STRIKES_MAX: u32 = 8;
 
@@ -27,7 +29,8 @@ pub(super) struct Preference {
     pub(super) tenure: (SoftState, usize),
     /// The consecutive ticks for which this member has led with a full backlog.
     pub(super) backlogged_ticks: usize,
-    /// Whether this member's disk or state machine has stalled while it led. To the others, that transfer looks like a planned one.
+    /// Whether this member's disk or state machine has stalled while it led. To the others, that
+    /// transfer looks like a planned one.
     pub(super) has_stalled: bool,
     /// The remaining ticks for which this member declares itself unfit to lead after a disk stall.
     pub(super) unfit_ticks: usize,

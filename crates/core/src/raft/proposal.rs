@@ -13,8 +13,9 @@ pub struct Proposal<W> {
     pub data: Bytes,
     /// The caller that waits for the result.
     pub waiter: W,
-    /// Set for proposals that only the leader of this term may make, such as revocations of leases that have expired by
-    /// its clock. Under the next leader they are no longer valid, and are not proposed.
+    /// Set for proposals that only the leader of this term may make, such as revocations of leases
+    /// that have expired by its clock. Under the next leader they are no longer valid, and are not
+    /// proposed.
     pub only_in_term: Option<u64>,
 }
 
@@ -55,7 +56,8 @@ pub(super) struct Accepted<W> {
 }
 
 impl<W> Accepted<W> {
-    /// Whether this member was out of contact after sending it, so that its caller may have gone unnoticed.
+    /// Whether this member was out of contact after sending it, so that its caller may have gone
+    /// unnoticed.
     pub(super) fn is_stale(&self, now: u64) -> bool {
         self.repeat_until.is_some_and(|until| until < now)
     }

@@ -1,19 +1,22 @@
 //! Linearizable reads: determines which index a reader must wait for.
 //!
-//! Readers are collected into a batch, and a batch becomes a *round*: one exchange that proves that the leader was still
-//! leader after all readers of the batch had asked. Up to [`ROUNDS_MAX`] rounds can be in progress at once, so that late
-//! readers do not have to wait for two. A follower's round is a request to the leader, where it is one reader among
-//! others: one exchange of heartbeats serves the readers of all members.
+//! Readers are collected into a batch, and a batch becomes a *round*: one exchange that proves that
+//! the leader was still leader after all readers of the batch had asked. Up to [`ROUNDS_MAX`]
+//! rounds can be in progress at once, so that late readers do not have to wait for two. A
+//! follower's round is a request to the leader, where it is one reader among others: one exchange
+//! of heartbeats serves the readers of all members.
 //!
 //! The leader's round is confirmed by whichever of these comes first:
 //!
 //! * **Heartbeats**: `raft`'s ReadIndex, in which a quorum echoes the context of the round.
-//! * **A commit**, without extra cost: an entry appended after the start of the round is committed in the same term. A
-//!   quorum accepted it in this term after the round had started, so no member had won a later term before that, and
-//!   the commit index recorded at the start covers every acknowledged write.
+//! * **A commit**, without extra cost: an entry appended after the start of the round is committed
+//!   in the same term. A quorum accepted it in this term after the round had started, so no member
+//!   had won a later term before that, and the commit index recorded at the start covers every
+//!   acknowledged write.
 //!
-//! A sole voter needs neither; it can use its commit index. Nor does a follower's request, if that follower and the leader
-//! are a quorum: it was sent in this term after its readers had asked, which is all that an echo would prove (ADR 38).
+//! A sole voter needs neither; it can use its commit index. Nor does a follower's request, if that
+//! follower and the leader are a quorum: it was sent in this term after its readers had asked,
+//! which is all that an echo would prove (ADR 38).
 //!
 //! Rounds that become invalid (because term or leader changed, or a follower got no response for a
 //! while) return their readers, which are then part of a new round. Each ticket is returned exactly
@@ -30,8 +33,8 @@ use super::output::ReadReady;
 
 /// Maximum number of concurrent rounds.
 const ROUNDS_MAX: usize = 4;
-/// Maximum number of follower requests waiting for a round, for example until the leader has committed an entry in its
-/// term. Further ones are dropped, and their senders ask again.
+/// Maximum number of follower requests waiting for a round, for example until the leader has
+/// committed an entry in its term. Further ones are dropped, and their senders ask again.
 const REQUESTS_MAX: usize = 256;
 
 /// The member's state as far as it is relevant to reads.
@@ -53,8 +56,8 @@ impl View {
         (self.term, self.leader)
     }
 
-    /// Marks the current moment, to be confirmed by a later commit; `None` unless this member leads and has committed
-    /// in its term.
+    /// Marks the current moment, to be confirmed by a later commit; `None` unless this member leads
+    /// and has committed in its term.
     fn mark(&self) -> Option<Mark> {
         (self.is_leader && self.committed_in_term).then_some(Mark {
             term: self.term,
@@ -157,7 +160,8 @@ impl Reads {
         self.waiting_mark = view.mark();
     }
 
-    /// Adds a follower that sent this request to the leader. `is_quorum`: whether the two of them are one.
+    /// Adds a follower that sent this request to the leader. `is_quorum`: whether the two of them
+    /// are one.
     pub(super) fn ask_for_follower(&mut self, request: Message, is_quorum: bool, view: &View) {
         let context = request.entries.first().map_or(&[][..], |entry| &entry.data);
         // Contexts of etcd and of earlier releases are shorter.
@@ -265,8 +269,8 @@ impl Reads {
         }
     }
 
-    /// Ages rounds; a follower asks again if a response seems lost. A leader need not, since its heartbeats repeat the
-    /// latest context, whose echo confirms all earlier rounds.
+    /// Ages rounds; a follower asks again if a response seems lost. A leader need not, since its
+    /// heartbeats repeat the latest context, whose echo confirms all earlier rounds.
     pub(super) fn tick(&mut self, view: &View, timeout_ticks: usize) {
         for round in &mut self.rounds {
             round.age_ticks += 1;

@@ -9,7 +9,8 @@ pub enum ProposalRejected {
     /// Leadership is being transferred; wait for the new leader.
     #[error("leadership is being transferred")]
     Transferring,
-    /// The limit [`Config::uncommitted_bytes_max`](super::Config::uncommitted_bytes_max) has been reached, or the backlog is full.
+    /// The limit [`Config::uncommitted_bytes_max`](super::Config::uncommitted_bytes_max) has been
+    /// reached, or the backlog is full.
     #[error("too many uncommitted bytes")]
     TooLarge,
     /// An earlier configuration change, or the first entry of this term, has not been applied yet.
@@ -26,10 +27,11 @@ pub enum RequestRejected {
     TooMany,
     /// There was no leader in time. Nothing was done.
     NoLeader,
-    /// The proposal did not survive a leader change, and may not be repeated as it is. It never takes effect.
+    /// The proposal did not survive a leader change, and may not be repeated as it is. It never
+    /// takes effect.
     LeaderChanged,
-    /// The leader changed, and a snapshot hides the result, or this member was out of contact. The write has taken effect, or
-    /// never will.
+    /// The leader changed, and a snapshot hides the result, or this member was out of contact. The
+    /// write has taken effect, or never will.
     LeaderFailed,
     /// There was no result in time. A write may still take effect.
     TimedOut,

@@ -1,11 +1,12 @@
 //! Validates the state on disk before `raft` starts from it.
 //!
-//! `raft` panics on inconsistent state. Contradictions are therefore detected and reported here, and three normal
-//! delays are compensated:
+//! `raft` panics on inconsistent state. Contradictions are therefore detected and reported here,
+//! and three normal delays are compensated:
 //!
 //! * The commit index is written lazily and is raised to the applied index.
-//! * The term is raised to that of the last entry: an interrupted write may have kept entries but lost the term written
-//!   after them. No vote was given in that term, or its write would have been complete.
+//! * The term is raised to that of the last entry: an interrupted write may have kept entries but
+//!   lost the term written after them. No vote was given in that term, or its write would have been
+//!   complete.
 //! * Both are raised to those of the snapshot.
 
 use std::collections::BTreeSet;

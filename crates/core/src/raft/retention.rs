@@ -1,10 +1,12 @@
-//! What decides how much of the log a leader keeps for other members: their progress, and the free disk space.
+//! What decides how much of the log a leader keeps for other members: their progress, and the free
+//! disk space.
 
 use std::collections::BTreeMap;
 
 use super::disks::FollowerDisk;
 
-/// The log leaves a quarter of the space that it could take to the database and other programs, up to this much.
+/// The log leaves a quarter of the space that it could take to the database and other programs, up
+/// to this much.
 const SPARE_BYTES_MAX: u64 = 4 << 30;
 
 /// The sizes that [`Core::report_space`](super::Core::report_space) has reported.
@@ -25,7 +27,8 @@ impl Space {
         Some(available - SPARE_BYTES_MAX.min(available / 4))
     }
 
-    /// The size of the log that is kept for an absent member. Replaying entries is cheaper than a snapshot of the same size.
+    /// The size of the log that is kept for an absent member. Replaying entries is cheaper than a
+    /// snapshot of the same size.
     pub(super) fn absent_bytes_max(self, log_bytes: u64) -> u64 {
         self.database_bytes
             .min(self.beside_defragmentation(log_bytes))
@@ -40,7 +43,8 @@ impl Space {
     }
 }
 
-/// A leader's view of another member. `raft` only knows whether it has responded since the last quorum check.
+/// A leader's view of another member. `raft` only knows whether it has responded since the last
+/// quorum check.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Follower {
     pub(super) matched: u64,

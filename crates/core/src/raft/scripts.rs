@@ -1,11 +1,12 @@
 //! Golden scripts: small clusters driven step by step, with all effects in the output.
 //!
-//! Each script in `scripts/` starts with a description, followed by commands. The lines after `---` are what the
-//! members did, as written by [`Cluster::describe`]. After an intended change of behaviour, run with
-//! `UPDATE_GOLDENFILES=1` and check the diff.
+//! Each script in `scripts/` starts with a description, followed by commands. The lines after `---`
+//! are what the members did, as written by [`Cluster::describe`]. After an intended change of
+//! behaviour, run with `UPDATE_GOLDENFILES=1` and check the diff.
 //!
-//! Nothing happens by itself: `stabilize` completes writes, applies entries and delivers messages until nothing is
-//! left, except on members whose disk is `slow`; `step` does a single round of this; `tick` advances time.
+//! Nothing happens by itself: `stabilize` completes writes, applies entries and delivers messages
+//! until nothing is left, except on members whose disk is `slow`; `step` does a single round of
+//! this; `tick` advances time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::error::Error;
@@ -106,7 +107,8 @@ type Failure = Box<dyn Error>;
 
 impl Cluster {
     fn start(&mut self, id: u64, disk: Disk) -> Result<(), Failure> {
-        // Keep nothing for other members that get no snapshot, so that the script decides who needs one.
+        // Keep nothing for other members that get no snapshot, so that the script decides who needs
+        // one.
         let config = Config {
             catch_up_entries: 0,
             catch_up_bytes: 0,

@@ -1,10 +1,11 @@
-//! What a member knows about the implementation of leaders: whether proposals can be bound to a term (ADR 40), and for how
-//! long an earlier leader may still renew leases (ADR 41). `core/succession.rs` acts on it.
+//! What a member knows about the implementation of leaders: whether proposals can be bound to a
+//! term (ADR 40), and for how long an earlier leader may still renew leases (ADR 41).
+//! `core/succession.rs` acts on it.
 
 use std::collections::BTreeSet;
 
-/// A bit of `Message::features`: the sender binds proposals to terms, follows the rules for leases across leader
-/// changes, and applies backpressure. A later extension needs a bit of its own.
+/// A bit of `Message::features`: the sender binds proposals to terms, follows the rules for leases
+/// across leader changes, and applies backpressure. A later extension needs a bit of its own.
 pub(super) const EXTENSIONS_V1: u32 = 1;
 /// A bit of `Message::features`: the sender leads, and the usual extension of leases is enough for
 /// its successor.

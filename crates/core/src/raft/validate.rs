@@ -1,11 +1,12 @@
 //! Validates messages from peers before they reach `raft`.
 //!
-//! `raft` trusts its messages: an unexpected index, a term where there must be none, or a conflict with a committed
-//! entry causes a panic, which would end the process. Each message is therefore checked against what `raft` would do
-//! with it *in the member's current state*. Fields that other implementations use differently from `raft` are reset.
+//! `raft` trusts its messages: an unexpected index, a term where there must be none, or a conflict
+//! with a committed entry causes a panic, which would end the process. Each message is therefore
+//! checked against what `raft` would do with it *in the member's current state*. Fields that other
+//! implementations use differently from `raft` are reset.
 //!
-//! Comments on the checks name the panic they prevent. Tests with random bytes and random messages in every role
-//! (`fuzz.rs`) verify that no message causes one.
+//! Comments on the checks name the panic they prevent. Tests with random bytes and random messages
+//! in every role (`fuzz.rs`) verify that no message causes one.
 
 use etcd_witness::is_witness;
 use raft_proto::eraftpb::{Entry, EntryType, Message, MessageType};
@@ -67,7 +68,8 @@ pub enum Rejected {
     /// Asked to campaign while a write is in progress.
     #[error("cannot campaign now: the log or the state machine is behind")]
     NotReadyToLead,
-    /// A response from a member that is not in the configuration, because it was removed or is not known yet.
+    /// A response from a member that is not in the configuration, because it was removed or is not
+    /// known yet.
     #[error("response from {0:x}, which is not a member")]
     NotMember(u64),
     /// A message to or from the leader, but this member or the sender is not the leader.
@@ -82,8 +84,8 @@ pub enum Rejected {
 }
 
 impl Rejected {
-    /// True if no correct peer sends such a message: close the stream it came from. False for messages that are caused
-    /// by delays and changes in normal operation.
+    /// True if no correct peer sends such a message: close the stream it came from. False for
+    /// messages that are caused by delays and changes in normal operation.
     #[must_use]
     pub fn is_malformed(&self) -> bool {
         matches!(
@@ -146,7 +148,8 @@ fn check_envelope(message: &Message, view: &View) -> Result<MessageType, Rejecte
             id: view.id,
         });
     }
-    // Forwarded messages keep their original sender, which may be the leader by the time they arrive.
+    // Forwarded messages keep their original sender, which may be the leader by the time they
+    // arrive.
     let is_forwarded = matches!(
         kind,
         MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTransferLeader
@@ -154,8 +157,8 @@ fn check_envelope(message: &Message, view: &View) -> Result<MessageType, Rejecte
     if message.from == 0 || is_witness(message.from) || (message.from == view.id && !is_forwarded) {
         return Err(Rejected::Sender(message.from));
     }
-    // Panic: "term should not be set when sending" when forwarding. Also, a message with term 0 counts as local and
-    // passes all of raft's term checks.
+    // Panic: "term should not be set when sending" when forwarding. Also, a message with term 0
+    // counts as local and passes all of raft's term checks.
     let has_valid_term = match kind {
         // The core removes it before `raft` sees the message.
         MessageType::MsgPropose => true,
@@ -248,14 +251,16 @@ fn check_read_index_response(message: &Message, view: &View) -> Result<(), Rejec
 }
 
 fn check_append(message: &Message) -> Result<(), Rejected> {
-    // Panic: beyond the end of the log every index "has" term 0, so the append would be accepted and leave a gap.
+    // Panic: beyond the end of the log every index "has" term 0, so the append would be accepted
+    // and leave a gap.
     if (message.index == 0) != (message.log_term == 0) || message.log_term > message.term {
         return Err(Rejected::Term(message.log_term));
     }
     let (mut index, mut term) = (message.index, message.log_term);
     for entry in &message.entries {
         check_entry_kind(entry)?;
-        // Panic: entries are sliced by position; this is also how a conflict with committed entries could arise.
+        // Panic: entries are sliced by position; this is also how a conflict with committed entries
+        // could arise.
         if entry.index != index + 1 {
             return Err(Rejected::Entries(format!(
                 "entry {} follows {index}",

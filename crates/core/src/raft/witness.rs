@@ -1,14 +1,17 @@
-//! The state with which `core/witness.rs` speaks for a witness, and decides whether this member needs it.
+//! The state with which `core/witness.rs` speaks for a witness, and decides whether this member
+//! needs it.
 //!
-//! All of it is volatile, and is replaced when the configuration has another witness. What the witness has granted is in
-//! `proxy`. `record` only serves to detect a leader that was rolled back; most other fields pace the requests to the store.
+//! All of it is volatile, and is replaced when the configuration has another witness. What the
+//! witness has granted is in `proxy`. `record` only serves to detect a leader that was rolled back;
+//! most other fields pace the requests to the store.
 
 use etcd_witness::{Record, StoreRequest, VoteRejected, WitnessProxy};
 
 use super::config::Config;
 use super::pace::Pace;
 
-/// Election timeouts for which a follower repeats a failed read, once in each, before it takes a snapshot without it.
+/// Election timeouts for which a follower repeats a failed read, once in each, before it takes a
+/// snapshot without it.
 const UNREAD_ELECTIONS_MAX: usize = 3;
 
 /// What a member knows about its cluster's witness.
@@ -32,12 +35,14 @@ pub(super) struct Witness {
     /// The proxy's request, until it is returned in an output.
     pub(super) request: Option<StoreRequest>,
     pub(super) store: StoreState,
-    /// The last term in which a request failed or a vote was rejected. Its election no longer waits for the store.
+    /// The last term in which a request failed or a vote was rejected. Its election no longer waits
+    /// for the store.
     pub(super) futile_term: u64,
     /// The last record that was seen, and this member's term at that time.
     pub(super) record: Record,
     pub(super) record_term: u64,
-    /// Ticks for which this member has followed a leader without having seen the record in its term.
+    /// Ticks for which this member has followed a leader without having seen the record in its
+    /// term.
     pub(super) unread_ticks: usize,
     pub(super) is_stopping: bool,
     pub(super) idle_ticks: usize,
@@ -45,7 +50,8 @@ pub(super) struct Witness {
     pub(super) pre_vote_wanted: Option<u64>,
     pub(super) pre_vote_granted: u64,
     pub(super) rejected: Option<VoteRejected>,
-    /// The last term in which this member campaigned or led, and the index of its own removal if its log had that.
+    /// The last term in which this member campaigned or led, and the index of its own removal if
+    /// its log had that.
     pub(super) removal: (u64, Option<u64>),
     /// The term to which the remaining fields refer.
     pub(super) term: u64,
@@ -92,7 +98,8 @@ impl StoreState {
         }
     }
 
-    /// A tick ends the wait, except for the reads of a rejected candidate: without pre-votes, it would read with every tick.
+    /// A tick ends the wait, except for the reads of a rejected candidate: without pre-votes, it
+    /// would read with every tick.
     pub(super) fn tick(&mut self, is_rejected_candidate: bool) {
         *self = match *self {
             Self::Backoff { term } if is_rejected_candidate => Self::Abandoned { term },
@@ -109,7 +116,8 @@ pub(super) enum SnapshotCheck {
     Done,
     /// The snapshot is rejected, and sent again.
     Pending,
-    /// The store is down. Two members are a quorum without it, but only once this one has caught up.
+    /// The store is down. Two members are a quorum without it, but only once this one has caught
+    /// up.
     Skipped,
 }
 

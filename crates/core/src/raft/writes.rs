@@ -1,6 +1,7 @@
 //! [`Writes`]: the writes that are in progress, and the messages that wait for them.
 //!
-//! A write is *outstanding* until [`Writes::complete`] names it. A message that promises something is sent with the write of its output, or is held until the newest outstanding write is durable.
+//! A write is *outstanding* until [`Writes::complete`] names it. A message that promises something
+//! is sent with the write of its output, or is held until the newest outstanding write is durable.
 
 use std::collections::VecDeque;
 
@@ -122,7 +123,8 @@ impl Writes {
             .extend(self.held.drain(..due).map(|held| held.message));
     }
 
-    /// Holds messages until every outstanding write is durable. If there is none, they go to `sendable` at once.
+    /// Holds messages until every outstanding write is durable. If there is none, they go to
+    /// `sendable` at once.
     pub(super) fn send_after(&mut self, messages: Vec<Message>, sendable: &mut Vec<Message>) {
         let Some(write) = self.outstanding.back() else {
             sendable.extend(messages);

@@ -1,7 +1,8 @@
 //! What the free space of a file system calls for (ADR 44).
 //!
-//! All limits are multiples of the size of a log segment, the *unit*, or of an eighth of a small file system. The reserve file
-//! has one unit, and room for the tombstones of all keys. *Room* is the space beyond the reserve and the next checkpoint.
+//! All limits are multiples of the size of a log segment, the *unit*, or of an eighth of a small
+//! file system. The reserve file has one unit, and room for the tombstones of all keys. *Room* is
+//! the space beyond the reserve and the next checkpoint.
 
 /// A larger file system is low on space with a twentieth left, up to this much.
 const LOW_BYTES_MAX: i64 = 5_000_000_000;
@@ -83,7 +84,8 @@ impl Measurement {
 pub struct Demand {
     /// The size of the keys and values.
     pub content_bytes: u64,
-    /// What the deletion of all keys would add. No alarm rejects deletions, and leases expire without a request.
+    /// What the deletion of all keys would add. No alarm rejects deletions, and leases expire
+    /// without a request.
     pub tombstone_bytes: u64,
     /// What the changes since the last checkpoint will add.
     pub unwritten_bytes: u64,
@@ -101,7 +103,8 @@ impl Demand {
         unit + bytes / step * step
     }
 
-    /// The size that the reserve file should get, if it should change. It leaves the last free space to other programs.
+    /// The size that the reserve file should get, if it should change. It leaves the last free
+    /// space to other programs.
     pub fn reserve_size(self, unit: u64, now: Measurement) -> Option<u64> {
         let step = (unit / 16).max(1);
         let wanted = self.reserve_bytes(unit);
@@ -191,7 +194,8 @@ fn judge(facts: SpaceFacts) -> SpaceVerdict {
     let is_drawing = is_exhausted || room < facts.floor - unit / 4;
     let reusable = if room < -unit / 2 { 0 } else { facts.reusable };
     let is_full = room + reusable < if before.is_full { unit / 2 } else { unit / 4 };
-    // If only other programs take space, the WAL stays as it is: it would lose what it has preallocated to them.
+    // If only other programs take space, the WAL stays as it is: it would lose what it has
+    // preallocated to them.
     let needs_space = is_drawing || facts.data_growth + facts.wal_growth.max(0) > unit / 16;
     // A defragmentation or a rebuild needs room for a second database.
     let low = (4 * unit + facts.file).max(LOW_BYTES_MAX.min(facts.total / 20));
@@ -221,7 +225,8 @@ pub struct SpacePolicy {
     checkpoint: Option<(u64, i64)>,
     /// The sizes of the data and of the WAL when there last was room.
     roomy: Option<(i64, i64)>,
-    /// The most room so far, up to 0. A disk may have been too small for the reserve from the start.
+    /// The most room so far, up to 0. A disk may have been too small for the reserve from the
+    /// start.
     floor: Option<i64>,
     /// The most content that the database file has held at its present size, and that size.
     peak: (i64, i64),
@@ -246,7 +251,8 @@ impl SpacePolicy {
         self.floor == Some(0)
     }
 
-    /// Takes that over from an earlier process. Otherwise each restart would let the data take more of the reserve.
+    /// Takes that over from an earlier process. Otherwise each restart would let the data take more
+    /// of the reserve.
     pub fn with_former_reserve(self, had_reserve: bool) -> Self {
         let floor = had_reserve.then_some(0);
         Self { floor, ..self }
@@ -292,8 +298,8 @@ impl SpacePolicy {
         verdict
     }
 
-    /// Compaction frees pages within the file. Partly empty ones are not reused, so this counts half, until new content makes the
-    /// file grow.
+    /// Compaction frees pages within the file. Partly empty ones are not reused, so this counts
+    /// half, until new content makes the file grow.
     fn reusable_bytes(&mut self, unit: i64, file: i64, content: i64) -> i64 {
         let is_filling = content > std::mem::replace(&mut self.content_bytes, content);
         let growth = file - self.peak.1;
@@ -356,7 +362,8 @@ mod tests {
         assert_eq!(judge(at(-33)).growth(true), ExhaustsReserve);
     }
 
-    /// Clients write whenever they may, keys are deleted at any time, another program takes and frees space, and history is compacted.
+    /// Clients write whenever they may, keys are deleted at any time, another program takes and
+    /// frees space, and history is compacted.
     #[test]
     fn growth_stops_while_all_keys_can_still_be_deleted_and_resumes_with_room() {
         let mut resumed = 0;

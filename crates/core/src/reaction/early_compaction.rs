@@ -1,9 +1,11 @@
-//! Whether history is compacted before its retention ends, because writes would otherwise be rejected.
+//! Whether history is compacted before its retention ends, because writes would otherwise be
+//! rejected.
 
 use super::space_alarm::has_room;
 
-/// Growth is measured over two consecutive spans of so many seconds, and the lesser is extrapolated over so many spans, so that a
-/// single burst is no trend. The history of both spans is kept. The slowest trend is last.
+/// Growth is measured over two consecutive spans of so many seconds, and the lesser is extrapolated
+/// over so many spans, so that a single burst is no trend. The history of both spans is kept. The
+/// slowest trend is last.
 const TRENDS: [(usize, i64); 3] = [(1, 10), (5, 4), (60, 2)];
 /// The number of samples that [`judge`] uses.
 pub const SAMPLES: usize = 2 * TRENDS[2].0 + 1;
@@ -85,7 +87,8 @@ mod tests {
     #[test]
     #[rustfmt::skip]
     fn history_is_only_given_up_for_writes_that_would_be_rejected() {
-        // At a quota of 10,000: the size by the age of the sample, and how much of the growth since is tombstones.
+        // At a quota of 10,000: the size by the age of the sample, and how much of the growth since
+        // is tombstones.
         type Bytes = fn(i64) -> i64;
         let none: Bytes = |_| 0;
         type Row = (&'static str, Bytes, Bytes, i64, bool, Option<i64>);

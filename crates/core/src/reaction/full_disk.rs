@@ -67,7 +67,8 @@ pub enum FullDiskAction {
     Stop,
 }
 
-/// `blocks_writes`: the previous action. While nothing is known, the member runs until its disk ends it, as etcd does.
+/// `blocks_writes`: the previous action. While nothing is known, the member runs until its disk
+/// ends it, as etcd does.
 pub fn action(growth: Growth, necessity: Necessity, blocks_writes: bool) -> FullDiskAction {
     match (growth, necessity) {
         (Growth::Fits, _) => FullDiskAction::Continue,
@@ -83,7 +84,8 @@ mod tests {
     use super::*;
     use Necessity::*;
 
-    /// `2L:13` is voter 2, which leads and is connected to 1 and 3. `F`: full; `W`: wins the witness.
+    /// `2L:13` is voter 2, which leads and is connected to 1 and 3. `F`: full; `W`: wins the
+    /// witness.
     fn report(text: &str) -> VoterReport {
         let mut ids = text
             .chars()

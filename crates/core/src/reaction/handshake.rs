@@ -1,8 +1,9 @@
 //! Whether a member accepts raft traffic from a sender (ADR 23).
 //!
-//! Logs that continue from different snapshots have entries with the same indexes and terms, which raft treats as identical.
-//! A log that upstream etcd has begun has no restore ID. Its owner belongs to a restored cluster if it has published itself
-//! there, because a restore clears what was published. Only members with an ID can check that, so it waits for their verdict.
+//! Logs that continue from different snapshots have entries with the same indexes and terms, which
+//! raft treats as identical. A log that upstream etcd has begun has no restore ID. Its owner
+//! belongs to a restored cluster if it has published itself there, because a restore clears what
+//! was published. Only members with an ID can check that, so it waits for their verdict.
 
 use etcd_base::types::RestoreId;
 
@@ -36,7 +37,8 @@ pub struct HandshakeFacts {
     pub is_sender_of_cluster: bool,
     pub is_sender_removed: bool,
     pub is_sender_published: bool,
-    /// The sender has voted or acknowledged entries. `None`: the receiver is still replaying its log.
+    /// The sender has voted or acknowledged entries. `None`: the receiver is still replaying its
+    /// log.
     pub has_sender_participated: Option<bool>,
     /// The sender's verdict on the receiver; `None` if it is not a known member.
     pub sender_verdict: Option<History>,
@@ -69,8 +71,8 @@ pub fn judge(own: HandshakeFacts, sender: SenderFacts) -> Handshake {
     let mut history = compare(own.restore_id, sender, own.is_sender_published);
     match own.has_sender_participated {
         _ if !own.is_sender_of_cluster => return Handshake::OtherCluster,
-        // The members that `etcd cluster recover` has removed have another history. So has a restored one that reuses a removed
-        // ID, and only a quorum may stop that.
+        // The members that `etcd cluster recover` has removed have another history. So has a
+        // restored one that reuses a removed ID, and only a quorum may stop that.
         _ if own.is_sender_removed && (history == History::Same || own.has_leader) => {
             return Handshake::Removed;
         }
@@ -79,8 +81,8 @@ pub fn judge(own: HandshakeFacts, sender: SenderFacts) -> Handshake {
         None if sender.is_new => return Handshake::Defer,
         _ => {}
     }
-    // If this member has lost its data, a sender that has taken part may know. One without a restore ID waits for
-    // this member's verdict, and passes only if this member is joining.
+    // If this member has lost its data, a sender that has taken part may know. One without a
+    // restore ID waits for this member's verdict, and passes only if this member is joining.
     let may_know = own.is_new && !sender.is_new && sender.restore_id.is_some();
     if history == History::Unknown || (history == History::Same && may_know) {
         // An unknown sender has joined the cluster after this member.

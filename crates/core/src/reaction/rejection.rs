@@ -1,4 +1,5 @@
-//! What a member does when members of its own cluster say that its data is lost, or differs from theirs.
+//! What a member does when members of its own cluster say that its data is lost, or differs from
+//! theirs.
 
 use std::collections::BTreeSet;
 

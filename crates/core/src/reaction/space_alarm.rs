@@ -1,7 +1,8 @@
 //! Whether a member disarms a NOSPACE alarm.
 //!
-//! Each member judges its own alarm: quotas may differ, and upstream etcd's file does not shrink. The leader judges for
-//! members that are gone or have stalled, which raise the alarm again if they return without space.
+//! Each member judges its own alarm: quotas may differ, and upstream etcd's file does not shrink.
+//! The leader judges for members that are gone or have stalled, which raise the alarm again if they
+//! return without space.
 
 use std::collections::VecDeque;
 
@@ -12,7 +13,8 @@ use crate::raft::{CoreStatus, Role};
 /// A member has stalled if it lacks entries that were committed this many checks ago.
 const STALL_CHECKS: usize = 10;
 
-/// Share of the quota below which writes are accepted again. With less room, the next ones would raise the alarm again.
+/// Share of the quota below which writes are accepted again. With less room, the next ones would
+/// raise the alarm again.
 const ROOM_PERCENT: i64 = 90;
 
 /// Who has raised an alarm.
@@ -36,7 +38,8 @@ pub enum AlarmVerdict {
 pub struct CommitHistory(VecDeque<u64>);
 
 impl CommitHistory {
-    /// Records a check, and returns the members that have stalled. They may never apply their own alarm, and so never disarm it.
+    /// Records a check, and returns the members that have stalled. They may never apply their own
+    /// alarm, and so never disarm it.
     pub fn stalled_members(&mut self, status: &CoreStatus) -> Vec<MemberId> {
         if status.role != Role::Leader {
             self.0.clear();

@@ -1,13 +1,16 @@
 //! Brings unsynced watchers up to date in bounded steps through the history.
 //!
-//! A step reads one chunk of history for one watcher, the *leader*, and also serves other watchers of the same range whose
-//! next revision is in that chunk. The read borrows nothing from the hub, so another thread can run it.
+//! A step reads one chunk of history for one watcher, the *leader*, and also serves other watchers
+//! of the same range whose next revision is in that chunk. The read borrows nothing from the hub,
+//! so another thread can run it.
 //!
 //! Invariants:
 //! - A chunk has whole main revisions, and none after the hub's revision: those arrive live.
-//! - A watcher advances only if its stream has accepted the delivery, and is synced once it has passed the hub's revision.
+//! - A watcher advances only if its stream has accepted the delivery, and is synced once it has
+//!   passed the hub's revision.
 //! - The result of a read is used only if its leader still needs exactly that range and revision.
-//! - A watcher whose next change is compacted or corrupt is ended with that reason. It never skips the change.
+//! - A watcher whose next change is compacted or corrupt is ended with that reason. It never skips
+//!   the change.
 
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -24,10 +27,12 @@ use etcd_storage::store::StoreError;
 
 /// Size of records after which a step ends.
 const STEP_BYTES_MAX: usize = 1 << 20;
-/// While more streams are catching up, steps shrink in proportion, by at most this divisor: each stream holds a step or two.
+/// While more streams are catching up, steps shrink in proportion, by at most this divisor: each
+/// stream holds a step or two.
 const FULL_STEP_STREAMS_MAX: usize = 32;
 const STEP_DIVISOR_MAX: usize = 64;
-/// Whatever the others do, a step may be this fraction of the history that its stream has taken. A stalled stream takes none.
+/// Whatever the others do, a step may be this fraction of the history that its stream has taken. A
+/// stalled stream takes none.
 const EARNED_STEP_PART: usize = 32;
 /// Maximum number of watchers examined, and of events delivered, per step.
 const STEP_WATCHERS_MAX: usize = 4096;
@@ -115,9 +120,9 @@ impl HistoryRead {
 }
 
 impl Hub {
-    /// Performs one step: serves the next watcher of the next stream that is behind, together with others of the same
-    /// range that need the same part of the history. Does nothing unless a stream with room is behind. `view` must not
-    /// be older than the hub's revision.
+    /// Performs one step: serves the next watcher of the next stream that is behind, together with
+    /// others of the same range that need the same part of the history. Does nothing unless a
+    /// stream with room is behind. `view` must not be older than the hub's revision.
     pub fn catch_up(&mut self, view: &View, outbox: &mut impl Outbox) -> Result<(), MvccError> {
         match self.begin_catch_up(view, outbox) {
             Some(read) => self.finish_catch_up(read.run(view), view, outbox),
@@ -170,8 +175,8 @@ impl Hub {
         Ok(())
     }
 
-    /// Whether a watcher still needs a read: another one may have served it. Slots are reused, but the history of a range is the same
-    /// for any watcher.
+    /// Whether a watcher still needs a read: another one may have served it. Slots are reused, but
+    /// the history of a range is the same for any watcher.
     pub fn wants(&self, read: &HistoryRead) -> bool {
         let stream = self.streams.get(read.stream as usize);
         stream.is_some_and(|it| it.unsynced.contains(&(read.from, read.leader)))
@@ -266,7 +271,8 @@ impl Hub {
         }
     }
 
-    /// The leader, and other watchers of its range that need part of these changes and none before them.
+    /// The leader, and other watchers of its range that need part of these changes and none before
+    /// them.
     fn choose(&self, leader: u32, from: i64, chunk: &HistoryChunk) -> Vec<(i64, u32)> {
         let mut chosen = vec![(from, leader)];
         let chosen_max = (STEP_EVENTS_MAX / chunk.changes.len().max(1)).max(1);

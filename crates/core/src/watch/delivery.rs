@@ -1,8 +1,8 @@
 //! Messages from the hub to a stream, and the encoding of events.
 //!
-//! An event is encoded as a complete `events` field of a watch response, around the stored record. A delivery holds a
-//! shared list of such fields and, for each watcher, indices into it, so fan-out copies no event. A part has whole main
-//! revisions of one watcher.
+//! An event is encoded as a complete `events` field of a watch response, around the stored record.
+//! A delivery holds a shared list of such fields and, for each watcher, indices into it, so fan-out
+//! copies no event. A part has whole main revisions of one watcher.
 
 use std::sync::{Arc, Weak};
 
@@ -47,7 +47,8 @@ pub enum Delivery {
         watch_id: i64,
         compact_revision: i64,
     },
-    /// A watcher ended because the value of a change it had not received yet is corrupt on this member's disk.
+    /// A watcher ended because the value of a change it had not received yet is corrupt on this
+    /// member's disk.
     Damaged {
         watch_id: i64,
         /// The revision of the change.
@@ -81,7 +82,8 @@ pub struct Events {
     pub shares: Vec<u32>,
     /// How `shares` is divided among the watchers.
     pub parts: Vec<Part>,
-    /// What `fields` still lack, by ascending field; see [`complete`]. Empty if this stream needs none of it.
+    /// What `fields` still lack, by ascending field; see [`complete`]. Empty if this stream needs
+    /// none of it.
     pub unread: Vec<UnreadPrevious>,
 }
 
@@ -93,7 +95,8 @@ pub struct UnreadPrevious {
     pub(super) record_bytes: u32,
 }
 
-/// Reads the previous pairs that some fields lack, and adds them, except those that are compacted or corrupt.
+/// Reads the previous pairs that some fields lack, and adds them, except those that are compacted
+/// or corrupt.
 pub fn complete(
     fields: &mut [Bytes],
     unread: &[UnreadPrevious],
@@ -135,7 +138,8 @@ pub struct Part {
     pub events: u32,
     /// The main revision of its first event, if it has any.
     pub first_revision: i64,
-    /// The revision in the header of its response. With this part, the watcher has all its events up to there.
+    /// The revision in the header of its response. With this part, the watcher has all its events
+    /// up to there.
     pub revision: i64,
 }
 
@@ -168,7 +172,8 @@ impl<'a> EventBatch<'a> {
         }
     }
 
-    /// Gives a stream a list of its own fields, unless they are half of the batch, and records the previous pairs that it waits for.
+    /// Gives a stream a list of its own fields, unless they are half of the batch, and records the
+    /// previous pairs that it waits for.
     pub(super) fn narrow(&mut self, events: &mut Events) {
         if self.fields.len() == 1 {
             events.unread = self.unread.to_vec();
@@ -280,8 +285,8 @@ impl Delivery {
     }
 }
 
-/// Encodes an event as a field of a watch response. `record` is the stored pair; the event of a deletion only has the
-/// key and revision.
+/// Encodes an event as a field of a watch response. `record` is the stored pair; the event of a
+/// deletion only has the key and revision.
 pub(super) fn encode_event(row: &RevisionRow, record: &[u8], prev: Option<&[u8]>) -> Vec<u8> {
     let main_revision = row.revision.main as u64;
     let kv_bytes = if row.tombstone {

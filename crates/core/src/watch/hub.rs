@@ -1,14 +1,16 @@
 //! The hub: manages streams and watchers, and distributes live changes.
 //!
-//! Watchers and streams live in slabs and refer to each other by slot. For each revision, the index yields the synced
-//! watchers of every changed key. An event is encoded once with and once without its previous pair, as needed, and the
-//! deliveries of all streams share those bytes.
+//! Watchers and streams live in slabs and refer to each other by slot. For each revision, the index
+//! yields the synced watchers of every changed key. An event is encoded once with and once without
+//! its previous pair, as needed, and the deliveries of all streams share those bytes.
 //!
 //! Invariants, which [`Hub::check_invariants`] checks in tests:
-//! - A synced watcher is in `live`. Any other is in `behind`, and in its stream's `unsynced` set under its `next`.
+//! - A synced watcher is in `live`. Any other is in `behind`, and in its stream's `unsynced` set
+//!   under its `next`.
 //! - A watcher is in `future` exactly if its start revision has not been reached.
 //! - A stream is in `ready` at most once.
-//! - A stream with unsynced watchers is in `ready`, lacks room, or is reading, so none is forgotten.
+//! - A stream with unsynced watchers is in `ready`, lacks room, or is reading, so none is
+//!   forgotten.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -50,7 +52,8 @@ pub struct Hub {
     /// Groups the unsynced watchers by range, so that they can share a read.
     behind: Index,
     pub(super) streams: Slab<Stream>,
-    /// Streams that have room and watchers that are behind, each listed once. The first one gets the next step.
+    /// Streams that have room and watchers that are behind, each listed once. The first one gets
+    /// the next step.
     pub(super) ready: VecDeque<u32>,
     /// Streams that have rejected history since they were drained.
     pub(super) backlogged: BTreeSet<u32>,
@@ -71,8 +74,8 @@ pub(super) struct Stream {
     pub(super) unsynced: BTreeSet<(i64, u32)>,
     /// The watcher served in this stream's last catch-up step; the next step starts after it.
     pub(super) cursor: (i64, u32),
-    /// The hub's revision at the start of the current round. Watchers that fall behind later wait for the next round;
-    /// otherwise those that keep falling behind would be the only ones served.
+    /// The hub's revision at the start of the current round. Watchers that fall behind later wait
+    /// for the next round; otherwise those that keep falling behind would be the only ones served.
     pub(super) round: i64,
     /// Size of the history that it has taken since all its watchers last caught up.
     pub(super) history_bytes: usize,
@@ -138,7 +141,8 @@ impl Hub {
         hub
     }
 
-    /// From now on, events may lack previous pairs, which the outbox must add with [`complete`](super::complete).
+    /// From now on, events may lack previous pairs, which the outbox must add with
+    /// [`complete`](super::complete).
     pub fn defer_cold_reads(&mut self) {
         self.scratch.defers_cold_reads = true;
     }
@@ -340,8 +344,8 @@ impl Hub {
         }
     }
 
-    /// Handles a stream's progress interval: synced watchers that requested notifications and have received nothing
-    /// since the last interval are sent their progress, all in one delivery.
+    /// Handles a stream's progress interval: synced watchers that requested notifications and have
+    /// received nothing since the last interval are sent their progress, all in one delivery.
     pub fn progress_interval(&mut self, id: StreamId, outbox: &mut impl Outbox) {
         let Some(stream) = self.streams.get_mut(id.0 as usize) else {
             return;
@@ -388,8 +392,8 @@ impl Hub {
         self.mark_ready(id.0);
     }
 
-    /// Retracts those of the last deliveries of a stream that are retractable. Their watchers catch up from history after
-    /// [`Hub::drained`], unless one of the other deliveries has ended them.
+    /// Retracts those of the last deliveries of a stream that are retractable. Their watchers catch
+    /// up from history after [`Hub::drained`], unless one of the other deliveries has ended them.
     pub fn retract(&mut self, id: StreamId, deliveries: &[Delivery]) {
         let Some(stream) = self.streams.get_mut(id.0 as usize) else {
             return;
@@ -432,9 +436,9 @@ impl Hub {
         }
     }
 
-    /// Publishes the changes of the next main revision. Changes published before are ignored; if revisions are skipped,
-    /// changes were lost, which is handled like [`Hub::skip_to`]. `view` must not be older than that revision. After an
-    /// error the hub must not be used any more.
+    /// Publishes the changes of the next main revision. Changes published before are ignored; if
+    /// revisions are skipped, changes were lost, which is handled like [`Hub::skip_to`]. `view`
+    /// must not be older than that revision. After an error the hub must not be used any more.
     pub fn notify(
         &mut self,
         changes: &[Change],
@@ -468,8 +472,8 @@ impl Hub {
         Ok(())
     }
 
-    /// Moves the hub to `revision` without publishing the changes (because a snapshot was installed,
-    /// or there were no watchers). Watchers catch up from history.
+    /// Moves the hub to `revision` without publishing the changes (because a snapshot was
+    /// installed, or there were no watchers). Watchers catch up from history.
     pub fn skip_to(&mut self, revision: i64) {
         if revision <= self.revision {
             return;
@@ -546,8 +550,9 @@ impl Hub {
         }
     }
 
-    /// Sends the matched events, which are all up to `revision`, in one delivery per stream. Returns the watchers whose stream had
-    /// no room. `several` means that a watcher may have matched more than once.
+    /// Sends the matched events, which are all up to `revision`, in one delivery per stream.
+    /// Returns the watchers whose stream had no room. `several` means that a watcher may have
+    /// matched more than once.
     pub(super) fn deliver(
         &mut self,
         revision: i64,
@@ -639,7 +644,8 @@ impl Hub {
 }
 
 impl Stream {
-    /// The ID for a new watcher: the requested one if it is free, or the next free one if none was requested.
+    /// The ID for a new watcher: the requested one if it is free, or the next free one if none was
+    /// requested.
     fn free_watch_id(&mut self, asked: i64) -> Option<i64> {
         if asked != 0 {
             return (!self.watchers.contains_key(&asked)).then_some(asked);
@@ -675,8 +681,8 @@ impl Scratch {
         found.map_or(0, |at| self.unread[at].record_bytes as usize)
     }
 
-    /// Encodes the event of one change for the hits from `first_hit` on, which say whether the previous pair is wanted:
-    /// with and without that pair, as needed.
+    /// Encodes the event of one change for the hits from `first_hit` on, which say whether the
+    /// previous pair is wanted: with and without that pair, as needed.
     pub(super) fn encode(
         &mut self,
         first_hit: usize,
@@ -711,8 +717,8 @@ impl Scratch {
         Ok(())
     }
 
-    /// A key's pair before the main revision of a change, for the next field; `None` if the change created the key, or if the pair
-    /// is compacted, corrupt or left unread.
+    /// A key's pair before the main revision of a change, for the next field; `None` if the change
+    /// created the key, or if the pair is compacted, corrupt or left unread.
     fn previous(&mut self, row: &RevisionRow, view: &View) -> Result<Option<Bytes>, MvccError> {
         let (main, values) = (row.revision.main, view.values());
         if !row.tombstone && row.create_revision == main {

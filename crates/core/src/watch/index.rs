@@ -1,7 +1,7 @@
 //! Finds the watchers of a key: single keys in a hash table, intervals in a [`RangeTree`].
 //!
-//! A watcher is in at most one index. Watchers of the same range are linked in a ring, so a table entry takes four bytes, and one lookup finds a thousand
-//! watchers of a key.
+//! A watcher is in at most one index. Watchers of the same range are linked in a ring, so a table
+//! entry takes four bytes, and one lookup finds a thousand watchers of a key.
 
 use std::hash::BuildHasher;
 

@@ -1,8 +1,9 @@
 //! The distinct ranges being watched, organised so that those containing a key are found quickly.
 //!
-//! This is a treap sorted by start and then end. Every node knows which node below it has the highest end, so a search
-//! skips all subtrees that end before the key: O(log n + number of ranges found). Watchers of the same range share a
-//! node and are linked in a ring that starts at the node's `head`. The bounds are stored in the watchers.
+//! This is a treap sorted by start and then end. Every node knows which node below it has the
+//! highest end, so a search skips all subtrees that end before the key: O(log n + number of ranges
+//! found). Watchers of the same range share a node and are linked in a ring that starts at the
+//! node's `head`. The bounds are stored in the watchers.
 
 use std::cmp::Ordering;
 

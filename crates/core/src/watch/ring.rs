@@ -1,10 +1,12 @@
-//! Rings of watchers: those of the same range are linked with each other, so that an index names only one of them.
+//! Rings of watchers: those of the same range are linked with each other, so that an index names
+//! only one of them.
 
 use slab::Slab;
 
 use super::watcher::Watcher;
 
-/// Appends a watcher to the ring that starts at `head`, or starts a new ring if it is the head itself.
+/// Appends a watcher to the ring that starts at `head`, or starts a new ring if it is the head
+/// itself.
 pub(super) fn join(watchers: &mut Slab<Watcher>, head: u32, watcher: u32) {
     let last = if head == watcher {
         head

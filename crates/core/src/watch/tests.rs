@@ -1,4 +1,5 @@
-//! Tests the hub against a model: every watcher receives exactly the part of the history that it requested.
+//! Tests the hub against a model: every watcher receives exactly the part of the history that it
+//! requested.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -278,7 +279,8 @@ impl World {
         }
     }
 
-    /// Checks that the received events are the beginning of the expected ones, and complete up to `to`.
+    /// Checks that the received events are the beginning of the expected ones, and complete up to
+    /// `to`.
     fn check(past: &Past, watcher: &Expected, to: Option<i64>) {
         let upper = to.unwrap_or(i64::MAX);
         let mut slice = Self::slice(past, &watcher.request, watcher.from, upper);

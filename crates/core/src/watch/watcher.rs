@@ -22,7 +22,8 @@ enum RangeKind {
 }
 
 impl WatchRange {
-    /// Follows the rules of range requests, except that an empty key is the lowest key. `None` if the range is empty.
+    /// Follows the rules of range requests, except that an empty key is the lowest key. `None` if
+    /// the range is empty.
     pub(super) fn new(key: &[u8], range_end: &[u8]) -> Option<Self> {
         let key = if key.is_empty() { &[0] } else { key };
         let kind = match range_end {
@@ -72,8 +73,8 @@ impl WatchRange {
 #[derive(Debug)]
 pub struct Watcher {
     pub(super) range: WatchRange,
-    /// The next main revision it needs. Not updated while it is synced, unless this is in the future: everything up to
-    /// the hub's revision has been delivered.
+    /// The next main revision it needs. Not updated while it is synced, unless this is in the
+    /// future: everything up to the hub's revision has been delivered.
     pub(super) next: i64,
     pub(super) watch_id: i64,
     pub(super) stream: u32,

@@ -5,7 +5,8 @@ use rand::prelude::*;
 
 use super::model::{Op, Span};
 
-/// Numbers of keys that fill a leaf, an inner node or a batch of reads, with either set of constants.
+/// Numbers of keys that fill a leaf, an inner node or a batch of reads, with either set of
+/// constants.
 const KEYS_BOUNDARIES: [usize; 12] = [6, 8, 40, 46, 56, 128, 560, 720, 1024, 7840, 10_800, 32_768];
 /// Numbers of rows that fill a history's log or block, or a batch of changes.
 const ROWS_BOUNDARIES: [usize; 7] = [12, 64, 128, 256, 512, 1024, 4096];

@@ -16,7 +16,8 @@ use member::Member;
 use model::{Model, Op, Span};
 use run::{RARE_PATHS, Run, verify_stored};
 
-/// Runs `count` seeds. Every `large_every`th seed has `keys_max` keys; the others draw up to a tenth of that.
+/// Runs `count` seeds. Every `large_every`th seed has `keys_max` keys; the others draw up to a
+/// tenth of that.
 fn run_seeds(
     first: u64,
     count: u64,
@@ -73,7 +74,8 @@ fn run_workloads(limits: &'static StoreLimits) {
     }
 }
 
-/// Earlier releases could keep any older revision of a key, or none, instead of the one at the compact revision.
+/// Earlier releases could keep any older revision of a key, or none, instead of the one at the
+/// compact revision.
 #[test]
 fn a_wrongly_pruned_database_opens_and_a_compaction_repairs_it() {
     let op = |is_put| {

@@ -1,4 +1,5 @@
-//! Whatever order the keys were written in, a request reads little more from the file than it returns.
+//! Whatever order the keys were written in, a request reads little more from the file than it
+//! returns.
 
 use std::collections::BTreeSet;
 

@@ -28,7 +28,8 @@ pub const RARE_PATHS: [&str; 13] = [
     "streamed snapshot",
     "resumed compaction",
 ];
-/// Counting all keys at all revisions is quadratic. Beyond this product, only every nth revision is counted.
+/// Counting all keys at all revisions is quadratic. Beyond this product, only every nth revision is
+/// counted.
 const COUNTED_KEYS_MAX: usize = 200_000;
 
 pub struct Run {

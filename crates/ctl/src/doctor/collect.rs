@@ -95,7 +95,8 @@ fn authority(text: &str) -> String {
     Endpoint::parse(text).authority
 }
 
-/// The first client URL of every member not covered by the given endpoints: other clients will use it.
+/// The first client URL of every member not covered by the given endpoints: other clients will use
+/// it.
 fn unnamed(facts: &Facts) -> Vec<String> {
     let given = facts.endpoints.iter().map(|it| authority(&it.endpoint));
     let given: Vec<_> = given.collect();
@@ -173,7 +174,8 @@ async fn serves_plaintext(spec: &Spec, timeout: Duration) -> bool {
     )
 }
 
-/// A client without log output, as its failures are reported as facts; and why the login failed, if it did.
+/// A client without log output, as its failures are reported as facts; and why the login failed, if
+/// it did.
 async fn quiet_client(
     spec: &Spec,
     tls: Option<Arc<tls::Client>>,
@@ -201,7 +203,8 @@ async fn ask_client(client: &Client, facts: &mut EndpointFacts, deadline: Deadli
             return;
         }
     }
-    // Before the read, which uses up the deadline if there is no leader. etcd and older releases lack the call.
+    // Before the read, which uses up the deadline if there is no leader. etcd and older releases
+    // lack the call.
     if let Ok(response) = client.backups(BackupsRequest {}, deadline).await {
         facts.backups = response.backups;
     }

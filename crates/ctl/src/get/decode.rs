@@ -1,5 +1,5 @@
-//! `get --decode`: values in readable form. JSON is indented; protobuf values of Kubernetes are shown with kind,
-//! metadata and numbered fields; other bytes are quoted.
+//! `get --decode`: values in readable form. JSON is indented; protobuf values of Kubernetes are
+//! shown with kind, metadata and numbered fields; other bytes are quoted.
 
 use etcd_base::go::{escape_controls, quote};
 use etcd_base::pb::{EncodedField, KeyValue};

@@ -228,7 +228,8 @@ fn sorting(order: &str, target: &str) -> Result<(SortOrder, SortTarget), Failure
         "VERSION" => SortTarget::Version,
         _ => return Err(bad("target", target)),
     };
-    // The server returns keys in ascending order anyway; requesting it would make the server sort them.
+    // The server returns keys in ascending order anyway; requesting it would make the server sort
+    // them.
     Ok(match (sort_order, sort_target) {
         (SortOrder::Ascend, SortTarget::Key) => (SortOrder::None, SortTarget::Key),
         sorting => sorting,

@@ -1,4 +1,5 @@
-//! `get --tree`: keys as a tree split at slashes, with the number of keys and bytes under each branch.
+//! `get --tree`: keys as a tree split at slashes, with the number of keys and bytes under each
+//! branch.
 
 use bytes::Bytes;
 use etcd_base::go::HumanBytes;
@@ -97,9 +98,9 @@ fn draw_sizes(keys: impl Iterator<Item = (Bytes, u64)>) -> String {
     out
 }
 
-/// The tree of a large range, without reading a value: the server knows the sizes of all records, which have a few bytes more
-/// than keys and values. `None` if there is little, if something else is asked for, or if the server is upstream etcd or an
-/// earlier release.
+/// The tree of a large range, without reading a value: the server knows the sizes of all records,
+/// which have a few bytes more than keys and values. `None` if there is little, if something else
+/// is asked for, or if the server is upstream etcd or an earlier release.
 pub(super) async fn without_values(
     client: &Client,
     request: &RangeRequest,

@@ -1,7 +1,9 @@
-//! Applies a plan in transactions, each guarded by the revisions that its keys had when they were compared.
+//! Applies a plan in transactions, each guarded by the revisions that its keys had when they were
+//! compared.
 //!
-//! The guards make a transaction safe to retry. When they fail, the keys are read. A key that already has the target value is
-//! done, which also covers lost responses; a key with another revision is a conflict; the rest are written again.
+//! The guards make a transaction safe to retry. When they fail, the keys are read. A key that
+//! already has the target value is done, which also covers lost responses; a key with another
+//! revision is a conflict; the rest are written again.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +26,8 @@ const OVERHEAD_BYTES: usize = 48;
 /// Number of attempts in a row that settle no key.
 const ATTEMPTS_MAX: u32 = 15;
 
-/// Records the status of each write in the plan as it goes. `progress` gets the number of settled keys.
+/// Records the status of each write in the plan as it goes. `progress` gets the number of settled
+/// keys.
 pub(super) async fn apply(
     cluster: &impl Writable,
     plan: &mut RestorePlan,
@@ -40,7 +43,8 @@ pub(super) async fn apply(
         let (mut batch, mut bytes) = (Vec::<&mut Difference>::new(), 0);
         while let Some(next) = pending.pop_if(|next| {
             batch.first().is_none_or(|first| {
-                // In a prefix that is over its limit, a transaction's deletions do not make up for its puts.
+                // In a prefix that is over its limit, a transaction's deletions do not make up for
+                // its puts.
                 let is_alike = !shrinks_first || first.grows() == next.grows();
                 is_alike && batch.len() < keys_max && bytes + size(next) <= bytes_max
             })

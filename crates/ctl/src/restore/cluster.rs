@@ -1,4 +1,5 @@
-//! The cluster interface of a restore, which tests implement with a model, and the classification of its errors.
+//! The cluster interface of a restore, which tests implement with a model, and the classification
+//! of its errors.
 
 use std::time::Duration;
 
@@ -61,7 +62,8 @@ impl Writable for Connected {
     }
 }
 
-/// Whether a request or its response exceeds a limit of the server or the client. Servers do not report their limits.
+/// Whether a request or its response exceeds a limit of the server or the client. Servers do not
+/// report their limits.
 pub(super) fn is_too_large(error: &Error) -> bool {
     error.is("etcdserver: too many operations in txn request")
         || error.is("etcdserver: request is too large")

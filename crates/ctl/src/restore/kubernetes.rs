@@ -37,7 +37,8 @@ pub(super) async fn select(
     Ok(disjoint(selection))
 }
 
-/// The name of the object at this path, if it is in the namespace. Events have expiring leases, and are left out.
+/// The name of the object at this path, if it is in the namespace. Events have expiring leases, and
+/// are left out.
 fn object_name<'a>(path: &'a str, namespace: &str) -> Option<&'a str> {
     let (first, mut rest) = path
         .split_once('/')

@@ -101,7 +101,8 @@ fn empty(flag: &str) -> Failure {
     Failure::args(format!("--{flag} is empty: is a shell variable not set?"))
 }
 
-/// Parses the command line again, flag by flag: list flags would split keys at commas, and text flags keep one value.
+/// Parses the command line again, flag by flag: list flags would split keys at commas, and text
+/// flags keep one value.
 fn selection(invocation: &Invocation) -> Result<Vec<Selector>, Failure> {
     let mut selectors = Vec::new();
     let mut rest = invocation.argv.get(1..).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Compares the source with the cluster, page by page.
 //!
-//! The plan holds the values to be written, because the history that they come from may be compacted while the user reads
-//! the difference. Keys that are equal are only counted.
+//! The plan holds the values to be written, because the history that they come from may be
+//! compacted while the user reads the difference. Keys that are equal are only counted.
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, VecDeque};
@@ -15,9 +15,11 @@ use etcd_base::pb::{KeyValue, KeyValueFields};
 use etcd_cli::exit::Failure;
 use etcd_client::Error;
 
-/// Number of keys in the first page. Pages grow from there, since the size of the values is not known yet.
+/// Number of keys in the first page. Pages grow from there, since the size of the values is not
+/// known yet.
 const FIRST_PAGE_KEYS: i64 = 2;
-/// Upstream etcd counts the rest of the range for every page, so small pages would take quadratic time.
+/// Upstream etcd counts the rest of the range for every page, so small pages would take quadratic
+/// time.
 const PAGE_KEYS_MAX: i64 = 8192;
 /// Size of a page above which the next one is smaller.
 const PAGE_BYTES: usize = 8 << 20;

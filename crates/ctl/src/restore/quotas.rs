@@ -1,4 +1,5 @@
-//! Checks a plan against prefix quotas before anything is written. Otherwise a restore could delete keys and then get stuck.
+//! Checks a plan against prefix quotas before anything is written. Otherwise a restore could delete
+//! keys and then get stuck.
 
 use tonic::Code;
 
@@ -9,7 +10,8 @@ use etcd_base::pb::inspectpb::{Quota, QuotasRequest};
 use etcd_cli::exit::Failure;
 use etcd_client::Error;
 
-/// Bounds for what a record adds to its key and value. Growth is underestimated, so that no restore that fits is rejected.
+/// Bounds for what a record adds to its key and value. Growth is underestimated, so that no restore
+/// that fits is rejected.
 const RECORD_BYTES_MIN: u64 = 8;
 const RECORD_BYTES_MAX: u64 = 56;
 

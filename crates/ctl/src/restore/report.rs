@@ -1,4 +1,5 @@
-//! What a restore prints: bounded lists for people, and everything as JSON. Values are never printed: they may be secrets.
+//! What a restore prints: bounded lists for people, and everything as JSON. Values are never
+//! printed: they may be secrets.
 
 use std::fmt::Write as _;
 use std::io::{BufWriter, Write as _};

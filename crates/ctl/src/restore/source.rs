@@ -1,4 +1,5 @@
-//! The earlier state: a revision in the cluster's own history, or in a database recovered from a snapshot or an archive.
+//! The earlier state: a revision in the cluster's own history, or in a database recovered from a
+//! snapshot or an archive.
 
 use std::fmt::Write as _;
 use std::fs::{self, Permissions};
@@ -113,7 +114,8 @@ impl<'a> RestoreSource<'a> {
         self.origin
     }
 
-    /// A proxy with a namespace may rewrite the keys of reads but not those of the search for a time.
+    /// A proxy with a namespace may rewrite the keys of reads but not those of the search for a
+    /// time.
     async fn expect_keys(&self, selection: &[Selector], expected: i64) -> Result<(), Failure> {
         let mut keys = 0;
         for selector in selection {

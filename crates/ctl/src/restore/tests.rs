@@ -1,4 +1,5 @@
-//! Plans and applies restores against a model of a cluster with other writers, expiring leases, limits and failures.
+//! Plans and applies restores against a model of a cluster with other writers, expiring leases,
+//! limits and failures.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -196,7 +197,8 @@ fn is_selected(key: &[u8]) -> bool {
     key.starts_with(b"/a/") || key == b"/b1"
 }
 
-/// Returns the plan, and whether it ran to its end. Checks that it overwrote only what it had shown.
+/// Returns the plan, and whether it ran to its end. Checks that it overwrote only what it had
+/// shown.
 fn restore(
     source: &View,
     cluster: &RefCell<Model>,

@@ -112,7 +112,8 @@ pub(super) async fn read(members: &[Watched], timeout: Duration) -> Result<Load,
     Ok(load)
 }
 
-/// Sorts by the time of each user, or of each host without one, so that spreading its load over the members does not hide it.
+/// Sorts by the time of each user, or of each host without one, so that spreading its load over the
+/// members does not hide it.
 fn rank(clients: &mut [Client]) {
     let owner = |client: &Client| match client.address.parse::<SocketAddr>() {
         _ if !client.user.is_empty() => (client.user.clone(), String::new()),

@@ -1,8 +1,8 @@
 //! `top`: live activity of the members.
 //!
-//! At every interval each member is asked for its status and metrics; rates and latencies are computed between two
-//! readings. On a terminal the table is redrawn continuously. Otherwise, and as JSON, it is printed once after one
-//! interval.
+//! At every interval each member is asked for its status and metrics; rates and latencies are
+//! computed between two readings. On a terminal the table is redrawn continuously. Otherwise, and
+//! as JSON, it is printed once after one interval.
 
 mod clients;
 mod prefixes;
@@ -154,8 +154,8 @@ async fn members(
         let config = spec.at(url).quiet().config()?;
         let endpoint = Endpoint::parse(url);
         let tls = endpoint.tls(config.tls.clone())?;
-        // Reuses the login of the first client: its token is valid for the whole cluster if it is one that members
-        // share.
+        // Reuses the login of the first client: its token is valid for the whole cluster if it is
+        // one that members share.
         let client = client.at_with(config)?;
         watched.push(Watched {
             is_peer_port: etcd_doctor::is_peer_port(&member, url),

@@ -1,7 +1,8 @@
 //! Key prefixes, and how long it takes to count the keys under them.
 //!
-//! Servers do not report latencies by prefix. Counting the keys of a prefix uses the same index as reading them, so the
-//! time it takes shows which prefixes are expensive, at the cost of one small request each.
+//! Servers do not report latencies by prefix. Counting the keys of a prefix uses the same index as
+//! reading them, so the time it takes shows which prefixes are expensive, at the cost of one small
+//! request each.
 
 use bytes::Bytes;
 use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse};
@@ -58,7 +59,8 @@ pub(super) async fn slowest(client: &Client) -> Vec<Counted> {
     counted
 }
 
-/// The prefixes with most keys; `None` if the server is upstream etcd or an earlier release, which do not report them.
+/// The prefixes with most keys; `None` if the server is upstream etcd or an earlier release, which
+/// do not report them.
 async fn largest(client: &Client) -> Option<Vec<Vec<u8>>> {
     let level = async |prefix| {
         let request = LevelRequest {
@@ -144,7 +146,8 @@ fn deadline() -> Deadline {
     Some(tokio::time::Instant::now() + TIMEOUT)
 }
 
-/// The key up to its second slash, not counting a leading one; a key with fewer slashes is its own prefix.
+/// The key up to its second slash, not counting a leading one; a key with fewer slashes is its own
+/// prefix.
 fn prefix_of(key: &[u8]) -> Vec<u8> {
     let slashes = (1..key.len()).filter(|at| key[*at] == b'/');
     match slashes.take(DEPTH).last() {

@@ -157,7 +157,8 @@ fn milliseconds(seconds: f64) -> String {
     }
 }
 
-/// Makes columns as wide as their widest cell; only the first is left-aligned. The first line is the head.
+/// Makes columns as wide as their widest cell; only the first is left-aligned. The first line is
+/// the head.
 pub(super) fn set_fetched<const N: usize>(out: &mut String, lines: &[[String; N]]) {
     let (bold, end) = bold();
     let width = |column: usize| {

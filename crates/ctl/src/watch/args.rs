@@ -1,7 +1,8 @@
-//! The arguments of `watch`: `[key] [range_end] [-- command…]`, where the key may come from the environment.
+//! The arguments of `watch`: `[key] [range_end] [-- command…]`, where the key may come from the
+//! environment.
 //!
-//! Flags, and with them the `--`, have already been removed from the arguments; where the command begins is determined
-//! from the raw command line. The odd cases are etcd's.
+//! Flags, and with them the `--`, have already been removed from the arguments; where the command
+//! begins is determined from the raw command line. The odd cases are etcd's.
 
 use etcd_cli::{Arg, Flags};
 

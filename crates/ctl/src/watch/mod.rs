@@ -1,4 +1,5 @@
-//! `watch`: prints changes as they happen, runs a command for each, or reads watches from standard input.
+//! `watch`: prints changes as they happen, runs a command for each, or reads watches from standard
+//! input.
 
 mod args;
 
@@ -136,7 +137,8 @@ async fn run_for_each(response: &WatchResponse, command: &[Arg]) -> Result<(), F
     Ok(())
 }
 
-/// Reads `watch …` and `progress` lines from standard input. All watches share one stream, to which `progress` refers.
+/// Reads `watch …` and `progress` lines from standard input. All watches share one stream, to which
+/// `progress` refers.
 async fn interactive(
     mut invocation: Invocation,
     environment: &args::Environment,

@@ -1,10 +1,10 @@
 //! Determines the cluster membership.
 //!
-//! etcd has two lists of members: the one of its v2 store, in `.snap` files and in the log after them, and the
-//! `members` bucket of its database. Up to 3.5 the first is what etcd uses, and some releases of 3.5 never updated the
-//! second. From 3.6 on it is the other way round. In both, `--force-new-cluster` could leave removed members in the
-//! database. Raft's configuration is right in all versions, so it decides who votes; the lists only supply names and
-//! addresses.
+//! etcd has two lists of members: the one of its v2 store, in `.snap` files and in the log after
+//! them, and the `members` bucket of its database. Up to 3.5 the first is what etcd uses, and some
+//! releases of 3.5 never updated the second. From 3.6 on it is the other way round. In both,
+//! `--force-new-cluster` could leave removed members in the database. Raft's configuration is right
+//! in all versions, so it decides who votes; the lists only supply names and addresses.
 
 use std::collections::BTreeSet;
 
@@ -109,10 +109,11 @@ pub(super) fn changed_by(entries: &[Entry]) -> (BTreeSet<u64>, BTreeSet<u64>) {
     (added, removed)
 }
 
-/// Raft's configuration after `applied`, the entries that follow a snapshot record with the configuration `marked`.
+/// Raft's configuration after `applied`, the entries that follow a snapshot record with the
+/// configuration `marked`.
 ///
-/// It is the one `stored` in the database, unless those entries cannot have led there: `etcdutl snapshot restore` leaves the previous
-/// cluster's in the database until the next change.
+/// It is the one `stored` in the database, unless those entries cannot have led there:
+/// `etcdutl snapshot restore` leaves the previous cluster's in the database until the next change.
 pub(super) fn configuration<'a>(
     stored: &'a ConfState,
     marked: Option<&'a ConfState>,

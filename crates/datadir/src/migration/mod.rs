@@ -5,13 +5,15 @@
 //! converted: this server then continues with the same log as the same member, and other members
 //! notice nothing.
 //!
-//! - [`read()`] finds out what a directory holds, without changing anything: an [`UpstreamMember`], or a [`Rejection`]
-//!   that says what to do. It copes with whatever state etcd was left in.
-//! - `members` decides who belongs to the cluster. Neither of etcd's two lists is right in all versions.
+//! - [`read()`] finds out what a directory holds, without changing anything: an [`UpstreamMember`],
+//!   or a [`Rejection`] that says what to do. It copes with whatever state etcd was left in.
+//! - `members` decides who belongs to the cluster. Neither of etcd's two lists is right in all
+//!   versions.
 //! - [`UpstreamMember::import`] builds this server's database from it.
 //! - [`write()`] converts in the opposite direction.
 //! - [`snap_file`] reads and writes etcd's `.snap` files.
-//! - [`summarize`] reads the membership from those files and the log, also of a member of this server.
+//! - [`summarize`] reads the membership from those files and the log, also of a member of this
+//!   server.
 //!
 //! Deliberately absent: keys of the v2 API. Data that has any is rejected, unless the operator
 //! agrees to lose them.

@@ -1,10 +1,12 @@
 //! Inspects a data directory of upstream etcd without modifying it.
 //!
-//! The database gives the state up to its last applied entry, and the log must continue from there. Either may be behind
-//! the other: a snapshot from the leader may not be installed yet, a power failure may have cost the end of the log, or an
-//! operator may have put a snapshot file in place. Each case is resolved, or rejected with a remedy.
+//! The database gives the state up to its last applied entry, and the log must continue from there.
+//! Either may be behind the other: a snapshot from the leader may not be installed yet, a power
+//! failure may have cost the end of the log, or an operator may have put a snapshot file in place.
+//! Each case is resolved, or rejected with a remedy.
 //!
-//! [`read()`] changes nothing. Only the methods of its result write, once the caller has decided to migrate.
+//! [`read()`] changes nothing. Only the methods of its result write, once the caller has decided to
+//! migrate.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -160,7 +162,8 @@ pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found,
     member(&log, database, is_placed, &snap_dir).map(|member| Found::Member(Box::new(member)))
 }
 
-/// `is_placed`: an operator has put the database there, so it says nothing about what the log should have.
+/// `is_placed`: an operator has put the database there, so it says nothing about what the log
+/// should have.
 fn member(
     log: &Log<'_>,
     database: Database,
@@ -244,8 +247,9 @@ fn member(
             .entries
             .partition_point(|entry| entry.index <= applied),
     );
-    // etcd 3.4 and its `snapshot restore` keep the configuration only in the `.snap` file. They do not update what later versions
-    // have recorded in the database, which then describes an earlier membership or another cluster.
+    // etcd 3.4 and its `snapshot restore` keep the configuration only in the `.snap` file. They do
+    // not update what later versions have recorded in the database, which then describes an earlier
+    // membership or another cluster.
     let marked = start.conf_state.clone().filter(|it| !it.voters.is_empty());
     let is_marked_by_3_4 = start.index > 0 && marked.is_none();
     // Any cluster has version 3.0 until all of its founders have started.
@@ -380,7 +384,8 @@ impl UpstreamMember {
         wal.sync().map(drop)
     }
 
-    /// Writes the `.snap` file for the record of [`UpstreamMember::extend_log`], if any. Tools cannot read the log from an earlier one.
+    /// Writes the `.snap` file for the record of [`UpstreamMember::extend_log`], if any. Tools
+    /// cannot read the log from an earlier one.
     pub fn write_snap_file(&self, disk: &dyn Disk, snap_dir: &Path) -> std::io::Result<()> {
         let (index, term) = self.applied;
         if self.log_start.is_none() || snap_file::read(disk, snap_dir, index, term).is_some() {
@@ -396,7 +401,8 @@ impl UpstreamMember {
         )
     }
 
-    /// Rejects a snapshot file that may not belong with the log, unless the operator forces a new cluster.
+    /// Rejects a snapshot file that may not belong with the log, unless the operator forces a new
+    /// cluster.
     pub fn check_snapshot(&self, is_forced: bool) -> Result<(), Rejection> {
         match self.doubt {
             Some(reason) if !is_forced => Err(Rejection::Unverified {
@@ -450,7 +456,8 @@ struct Log<'a> {
 }
 
 impl<'a> Log<'a> {
-    /// `applied` is the last entry in the database: it is committed, even if the log does not say so yet.
+    /// `applied` is the last entry in the database: it is committed, even if the log does not say
+    /// so yet.
     fn new(
         disk: &'a dyn Disk,
         wal_dir: &'a Path,

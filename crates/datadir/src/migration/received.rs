@@ -1,7 +1,8 @@
 //! The membership in a snapshot from an upstream leader.
 //!
-//! Up to etcd 3.5, the v2 store in the snapshot's message is authoritative, and the members in the database can be stale. Raft's
-//! configuration is derived from the latter here, so they are corrected during the import.
+//! Up to etcd 3.5, the v2 store in the snapshot's message is authoritative, and the members in the
+//! database can be stale. Raft's configuration is derived from the latter here, so they are
+//! corrected during the import.
 
 use super::snap_file::decode_tree;
 use etcd_base::pb::conf_state_eq;
@@ -11,7 +12,8 @@ use etcd_core::membership::{Member, Membership};
 use etcd_storage::bbolt::{BboltError, File};
 use etcd_storage::store::{Bucket, BucketWrite};
 
-/// The rows to write if the v2 store and the leader's configuration agree, and the database does not.
+/// The rows to write if the v2 store and the leader's configuration agree, and the database does
+/// not.
 pub fn member_corrections(
     file: &File,
     snapshot: &Snapshot,
@@ -34,7 +36,8 @@ fn corrections(stored: &Membership, snapshot: &Snapshot) -> Vec<BucketWrite> {
     let agrees =
         |it: &Membership| conf_state_eq(&it.conf_state(), snapshot.get_metadata().get_conf_state());
     let listed = Membership::from_iter(decode_tree(&snapshot.data).unwrap_or_default().members);
-    // A restore by etcd 3.4 keeps the removals of the previous cluster, whose IDs the new one may use again.
+    // A restore by etcd 3.4 keeps the removals of the previous cluster, whose IDs the new one may
+    // use again.
     let returned: Vec<_> = (listed.members().map(|it| MemberId(it.id)))
         .filter(|id| stored.is_removed(*id))
         .map(|id| BucketWrite::delete(Bucket::MembersRemoved, id.to_string()))

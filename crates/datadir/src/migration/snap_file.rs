@@ -1,6 +1,8 @@
-//! etcd's `.snap` files: raft's configuration as of an entry, and the members in the format of the v2 store.
+//! etcd's `.snap` files: raft's configuration as of an entry, and the members in the format of the
+//! v2 store.
 //!
-//! `<term>-<index>.snap`, both in 16 hexadecimal digits. 3.4 and 3.5 load their members from the newest one.
+//! `<term>-<index>.snap`, both in 16 hexadecimal digits. 3.4 and 3.5 load their members from the
+//! newest one.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -63,7 +65,8 @@ pub fn write(
     disk.sync_dir(snap_dir)
 }
 
-/// Removes the files before the newest `kept` readable ones. A failed write leaves an unreadable file.
+/// Removes the files before the newest `kept` readable ones. A failed write leaves an unreadable
+/// file.
 pub fn purge(disk: &dyn Disk, snap_dir: &Path, kept: usize) -> io::Result<()> {
     let mut names = disk.names(snap_dir)?;
     names.retain(|name| name.ends_with(SUFFIX));
@@ -81,7 +84,8 @@ pub fn purge(disk: &dyn Disk, snap_dir: &Path, kept: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the files of later snapshots, which were received but never recorded. etcd would keep them and purge the one it needs.
+/// Removes the files of later snapshots, which were received but never recorded. etcd would keep
+/// them and purge the one it needs.
 pub(super) fn remove_after(disk: &dyn Disk, snap_dir: &Path, index: u64) -> io::Result<()> {
     let mut names = disk.names(snap_dir)?;
     names.retain(|name| parse_name(name).is_some_and(|(of, _)| of > index));
@@ -123,7 +127,8 @@ pub fn copy_membership(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()
     Ok(())
 }
 
-/// Reads the file for a snapshot. `None`: it is missing or corrupt, and etcd would not use it either.
+/// Reads the file for a snapshot. `None`: it is missing or corrupt, and etcd would not use it
+/// either.
 pub(super) fn read(disk: &dyn Disk, snap_dir: &Path, index: u64, term: u64) -> Option<SnapFile> {
     let file = disk
         .open(&snap_dir.join(name(index, term)), Access::Read)
@@ -188,7 +193,8 @@ pub(super) fn decode_tree(data: &[u8]) -> Option<SnapFile> {
     })
 }
 
-/// A member from its two leaves: one with raft's attributes and one with what the member has published.
+/// A member from its two leaves: one with raft's attributes and one with what the member has
+/// published.
 fn member(id: &str, node: &StoreNode) -> Option<Member> {
     let mut member = serde_json::Map::new();
     for leaf in ["raftAttributes", "attributes"] {

@@ -21,11 +21,13 @@ pub struct StoredMember {
     pub membership: Membership,
     /// As of the last entry that is known to be committed. The commit index on disk may lag.
     pub committed: Membership,
-    /// Whether it has always been alone and no client has written to it, like the member that the package starts.
+    /// Whether it has always been alone and no client has written to it, like the member that the
+    /// package starts.
     pub is_unused: bool,
     /// Index and term of the last entry in the WAL.
     pub last_entry: (u64, u64),
-    /// When the last request in the WAL was proposed, since 1970. Upstream etcd does not record that.
+    /// When the last request in the WAL was proposed, since 1970. Upstream etcd does not record
+    /// that.
     pub last_request_milliseconds: Option<u64>,
 }
 
@@ -41,7 +43,8 @@ fn last_request_milliseconds(entries: &[Entry]) -> Option<u64> {
     .filter(|it| *it > 0)
 }
 
-/// `None`: there is no WAL. `learners_max` is the member's setting: the log also has the additions that it made fail.
+/// `None`: there is no WAL. `learners_max` is the member's setting: the log also has the additions
+/// that it made fail.
 pub fn summarize(
     disk: &dyn Disk,
     member_dir: &Path,
@@ -90,7 +93,8 @@ pub fn summarize(
     }))
 }
 
-/// Like [`summarize`], for a stopped member with a corrupt WAL: reads its database, and the intact entries after it.
+/// Like [`summarize`], for a stopped member with a corrupt WAL: reads its database, and the intact
+/// entries after it.
 pub fn summarize_database(
     disk: Arc<dyn Disk>,
     member_dir: &Path,
@@ -124,7 +128,8 @@ pub fn has_every_entry(disk: &dyn Disk, wal_dir: &Path) -> Result<bool, WalError
     }
 }
 
-/// False only if the WAL proves that no key was ever written. The database of a running member cannot be read.
+/// False only if the WAL proves that no key was ever written. The database of a running member
+/// cannot be read.
 pub fn may_have_keys(disk: &dyn Disk, wal_dir: &Path) -> bool {
     let may_put = |entry: &Entry| match Request::of_entry(entry) {
         Some(request) => matches!(request.command, Command::Put(_) | Command::Txn(_)),
@@ -143,7 +148,8 @@ pub fn may_have_client_data(disk: &dyn Disk, wal_dir: &Path) -> bool {
 }
 
 fn is_whole_history(log: &Recovered) -> bool {
-    // A restore begins its log with entries that do not lead to its data. That of etcd shows only by a snapshot record in term 1.
+    // A restore begins its log with entries that do not lead to its data. That of etcd shows only
+    // by a snapshot record in term 1.
     let is_restored = log
         .metadata
         .restore_id

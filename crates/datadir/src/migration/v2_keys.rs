@@ -1,4 +1,5 @@
-//! Which keys of etcd's v2 API exist. As for etcd 3.6, an empty directory counts, so the top level is all that matters.
+//! Which keys of etcd's v2 API exist. As for etcd 3.6, an empty directory counts, so the top level
+//! is all that matters.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! Rollback: writes the files from which upstream etcd continues as the same member.
 //!
-//! The log stays: its format is etcd's. It gets a segment that starts with a snapshot at the last entry of the database, the same
-//! state is written in etcd's format, and a `.snap` file names the members for etcd 3.5 and 3.6. The two databases are
-//! swapped last. Until then this server can start from the directory as before, and an interrupted attempt can be
-//! repeated.
+//! The log stays: its format is etcd's. It gets a segment that starts with a snapshot at the last
+//! entry of the database, the same state is written in etcd's format, and a `.snap` file names the
+//! members for etcd 3.5 and 3.6. The two databases are swapped last. Until then this server can
+//! start from the directory as before, and an interrupted attempt can be repeated.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -85,10 +85,11 @@ pub enum ExportError {
 pub struct Written {
     /// Where this server's own state is kept.
     pub former_file: PathBuf,
-    /// The version that a cluster of several members still has, if etcd of the target version does not join it.
+    /// The version that a cluster of several members still has, if etcd of the target version does
+    /// not join it.
     pub cluster_version: Option<Version>,
-    /// The size to which compactions and defragmentations by upstream etcd can expand the same data. It can be twice
-    /// the size that this server counts against the quota.
+    /// The size to which compactions and defragmentations by upstream etcd can expand the same
+    /// data. It can be twice the size that this server counts against the quota.
     pub upstream_bytes: u64,
 }
 
@@ -208,8 +209,8 @@ fn is_newer(entry: &Entry, target: &Version) -> bool {
     }
 }
 
-/// Whether a range may make a transaction fail, among the entries that follow the database. Up to 3.6, a replay drops the
-/// ranges, so that the transaction would succeed.
+/// Whether a range may make a transaction fail, among the entries that follow the database. Up to
+/// 3.6, a replay drops the ranges, so that the transaction would succeed.
 fn may_fail_on_range(entries: &[Entry], loaded: &Loaded) -> bool {
     // `None`: the permissions are not known.
     let mut auth = auth(loaded);

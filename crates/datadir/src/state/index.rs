@@ -9,7 +9,8 @@ use etcd_base::types::{LeaseId, Revision};
 use etcd_core::mvcc::{CompactMarks, Fork, Loader, Mvcc};
 use etcd_storage::store::{Reader, StoreError, Values};
 
-/// Number of rows read before the rest is divided: two parts of history may have very different numbers of rows.
+/// Number of rows read before the rest is divided: two parts of history may have very different
+/// numbers of rows.
 const UNDIVIDED_ROWS: usize = 1 << 15;
 
 /// Returns the store and the keys that are attached to leases. `end` is above all main revisions.

@@ -1,7 +1,8 @@
 //! Runs a call: reads the request, runs its handler, sends the response, counts.
 //!
-//! A call is counted exactly once, as cancelled if it is dropped before its status is known. A large unary request is only received
-//! once the memory budget has admitted its announced length, and keeps that share until its handler returns.
+//! A call is counted exactly once, as cancelled if it is dropped before its status is known. A
+//! large unary request is only received once the memory budget has admitted its announced length,
+//! and keeps that share until its handler returns.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -165,7 +166,8 @@ fn deadline(head: &Head) -> Option<Sleep> {
         .map(tokio::time::sleep_until)
 }
 
-/// Runs a unary call. `identify` names the user to the meter before a large request is received. `log` receives its duration, the encoded request and the response.
+/// Runs a unary call. `identify` names the user to the meter before a large request is received.
+/// `log` receives its duration, the encoded request and the response.
 pub async fn unary<B, Q, R>(
     call: Call<B>,
     identify: impl Fn(&Context),
@@ -197,7 +199,8 @@ where
         handler(&context, request).await
     };
     let result = {
-        // The future is pinned in place, because moving it would store it twice in the call's future.
+        // The future is pinned in place, because moving it would store it twice in the call's
+        // future.
         let mut run = std::pin::pin!(run);
         let run = poll_fn(|cx| {
             let _entered = counted.span.as_ref().map(CallSpan::enter);

@@ -1,7 +1,7 @@
 //! Splits the bytes of a stream into messages.
 //!
-//! A message is a flag byte, a 32-bit big-endian length and the payload. At most one of the two buffers has bytes. A length is checked
-//! against the limit before any memory is reserved for it.
+//! A message is a flag byte, a 32-bit big-endian length and the payload. At most one of the two
+//! buffers has bytes. A length is checked against the limit before any memory is reserved for it.
 
 use bytes::{Buf, Bytes, BytesMut};
 use tonic::Status;

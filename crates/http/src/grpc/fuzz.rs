@@ -11,7 +11,8 @@ use tonic::Status;
 
 use super::Messages;
 
-/// Larger than the inputs of fuzzers, but small enough that one of them can expand to it when decompressed.
+/// Larger than the inputs of fuzzers, but small enough that one of them can expand to it when
+/// decompressed.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// Decodes the messages of a body that arrives in pieces of the given size, as a call does.

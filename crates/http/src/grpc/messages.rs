@@ -55,7 +55,8 @@ where
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    /// The next message and those that have arrived with it, up to a limit; none if there are no more. An error comes last.
+    /// The next message and those that have arrived with it, up to a limit; none if there are no
+    /// more. An error comes last.
     pub async fn next_batch<Q: Message + Default>(
         &mut self,
         messages_max: usize,
@@ -110,7 +111,8 @@ where
         }
     }
 
-    /// The length of the next message, before it is received; 0 if there is none, or if it will be rejected for its size.
+    /// The length of the next message, before it is received; 0 if there is none, or if it will be
+    /// rejected for its size.
     pub(super) fn poll_announced_bytes(
         &mut self,
         cx: &mut Context<'_>,

@@ -1,9 +1,10 @@
 //! gRPC on top of HTTP/2 requests: message framing, headers, statuses, deadlines, compression.
 //!
-//! tonic's server is not used because etcd's clients match on the exact texts of errors that arise outside handlers
-//! (size limits, malformed messages, unknown methods, content types) and depend on when responses are compressed, and
-//! tonic's behaviour differs. Doing this here is also cheaper: a message that arrives in one frame is decoded in place,
-//! a response is encoded into a buffer of the right size, and an idle stream needs no buffer. tonic still provides the
+//! tonic's server is not used because etcd's clients match on the exact texts of errors that arise
+//! outside handlers (size limits, malformed messages, unknown methods, content types) and depend on
+//! when responses are compressed, and tonic's behaviour differs. Doing this here is also cheaper: a
+//! message that arrives in one frame is decoded in place, a response is encoded into a buffer of
+//! the right size, and an idle stream needs no buffer. tonic still provides the
 //! [`Status`](tonic::Status) type and the client.
 //!
 //! HTTP/2 itself is handled by the listener (hyper).

@@ -1,7 +1,8 @@
 //! Responses: one message or a stream of messages, followed by a status.
 //!
-//! The transport pulls: a body produces data only when hyper polls it, so flow control holds back the source. The status is the last
-//! frame, behind all data that was already written. A message whose pieces fail stays incomplete, and the status says why.
+//! The transport pulls: a body produces data only when hyper polls it, so flow control holds back
+//! the source. The status is the last frame, behind all data that was already written. A message
+//! whose pieces fail stays incomplete, and the status says why.
 
 use std::convert::Infallible;
 use std::io::Write;
@@ -54,9 +55,9 @@ impl<M: Message> GrpcResponse for M {
 
 /// The responses of a streaming call.
 pub trait MessageSource: Send {
-    /// Writes available messages to `out` until it is full. Returns `Ready` when the call has ended. [`Poll::Pending`]
-    /// means that no more messages are available now; if `out` has messages or is full, this is called again once they
-    /// have been sent.
+    /// Writes available messages to `out` until it is full. Returns `Ready` when the call has
+    /// ended. [`Poll::Pending`] means that no more messages are available now; if `out` has
+    /// messages or is full, this is called again once they have been sent.
     fn poll_messages(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -139,15 +140,16 @@ impl Outgoing {
         may_send
     }
 
-    /// Writes the only message of a response, whose last fields follow in pieces with a total size of `rest_bytes`. Not
-    /// for compressed responses.
+    /// Writes the only message of a response, whose last fields follow in pieces with a total size
+    /// of `rest_bytes`. Not for compressed responses.
     pub fn pieces(&mut self, first: &impl Message, rest_bytes: usize, rest: Pieces) {
         if self.first(first, first.encoded_len() + rest_bytes) {
             self.pieces = Some(rest);
         }
     }
 
-    /// Writes the only message of a response, which is already compressed and has an uncompressed size of `length`.
+    /// Writes the only message of a response, which is already compressed and has an uncompressed
+    /// size of `length`.
     pub fn compressed_already(&mut self, length: usize, message: Bytes) {
         if !self.may_send(length) {
             return;
@@ -175,8 +177,9 @@ impl Outgoing {
         debug_assert_eq!(self.bytes.len() - start, length);
     }
 
-    /// Begins a large message of a stream, to which [`Self::append`] adds `length` bytes in this and further polls. Returns false if the
-    /// message must be written at once. Until it is complete, its source is polled even after it has ended the call.
+    /// Begins a large message of a stream, to which [`Self::append`] adds `length` bytes in this
+    /// and further polls. Returns false if the message must be written at once. Until it is
+    /// complete, its source is polled even after it has ended the call.
     pub fn begin(&mut self, length: usize) -> bool {
         let is_begun = length > PIECE_BYTES.min(bytes_per_stream())
             && !self.gzip
@@ -190,7 +193,8 @@ impl Outgoing {
         is_begun
     }
 
-    /// Continues the message with the start of `bytes`. Returns how many it has taken, which is all of a short slice.
+    /// Continues the message with the start of `bytes`. Returns how many it has taken, which is all
+    /// of a short slice.
     pub fn append(&mut self, bytes: &[u8]) -> usize {
         let length = bytes.len().min(2 * PIECE_BYTES).min(bytes_per_stream());
         self.bytes.put_slice(&bytes[..length]);
@@ -436,7 +440,8 @@ where
             }
         }
         if this.over.is_some() && this.out.missing_bytes > 0 {
-            // Finish the current message first, or the client would report a truncated message instead of the status.
+            // Finish the current message first, or the client would report a truncated message
+            // instead of the status.
             this.out.is_ending = true;
             let _ = source.poll_messages(cx, this.out);
         }

@@ -4,12 +4,12 @@ use http::{HeaderMap, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tonic::{Code, Status};
 
-/// What the gRPC specification requires to be escaped, besides non-ASCII bytes. tonic also escapes spaces and quotes,
-/// which breaks clients that compare the raw text with etcd's, such as eetcd.
+/// What the gRPC specification requires to be escaped, besides non-ASCII bytes. tonic also escapes
+/// spaces and quotes, which breaks clients that compare the raw text with etcd's, such as eetcd.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
-/// Adds `grpc-status` and `grpc-message`. A status that the proxy received also has that response's other headers as
-/// metadata, which are left out.
+/// Adds `grpc-status` and `grpc-message`. A status that the proxy received also has that response's
+/// other headers as metadata, which are left out.
 pub(super) fn add_status(headers: &mut HeaderMap, status: &Status) {
     let code = match status.code() {
         Code::Ok => HeaderValue::from_static("0"),

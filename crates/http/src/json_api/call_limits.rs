@@ -1,8 +1,8 @@
 //! Limits the calls in progress of each client.
 //!
-//! `--max-concurrent-streams` limits the streams of a connection, but over HTTP/1 each call has one of its own. etcd
-//! passes all of them through a single connection to itself, so that one client can use up the streams of all others.
-//! Here only the clients with the same address share them.
+//! `--max-concurrent-streams` limits the streams of a connection, but over HTTP/1 each call has one
+//! of its own. etcd passes all of them through a single connection to itself, so that one client
+//! can use up the streams of all others. Here only the clients with the same address share them.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -20,7 +20,8 @@ use etcd_base::pb::schema;
 
 pub(super) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
-/// Makes a gRPC call for the client of this connection, with this name in its certificate if that identifies it.
+/// Makes a gRPC call for the client of this connection, with this name in its certificate if that
+/// identifies it.
 pub type GrpcCall = Box<
     dyn Fn(
             Connection,
@@ -46,7 +47,8 @@ pub(super) struct Call {
     pub(super) common_name: Option<Arc<str>>,
     pub(super) metadata: HeaderMap,
     pub(super) deadline: Option<Instant>,
-    /// Whether the body is that of an HTTP request: it is received before a single response, and is not dropped during a stream.
+    /// Whether the body is that of an HTTP request: it is received before a single response, and is
+    /// not dropped during a stream.
     pub(super) reads_all: bool,
 }
 

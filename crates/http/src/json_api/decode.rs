@@ -1,5 +1,5 @@
-//! Translates the JSON object of a request to an encoded message, by the rules of Go's `protojson` with unknown fields
-//! ignored.
+//! Translates the JSON object of a request to an encoded message, by the rules of Go's `protojson`
+//! with unknown fields ignored.
 //!
 //! `serde_json` reads the text, and `pb::schema` says what it means. Nothing is built in between.
 
@@ -87,7 +87,8 @@ fn place(before: &str) -> String {
     format!("(line {}:{})", lines + 1, column + 1)
 }
 
-/// Returns the text before a token of the wrong type, and the token. `serde_json` reports the error before it consumes an opening bracket, but after it consumes any other token.
+/// Returns the text before a token of the wrong type, and the token. `serde_json` reports the error
+/// before it consumes an opening bracket, but after it consumes any other token.
 fn wrong_token(text: &str, read_bytes: usize) -> (&str, &str) {
     let Some((read, unread)) = text.split_at_checked(read_bytes) else {
         return (text, "");
@@ -300,8 +301,8 @@ fn unquoted(quoted: &str) -> serde_json::Result<Cow<'_, str>> {
     }
 }
 
-/// The value of a number, which can be in quotes. `1.0` and `10e-1` are integers, too. No digit is lost, as one would be
-/// by way of a float.
+/// The value of a number, which can be in quotes. `1.0` and `10e-1` are integers, too. No digit is
+/// lost, as one would be by way of a float.
 fn integer<T: TryFrom<i128>>(value: &str) -> Option<T> {
     let text = if value.starts_with('"') {
         unquoted(value).ok()?
@@ -329,8 +330,9 @@ fn integer<T: TryFrom<i128>>(value: &str) -> Option<T> {
     T::try_from(value).ok()
 }
 
-/// Appends length and content of Base64 text, in either alphabet, with all of its padding or none. As in Go, line
-/// breaks are ignored, except that they count for the length, which decides whether there must be padding.
+/// Appends length and content of Base64 text, in either alphabet, with all of its padding or none.
+/// As in Go, line breaks are ignored, except that they count for the length, which decides whether
+/// there must be padding.
 fn decode_base64(text: &str, out: &mut Vec<u8>) -> Option<()> {
     const fn engine(alphabet: &Alphabet) -> GeneralPurpose {
         let config = GeneralPurposeConfig::new()

@@ -1,7 +1,7 @@
 //! Snapshot downloads for browsers.
 //!
-//! Only a form can start a download of any size, and it sends the token in the body: a link would put it in the URL,
-//! which ends up in histories and logs.
+//! Only a form can start a download of any size, and it sends the token in the body: a link would
+//! put it in the URL, which ends up in histories and logs.
 
 use std::io;
 use std::pin::Pin;
@@ -31,7 +31,8 @@ const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 /// Maximum size of the form. Tokens are the longest part.
 const FORM_BYTES_MAX: usize = 64 << 10;
 
-/// Whether a request for a snapshot claims to be a form. Those of `curl -d` do, too, whatever they contain.
+/// Whether a request for a snapshot claims to be a form. Those of `curl -d` do, too, whatever they
+/// contain.
 pub(super) fn may_be_form<B>(method: &schema::Method, request: &Request<B>) -> bool {
     let content_type = request.headers().get(CONTENT_TYPE);
     method.path == SNAPSHOT
@@ -44,7 +45,8 @@ pub(super) async fn read_form(body: CheckedBody) -> Result<Bytes, Status> {
         .map_err(|_| Status::invalid_argument("the form is incomplete or too long"))
 }
 
-/// The field `token`, which is empty without authentication. `None`: the body is not the form for a download.
+/// The field `token`, which is empty without authentication. `None`: the body is not the form for a
+/// download.
 pub(super) fn token(form: &[u8]) -> Option<String> {
     if form.trim_ascii_start().starts_with(b"{") {
         return None;

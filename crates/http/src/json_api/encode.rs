@@ -1,8 +1,8 @@
 //! Translates encoded messages to JSON, field by field, so that a long list needs little memory.
 //!
-//! The messages come from this member's own services, which encode fields in the order of their numbers and the elements
-//! of a list one after the other. The text has the names of the `.proto` files, 64-bit integers as strings, bytes in
-//! Base64, and no fields with default values.
+//! The messages come from this member's own services, which encode fields in the order of their
+//! numbers and the elements of a list one after the other. The text has the names of the `.proto`
+//! files, 64-bit integers as strings, bytes in Base64, and no fields with default values.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -54,7 +54,8 @@ impl Object {
         Ok(true)
     }
 
-    /// Takes only the key and the length of the next field if it is a message, and begins its object.
+    /// Takes only the key and the length of the next field if it is a message, and begins its
+    /// object.
     pub(super) fn enter(
         &mut self,
         encoded: &mut &[u8],

@@ -19,8 +19,8 @@ use etcd_base::pb::schema::{METHODS, Message};
 /// Larger than the inputs of fuzzers, but small enough to be exceeded by some.
 const TEXT_BYTES_MAX: usize = 4 << 10;
 
-/// Decodes the requests of an rpc from a body that arrives in pieces of the given size. Whatever is accepted must be the
-/// same after a translation back to JSON.
+/// Decodes the requests of an rpc from a body that arrives in pieces of the given size. Whatever is
+/// accepted must be the same after a translation back to JSON.
 pub fn read_json(rpc: u8, body: &Bytes, piece_bytes: usize) -> Vec<Result<Bytes, String>> {
     let Some(method) = METHODS.get(usize::from(rpc)) else {
         return Vec::new();

@@ -13,7 +13,8 @@ const RESERVED_PREFIX: &str = "grpc-";
 const PASSED_ON: [&str; 3] = ["authorization", "traceparent", "tracestate"];
 const BEARER: &str = "Bearer";
 
-/// Metadata: the client's token and trace context, and whatever it marks as such. Other headers are not passed on.
+/// Metadata: the client's token and trace context, and whatever it marks as such. Other headers are
+/// not passed on.
 pub(super) fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for name in PASSED_ON {
@@ -31,7 +32,8 @@ pub(super) fn metadata(headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-/// Metadata of a WebSocket, for which browsers can send a token only as cookie or as protocol `Bearer, token`.
+/// Metadata of a WebSocket, for which browsers can send a token only as cookie or as protocol
+/// `Bearer, token`.
 pub(super) fn websocket_metadata(headers: &HeaderMap) -> HeaderMap {
     let text = |name| {
         headers

@@ -1,16 +1,19 @@
 //! The JSON API below `/v3/`, as etcd's gRPC gateway serves it.
 //!
-//! A request becomes a call of the same services that serve gRPC, within this process, so permissions, limits,
-//! metrics and log lines are the same. Flow: `Gateway::response` → `routes` (path to rpc) → `requests` (text to
-//! messages: `decode`) → the call → `responses` (messages to text: `encode`). Texts are translated directly to
-//! and from encoded messages by the tables in `pb::schema`; no message is ever built in memory, and long responses are
-//! translated while they are sent.
+//! A request becomes a call of the same services that serve gRPC, within this process, so
+//! permissions, limits, metrics and log lines are the same. Flow: `Gateway::response` → `routes`
+//! (path to rpc) → `requests` (text to messages: `decode`) → the call → `responses` (messages to
+//! text: `encode`). Texts are translated directly to and from encoded messages by the tables in
+//! `pb::schema`; no message is ever built in memory, and long responses are translated while they
+//! are sent.
 //!
-//! The token identifies the caller. A client certificate counts only if the operator has meant it for a browser: a reverse
-//! proxy would lend its own to every visitor. Browsers add it to requests that any web page can make, so the browser must also
-//! mark the request as made by a page of this server: the console.
+//! The token identifies the caller. A client certificate counts only if the operator has meant it
+//! for a browser: a reverse proxy would lend its own to every visitor. Browsers add it to requests
+//! that any web page can make, so the browser must also mark the request as made by a page of this
+//! server: the console.
 //!
-//! Deliberately absent: descriptions of the API (Swagger), compressed responses, and headers that replace the method.
+//! Deliberately absent: descriptions of the API (Swagger), compressed responses, and headers that
+//! replace the method.
 
 mod call_limits;
 mod calls;
@@ -55,14 +58,17 @@ use responses::Responses;
 pub use routes::paths;
 use routes::{Routes, routes};
 
-/// The body of a native or a translated gRPC call. With one type for both, each method is compiled once.
+/// The body of a native or a translated gRPC call. With one type for both, each method is compiled
+/// once.
 pub type CallBody = Either<IncomingBody, requests::RequestBody>;
 
 /// The type of the response that was translated; etcd's gateway reports it.
 const METADATA_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
-/// The header that names the origin of a request's page. Scripts cannot set it, but other clients can.
+/// The header that names the origin of a request's page. Scripts cannot set it, but other clients
+/// can.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
-/// Marks a call that a gateway has translated, whose connection has the gateway's certificate and not the caller's.
+/// Marks a call that a gateway has translated, whose connection has the gateway's certificate and
+/// not the caller's.
 pub const TRANSLATED: HeaderName = HeaderName::from_static("grpcgateway-accept");
 const NAMED_CERTIFICATE: &str = "CommonName of client sending a request against gateway will be ignored and not used as expected";
 const BROWSER_ADVICE: &str = "If only a browser has this client certificate, add its common name to `ETCD_BROWSER_CERT_CN`, or issue one with \

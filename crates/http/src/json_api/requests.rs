@@ -1,7 +1,8 @@
 //! Turns the JSON objects of a request body into gRPC messages.
 //!
-//! A scanner that tracks only brackets and strings finds the end of each object, and sees every byte once. The decoder then gets the
-//! whole object. Its length is limited while it arrives, and the first error ends the requests.
+//! A scanner that tracks only brackets and strings finds the end of each object, and sees every
+//! byte once. The decoder then gets the whole object. Its length is limited while it arrives, and
+//! the first error ends the requests.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -21,8 +22,8 @@ use crate::grpc::FRAME_HEAD_BYTES;
 use crate::listener::IncomingBody;
 use etcd_base::pb::schema::Message;
 
-/// The messages of a request body. Their text is kept until it is complete; everything between them and behind the last
-/// one is not.
+/// The messages of a request body. Their text is kept until it is complete; everything between them
+/// and behind the last one is not.
 pub(super) struct Requests<B> {
     body: B,
     message: &'static Message,
@@ -163,8 +164,8 @@ pub(super) fn one(message: Option<Bytes>) -> RequestBody {
     Full::new(message.unwrap_or(Bytes::from_static(EMPTY))).boxed_unsync()
 }
 
-/// After an error there are no more messages, but the call continues, as in etcd. Unless it `keeps_body`, the body is
-/// then dropped, so that its sender does not wait for a reader.
+/// After an error there are no more messages, but the call continues, as in etcd. Unless it
+/// `keeps_body`, the body is then dropped, so that its sender does not wait for a reader.
 pub(super) fn many<B>(first: Option<Bytes>, rest: Requests<B>, keeps_body: bool) -> RequestBody
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
@@ -187,7 +188,8 @@ where
 /// The body of an HTTP request, which fails if it is cut off.
 pub(super) type CheckedBody = UnsyncBoxBody<Bytes, Status>;
 
-/// hyper reports an HTTP/2 reset with NO_ERROR as the end of the body; only the missing END_STREAM shows the loss.
+/// hyper reports an HTTP/2 reset with NO_ERROR as the end of the body; only the missing END_STREAM
+/// shows the loss.
 pub(super) fn checked(mut body: IncomingBody, version: Version) -> CheckedBody {
     let frames = stream::poll_fn(move |cx| {
         Poll::Ready(match ready!(Pin::new(&mut body).poll_frame(cx)) {
@@ -202,7 +204,8 @@ fn cut_off() -> Status {
     Status::invalid_argument("unexpected EOF")
 }
 
-/// The next piece of a body; `None` at its end. One that is cut off must not pass for an empty request.
+/// The next piece of a body; `None` at its end. One that is cut off must not pass for an empty
+/// request.
 fn poll_data<B: Body<Data = Bytes> + Unpin>(
     body: &mut B,
     cx: &mut Context<'_>,

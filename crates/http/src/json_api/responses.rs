@@ -1,7 +1,8 @@
 //! Turns the response of a call to JSON while it is sent.
 //!
-//! Messages are translated one field at a time, and more data is only pulled while no piece of text is ready. An inner message
-//! is begun before all of it has arrived, so only scalar fields, such as a value, are buffered whole.
+//! Messages are translated one field at a time, and more data is only pulled while no piece of text
+//! is ready. An inner message is begun before all of it has arrived, so only scalar fields, such as
+//! a value, are buffered whole.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -20,8 +21,9 @@ use etcd_base::pb::schema::Method;
 /// Text of this size is sent even if the message has more.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// The text of a response: a single message in pieces, or a stream with one piece for each message. Clients such as
-/// etcd3gw rely on the latter: they take each chunk of the HTTP body for a message, as it is with etcd.
+/// The text of a response: a single message in pieces, or a stream with one piece for each message.
+/// Clients such as etcd3gw rely on the latter: they take each chunk of the HTTP body for a message,
+/// as it is with etcd.
 pub(super) struct Responses {
     method: &'static Method,
     body: GrpcBody,
@@ -137,7 +139,8 @@ impl Responses {
         Ok(())
     }
 
-    /// Begins a message, writes one of its fields, or ends it. Returns false if that needs more data.
+    /// Begins a message, writes one of its fields, or ends it. Returns false if that needs more
+    /// data.
     fn step(&mut self) -> Result<bool, Malformed> {
         let Some((mut object, rest)) = self.objects.pop() else {
             let Some((head, _)) = self.encoded.split_first_chunk::<FRAME_HEAD_BYTES>() else {
@@ -207,7 +210,8 @@ pub(super) mod tests {
 
     const TXN: &str = "/etcdserverpb.KV/Txn";
 
-    /// The response to a transaction with two large ranges, and its text if each field is translated whole.
+    /// The response to a transaction with two large ranges, and its text if each field is
+    /// translated whole.
     pub fn large_txn() -> (&'static Method, Response<GrpcBody>, Vec<u8>) {
         let pair = KeyValueFields {
             value: vec![7_u8; 10_000].into(),

@@ -104,7 +104,8 @@ fn rpc(path: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    /// The RPCs without a route: one that etcd's gateway also lacks, and one whose responses are not JSON.
+    /// The RPCs without a route: one that etcd's gateway also lacks, and one whose responses are
+    /// not JSON.
     const WITHOUT: &[&str] = &["/etcdserverpb.KV/RangeStream", "/archivepb.Archive/Follow"];
 
     #[test]

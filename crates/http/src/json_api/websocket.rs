@@ -1,10 +1,12 @@
-//! The API over WebSocket, for browsers: messages contain request text, and each response is a message.
+//! The API over WebSocket, for browsers: messages contain request text, and each response is a
+//! message.
 //!
-//! A session runs in the task of its connection, after the upgrade from HTTP. It therefore counts as a connection and ends with
-//! the server.
+//! A session runs in the task of its connection, after the upgrade from HTTP. It therefore counts
+//! as a connection and ends with the server.
 //!
-//! A session is one call. Requests are received while responses are sent, and the end of either ends both. When the server closes,
-//! it sends a close frame and discards input until the client disconnects, for at most [`CLOSE_MAX`].
+//! A session is one call. Requests are received while responses are sent, and the end of either
+//! ends both. When the server closes, it sends a close frame and discards input until the client
+//! disconnects, for at most [`CLOSE_MAX`].
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -49,7 +51,8 @@ const ACCEPT_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const READ_BUFFER_BYTES: usize = 4 << 10;
 /// Messages are joined up to this size. The buffer never shrinks.
 const WRITE_BUFFER_BYTES: usize = 8 << 10;
-/// The library allocates the announced length of a frame at once, and a failed allocation ends the process.
+/// The library allocates the announced length of a frame at once, and a failed allocation ends the
+/// process.
 const RECEIVED_FRAME_BYTES_MAX: usize = 1 << 30;
 /// A longer response to a unary call is sent in fragments, as it is translated.
 const UNFRAGMENTED_BYTES_MAX: usize = 1 << 20;
@@ -147,8 +150,8 @@ where
         return;
     }
     drop(output);
-    // Unread input would reset the connection, and the client could lose the reason. It is not parsed, because it may
-    // begin within a message that is too large.
+    // Unread input would reset the connection, and the client could lose the reason. It is not
+    // parsed, because it may begin within a message that is too large.
     let discard_input = async {
         io.shutdown().await?;
         tokio::io::copy(&mut io, &mut tokio::io::sink()).await
@@ -164,7 +167,8 @@ pub(super) fn configuration(message_bytes_max: usize) -> WebSocketConfig {
         .max_frame_size(Some(message_bytes_max.min(RECEIVED_FRAME_BYTES_MAX)))
 }
 
-/// Passes on request text until the client closes the session. Otherwise returns why this side has to.
+/// Passes on request text until the client closes the session. Otherwise returns why this side has
+/// to.
 pub(super) async fn receive<S>(
     mut socket: SplitStream<Socket<S>>,
     output: &SendHalf<S>,
@@ -177,7 +181,8 @@ where
         let text: Bytes = match message {
             Ok(Message::Text(text)) => text.into(),
             Ok(Message::Binary(text)) => text,
-            // The library queues a pong without a limit, so the next ping has to wait until it is sent.
+            // The library queues a pong without a limit, so the next ping has to wait until it is
+            // sent.
             Ok(Message::Ping(_)) => {
                 output.lock().await.flush().await.ok()?;
                 continue;
@@ -198,7 +203,8 @@ where
     None
 }
 
-/// Makes the call and sends its responses. Returns the reason for closing if a response fails after its first fragment.
+/// Makes the call and sends its responses. Returns the reason for closing if a response fails after
+/// its first fragment.
 async fn respond<S>(
     calls: &Calls,
     call: Option<Call>,

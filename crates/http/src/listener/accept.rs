@@ -1,8 +1,9 @@
 //! Accepts connections up to a limit until the server stops.
 //!
-//! A connection holds a slot of its [`Audience`] from before its first byte until its task ends. Without a free slot, the listener
-//! keeps one accepted connection waiting, evicts an idle one, and leaves the others in the kernel's queue. Protocol detection and the TLS
-//! handshake run in the connection's task, so a silent client never blocks the listener.
+//! A connection holds a slot of its [`Audience`] from before its first byte until its task ends.
+//! Without a free slot, the listener keeps one accepted connection waiting, evicts an idle one, and
+//! leaves the others in the kernel's queue. Protocol detection and the TLS handshake run in the
+//! connection's task, so a silent client never blocks the listener.
 
 use std::io;
 use std::path::Path;
@@ -34,7 +35,8 @@ use etcd_platform::net::Stream;
 use etcd_platform::net::response::HttpResponse;
 use etcd_platform::tls;
 
-/// Connection limits by audience. Clients that use up theirs do not affect probes, scrapes and other members.
+/// Connection limits by audience. Clients that use up theirs do not affect probes, scrapes and
+/// other members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
     /// Shared by all client listeners.
@@ -145,7 +147,8 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum interval between log lines about waiting connections, per listener.
 const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Accepts connections of a listener until shutdown, determines their protocol and passes them to `run`.
+/// Accepts connections of a listener until shutdown, determines their protocol and passes them to
+/// `run`.
 ///
 /// `plain` and `tls` determine which protocols the port accepts.
 pub fn serve<R, F>(
@@ -167,7 +170,8 @@ pub fn serve<R, F>(
         eviction: serving.evictions[audience as usize].clone(),
         last_warning: None,
     };
-    // Connection pools connect long before their first request, and upstream waits for it unless a handshake is due.
+    // Connection pools connect long before their first request, and upstream waits for it unless a
+    // handshake is due.
     let silence_max = match serving.idle(audience) {
         _ if !plain => Some(HANDSHAKE_TIMEOUT),
         Idle::TimesOut(timeout) => Some(timeout),
@@ -294,7 +298,8 @@ impl ConnectionLimit {
     }
 }
 
-/// Counts failed handshakes and logs some of them: a member that is rejected tries again ten times per second.
+/// Counts failed handshakes and logs some of them: a member that is rejected tries again ten times
+/// per second.
 struct Rejections {
     audience: Audience,
     limit: Arc<RateLimit<String>>,
@@ -342,7 +347,8 @@ impl Rejections {
     }
 }
 
-/// Detects the client's protocol and performs the TLS handshake if needed. `None`: the connection is dropped.
+/// Detects the client's protocol and performs the TLS handshake if needed. `None`: the connection
+/// is dropped.
 async fn open(
     (mut stream, remote): (Stream, RemoteEnd),
     silence_max: Option<Duration>,

@@ -11,7 +11,8 @@ use http::{Method, Request, StatusCode};
 use super::connection::RemoteEnd;
 use etcd_platform::net::response::{Body, HttpResponse, error};
 
-/// The lists of `--host-whitelist` and `--cors`. An empty list, or one that contains `*`, allows everything.
+/// The lists of `--host-whitelist` and `--cors`. An empty list, or one that contains `*`, allows
+/// everything.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     /// Host names accepted in plaintext requests; `None`: any.
@@ -46,13 +47,15 @@ impl Access {
         access
     }
 
-    /// Rejects the request of a web page whose origin is not listed. CORS alone would only hide the response.
+    /// Rejects the request of a web page whose origin is not listed. CORS alone would only hide the
+    /// response.
     pub fn require_listed_origin<B>(
         &self,
         request: &Request<B>,
         remote: &RemoteEnd,
     ) -> Result<(), HttpResponse> {
-        // Some WebSocket libraries name the server as their origin. So does a page whose name was rebound to the server.
+        // Some WebSocket libraries name the server as their origin. So does a page whose name was
+        // rebound to the server.
         let is_own_name = remote.secure || self.hosts.is_some() || is_address(host(request));
         if self.admits_origin(request, is_own_name) {
             return Ok(());
@@ -61,8 +64,8 @@ impl Access {
         Err(error(StatusCode::FORBIDDEN, text))
     }
 
-    /// Checks the host, applies CORS, and responds to OPTIONS requests, in this order. Returns the headers to add to the
-    /// response, or the response if the request does not reach an endpoint.
+    /// Checks the host, applies CORS, and responds to OPTIONS requests, in this order. Returns the
+    /// headers to add to the response, or the response if the request does not reach an endpoint.
     pub fn check<B>(
         &self,
         request: &Request<B>,
@@ -96,8 +99,8 @@ impl Access {
         Ok(cors)
     }
 
-    /// Browsers do not apply CORS to WebSockets, so the server must. They always name the origin; other clients name none, or
-    /// the server's own.
+    /// Browsers do not apply CORS to WebSockets, so the server must. They always name the origin;
+    /// other clients name none, or the server's own.
     fn admits_websocket<B>(&self, request: &Request<B>) -> bool {
         let upgrades = request.headers().get_all(UPGRADE).iter();
         let mut upgrades = upgrades.flat_map(|it| it.to_str());
@@ -163,7 +166,8 @@ fn authority<B>(request: &Request<B>) -> &str {
     }
 }
 
-/// Whether a web page may have made a request: it says so, or its host is a foreign name, as after DNS rebinding.
+/// Whether a web page may have made a request: it says so, or its host is a foreign name, as after
+/// DNS rebinding.
 pub fn may_be_from_page<B>(request: &Request<B>, is_own_name: impl Fn(&str) -> bool) -> bool {
     let (headers, host) = (request.headers(), host(request));
     headers.contains_key(ORIGIN)

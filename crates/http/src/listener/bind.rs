@@ -90,7 +90,8 @@ fn listen_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> 
     if address.is_ipv6() && address.ip().is_unspecified() {
         setsockopt(&socket, sockopt::Ipv6V6Only, &false)?;
     }
-    // Go sets it on every listener; without it, the port would be in use for up to a minute after a restart.
+    // Go sets it on every listener; without it, the port would be in use for up to a minute after a
+    // restart.
     socket.set_reuseaddr(true)?;
     if reuse_port {
         socket.set_reuseport(true)?;
@@ -147,7 +148,8 @@ impl Bound {
         }
     }
 
-    /// Another handle of the same socket, which can be served and dropped while this one keeps the port open.
+    /// Another handle of the same socket, which can be served and dropped while this one keeps the
+    /// port open.
     pub fn try_clone(&self) -> io::Result<Self> {
         let descriptor = self.as_fd().try_clone_to_owned()?;
         Self::inherited(match self.socket {

@@ -1,7 +1,8 @@
 //! Runs HTTP/2 on an accepted connection.
 //!
-//! Input passes through `YieldingIo`, which reads in turns, and `Sanitized`; `Resets` watches the output, and `Corked`
-//! joins it. Each call runs in a task of its own. When the server stops or drains, the connection sends GOAWAY and finishes the calls that it has.
+//! Input passes through `YieldingIo`, which reads in turns, and `Sanitized`; `Resets` watches the
+//! output, and `Corked` joins it. Each call runs in a task of its own. When the server stops or
+//! drains, the connection sends GOAWAY and finishes the calls that it has.
 
 use std::future::poll_fn;
 use std::io;
@@ -89,14 +90,17 @@ impl Default for Http2Settings {
     }
 }
 
-/// Bytes read from a connection before the calls among them are started. h2 would keep reading as long as data arrives,
-/// and a call would wait for all small messages behind it, such as the keep-alives of many leases.
+/// Bytes read from a connection before the calls among them are started. h2 would keep reading as
+/// long as data arrives, and a call would wait for all small messages behind it, such as the
+/// keep-alives of many leases.
 const TURN_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of different header names. Handlers copy and add to the headers, and inserting into a `HeaderMap` panics if it
-/// cannot grow: at 24,576 names, or from 6,554 on if their hashes collide.
+/// Maximum number of different header names. Handlers copy and add to the headers, and inserting
+/// into a `HeaderMap` panics if it cannot grow: at 24,576 names, or from 6,554 on if their hashes
+/// collide.
 const HEADER_NAMES_MAX: usize = 4096;
 
-/// How long a connection must be without calls before it gives way. gRPC clients reconnect at once, even if they are idle.
+/// How long a connection must be without calls before it gives way. gRPC clients reconnect at once,
+/// even if they are idle.
 const EVICTION_IDLE_MIN: Duration = Duration::from_secs(10);
 
 impl Http2Settings {
@@ -116,7 +120,8 @@ impl Http2Settings {
     }
 }
 
-/// Runs each call in a task that the memory budget can cancel, and knows how long there has been none.
+/// Runs each call in a task that the memory budget can cancel, and knows how long there has been
+/// none.
 #[derive(Clone)]
 struct CallExecutor(Arc<Activity>);
 
@@ -299,11 +304,13 @@ impl Calls {
     }
 }
 
-/// Runs a connection, but each time it is woken while there are several calls, lets all other ready tasks run first.
+/// Runs a connection, but each time it is woken while there are several calls, lets all other ready
+/// tasks run first.
 ///
-/// Many requests on a connection get their responses at once when a batch of writes is applied. The first response wakes the
-/// connection, and tokio would run it next: each response would leave in a separate write, which costs more than all other work
-/// on the request. A lone call has nothing to wait for, and the turn would wake another thread.
+/// Many requests on a connection get their responses at once when a batch of writes is applied. The
+/// first response wakes the connection, and tokio would run it next: each response would leave in a
+/// separate write, which costs more than all other work on the request. A lone call has nothing to
+/// wait for, and the turn would wake another thread.
 async fn after_others<F: Future + Unpin>(mut connection: F, calls: &Calls) -> F::Output {
     let mut waited = false;
     poll_fn(|context| {
@@ -342,8 +349,8 @@ mod tests {
     /// Announces a body of one byte but ends the stream: h2 resets it.
     const MALFORMED_CALL: &[u8] = b"\x83\x86\x84\x01\x01h\x0f\x0d\x011";
 
-    /// Sends all frames before the server reads the first, followed by a call. Returns an error if the server closed
-    /// the connection.
+    /// Sends all frames before the server reads the first, followed by a call. Returns an error if
+    /// the server closed the connection.
     async fn call_behind(frames: impl IntoIterator<Item = Vec<u8>>) -> Result<(), String> {
         call_with(Http2Settings::default(), frames, Duration::ZERO).await
     }

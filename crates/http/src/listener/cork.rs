@@ -1,4 +1,5 @@
-//! Joins the small writes of one poll of an HTTP/2 connection. h2 writes each DATA frame of 256 bytes or more separately.
+//! Joins the small writes of one poll of an HTTP/2 connection. h2 writes each DATA frame of 256
+//! bytes or more separately.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -21,7 +22,8 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
         (Self(io.clone()), Self(io))
     }
 
-    /// Runs the connection, and flushes after each poll. It ends without an error if the client has gone.
+    /// Runs the connection, and flushes after each poll. It ends without an error if the client has
+    /// gone.
     pub(super) fn flushing<F, E>(
         &self,
         mut connection: Pin<&mut F>,

@@ -1,5 +1,5 @@
-//! Idle connections give way when a listener has reached its limit. That of a client does so only until its first request: it
-//! could not connect again, and would lose its leases.
+//! Idle connections give way when a listener has reached its limit. That of a client does so only
+//! until its first request: it could not connect again, and would lose its leases.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -60,7 +60,8 @@ impl Eviction {
         Shortage(self.clone())
     }
 
-    /// Asks the connection that has been idle longest to close, or else the next one that becomes idle.
+    /// Asks the connection that has been idle longest to close, or else the next one that becomes
+    /// idle.
     pub(super) fn request(&self) {
         self.requests().notify_one();
     }

@@ -1,19 +1,21 @@
 //! Listeners and their connections.
 //!
-//! A port carries several protocols, distinguished by the first bytes of a connection (`sniff`): an HTTP/2 preface
-//! means gRPC and goes to the service passed in by the caller, an HTTP/1 request line goes to its endpoints, a TLS
-//! record starts a handshake if the port supports TLS, the PKI preamble on a peer port is relayed (`relay`), and
-//! anything else is closed silently, as in etcd. After a
-//! handshake, the negotiated protocol and the content type decide.
+//! A port carries several protocols, distinguished by the first bytes of a connection (`sniff`): an
+//! HTTP/2 preface means gRPC and goes to the service passed in by the caller, an HTTP/1 request
+//! line goes to its endpoints, a TLS record starts a handshake if the port supports TLS, the PKI
+//! preamble on a peer port is relayed (`relay`), and anything else is closed silently, as in etcd.
+//! After a handshake, the negotiated protocol and the content type decide.
 //!
-//! Flow: `bind` creates a [`Bound`] (from a URL, or a socket inherited from the service manager) → `accept` limits and
-//! spawns connections → `connection` runs hyper on each → the caller's handler responds.
+//! Flow: `bind` creates a [`Bound`] (from a URL, or a socket inherited from the service manager) →
+//! `accept` limits and spawns connections → `connection` runs hyper on each → the caller's handler
+//! responds.
 //!
-//! Invariants: connections never outlive `Shutdown::finish`; a plaintext port never responds to a TLS hello,
-//! nor a TLS port to plaintext.
+//! Invariants: connections never outlive `Shutdown::finish`; a plaintext port never responds to a
+//! TLS hello, nor a TLS port to plaintext.
 //!
-//! Deliberately absent: enforcement of `grpc-keepalive-min-time` with `GOAWAY too_many_pings`. hyper acknowledges
-//! pings below any layer that could count them, and so cheaply that counting would be pointless.
+//! Deliberately absent: enforcement of `grpc-keepalive-min-time` with `GOAWAY too_many_pings`.
+//! hyper acknowledges pings below any layer that could count them, and so cheaply that counting
+//! would be pointless.
 
 mod accept;
 mod access;

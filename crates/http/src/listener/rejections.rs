@@ -42,8 +42,8 @@ pub(super) fn log_http1_error(remote: Option<SocketAddr>, error: &hyper::Error) 
     }
 }
 
-/// Logs that `h2` closed a connection because its client exceeded a limit or violated the protocol. All other errors are
-/// disconnects by the client, which need no report.
+/// Logs that `h2` closed a connection because its client exceeded a limit or violated the protocol.
+/// All other errors are disconnects by the client, which need no report.
 pub(super) fn log_http2_error(remote: Option<SocketAddr>, error: &hyper::Error) {
     let error = error
         .source()
@@ -68,7 +68,8 @@ pub(super) fn log_http2_error(remote: Option<SocketAddr>, error: &hyper::Error) 
     }
 }
 
-/// A closure in a generic caller would have a type for each handler, and h2's server would be compiled for each.
+/// A closure in a generic caller would have a type for each handler, and h2's server would be
+/// compiled for each.
 pub(super) fn reset_logger(remote: Option<SocketAddr>) -> impl FnMut(Reason) {
     move |reason| log_reset(remote, reason)
 }

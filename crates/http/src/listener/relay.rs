@@ -1,5 +1,5 @@
-//! Relays a connection from the peer port to the host's PKI agent. TLS is end to end, so this process never sees a CA key or
-//! a token (ADR 34).
+//! Relays a connection from the peer port to the host's PKI agent. TLS is end to end, so this
+//! process never sees a CA key or a token (ADR 34).
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! The body of a request, whose unread rest is received before an early HTTP/2 response.
 //!
-//! h2 resets a stream whose request is incomplete when its response ends. RFC 9113 permits that, but curl 7.88 then discards the
-//! response. gRPC clients accept it, and HTTP/1 connections linger instead.
+//! h2 resets a stream whose request is incomplete when its response ends. RFC 9113 permits that,
+//! but curl 7.88 then discards the response. gRPC clients accept it, and HTTP/1 connections linger
+//! instead.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -16,7 +17,8 @@ use hyper::body::Incoming;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// The response is sent anyway after this pause in the request, or this total time. A stream of requests may never end.
+/// The response is sent anyway after this pause in the request, or this total time. A stream of
+/// requests may never end.
 const DRAIN_PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(super) const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 

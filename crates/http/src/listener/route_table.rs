@@ -1,4 +1,5 @@
-//! The paths that a listener serves. They are data, so that a test can try each of them with every kind of caller.
+//! The paths that a listener serves. They are data, so that a test can try each of them with every
+//! kind of caller.
 
 /// Patterns and their routes. A pattern is a path, or a prefix followed by `*`.
 pub struct RouteTable<R: 'static>(pub &'static [(&'static str, R)]);

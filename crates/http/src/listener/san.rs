@@ -11,11 +11,12 @@ use etcd_base::go::quote;
 use etcd_platform::net::Resolver;
 use etcd_platform::tls::Certificate;
 
-/// How long a lookup runs alone. Most certificates match early, so starting all lookups at once would waste queries and sockets.
+/// How long a lookup runs alone. Most certificates match early, so starting all lookups at once
+/// would waste queries and sockets.
 const LOOKUP_HEAD_START: Duration = Duration::from_millis(50);
 
-/// Matches the address of a client against the addresses and host names in its certificate. A certificate with neither
-/// is valid everywhere. Error texts are etcd's.
+/// Matches the address of a client against the addresses and host names in its certificate. A
+/// certificate with neither is valid everywhere. Error texts are etcd's.
 pub async fn verify_client_address(
     certificate: &CertificateDer<'_>,
     client: IpAddr,
@@ -47,7 +48,8 @@ pub async fn verify_client_address(
     ))
 }
 
-/// Whether DNS knows the address by one of these names. Wildcards match only names found by reverse lookup.
+/// Whether DNS knows the address by one of these names. Wildcards match only names found by reverse
+/// lookup.
 async fn resolves_to(resolver: &Resolver, names: &[&str], address: IpAddr) -> Result<bool, String> {
     let matches = |found: &String| {
         let found = found.to_ascii_lowercase();

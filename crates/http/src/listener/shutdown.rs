@@ -1,7 +1,8 @@
 //! Stops listeners and connections.
 //!
-//! First listeners close and connections finish their current work; after a grace period, the rest are dropped. A drain is the first
-//! step for connections alone, and can be undone: its token is a child of the one for stopping, and is replaced afterwards.
+//! First listeners close and connections finish their current work; after a grace period, the rest
+//! are dropped. A drain is the first step for connections alone, and can be undone: its token is a
+//! child of the one for stopping, and is replaced afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,13 +36,15 @@ impl Default for Shutdown {
 }
 
 impl Shutdown {
-    /// Stops accepting connections and asks open ones to finish their current work. Closes listening sockets.
+    /// Stops accepting connections and asks open ones to finish their current work. Closes
+    /// listening sockets.
     pub fn begin(&self) {
         self.stop.cancel();
         self.tasks.close();
     }
 
-    /// Waits up to `grace` for connections to end, then closes the rest. Begins the shutdown if necessary.
+    /// Waits up to `grace` for connections to end, then closes the rest. Begins the shutdown if
+    /// necessary.
     pub async fn finish(&self, grace: Duration) {
         self.begin();
         if tokio::time::timeout(grace, self.tasks.wait())
@@ -53,7 +56,8 @@ impl Shutdown {
         }
     }
 
-    /// Asks open connections to finish their current work, and closes new ones, so that clients fail over to other members.
+    /// Asks open connections to finish their current work, and closes new ones, so that clients
+    /// fail over to other members.
     pub fn start_drain(&self) {
         self.leave.lock().cancel();
     }

@@ -38,7 +38,8 @@ impl<T> Timed<T> {
         Self { clock, state }
     }
 
-    /// Passes on the state and the time in milliseconds. The time is read with the lock held, so it never decreases.
+    /// Passes on the state and the time in milliseconds. The time is read with the lock held, so it
+    /// never decreases.
     pub(crate) fn with<R>(&self, act: impl FnOnce(&mut T, u64) -> R) -> R {
         let mut state = self.state.lock();
         act(&mut state, self.clock.now_milliseconds())

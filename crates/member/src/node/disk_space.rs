@@ -1,4 +1,5 @@
-//! Measures the free space of a member's file systems. `etcd_core::reaction::disk_space` decides what it means.
+//! Measures the free space of a member's file systems. `etcd_core::reaction::disk_space` decides
+//! what it means.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -26,14 +27,16 @@ pub(crate) struct DiskSpace {
     state: AtomicU8,
     blocks_writes: AtomicBool,
     unwritten_bytes: AtomicU64,
-    /// Free space on the file system of the WAL, if it reports that, and whether the database is on another one.
+    /// Free space on the file system of the WAL, if it reports that, and whether the database is on
+    /// another one.
     pub(crate) wal_volume: parking_lot::Mutex<(Option<u64>, bool)>,
     /// The reserve on the WAL's volume: its disk, its directory and its complete size.
     pub(crate) wal_reserve: parking_lot::Mutex<Option<(ReserveDisk, PathBuf, u64)>>,
 }
 
 impl DiskSpace {
-    /// Adds space that the WAL has freed to the reserve, before another program takes it. After an error, the next check does.
+    /// Adds space that the WAL has freed to the reserve, before another program takes it. After an
+    /// error, the next check does.
     pub(crate) fn reclaimer(&self) -> impl Fn(u64) + Send + use<> {
         let reserve = self.wal_reserve.lock().clone();
         move |freed_bytes| {
@@ -190,7 +193,8 @@ fn try_allocation(directory: &Path) -> io::Result<()> {
 pub struct StartSpace {
     disk: Arc<dyn Disk>,
     member_dir: PathBuf,
-    /// A quarter of the reserve is gone: a member that the cluster does not need would soon stop again.
+    /// A quarter of the reserve is gone: a member that the cluster does not need would soon stop
+    /// again.
     pub is_short: bool,
     is_empty: bool,
 }
@@ -208,7 +212,8 @@ impl StartSpace {
                 .iter()
                 .any(|it| check(*it, it.unit(settings.wal_segment_bytes)))
         };
-        // It may hold a part of the reserve, and a start removes it or the database that it replaces.
+        // It may hold a part of the reserve, and a start removes it or the database that it
+        // replaces.
         let has_snapshot = || {
             let database = store::locate(&*disk, &settings.member_dir);
             let received = store::received_path(&database);
@@ -223,7 +228,8 @@ impl StartSpace {
         }
     }
 
-    /// Whether a start under these conditions has already failed. One is always tried, since the files may have room inside.
+    /// Whether a start under these conditions has already failed. One is always tried, since the
+    /// files may have room inside.
     pub fn is_futile(&self) -> bool {
         let path = self.member_dir.join(NO_SPACE_FILE);
         if !self.is_empty {

@@ -1,5 +1,5 @@
-//! Drains a member before it is removed: its clients fail over to other members first. A removed member receives no
-//! more results, so its in-flight requests would fail.
+//! Drains a member before it is removed: its clients fail over to other members first. A removed
+//! member receives no more results, so its in-flight requests would fail.
 
 use std::time::{Duration, Instant};
 
@@ -14,8 +14,8 @@ use crate::node::threads::raft::status::Role;
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 
-/// The path that asks a member to drain its clients. Followed by the ID of another member, it asks the leader to let
-/// that member's in-flight requests finish.
+/// The path that asks a member to drain its clients. Followed by the ID of another member, it asks
+/// the leader to let that member's in-flight requests finish.
 pub const DRAIN_PATH: &str = "/members/farewell";
 /// A member that takes longer to drain is removed anyway.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -74,9 +74,10 @@ impl NodeHandle {
         }
     }
 
-    /// Lets in-flight requests finish on a member that is about to be removed and cannot drain: upstream etcd serves
-    /// clients until its process exits, and then drops their connections. This leader therefore pauses writes proposed
-    /// by other members. Clients then wait on a remaining member, not on the leaving one, until that one has exited.
+    /// Lets in-flight requests finish on a member that is about to be removed and cannot drain:
+    /// upstream etcd serves clients until its process exits, and then drops their connections. This
+    /// leader therefore pauses writes proposed by other members. Clients then wait on a remaining
+    /// member, not on the leaving one, until that one has exited.
     pub async fn pause_writes_for_removal(&self, leaving: MemberId) {
         let membership = self.view().membership.clone();
         let Some(member) = membership.member(leaving).cloned() else {

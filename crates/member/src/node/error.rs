@@ -26,7 +26,8 @@ pub enum NodeError {
     /// Timed out; the request may have been applied.
     #[error("etcdserver: request timed out")]
     Timeout,
-    /// Timed out, and the previous leader was failing when the request was made; it may have been applied.
+    /// Timed out, and the previous leader was failing when the request was made; it may have been
+    /// applied.
     #[error("etcdserver: request timed out, possibly due to previous leader failure")]
     TimeoutLeaderFailed,
     /// Timed out, and the leader or a quorum was unreachable; the request may have been applied.
@@ -40,7 +41,8 @@ pub enum NodeError {
     /// The leader changed while the request was pending.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
-    /// The member is overloaded: too many committed entries are not applied yet, or a queue is full.
+    /// The member is overloaded: too many committed entries are not applied yet, or a queue is
+    /// full.
     #[error("etcdserver: too many requests")]
     TooManyRequests,
     /// The write would exceed the quota of a prefix.

@@ -84,7 +84,8 @@ impl NodeHandle {
         &self.shared.values
     }
 
-    /// Also true of a member that has rejected its own addition, which upstream etcd leaves to each member's `--max-learners`.
+    /// Also true of a member that has rejected its own addition, which upstream etcd leaves to each
+    /// member's `--max-learners`.
     pub fn is_read_replica(&self) -> bool {
         self.shared.settings.is_read_replica && !self.shared.is_voter()
     }
@@ -122,8 +123,8 @@ impl NodeHandle {
         self.shared.request_ids.next()
     }
 
-    /// Sends a command to the log at once; what it returns waits for the outcome. Headers are filled but for ids and term.
-    /// If the future is dropped, a leader change drops the command.
+    /// Sends a command to the log at once; what it returns waits for the outcome. Headers are
+    /// filled but for ids and term. If the future is dropped, a leader change drops the command.
     pub fn propose(
         &self,
         caller: Caller,
@@ -137,7 +138,8 @@ impl NodeHandle {
         self.proposals.read_index()
     }
 
-    /// Like [`NodeHandle::read_index`], but always goes through the raft thread, which proves that it is alive.
+    /// Like [`NodeHandle::read_index`], but always goes through the raft thread, which proves that
+    /// it is alive.
     pub async fn read_index_from_raft(&self) -> Result<(), NodeError> {
         self.proposals.read_index_from_raft().await
     }
@@ -154,7 +156,8 @@ impl NodeHandle {
         self.proposals.raise_no_space().await;
     }
 
-    /// For health checks: a linearizable read, except that it does not wait for an expensive entry that is being applied.
+    /// For health checks: a linearizable read, except that it does not wait for an expensive entry
+    /// that is being applied.
     pub async fn probe(&self) -> Result<(), NodeError> {
         let mut read = std::pin::pin!(self.proposals.read_index_from_raft());
         loop {
@@ -184,7 +187,8 @@ impl NodeHandle {
         Ok(())
     }
 
-    /// Transfers leadership to any member that can take it, because this one is about to stop. Returns the new leader.
+    /// Transfers leadership to any member that can take it, because this one is about to stop.
+    /// Returns the new leader.
     pub async fn transfer_to_any(&self) -> Result<MemberId, NodeError> {
         let own = self.identity().member_id.0;
         self.replace_leader(own, RaftInput::Leave).await
@@ -338,7 +342,8 @@ impl NodeHandle {
         }
     }
 
-    /// The number of entries that a leader has reported as committed, and that this member has not applied.
+    /// The number of entries that a leader has reported as committed, and that this member has not
+    /// applied.
     pub fn entries_behind_leader(&self) -> u64 {
         let committed = self.shared.raft_status.leader_commit_index();
         committed.saturating_sub(self.shared.published.applied_index())

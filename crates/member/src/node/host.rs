@@ -1,4 +1,5 @@
-//! What the pipeline needs from its surroundings. The server supplies a network and threads, the simulation virtual ones.
+//! What the pipeline needs from its surroundings. The server supplies a network and threads, the
+//! simulation virtual ones.
 
 use std::io;
 use std::time::Duration;
@@ -48,7 +49,8 @@ impl Host for Peers {
     }
 }
 
-/// The pipeline's built-in limits. The simulation lowers them, to reach the paths that only overload takes.
+/// The pipeline's built-in limits. The simulation lowers them, to reach the paths that only
+/// overload takes.
 #[derive(Clone, Debug)]
 pub struct Limits {
     pub raft: Config,

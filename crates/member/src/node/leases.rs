@@ -1,11 +1,14 @@
 //! [`Leases`]: the operations that depend on the leader's clock. Other members forward them to the leader.
 //!
-//! The leader renews a lease in memory first, and then has a quorum confirm that it still leads. A later leader was
-//! therefore elected after the renewal, and restarts the TTL. See "Lease succession" in `docs/internals/protocol.md`.
+//! The leader renews a lease in memory first, and then has a quorum confirm that it still leads. A
+//! later leader was therefore elected after the renewal, and restarts the TTL. See "Lease
+//! succession" in `docs/internals/protocol.md`.
 //!
 //! A renewal is acknowledged only if:
-//! - this member has led the same term throughout, and had applied that term's first entry, which starts its lease clock;
-//! - the confirmation began at most an election timeout ago, which is what a later leader adds to the TTL;
+//! - this member has led the same term throughout, and had applied that term's first entry, which
+//!   starts its lease clock;
+//! - the confirmation began at most an election timeout ago, which is what a later leader adds to
+//!   the TTL;
 //! - the lease has no checkpoint, from which the next leader would restart it;
 //! - it was made or repeated just now, because clients count the TTL from the response.
 
@@ -45,7 +48,8 @@ const REVOCATION_POLL: Duration = Duration::from_millis(50);
 const FIRST_ENTRY_POLL: Duration = Duration::from_millis(5);
 /// A renewal that has waited longer for a quorum is repeated before it is acknowledged.
 const RENEWAL_AGE_MAX: Duration = Duration::from_millis(20);
-/// How long a leader may need to prove that it still leads, in election timeouts. By then, the others have another one.
+/// How long a leader may need to prove that it still leads, in election timeouts. By then, the
+/// others have another one.
 const LEADERSHIP_PROOF_ELECTIONS: u32 = 2;
 
 /// Remaining time of a lease.
@@ -74,7 +78,8 @@ impl Leases {
         }
     }
 
-    /// Checks the caller's permissions for the keys attached to a lease or, without one, to all leases.
+    /// Checks the caller's permissions for the keys attached to a lease or, without one, to all
+    /// leases.
     pub async fn check_permissions(
         &self,
         caller: &Caller,
@@ -113,7 +118,8 @@ impl Leases {
 
     /// Renews leases. Returns their TTLs in seconds; 0 for those that do not exist or have expired.
     ///
-    /// Rare waits are boxed: every keep-alive of a stream moves this future, and there may be 50,000 at once.
+    /// Rare waits are boxed: every keep-alive of a stream moves this future, and there may be
+    /// 50,000 at once.
     pub async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
         loop {
             if self.shared.raft_status.role() != Role::Leader {
@@ -136,8 +142,8 @@ impl Leases {
                 }
             }
             if !self.shared.raft_status.is_sole_leader() {
-                // Renewals only count if this member was still the leader: a later leader restarts the TTL of all leases.
-                // Its lease clock starts with the first entry of its term.
+                // Renewals only count if this member was still the leader: a later leader restarts
+                // the TTL of all leases. Its lease clock starts with the first entry of its term.
                 let needs_state = term != led_term || ttls.contains(&0);
                 let proof = Box::pin(self.prove_leadership(needs_state)).await;
                 if self.shared.raft_status.led_term() != led_term {
@@ -148,7 +154,8 @@ impl Leases {
                     continue;
                 }
             }
-            // Clients count the TTL from the response. And an unknown lease may have been granted in the meantime.
+            // Clients count the TTL from the response. And an unknown lease may have been granted
+            // in the meantime.
             if ttls.contains(&0) || began.elapsed() > RENEWAL_AGE_MAX {
                 let (again, checkpointed) = self.renew(leases);
                 if again != ttls || !checkpointed.is_empty() {
@@ -158,7 +165,8 @@ impl Leases {
             let renewed = ttls.iter().filter(|ttl| **ttl != 0).count();
             if renewed < ttls.len() {
                 let has_waited = Box::pin(self.revoked(led_term, leases, &ttls)).await;
-                // The other leases have aged meanwhile. And the next leader restarts the TTL of one that has not been revoked.
+                // The other leases have aged meanwhile. And the next leader restarts the TTL of one
+                // that has not been revoked.
                 if has_waited && renewed > 0 || self.shared.raft_status.led_term() != led_term {
                     continue;
                 }
@@ -179,8 +187,9 @@ impl Leases {
         response.await.ok()
     }
 
-    /// On the leader: renews the leases of many callers. So that none delays another, this waits only for a quorum. The
-    /// TTL is 0 for leases that need [`Self::keep_alive`]: those that are unknown, expired or have a checkpoint.
+    /// On the leader: renews the leases of many callers. So that none delays another, this waits
+    /// only for a quorum. The TTL is 0 for leases that need [`Self::keep_alive`]: those that are
+    /// unknown, expired or have a checkpoint.
     pub async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
         let status = &self.shared.raft_status;
         let led_term = status.led_term();
@@ -240,9 +249,9 @@ impl Leases {
         self.in_time_for_failover(applied).await.map(drop)
     }
 
-    /// Fails soon enough for clients to renew their leases elsewhere, also if the raft thread hangs, which enforces the
-    /// timeouts of all other requests. Otherwise this member has stepped down by then, and the renewal waits for the next
-    /// leader.
+    /// Fails soon enough for clients to renew their leases elsewhere, also if the raft thread
+    /// hangs, which enforces the timeouts of all other requests. Otherwise this member has stepped
+    /// down by then, and the renewal waits for the next leader.
     async fn in_time_for_failover<T>(
         &self,
         work: impl Future<Output = Result<T, NodeError>>,
@@ -254,7 +263,8 @@ impl Leases {
         outcome.unwrap_or(Err(NodeError::LeaderChanged))
     }
 
-    /// Records the remaining seconds of leases in the log; 0: the full TTL. Only the leader of `term` may.
+    /// Records the remaining seconds of leases in the log; 0: the full TTL. Only the leader of
+    /// `term` may.
     pub(crate) fn propose_checkpoint(
         &self,
         term: u64,
@@ -281,8 +291,8 @@ impl Leases {
         })
     }
 
-    /// Waits until the revocation of expired leases has been applied, or this member no longer leads in that term.
-    /// Returns whether it had to wait.
+    /// Waits until the revocation of expired leases has been applied, or this member no longer
+    /// leads in that term. Returns whether it had to wait.
     async fn revoked(&self, led_term: u64, leases: &[LeaseId], ttls: &[i64]) -> bool {
         let mut has_waited = false;
         for (lease, ttl) in leases.iter().zip(ttls) {
@@ -340,7 +350,8 @@ impl Leases {
             }
             let led_term = self.shared.raft_status.led_term();
             let has_lease_clock = self.shared.published.term() == led_term;
-            // A quorum confirms only what was read before it: after a pause, a successor may have renewed the lease.
+            // A quorum confirms only what was read before it: after a pause, a successor may have
+            // renewed the lease.
             let left = self.time_to_live(lease).filter(|_| has_lease_clock);
             self.proposals.read_index().await?;
             if self.shared.raft_status.led_term() != led_term {
@@ -427,7 +438,8 @@ impl Leases {
     }
 }
 
-/// Repeats a proof of leadership until one takes at most `age_max`. Its argument says whether it is the first.
+/// Repeats a proof of leadership until one takes at most `age_max`. Its argument says whether it is
+/// the first.
 async fn recent_proof<F: Future<Output = Result<(), NodeError>>>(
     age_max: Duration,
     mut prove: impl FnMut(bool) -> F,

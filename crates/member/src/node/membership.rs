@@ -1,5 +1,5 @@
-//! Membership changes requested by clients. Each is checked first, so that it does not lose quorum by mistake, and then
-//! appended to the log after those before it.
+//! Membership changes requested by clients. Each is checked first, so that it does not lose quorum
+//! by mistake, and then appended to the log after those before it.
 
 use std::time::Instant;
 
@@ -29,7 +29,8 @@ impl NodeHandle {
             self.check_witness_before_removal(id).await?;
             let leader = self.status().leader;
             if id.0 == leader {
-                // Saves an election timeout. If it fails, the cluster elects a new leader after the removal.
+                // Saves an election timeout. If it fails, the cluster elects a new leader after the
+                // removal.
                 let _ = self
                     .replace_leader(leader, RaftInput::RequestLeadershipTransfer)
                     .await;

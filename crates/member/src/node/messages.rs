@@ -68,8 +68,8 @@ pub(crate) type DefragmentResponder = oneshot::Sender<Result<(), NodeError>>;
 /// Committed entries with the callers waiting for them.
 pub(crate) type Committed = Vec<(Entry, Option<Box<Waiter>>)>;
 
-/// The raft driver with this server's waiters. Writers are boxed because they pass through three queues, which this way
-/// hold one word for each.
+/// The raft driver with this server's waiters. Writers are boxed because they pass through three
+/// queues, which this way hold one word for each.
 pub(crate) type RaftDriver = Driver<Box<Waiter>, ReadResponder>;
 
 /// Input of the raft thread.
@@ -114,13 +114,15 @@ pub(crate) enum RaftInput {
     Fetched(Fetch, Vec<Entry>),
     /// Transfer leadership to this member.
     TransferLeader(MemberId),
-    /// Transfer leadership to any other member, now and whenever this one leads again: it is about to stop.
+    /// Transfer leadership to any other member, now and whenever this one leads again: it is about
+    /// to stop.
     Leave,
     /// The last step before this member stops.
     ReleaseWitness,
     /// Move leadership to another member, before the leader is removed.
     RequestLeadershipTransfer,
-    /// Pause the writes of all members but the one that leaves, until a deadline or [`RaftInput::ReleaseWrites`].
+    /// Pause the writes of all members but the one that leaves, until a deadline or
+    /// [`RaftInput::ReleaseWrites`].
     HoldWrites {
         leaving: MemberId,
         until: Instant,
@@ -129,8 +131,8 @@ pub(crate) enum RaftInput {
     ReleaseWrites,
     /// Start the first election early, because the other members are connected.
     FastForwardElection,
-    /// A snapshot for a member that needs one, or `None` if there is none. `message` receives the message to send it
-    /// with, and is dropped if the member does not need it any more.
+    /// A snapshot for a member that needs one, or `None` if there is none. `message` receives the
+    /// message to send it with, and is dropped if the member does not need it any more.
     OfferSnapshot {
         to: u64,
         snapshot: Option<Snapshot>,
@@ -143,8 +145,8 @@ pub(crate) enum RaftInput {
 pub(crate) enum WalTask {
     /// Entries and hard state, in the order given by raft.
     Write(Write),
-    /// A durable checkpoint covers entries up to `index`: record it, and release segments without entries after
-    /// `kept_behind`.
+    /// A durable checkpoint covers entries up to `index`: record it, and release segments without
+    /// entries after `kept_behind`.
     Snapshot {
         index: u64,
         term: u64,

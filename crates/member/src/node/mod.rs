@@ -1,16 +1,18 @@
-//! The running member: threads around the pure engines, and the handle through which all other code uses them.
+//! The running member: threads around the pure engines, and the handle through which all other code
+//! uses them.
 //!
 //! ARCHITECTURE.md lists the threads, with what each owns and waits for.
 //!
-//! Work flows down through bounded channels; results come back as oneshot responses or atomic marks, so threads cannot wait for
-//! each other in a cycle. `raft` never waits for another thread: it keeps what the next thread has no room for, and rejects new
-//! proposals in the meantime.
+//! Work flows down through bounded channels; results come back as oneshot responses or atomic
+//! marks, so threads cannot wait for each other in a cycle. `raft` never waits for another thread:
+//! it keeps what the next thread has no room for, and rejects new proposals in the meantime.
 //!
-//! `messages` (between threads) and `settings` are the lowest layer. Above them are `threads`, `reads` (long reads and
-//! their views), `tasks` (background tasks), `repair`, `witness` and `startup`.
+//! `messages` (between threads) and `settings` are the lowest layer. Above them are `threads`,
+//! `reads` (long reads and their views), `tasks` (background tasks), `repair`, `witness` and
+//! `startup`.
 //!
-//! A thread that cannot continue (after an I/O error, or if state contradicts the log) reports a [`Failure`], and the
-//! process stops: nothing is retried after an unknown outcome.
+//! A thread that cannot continue (after an I/O error, or if state contradicts the log) reports a
+//! [`Failure`], and the process stops: nothing is retried after an unknown outcome.
 
 mod backups;
 mod clock;

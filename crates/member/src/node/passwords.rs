@@ -1,11 +1,12 @@
 //! Hashing and verifying passwords.
 //!
-//! bcrypt is slow by design: it uses a core for tens of milliseconds. It runs on separate low-priority threads, one
-//! verification at a time per address, so that guessing passwords only delays the attacker. The users of an address take turns,
-//! because applications may share one.
+//! bcrypt is slow by design: it uses a core for tens of milliseconds. It runs on separate
+//! low-priority threads, one verification at a time per address, so that guessing passwords only
+//! delays the attacker. The users of an address take turns, because applications may share one.
 //!
-//! A verified password is remembered as a hash with a random key and the stored bcrypt hash in it. It remains valid while that
-//! bcrypt hash is stored, so thousands of clients can log in at once and only the first has to wait.
+//! A verified password is remembered as a hash with a random key and the stored bcrypt hash in it.
+//! It remains valid while that bcrypt hash is stored, so thousands of clients can log in at once
+//! and only the first has to wait.
 
 use std::hash::Hash;
 use std::net::IpAddr;
@@ -27,8 +28,8 @@ use etcd_accounting::Meter;
 const WAITING_PER_ADDRESS_MAX: usize = 10_000;
 /// Users whose passwords are remembered. When the limit is reached, all are forgotten.
 const REMEMBERED_MAX: usize = 100_000;
-/// Added to the niceness of the threads. More would make logins too slow on a busy machine: at 10, a verification took 2 s with
-/// four busy threads per core.
+/// Added to the niceness of the threads. More would make logins too slow on a busy machine: at 10,
+/// a verification took 2 s with four busy threads per core.
 const NICE: i32 = 5;
 /// bcrypt ignores everything after this many bytes.
 const PASSWORD_BYTES_MAX: usize = 72;
@@ -200,7 +201,8 @@ fn start(threads: usize) -> flume::Sender<Work> {
         let thread = std::thread::Builder::new().name("password".to_owned());
         // If no thread can be started, waiting callers get an error.
         let _ = thread.spawn(move || {
-            // SAFETY: a system call without pointers. On Linux it applies to the calling thread. A sandbox may refuse it.
+            // SAFETY: a system call without pointers. On Linux it applies to the calling thread. A
+            // sandbox may refuse it.
             unsafe { libc::nice(NICE) };
             receiver.iter().for_each(|work| work());
         });

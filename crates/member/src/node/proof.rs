@@ -1,8 +1,9 @@
 //! Proof of membership, for peer ports that require no certificate (ADR 50).
 //!
-//! A request between members carries a proof: its sender's ID, the URL that it was sent to, and their MAC under a key that only
-//! the sender has. The receiver has it confirmed at the peer URL that is registered for that ID. No secret is shared, so a member
-//! whose data is corrupt can still prove who it is.
+//! A request between members carries a proof: its sender's ID, the URL that it was sent to, and
+//! their MAC under a key that only the sender has. The receiver has it confirmed at the peer URL
+//! that is registered for that ID. No secret is shared, so a member whose data is corrupt can still
+//! prove who it is.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,7 +38,8 @@ impl ProofKey {
         &OWN
     }
 
-    /// Lets commands on this host act in the name of the running member. Not synced: the key ends with the process.
+    /// Lets commands on this host act in the name of the running member. Not synced: the key ends
+    /// with the process.
     pub fn save(&self, disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
         let file = disk.open(&member_dir.join(KEY_FILE), Access::Replace)?;
         file.write_at(&self.0, 0)
@@ -49,7 +51,8 @@ impl ProofKey {
         Ok(content.and_then(|it| it.try_into().ok()).map(Self))
     }
 
-    /// Adds the proof to a request. It is valid only at `url`, so its receiver cannot use it elsewhere.
+    /// Adds the proof to a request. It is valid only at `url`, so its receiver cannot use it
+    /// elsewhere.
     pub fn sign(&self, headers: &mut HeaderMap, from: MemberId, url: &str) {
         let text = format!("{from} {url}");
         let mac = hmac::sign(&self.mac_key(), text.as_bytes());
@@ -116,11 +119,13 @@ pub(crate) fn is_confirmation(response: &Response<Bytes>) -> bool {
     response.status() == StatusCode::OK && response.body() == CONFIRMED
 }
 
-/// The last confirmed proof of each member. A member cannot confirm one while its only runtime thread waits for a corrupt value.
+/// The last confirmed proof of each member. A member cannot confirm one while its only runtime
+/// thread waits for a corrupt value.
 #[derive(Default)]
 pub(crate) struct ConfirmedProofs {
     proofs: BTreeMap<MemberId, Vec<u8>>,
-    /// Members that are being replaced at their request. Between removal and addition, they have no registered URL.
+    /// Members that are being replaced at their request. Between removal and addition, they have no
+    /// registered URL.
     pub(crate) replaced: BTreeMap<MemberId, Member>,
 }
 
@@ -132,7 +137,8 @@ impl ConfirmedProofs {
         known.is_some_and(|it| verify_slices_are_equal(it, proof.header.as_bytes()).is_ok())
     }
 
-    /// The member to ask about a proof. One that is being replaced may have restarted, and so have a new key.
+    /// The member to ask about a proof. One that is being replaced may have restarted, and so have
+    /// a new key.
     pub(crate) fn sender(&self, proof: &Proof<'_>, membership: &Membership) -> Option<Member> {
         let registered = membership.member(proof.from);
         registered.or(self.replaced.get(&proof.from)).cloned()

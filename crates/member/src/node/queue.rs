@@ -1,7 +1,8 @@
 //! Bounded queues between threads.
 //!
-//! An ordinary channel keeps its messages when the receiver is gone, and a caller that waits for a response to one of them
-//! hangs. Here, dropping the receiver drops all remaining and later messages, so no caller waits for a thread that has ended.
+//! An ordinary channel keeps its messages when the receiver is gone, and a caller that waits for a
+//! response to one of them hangs. Here, dropping the receiver drops all remaining and later
+//! messages, so no caller waits for a thread that has ended.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -95,8 +96,8 @@ impl<T> Sender<T> {
         self.end.reached.load(Ordering::Acquire)
     }
 
-    /// Must be checked after queueing a message: either the receiver ends later and drops it, or its end is visible
-    /// here. The queue's lock orders the two.
+    /// Must be checked after queueing a message: either the receiver ends later and drops it, or
+    /// its end is visible here. The queue's lock orders the two.
     fn not_ended(&self) -> Result<(), Ended> {
         if self.has_ended() {
             self.end.empty();
@@ -106,7 +107,8 @@ impl<T> Sender<T> {
     }
 }
 
-/// A sender that neither blocks nor drops: it keeps what the queue has no room for, in order. Its owner bounds that.
+/// A sender that neither blocks nor drops: it keeps what the queue has no room for, in order. Its
+/// owner bounds that.
 pub(crate) struct OrderedOutbox<T> {
     sender: Sender<T>,
     backlog: VecDeque<T>,
@@ -256,7 +258,8 @@ mod tests {
                 .map(|_| {
                     let sender = sender.clone();
                     thread::spawn(move || {
-                        // The sender remains alive, as it does in a handle, so the queue itself never disconnects.
+                        // The sender remains alive, as it does in a handle, so the queue itself
+                        // never disconnects.
                         let (responder, response) = flume::bounded::<()>(1);
                         while sender.send(responder.clone()).is_ok() {}
                         drop(responder);

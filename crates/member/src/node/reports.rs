@@ -18,7 +18,8 @@ use etcd_platform::net::ConnectError;
 
 /// Where other members ask for it.
 pub const REPORT_PATH: &str = "/members/report";
-/// Omits the metrics, which would be most of an idle cluster's traffic. Earlier releases ignore the query.
+/// Omits the metrics, which would be most of an idle cluster's traffic. Earlier releases ignore the
+/// query.
 pub const BACKUPS_REPORT_URI: &str = "/members/report?backups";
 /// The quota reported if there is none.
 const NO_QUOTA: i64 = -1;
@@ -103,8 +104,8 @@ impl NodeHandle {
         }
     }
 
-    /// The reports of all members, or why there is none. Takes no longer than `timeout`. Members of upstream etcd respond with
-    /// an empty report.
+    /// The reports of all members, or why there is none. Takes no longer than `timeout`. Members of
+    /// upstream etcd respond with an empty report.
     pub async fn reports(
         &self,
         timeout: Duration,

@@ -45,7 +45,8 @@ pub struct Settings {
     pub snapshot_entries: u64,
     /// Number of `.snap` files kept, besides the newest one.
     pub snapshot_files_max: usize,
-    /// Number of entries kept in the log files after a checkpoint for slow followers; `None`: as many as are useful.
+    /// Number of entries kept in the log files after a checkpoint for slow followers; `None`: as
+    /// many as are useful.
     pub catch_up_entries: Option<u64>,
     /// Size at which a new log segment is started, in bytes.
     pub wal_segment_bytes: u64,

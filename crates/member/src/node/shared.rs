@@ -1,5 +1,5 @@
-//! State shared by all parts of a member: its identity, channels to its threads and peers, and the status that threads
-//! publish.
+//! State shared by all parts of a member: its identity, channels to its threads and peers, and the
+//! status that threads publish.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -87,7 +87,8 @@ pub(crate) struct Shared {
     pub(crate) watches: Watches,
     pub(crate) read_pool: Arc<ReadPool>,
     pub(crate) passwords: Passwords,
-    /// The `apply` thread adds and removes leases; clients renew them, and the lease clock expires them.
+    /// The `apply` thread adds and removes leases; clients renew them, and the lease clock expires
+    /// them.
     pub(crate) leases: Timed<Expiry>,
     pub(crate) renewals: mpsc::Sender<Renewal>,
     /// Maintained by the `apply` thread while authentication is enabled.
@@ -153,7 +154,8 @@ impl Shared {
         self.has_no_space_alarm() && !self.repairs.state().has_raised_no_alarm
     }
 
-    /// Not while the read pool is far behind: a read in place slows its caller down, as nothing else would.
+    /// Not while the read pool is far behind: a read in place slows its caller down, as nothing
+    /// else would.
     pub(crate) fn defers_cold_reads(&self) -> bool {
         self.values.is_cold() && self.read_pool.has_room()
     }
@@ -215,8 +217,8 @@ impl Shared {
         }
     }
 
-    /// Must precede the WAL's snapshot record: etcd's tools and `migration::summarize` need these files to read the log. A member
-    /// does not, so a failure is no reason to stop.
+    /// Must precede the WAL's snapshot record: etcd's tools and `migration::summarize` need these
+    /// files to read the log. A member does not, so a failure is no reason to stop.
     pub(crate) fn write_snap_file(
         &self,
         at: (u64, u64),

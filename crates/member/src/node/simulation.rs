@@ -1,4 +1,5 @@
-//! A member's pipeline without threads, for `tests/sim`: the caller decides which stage steps next, and when (ADR 48).
+//! A member's pipeline without threads, for `tests/sim`: the caller decides which stage steps next,
+//! and when (ADR 48).
 
 use std::collections::VecDeque;
 use std::io::{self, Cursor};
@@ -319,7 +320,8 @@ impl Pipeline {
         });
     }
 
-    /// Like [`NodeHandle::propose`], but the caller chooses the ID and the bytes, and may wait for room in raft's queue.
+    /// Like [`NodeHandle::propose`], but the caller chooses the ID and the bytes, and may wait for
+    /// room in raft's queue.
     pub fn propose(
         &mut self,
         proposal: Proposal<()>,

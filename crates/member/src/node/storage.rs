@@ -90,7 +90,8 @@ impl Storage {
         response.await.unwrap_or(Err(NodeError::Stopped))
     }
 
-    /// A view of the latest checkpoint that reads the disk itself. It is revoked before the file grows much.
+    /// A view of the latest checkpoint that reads the disk itself. It is revoked before the file
+    /// grows much.
     pub(crate) async fn scrub_view(
         &self,
     ) -> Result<Result<Arc<FrozenView<ScrubView>>, StoreError>, NodeError> {
@@ -130,8 +131,8 @@ impl Storage {
         Ok(response)
     }
 
-    /// Releases unused space without interrupting reads and writes. Returns once the database file has been replaced by
-    /// one without the history of earlier compactions.
+    /// Releases unused space without interrupting reads and writes. Returns once the database file
+    /// has been replaced by one without the history of earlier compactions.
     pub async fn defragment(&self) -> Result<(), NodeError> {
         let (responder, response) = oneshot::channel();
         self.send_apply(ApplyInput::Checkpoint(AfterCheckpoint::Defragment(
@@ -140,8 +141,8 @@ impl Storage {
         response.await.unwrap_or(Err(NodeError::Stopped))
     }
 
-    /// Replaces this member's state by the leader's, received as a database file with `message`. Blocks until raft has
-    /// accepted it, or found that this member is not behind it.
+    /// Replaces this member's state by the leader's, received as a database file with `message`.
+    /// Blocks until raft has accepted it, or found that this member is not behind it.
     pub fn take_snapshot<'a>(
         &self,
         message: Message,

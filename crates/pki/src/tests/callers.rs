@@ -3,7 +3,8 @@
 use super::*;
 use crate::protocol::{Request, call};
 
-/// Whether a stranger, the holder of a token, and an enrolled host are served. A new request needs a decision here.
+/// Whether a stranger, the holder of a token, and an enrolled host are served. A new request needs
+/// a decision here.
 fn decision(request: &Request) -> [bool; 3] {
     match request {
         Request::Check { .. } | Request::Enroll { .. } => [false, true, false],

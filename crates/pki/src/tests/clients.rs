@@ -1,5 +1,5 @@
-//! Random CAs of an operator and random rotations. After every step, OpenSSL, Go and rustls connect with every valid credential,
-//! and none reaches the peer port. Seeds are chosen as in `model`.
+//! Random CAs of an operator and random rotations. After every step, OpenSSL, Go and rustls connect
+//! with every valid credential, and none reaches the peer port. Seeds are chosen as in `model`.
 
 use std::fs;
 use std::io::{Read, Write};

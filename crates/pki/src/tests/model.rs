@@ -1,4 +1,5 @@
-//! Random enrollments, removals, revocations and concurrent CA rotations, checked against a model after every event.
+//! Random enrollments, removals, revocations and concurrent CA rotations, checked against a model
+//! after every event.
 //!
 //! `PKI_SEEDS=100` runs more seeds, and `PKI_SEED=17` one.
 

@@ -1,6 +1,8 @@
-//! The sink of the audit log: a bounded queue of JSON lines, and a thread that writes them to a file or the journal.
+//! The sink of the audit log: a bounded queue of JSON lines, and a thread that writes them to a
+//! file or the journal.
 //!
-//! No request waits for it. Records that do not fit or cannot be written are counted, and the count is the next record.
+//! No request waits for it. Records that do not fit or cannot be written are counted, and the count
+//! is the next record.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -20,7 +22,8 @@ use etcd_base::disk::open_or_create;
 use etcd_base::go::os_error_text;
 
 const QUEUE_BYTES_MAX: usize = 8 << 20;
-/// The rest of the queue is reserved for records that matter most, so that a flood of others cannot displace them.
+/// The rest of the queue is reserved for records that matter most, so that a flood of others cannot
+/// displace them.
 const ORDINARY_BYTES_MAX: usize = 6 << 20;
 /// Records are collected for this long, so that they share a write and a wake-up.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
@@ -159,7 +162,8 @@ impl Shared {
     }
 }
 
-/// Writes records and then the number of those that were `dropped`. An error has the number that is still to be reported.
+/// Writes records and then the number of those that were `dropped`. An error has the number that is
+/// still to be reported.
 fn write(output: &mut impl Output, lines: &[u8], dropped: u64) -> Result<(), (u64, io::Error)> {
     output.write(lines).map_err(|(written, error)| {
         let lost = lines[written..]

@@ -5,10 +5,11 @@ use std::fmt;
 /// Marks the `Display` text of a [`List`].
 pub(crate) const JSON_MARK: &str = "\u{1}json:";
 
-/// Formats values as a JSON array of strings: `tracing::info!("listen-peer-urls" = %List(&urls), "…")`.
+/// Formats values as a JSON array of strings:
+/// `tracing::info!("listen-peer-urls" = %List(&urls), "…")`.
 ///
-/// `tracing` does not support lists, so the array is passed as marked text. Marked text that is not a valid array is
-/// logged as plain text, so nobody can inject JSON into a line.
+/// `tracing` does not support lists, so the array is passed as marked text. Marked text that is not
+/// a valid array is logged as plain text, so nobody can inject JSON into a line.
 #[derive(Clone, Copy, Debug)]
 pub struct List<'a, T>(pub &'a [T]);
 

@@ -1,11 +1,12 @@
 //! Writes to systemd's journal in its native protocol: one datagram of fields per line.
 //!
-//! `journalctl -u etcd` shows `MESSAGE`, so that includes the fields: as `key=value`, or in the format that was
-//! asked for. Each field is also sent separately,
-//! for example `local-member-id` as `ETCD_LOCAL_MEMBER_ID`, and lists as repeated fields. A line that is too
-//! large for a datagram is sent as a file in memory.
+//! `journalctl -u etcd` shows `MESSAGE`, so that includes the fields: as `key=value`, or in the
+//! format that was asked for. Each field is also sent separately, for example `local-member-id` as
+//! `ETCD_LOCAL_MEMBER_ID`, and lists as repeated fields. A line that is too large for a datagram is
+//! sent as a file in memory.
 //!
-//! tracing-journald is not used because it cannot write these fields and drops lines silently (ADR 15).
+//! tracing-journald is not used because it cannot write these fields and drops lines silently (ADR
+//! 15).
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -49,8 +50,8 @@ pub(super) fn reads_stderr() -> bool {
     is_stream(&stream, io::stderr())
 }
 
-/// Whether a descriptor is the stream that `$JOURNAL_STREAM` identifies by device and inode. A shell started by the
-/// unit inherits the variable, but its output may be redirected elsewhere.
+/// Whether a descriptor is the stream that `$JOURNAL_STREAM` identifies by device and inode. A
+/// shell started by the unit inherits the variable, but its output may be redirected elsewhere.
 fn is_stream(stream: &str, descriptor: impl AsFd) -> bool {
     fstat(descriptor).is_ok_and(|stat| stream == format!("{}:{}", stat.st_dev, stat.st_ino))
 }
@@ -239,7 +240,8 @@ mod tests {
         assert!(!fields.contains("secret"), "{fields}");
     }
 
-    /// Before the log thread exists, the calling thread sends lines: startup must not hang because of a stalled journal.
+    /// Before the log thread exists, the calling thread sends lines: startup must not hang because
+    /// of a stalled journal.
     #[test]
     fn a_full_socket_drops_the_line() {
         let (_dir, receiver, journal) = receiver();

@@ -1,4 +1,5 @@
-//! Compares what the journal receives from this module and from tracing-journald for the same event.
+//! Compares what the journal receives from this module and from tracing-journald for the same
+//! event.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -76,7 +77,8 @@ fn fields(mut bytes: &[u8]) -> BTreeMap<String, Vec<Vec<u8>>> {
     fields
 }
 
-/// Both write to a fixed path, so this test runs again in a process that sees an empty directory there.
+/// Both write to a fixed path, so this test runs again in a process that sees an empty directory
+/// there.
 #[test]
 fn the_journal_receives_what_tracing_journald_would_send() {
     if std::env::var_os(IS_PRIVATE).is_some() {
@@ -136,7 +138,8 @@ fn compare() {
         writer.flush();
         let mut received = receive(&journal);
         assert_eq!(received.seals.is_some(), value.len() > LARGE_BYTES / 2);
-        // Differences on purpose: the message includes the fields, paths are shorter, and the module is not named.
+        // Differences on purpose: the message includes the fields, paths are shorter, and the
+        // module is not named.
         for name in ["MESSAGE", "CODE_FILE", "TARGET"] {
             let expected = expected.fields.remove(name).unwrap_or_default();
             let received = received.fields.remove(name).unwrap_or_default();

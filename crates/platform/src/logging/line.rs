@@ -20,8 +20,9 @@ pub enum FieldValue {
 
 /// A log line: a message, its place in the code, and fields in the given order.
 ///
-/// Most code uses `tracing`'s macros, from which the subscriber builds lines. Build one directly if a macro cannot do
-/// it: for more than 32 fields, names known only at run time, levels above error, or a line to be written later.
+/// Most code uses `tracing`'s macros, from which the subscriber builds lines. Build one directly if
+/// a macro cannot do it: for more than 32 fields, names known only at run time, levels above error,
+/// or a line to be written later.
 #[derive(Clone, Debug)]
 pub struct Line {
     pub level: Level,
@@ -116,7 +117,8 @@ impl Line {
         self
     }
 
-    /// Sets the priority in the journal, for a message of etcd whose level misstates its importance.
+    /// Sets the priority in the journal, for a message of etcd whose level misstates its
+    /// importance.
     pub fn journal_level(mut self, level: Level) -> Self {
         self.journal_level = Some(level);
         self

@@ -17,15 +17,17 @@
 //! tracing::info!(target: "raft", "{text}");             // from the logger `raft`
 //! ```
 //!
-//! `message_id` is not a field of the line but refers to the journal's catalog. Use [`Line`] for what `tracing` does
-//! not support: more than 32 fields, names known only at run time, `fatal`, or lines created before [`init`].
+//! `message_id` is not a field of the line but refers to the journal's catalog. Use [`Line`] for
+//! what `tracing` does not support: more than 32 fields, names known only at run time, `fatal`, or
+//! lines created before [`init`].
 //!
-//! Keys are in zap's order: level, ts, logger, caller, msg, fields. `caller` is `module/file.rs:line`. Error lines have
-//! no `stacktrace`: capturing one takes milliseconds, inlining makes it unreliable in release builds, and nothing reads
-//! etcd's.
+//! Keys are in zap's order: level, ts, logger, caller, msg, fields. `caller` is
+//! `module/file.rs:line`. Error lines have no `stacktrace`: capturing one takes milliseconds,
+//! inlining makes it unreliable in release builds, and nothing reads etcd's.
 //!
-//! **Invariant: logging never blocks.** A line is either queued or dropped and counted ([`dropped`]); a single thread
-//! writes. Only lines above level error block, for up to two seconds, because the process ends after them.
+//! **Invariant: logging never blocks.** A line is either queued or dropped and counted
+//! ([`dropped`]); a single thread writes. Only lines above level error block, for up to two
+//! seconds, because the process ends after them.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -142,7 +144,8 @@ pub fn emit_to_journal(line: Line) {
     }
 }
 
-/// Formats a line in zap's console format with times in whole seconds, like etcd's offline tools. Ends in a line feed.
+/// Formats a line in zap's console format with times in whole seconds, like etcd's offline tools.
+/// Ends in a line feed.
 pub fn console_line(line: &Line) -> String {
     let mut text = String::new();
     Encoder::to_the_second().encode(line, &mut text);

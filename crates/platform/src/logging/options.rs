@@ -93,8 +93,8 @@ pub enum OptionsError {
 }
 
 impl Options {
-    /// Parses `--log-level`, `--log-format`, `--log-outputs` and, if rotation is enabled, `--log-rotation-config-json`.
-    /// Errors have etcd's texts.
+    /// Parses `--log-level`, `--log-format`, `--log-outputs` and, if rotation is enabled,
+    /// `--log-rotation-config-json`. Errors have etcd's texts.
     pub fn parse(
         level: &str,
         format: &str,

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 
 /// Minimum interval between lines about the same subject.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of subjects with lines in one interval. Others may be able to invent subjects, and journald would drop
-/// unrelated lines if there were thousands.
+/// Maximum number of subjects with lines in one interval. Others may be able to invent subjects,
+/// and journald would drop unrelated lines if there were thousands.
 const SUBJECTS_MAX: usize = 100;
 
 /// Allows one line per subject and interval.
@@ -27,7 +27,8 @@ impl<K: Ord> Default for RateLimit<K> {
 }
 
 impl<K: Ord> RateLimit<K> {
-    /// Whether to log a line now. Returns the number of lines about this subject suppressed since the last one.
+    /// Whether to log a line now. Returns the number of lines about this subject suppressed since
+    /// the last one.
     pub fn allow(&self, subject: K, now: Instant) -> Option<u64> {
         let mut subjects = self.subjects.lock();
         let is_recent = |last: Instant| now.duration_since(last) < INTERVAL;

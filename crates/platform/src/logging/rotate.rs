@@ -1,7 +1,7 @@
 //! A log file with rotation, with the names and rules of etcd.
 //!
-//! Old files are named `name-2006-01-02T15-04-05.000.ext`, plus `.gz` if compressed. Compression and deletion run on
-//! the log thread: they are rare, and the queue buffers lines in the meantime.
+//! Old files are named `name-2006-01-02T15-04-05.000.ext`, plus `.gz` if compressed. Compression
+//! and deletion run on the log thread: they are rare, and the queue buffers lines in the meantime.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -103,7 +103,8 @@ impl RotatingFile {
         }
     }
 
-    /// Deletes and compresses old files. Failures are ignored until the next rotation, as there is nowhere to log them.
+    /// Deletes and compresses old files. Failures are ignored until the next rotation, as there is
+    /// nowhere to log them.
     fn tidy(&self) {
         let keep = &self.rotation;
         if keep.backups_max == 0 && keep.age_max_days == 0 && !keep.compress {
@@ -225,7 +226,8 @@ mod tests {
         assert_eq!(text, "3".repeat(700 << 10));
     }
 
-    /// Root may have started the server once. Only root can give files away, so this shows nothing to others.
+    /// Root may have started the server once. Only root can give files away, so this shows nothing
+    /// to others.
     #[test]
     fn logs_belong_to_the_owner_of_their_directory() {
         use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};

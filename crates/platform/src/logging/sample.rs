@@ -1,7 +1,8 @@
-//! zap's sampling: of identical messages within a second, the first 100 are logged, then every 100th.
+//! zap's sampling: of identical messages within a second, the first 100 are logged, then every
+//! 100th.
 //!
-//! Messages are identified by level and a hash of the text, so that counting needs no memory per message. As in zap,
-//! messages that share a slot share its count.
+//! Messages are identified by level and a hash of the text, so that counting needs no memory per
+//! message. As in zap, messages that share a slot share its count.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};

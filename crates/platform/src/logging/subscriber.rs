@@ -24,7 +24,8 @@ pub(super) struct Events {
 }
 
 impl Events {
-    /// Accepts all levels from this crate and named loggers, but only warnings and errors from libraries.
+    /// Accepts all levels from this crate and named loggers, but only warnings and errors from
+    /// libraries.
     fn wants(&self, metadata: &Metadata<'_>) -> bool {
         let own = is_own(metadata.target()) || LOGGERS.contains(&metadata.target());
         let level = Level::from(*metadata.level());

@@ -1,7 +1,7 @@
 //! The log thread. All other threads only put lines into its bounded queue.
 //!
-//! Logging never waits for an output. If the queue is full because a pipe, disk or the journal is stuck, lines are
-//! dropped and counted; the count is logged once there is space again.
+//! Logging never waits for an output. If the queue is full because a pipe, disk or the journal is
+//! stuck, lines are dropped and counted; the count is logged once there is space again.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -102,8 +102,8 @@ impl Writer {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    /// Queues a line if its level and sampling permit. Never blocks, except for lines above level error: the process
-    /// ends after them, so they are written when this returns.
+    /// Queues a line if its level and sampling permit. Never blocks, except for lines above level
+    /// error: the process ends after them, so they are written when this returns.
     pub(super) fn emit(&self, line: Line) {
         if !self.enabled(line.level) {
             return;
@@ -221,8 +221,8 @@ mod tests {
         );
     }
 
-    /// A stalled journal: its socket fills up, then the queue, and callers continue. If they waited for the journal,
-    /// each of these lines would take a second.
+    /// A stalled journal: its socket fills up, then the queue, and callers continue. If they waited
+    /// for the journal, each of these lines would take a second.
     #[test]
     fn a_blocked_journal_blocks_no_caller() {
         let dir = tempfile::tempdir().unwrap();

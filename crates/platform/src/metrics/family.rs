@@ -1,7 +1,8 @@
 //! Metric families in Prometheus' data model, and their text and protobuf formats.
 //!
-//! The structs are the wire messages of `io.prometheus.client`, so prost encodes the protobuf format. The text format
-//! (version 0.0.4) is written here, with numbers in the format of Go's `%g`.
+//! The structs are the wire messages of `io.prometheus.client`, so prost encodes the protobuf
+//! format. The text format (version 0.0.4) is written here, with numbers in the format of Go's
+//! `%g`.
 
 use prost::Message;
 
@@ -41,7 +42,8 @@ pub struct Summary {
     pub quantile: Vec<Quantile>,
 }
 
-/// A bucket of a histogram: the number of observations up to the bound. The last one, `+Inf`, is implied.
+/// A bucket of a histogram: the number of observations up to the bound. The last one, `+Inf`, is
+/// implied.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Bucket {
     #[prost(uint64, optional, tag = "1")]

@@ -1,7 +1,8 @@
 //! Per-method gRPC counters, as kept by etcd's gRPC library.
 //!
-//! The set of methods is fixed, so a request costs one lookup of its path followed by plain additions, and all
-//! combinations of method and code exist from the start, as in etcd. Two services only appear once they are used.
+//! The set of methods is fixed, so a request costs one lookup of its path followed by plain
+//! additions, and all combinations of method and code exist from the start, as in etcd. Two
+//! services only appear once they are used.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -98,7 +99,8 @@ impl GrpcMethod {
         })
     }
 
-    /// Counts the end of a request stream: etcd's library also counts the attempt to read one more message.
+    /// Counts the end of a request stream: etcd's library also counts the attempt to read one more
+    /// message.
     pub fn received_end(&self) {
         if self.kind == BIDI_STREAM {
             self.received.inc();

@@ -1,9 +1,10 @@
-//! Metrics of the process: the `process_*` and `os_fd_*` families, and the `go_*` ones that dashboards and etcd's tests
-//! expect.
+//! Metrics of the process: the `process_*` and `os_fd_*` families, and the `go_*` ones that
+//! dashboards and etcd's tests expect.
 //!
-//! All values come from `/proc/self` and system calls, not from `/proc/stat` or `/proc/meminfo`, which are hidden from
-//! units with `ProcSubset=pid`. Unreadable values are 0. `go_*` metrics with a counterpart here have its value
-//! (threads, tasks for goroutines, resident and mapped memory); those of the garbage collector are 0.
+//! All values come from `/proc/self` and system calls, not from `/proc/stat` or `/proc/meminfo`,
+//! which are hidden from units with `ProcSubset=pid`. Unreadable values are 0. `go_*` metrics with
+//! a counterpart here have its value (threads, tasks for goroutines, resident and mapped memory);
+//! those of the garbage collector are 0.
 
 use std::sync::LazyLock;
 
@@ -245,7 +246,8 @@ fn open_descriptors() -> f64 {
     std::fs::read_dir("/proc/self/fd").map_or(0.0, |all| all.count().saturating_sub(1) as f64)
 }
 
-/// Unix time of the boot, determined once so that clock adjustments do not change the process's start time.
+/// Unix time of the boot, determined once so that clock adjustments do not change the process's
+/// start time.
 static BOOT_SECONDS: LazyLock<f64> = LazyLock::new(|| {
     let seconds =
         |clock| clock_gettime(clock).map_or(0.0, |t| t.tv_sec() as f64 + t.tv_nsec() as f64 / 1e9);

@@ -1,7 +1,8 @@
 //! The table of metric families. Add new metrics here.
 //!
-//! `field: Kind = constructor, "name", "help text";` The help text is also the field's documentation. Families with a
-//! fixed set of series are in `grpc.rs` (per method) and `process.rs`.
+//! `field: Kind = constructor, "name", "help text";` The help text is also the field's
+//! documentation. Families with a fixed set of series are in `grpc.rs` (per method) and
+//! `process.rs`.
 
 use parking_lot::{Mutex, RwLock};
 
@@ -233,18 +234,21 @@ pub fn global() -> &'static Metrics {
 }
 
 impl Metrics {
-    /// Sets the values that only the caller knows, as well as `go_info` and `etcd_server_go_version`.
+    /// Sets the values that only the caller knows, as well as `go_info` and
+    /// `etcd_server_go_version`.
     pub fn set_runtime(&self, runtime: Runtime) {
         self.go_version.set_only(&[&runtime.version]);
         *self.runtime.write() = Some(runtime);
     }
 
-    /// Registers a function that updates values kept by other modules. It runs for every scrape and must not block.
+    /// Registers a function that updates values kept by other modules. It runs for every scrape and
+    /// must not block.
     pub fn on_gather(&self, refresh: impl Fn(&Metrics) + Send + Sync + 'static) {
         self.refreshes.lock().push(Box::new(refresh));
     }
 
-    /// Drops the functions registered with [`Metrics::on_gather`], and with them their references to the member.
+    /// Drops the functions registered with [`Metrics::on_gather`], and with them their references
+    /// to the member.
     pub fn end_gathering(&self) {
         self.refreshes.lock().clear();
     }

@@ -157,8 +157,8 @@ pub struct HistogramSnapshot {
 }
 
 impl HistogramSnapshot {
-    /// The smallest bound that covers this `quantile` (0 to 1) of the observations since `earlier`; `None` if there
-    /// were none. If it is above all bounds, returns the highest bound.
+    /// The smallest bound that covers this `quantile` (0 to 1) of the observations since `earlier`;
+    /// `None` if there were none. If it is above all bounds, returns the highest bound.
     pub fn quantile_since(&self, earlier: &Self, quantile: f64) -> Option<f64> {
         let since = |i: usize| self.counts[i].saturating_sub(earlier.counts[i]);
         let total: u64 = (0..self.counts.len()).map(since).sum();
@@ -201,7 +201,8 @@ impl Metric for Gauge {
 pub struct FloatGauge(AtomicU64);
 
 impl FloatGauge {
-    /// Starts as NaN: a concurrent scrape must not see a plausible value before the first one is set.
+    /// Starts as NaN: a concurrent scrape must not see a plausible value before the first one is
+    /// set.
     pub(super) const fn new() -> Self {
         Self(AtomicU64::new(f64::NAN.to_bits()))
     }
@@ -230,8 +231,9 @@ impl Metric for Histogram {
     }
 }
 
-/// Maximum number of series of a labelled family. Further label values share the last series, whose values all read
-/// `other`: clients must not be able to increase memory usage by inventing label values.
+/// Maximum number of series of a labelled family. Further label values share the last series, whose
+/// values all read `other`: clients must not be able to increase memory usage by inventing label
+/// values.
 const SERIES_MAX: usize = 1000;
 
 /// The series of a family whose label values are only known at run time, such as a peer's ID.
@@ -251,8 +253,8 @@ impl<T: Metric> Labelled<T> {
         }
     }
 
-    /// The series with these label values, in the order of the names. Created if missing. Callers on hot paths should
-    /// keep the result.
+    /// The series with these label values, in the order of the names. Created if missing. Callers
+    /// on hot paths should keep the result.
     pub fn with(&self, values: &[&str]) -> Arc<T> {
         debug_assert_eq!(values.len(), self.names.len());
         let key: Vec<String> = values.iter().map(|value| (*value).to_owned()).collect();

@@ -13,7 +13,8 @@ pub enum Address {
 }
 
 impl Address {
-    /// Parses `host:port`. The error has the text of Go's library, without its prefix `dial tcp: ` or `listen tcp: `.
+    /// Parses `host:port`. The error has the text of Go's library, without its prefix `dial tcp: `
+    /// or `listen tcp: `.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (host, port) =
             split_host_port(text).map_err(|reason| format!("address {text}: {reason}"))?;
@@ -29,7 +30,8 @@ impl Address {
         Ok(Self::Tcp(host.to_owned(), port))
     }
 
-    /// Parses the `host:port` of a URL, in which the `%` before the zone of an IPv6 address is escaped.
+    /// Parses the `host:port` of a URL, in which the `%` before the zone of an IPv6 address is
+    /// escaped.
     pub fn from_authority(text: &str) -> Result<Self, String> {
         Self::parse(&text.replacen("%25", "%", 1))
     }

@@ -1,8 +1,9 @@
 //! A connection wrapper that coalesces small writes.
 //!
-//! The HTTP/2 library writes every message of 256 bytes or more separately, and every RPC wakes its connection's task,
-//! which would run next. Concurrent requests or responses would thus each cost a system call, which is more than all
-//! their other processing. Writes are therefore buffered until all other ready tasks have run.
+//! The HTTP/2 library writes every message of 256 bytes or more separately, and every RPC wakes its
+//! connection's task, which would run next. Concurrent requests or responses would thus each cost a
+//! system call, which is more than all their other processing. Writes are therefore buffered until
+//! all other ready tasks have run.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -155,7 +156,8 @@ mod tests {
         }
     }
 
-    /// A turn of the connection's task: reads, and writes and flushes each message. Returns whether all is flushed.
+    /// A turn of the connection's task: reads, and writes and flushes each message. Returns whether
+    /// all is flushed.
     fn turn(buffered: &mut CoalescingWriter<Writes>, messages: &[&[u8]]) -> bool {
         let mut cx = Context::from_waker(Waker::noop());
         let mut buffered = Pin::new(buffered);

@@ -32,7 +32,8 @@ impl ConnectErrorKind {
     }
 }
 
-/// A failed connection. The [`io::Error`]s of this module carry one, because their own kinds are too coarse.
+/// A failed connection. The [`io::Error`]s of this module carry one, because their own kinds are
+/// too coarse.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct ConnectError {

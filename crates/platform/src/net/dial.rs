@@ -16,15 +16,16 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::{Address, ConnectError, ConnectErrorKind, Stream, resolve};
 use etcd_base::go::os_error_text;
 
-/// Inactivity after which the kernel checks whether the other side still exists. Otherwise a client whose machine is
-/// gone would keep its connection and watchers for hours.
+/// Inactivity after which the kernel checks whether the other side still exists. Otherwise a client
+/// whose machine is gone would keep its connection and watchers for hours.
 const KEEP_ALIVE_SECONDS: u32 = 30;
 /// The interval between the kernel's nine probes, as in Go.
 const KEEP_ALIVE_PROBE_SECONDS: u32 = 15;
 /// Time after which the next address of a host is tried too.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Makes the kernel detect dead connections. Accepted connections inherit the option from their listener.
+/// Makes the kernel detect dead connections. Accepted connections inherit the option from their
+/// listener.
 pub fn keep_alive(socket: &impl AsFd) -> io::Result<()> {
     setsockopt(socket, sockopt::KeepAlive, &true)?;
     setsockopt(socket, sockopt::TcpKeepIdle, &KEEP_ALIVE_SECONDS)?;
@@ -32,8 +33,8 @@ pub fn keep_alive(socket: &impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Connects, optionally from a specific local address. Errors have the text of Go's library; timeouts are of kind
-/// `TimedOut`.
+/// Connects, optionally from a specific local address. Errors have the text of Go's library;
+/// timeouts are of kind `TimedOut`.
 pub async fn dial(
     address: &Address,
     from: Option<IpAddr>,
@@ -73,8 +74,8 @@ async fn dial_tcp(
         .unwrap_or(Err(none))
 }
 
-/// Happy Eyeballs (RFC 8305): an address that does not respond delays the next one only briefly. Fails with the error of the last
-/// address; `None`: there is none.
+/// Happy Eyeballs (RFC 8305): an address that does not respond delays the next one only briefly.
+/// Fails with the error of the last address; `None`: there is none.
 async fn connect_any(
     addresses: Vec<SocketAddr>,
     from: Option<IpAddr>,
@@ -179,7 +180,8 @@ mod tests {
     async fn an_unresponsive_address_times_out() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        // This listener accepts nothing: once one connection is waiting, the kernel ignores further ones.
+        // This listener accepts nothing: once one connection is waiting, the kernel ignores further
+        // ones.
         let listener = socket.listen(0).unwrap();
         let port = listener.local_addr().unwrap().port();
         let busy = Address::Tcp("127.0.0.1".to_owned(), port);

@@ -1,4 +1,5 @@
-//! SRV records, and all addresses and names of hosts. `/etc/hosts` and DNS come first, as in Go (ADR 49).
+//! SRV records, and all addresses and names of hosts. `/etc/hosts` and DNS come first, as in Go
+//! (ADR 49).
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
@@ -17,7 +18,8 @@ use etcd_base::go::os_error_text;
 /// How long NSS is waited for once DNS has failed.
 const NSS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A DNS resolver. Errors have the text of Go's library, such as `lookup x on 10.0.0.1:53: no such host`.
+/// A DNS resolver. Errors have the text of Go's library, such as
+/// `lookup x on 10.0.0.1:53: no such host`.
 pub struct Resolver {
     resolver: TokioResolver,
     /// What `/etc/hosts` says comes first.
@@ -137,8 +139,8 @@ impl Resolver {
         Ok(found.iter().map(name).collect())
     }
 
-    /// Asks for a name by itself and in the domains of the search list. If it is found nowhere, a server that failed is a
-    /// better reason than one that does not know it.
+    /// Asks for a name by itself and in the domains of the search list. If it is found nowhere, a
+    /// server that failed is a better reason than one that does not know it.
     async fn search<T, F>(&self, name: &str, ask: impl Fn(Name) -> F) -> Result<T, String>
     where
         F: Future<Output = Result<T, ResolveError>>,
@@ -161,7 +163,8 @@ impl Resolver {
         })
     }
 
-    /// A name with enough dots is first tried as it is, and others last. With a dot at the end it is complete.
+    /// A name with enough dots is first tried as it is, and others last. With a dot at the end it
+    /// is complete.
     fn full_names(&self, name: &str) -> Result<Vec<Name>, String> {
         let missing = |_| format!("lookup {name}: no such host");
         let mut whole = Name::from_str_relaxed(name).map_err(missing)?;
@@ -212,10 +215,10 @@ fn is_missing(error: &ResolveError) -> bool {
 
 #[cfg(any(test, feature = "test-support"))]
 impl Resolver {
-    /// Queries a name server that serves these records, one per line: `name SRV priority weight port host`, `name A address`,
-    /// `name AAAA address` or `name PTR host`. For `name FAIL` it fails, and for `name HANG` it is silent.
-    /// The search list is `search.test`. Also returns the
-    /// server's address.
+    /// Queries a name server that serves these records, one per line:
+    /// `name SRV priority weight port host`, `name A address`, `name AAAA address` or
+    /// `name PTR host`. For `name FAIL` it fails, and for `name HANG` it is silent. The search list
+    /// is `search.test`. Also returns the server's address.
     pub async fn of_zone(zone: &str) -> (Self, std::net::SocketAddr) {
         use hickory_resolver::config::NameServerConfig;
         use hickory_resolver::proto::op::{Message, MessageType};

@@ -1,4 +1,5 @@
-//! `/etc/hosts`, read by the rules of Go's library: in any encoding, and malformed lines are ignored.
+//! `/etc/hosts`, read by the rules of Go's library: in any encoding, and malformed lines are
+//! ignored.
 
 use std::net::IpAddr;
 

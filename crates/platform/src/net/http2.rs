@@ -6,18 +6,20 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use super::keepalive::NEVER;
 pub use super::keepalive::{Keepalive, KeepaliveIo};
 
-/// Request bytes a connection may send ahead of its handlers: large enough that streams with slow handlers do not stall the
-/// others. h2 also allows half of it for the overhead of small frames and closes the connection beyond that.
+/// Request bytes a connection may send ahead of its handlers: large enough that streams with slow
+/// handlers do not stall the others. h2 also allows half of it for the overhead of small frames and
+/// closes the connection beyond that.
 const REQUEST_WINDOW_BYTES: u32 = 256 << 20;
-/// Response bytes that may be in flight on a connection: the maximum, so that calls whose responses nobody reads do not
-/// stop the others. Each call has a limit of its own.
+/// Response bytes that may be in flight on a connection: the maximum, so that calls whose responses
+/// nobody reads do not stop the others. Each call has a limit of its own.
 const RESPONSE_WINDOW_BYTES: u32 = i32::MAX as u32;
-/// Maximum number of cancelled calls that a connection tracks. On a server, these are calls cancelled before they were accepted;
-/// a single turn of reading cannot bring that many.
+/// Maximum number of cancelled calls that a connection tracks. On a server, these are calls
+/// cancelled before they were accepted; a single turn of reading cannot bring that many.
 const CANCELLED_CALLS_MAX: usize = 100_000;
 /// Bytes buffered per stream of a server before its handler has to wait.
 const SEND_BUFFER_BYTES: usize = 256 * 1024;
-/// Maximum size of the headers of a request or a response; tokens and error messages are the longest ones.
+/// Maximum size of the headers of a request or a response; tokens and error messages are the
+/// longest ones.
 const HEADER_LIST_BYTES_MAX: u32 = 1 << 20;
 /// h2 counts them over the whole life of a connection, and connections are meant to live long.
 const ERROR_RESETS_MAX: Option<usize> = None;

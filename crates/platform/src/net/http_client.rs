@@ -1,7 +1,8 @@
 //! HTTP/1.1 client. Bodies can be streamed in both directions without a timeout.
 //!
-//! hyper-util manages idle connections, and hyper-timeout limits pauses. This module opens the connections: over TCP,
-//! Unix sockets or a proxy, optionally with TLS, whose files are read again when they change.
+//! hyper-util manages idle connections, and hyper-timeout limits pauses. This module opens the
+//! connections: over TCP, Unix sockets or a proxy, optionally with TLS, whose files are read again
+//! when they change.
 
 use std::error::Error;
 use std::io;
@@ -34,8 +35,8 @@ pub type ResponseBody = MapErr<Incoming, fn(hyper::Error) -> io::Error>;
 
 /// Timeout for TLS handshakes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum time a connection stays idle. etcd closes its connections after 5 s, and a request sent at that moment is
-/// lost.
+/// Maximum time a connection stays idle. etcd closes its connections after 5 s, and a request sent
+/// at that moment is lost.
 const IDLE_MAX: Duration = Duration::from_secs(4);
 
 /// Connection options of a client.
@@ -115,8 +116,8 @@ impl HttpClient {
         self.dialer.open(uri).await
     }
 
-    /// Sends a request to the server in `url`. The request's URI consists of a path and an optional query. Dropping the
-    /// response body closes the connection.
+    /// Sends a request to the server in `url`. The request's URI consists of a path and an optional
+    /// query. Dropping the response body closes the connection.
     pub async fn send<B>(
         &self,
         url: &Url,
@@ -183,7 +184,8 @@ pub fn observe_connection() -> (Extensions, impl Future<Output = ()>) {
     (request.into_parts().0.extensions, connected)
 }
 
-/// The complete URI of a request. The path of a Unix socket is encoded as a host name in hexadecimal digits.
+/// The complete URI of a request. The path of a Unix socket is encoded as a host name in
+/// hexadecimal digits.
 fn target(url: &Url, path: &Uri) -> Result<Uri, BoxError> {
     let authority = match url.address()? {
         Address::Tcp(..) => url.authority().to_owned(),

@@ -1,7 +1,8 @@
 //! Fails an HTTP/2 connection whose other end is silent.
 //!
-//! hyper sends the pings, but its timeout would ignore other input. Any input is a sign of life, because an acknowledgement may wait
-//! behind a large message. hyper postpones a ping while buffered data is consumed, so the timeout starts when one is written.
+//! hyper sends the pings, but its timeout would ignore other input. Any input is a sign of life,
+//! because an acknowledgement may wait behind a large message. hyper postpones a ping while
+//! buffered data is consumed, so the timeout starts when one is written.
 
 use std::io;
 use std::pin::Pin;
@@ -81,7 +82,8 @@ impl Monitor {
         self.restart();
     }
 
-    /// A write that proceeds after it was blocked shows that the other end reads. h2 may read nothing while it is blocked.
+    /// A write that proceeds after it was blocked shows that the other end reads. h2 may read
+    /// nothing while it is blocked.
     fn wrote(&mut self, parts: &[io::IoSlice<'_>], mut written: usize) {
         let mut pings = 0;
         for part in parts {

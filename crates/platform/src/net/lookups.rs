@@ -1,7 +1,8 @@
 //! Lookups through the C library, and so through NSS (ADR 49).
 //!
-//! `getaddrinfo` blocks and cannot be cancelled. Each call therefore has a thread of its own, which nothing joins: a name
-//! that hangs delays no other name, no other work and no exit. Callers that ask for the same name share its calls.
+//! `getaddrinfo` blocks and cannot be cancelled. Each call therefore has a thread of its own, which
+//! nothing joins: a name that hangs delays no other name, no other work and no exit. Callers that
+//! ask for the same name share its calls.
 //!
 //! Deliberately absent: a cache, and a limit across names, which names that hang could use up.
 
@@ -20,7 +21,8 @@ use tokio::sync::oneshot;
 use super::hosts_file::HostsFile;
 use etcd_base::go::os_error_text;
 
-/// A call older than this may be waiting for a packet that was lost, so the next caller makes another one.
+/// A call older than this may be waiting for a packet that was lost, so the next caller makes
+/// another one.
 const LOOKUP_SHARED_MAX: Duration = Duration::from_secs(1);
 const LOOKUPS_PER_NAME_MAX: usize = 8;
 
@@ -137,7 +139,8 @@ impl Lookups {
         }
     }
 
-    /// Addresses answer every caller. A failure does not answer those for whom a later call is running.
+    /// Addresses answer every caller. A failure does not answer those for whom a later call is
+    /// running.
     fn finish(&self, host: &str, call: u64, found: &Found) {
         let mut names = self.names.lock();
         let Some(name) = names.get_mut(host) else {
@@ -200,7 +203,8 @@ mod tests {
         answer: oneshot::Receiver<Found>,
     }
 
-    /// Callers come and give up, time passes, and calls end in any order. Those for `h0` only end with the run.
+    /// Callers come and give up, time passes, and calls end in any order. Those for `h0` only end
+    /// with the run.
     fn run(seed: u64) {
         let mut random = StdRng::seed_from_u64(seed);
         let (arrived, arrivals) = flume::unbounded();

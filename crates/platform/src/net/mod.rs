@@ -1,12 +1,13 @@
 //! Network access: addresses, connections, and requests to other servers.
 //!
-//! [`Url`] is an address as in etcd's options and member lists, [`Address`] is where it leads, [`dial()`] connects to it,
-//! and [`HttpClient`] sends requests. [`resolve`] says where a host is, and [`Resolver`] finds all records of a service,
-//! host or address; nothing else looks up names (ADR 49). Errors are [`std::io::Error`]s with
-//! the text of Go's library, which users of etcd search for; timeouts are of kind `TimedOut`.
+//! [`Url`] is an address as in etcd's options and member lists, [`Address`] is where it leads,
+//! [`dial()`] connects to it, and [`HttpClient`] sends requests. [`resolve`] says where a host is,
+//! and [`Resolver`] finds all records of a service, host or address; nothing else looks up names
+//! (ADR 49). Errors are [`std::io::Error`]s with the text of Go's library, which users of etcd
+//! search for; timeouts are of kind `TimedOut`.
 //!
-//! Callers set a timeout for every operation. Deliberately absent: listeners (`etcd_http`), gRPC (`etcd_client`), and the
-//! content of requests.
+//! Callers set a timeout for every operation. Deliberately absent: listeners (`etcd_http`), gRPC
+//! (`etcd_client`), and the content of requests.
 
 mod address;
 mod coalescing_writer;
@@ -40,5 +41,6 @@ pub mod reply {
     pub use super::response::{HttpResponse as Reply, *};
 }
 
-/// The first bytes of a connection that a member's peer port relays to its host's PKI agent (ADR 34).
+/// The first bytes of a connection that a member's peer port relays to its host's PKI agent (ADR
+/// 34).
 pub const PKI_PREAMBLE: &[u8] = b"etcd-pki/1\n";

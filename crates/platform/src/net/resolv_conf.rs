@@ -1,7 +1,7 @@
 //! The system's configuration for DNS, `/etc/resolv.conf`.
 //!
-//! It is read by the rules of Go's library: whatever is unknown or malformed is ignored, and a host without name
-//! servers queries localhost.
+//! It is read by the rules of Go's library: whatever is unknown or malformed is ignored, and a host
+//! without name servers queries localhost.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
@@ -82,7 +82,8 @@ fn name(text: &str) -> Option<Name> {
     (!name.is_root()).then_some(name)
 }
 
-/// A name server's address. One that is only valid in a link has its interface behind a percent sign.
+/// A name server's address. One that is only valid in a link has its interface behind a percent
+/// sign.
 fn server(text: &str) -> Option<SocketAddr> {
     let Some((address, interface)) = text.split_once('%') else {
         return Some(SocketAddr::new(text.parse().ok()?, PORT));

@@ -12,11 +12,12 @@ use http_body_util::{BodyExt, Full, StreamBody};
 
 pub type HttpResponse = Response<Body>;
 
-/// A body that is complete, or one that is produced while it is sent: an error then closes the connection, or resets the
-/// HTTP/2 stream.
+/// A body that is complete, or one that is produced while it is sent: an error then closes the
+/// connection, or resets the HTTP/2 stream.
 pub type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// A complete body without a content length, as Go sends responses that are not complete when the headers leave.
+/// A complete body without a content length, as Go sends responses that are not complete when the
+/// headers leave.
 pub fn chunked(data: impl Into<Bytes>) -> Body {
     StreamBody::new(stream::iter([Ok(Frame::data(data.into()))])).boxed_unsync()
 }

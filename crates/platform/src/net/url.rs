@@ -1,8 +1,9 @@
 //! URLs in etcd's options: `scheme://host:port`, or a socket path for `unix` and `unixs`.
 //!
-//! The `url` crate follows the rules of the web: it drops port 80, adds a path and normalises host names. Members that
-//! compare such URLs as text would then disagree with etcd. The text is therefore kept as written and only checked,
-//! with the checks and error texts of Go's `net/url` that operators are likely to meet.
+//! The `url` crate follows the rules of the web: it drops port 80, adds a path and normalises host
+//! names. Members that compare such URLs as text would then disagree with etcd. The text is
+//! therefore kept as written and only checked, with the checks and error texts of Go's `net/url`
+//! that operators are likely to meet.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -67,8 +68,8 @@ impl Url {
         Ok(url)
     }
 
-    /// Whether it also passes Go's remaining checks, which earlier releases did not apply to settings and stored URLs. etcd
-    /// panics on a member with a URL that does not.
+    /// Whether it also passes Go's remaining checks, which earlier releases did not apply to
+    /// settings and stored URLs. etcd panics on a member with a URL that does not.
     pub fn is_portable(&self) -> bool {
         let (rest, fragment) = self.text.split_once('#').unwrap_or((&self.text, ""));
         let rest = rest.split_once("://").unwrap_or_default().1;
@@ -108,8 +109,8 @@ impl Url {
         matches!(self.scheme, Scheme::Unix | Scheme::Unixs)
     }
 
-    /// What to bind or dial: host and port, or the socket's path (host and path joined, as etcd does). See
-    /// [`Address::parse`] for the error.
+    /// What to bind or dial: host and port, or the socket's path (host and path joined, as etcd
+    /// does). See [`Address::parse`] for the error.
     pub fn address(&self) -> Result<Address, String> {
         if self.is_unix() {
             Ok(Address::Unix(
@@ -192,7 +193,8 @@ pub fn join(urls: &[Url]) -> String {
         .join(",")
 }
 
-/// Scheme, authority without a user, and path, or what is wrong, with the error text of Go's library.
+/// Scheme, authority without a user, and path, or what is wrong, with the error text of Go's
+/// library.
 pub fn split(text: &str) -> Result<(&str, &str, &str), String> {
     if text.bytes().any(|b| b < 0x20 || b == 0x7f) {
         return Err("net/url: invalid control character in URL".to_owned());
@@ -220,8 +222,8 @@ pub fn split(text: &str) -> Result<(&str, &str, &str), String> {
     Ok((scheme, authority, path))
 }
 
-/// Rejects a text with a login whose password ends early, at a character that separates the parts of URLs and lists. Errors
-/// about such a part would quote it.
+/// Rejects a text with a login whose password ends early, at a character that separates the parts
+/// of URLs and lists. Errors about such a part would quote it.
 pub fn check_passwords(text: &str) -> Result<(), String> {
     let is_cut = |url: &str| {
         let user = url.split(['/', '?', '#', ',']).next().unwrap_or_default();

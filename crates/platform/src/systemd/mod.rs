@@ -1,15 +1,17 @@
 //! Communication with the service manager.
 //!
-//! [`Notifier`] sends state notifications and does nothing without a manager. `Watchdog` decides from progress counters whether
-//! the process may report that it is alive; it is a pure function, and [`feed_watchdog`] is the loop around it. [`StatusText`]
-//! formats the status line of `systemctl status`, with the most important [`Finding`]. [`inherited_sockets`] adopts the
+//! [`Notifier`] sends state notifications and does nothing without a manager. `Watchdog` decides
+//! from progress counters whether the process may report that it is alive; it is a pure function,
+//! and [`feed_watchdog`] is the loop around it. [`StatusText`] formats the status line of
+//! `systemctl status`, with the most important [`Finding`]. [`inherited_sockets`] adopts the
 //! listening sockets of a socket unit.
 //!
-//! The watchdog is not fed by a thread of its own, because that would succeed whatever happens to the others. It is
-//! only fed while raft, apply and log writes make progress.
+//! The watchdog is not fed by a thread of its own, because that would succeed whatever happens to
+//! the others. It is only fed while raft, apply and log writes make progress.
 //!
-//! Deliberately absent: the journal (module `logging`); clearing environment variables, which is unsafe once threads
-//! are running; the file descriptor store, which would keep the port open for a member that does not return.
+//! Deliberately absent: the journal (module `logging`); clearing environment variables, which is
+//! unsafe once threads are running; the file descriptor store, which would keep the port open for a
+//! member that does not return.
 
 mod notify;
 mod reload;

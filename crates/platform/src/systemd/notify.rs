@@ -17,8 +17,8 @@ const STATUS_BYTES_MAX: usize = 4000;
 /// Sends a notification. Replaced in tests; normally sends to the socket named in the environment.
 type Send = fn(&[NotifyState<'_>]) -> io::Result<()>;
 
-/// Notifies the service manager. All methods are cheap and never fail: without a manager nothing is sent, and if it
-/// cannot be reached, that is logged once.
+/// Notifies the service manager. All methods are cheap and never fail: without a manager nothing is
+/// sent, and if it cannot be reached, that is logged once.
 pub struct Notifier {
     send: Send,
     state: Mutex<State>,
@@ -49,7 +49,8 @@ fn notify_abstract(name: &[u8], states: &[NotifyState<'_>]) -> io::Result<()> {
     socket.send_to_addr(text.as_bytes(), &address).map(drop)
 }
 
-/// A status that systemd accepts. After a line feed, it would read the rest as another notification.
+/// A status that systemd accepts. After a line feed, it would read the rest as another
+/// notification.
 fn status_line(text: &str) -> String {
     let mut line = without_secrets(text).replace(char::is_control, " ");
     if line.len() > STATUS_BYTES_MAX {
@@ -92,7 +93,8 @@ impl Notifier {
         }
     }
 
-    /// Sets the status line of `systemctl status`. Only sent if it has changed, and not while a problem is shown.
+    /// Sets the status line of `systemctl status`. Only sent if it has changed, and not while a
+    /// problem is shown.
     pub fn status(&self, text: &str) {
         {
             let mut state = self.state.lock();
@@ -126,8 +128,8 @@ impl Notifier {
         self.notify(&[NotifyState::Stopping, NotifyState::Status(text)]);
     }
 
-    /// Reports a reload that lasts until the notice is dropped. Includes a timestamp, without which `systemctl reload`
-    /// of a `notify-reload` unit would wait forever.
+    /// Reports a reload that lasts until the notice is dropped. Includes a timestamp, without which
+    /// `systemctl reload` of a `notify-reload` unit would wait forever.
     pub fn reloading(&self) -> ReloadNotice<'_> {
         match NotifyState::monotonic_usec_now() {
             Ok(now) => self.notify(&[NotifyState::Reloading, now]),

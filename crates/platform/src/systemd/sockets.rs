@@ -20,11 +20,12 @@ pub enum InheritedListener {
     Unix(UnixListener),
 }
 
-/// Adopts the sockets in `LISTEN_FDS`. Must be called once, before any file is opened. Descriptors other than listening stream
-/// sockets are logged and closed.
+/// Adopts the sockets in `LISTEN_FDS`. Must be called once, before any file is opened. Descriptors
+/// other than listening stream sockets are logged and closed.
 pub fn inherited_sockets() -> Vec<InheritedSocket> {
     match sd_notify::listen_fds_with_names() {
-        // SAFETY (of `take`): the manager opened these descriptors for this process, and no other code uses them.
+        // SAFETY (of `take`): the manager opened these descriptors for this process, and no other
+        // code uses them.
         Ok(all) => all
             .filter_map(|(descriptor, name)| take(descriptor, name))
             .collect(),

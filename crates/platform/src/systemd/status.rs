@@ -27,7 +27,8 @@ pub enum Urgency {
 /// Contents of the status line. Unknown parts are omitted.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StatusText {
-    /// For example `leader`, `follower of n2`, `learner`, `NO LEADER since 12s`, `replaying WAL 61%`.
+    /// For example `leader`, `follower of n2`, `learner`, `NO LEADER since 12s`,
+    /// `replaying WAL 61%`.
     pub role: String,
     pub term: u64,
     pub revision: i64,

@@ -1,9 +1,10 @@
 //! Decides whether the process may report that it is alive.
 //!
-//! Each component has a counter of loop iterations, including idle ones. If a counter has not changed since the last
-//! check, the component may have a legitimate reason to wait. If it has not changed for longer than the manager's limit
-//! permits, the component is hung: nothing more is reported, and the manager restarts the service. A restart cannot
-//! cure a disk, and shared storage pauses for all members at once, so waiting for the disk only causes a warning.
+//! Each component has a counter of loop iterations, including idle ones. If a counter has not
+//! changed since the last check, the component may have a legitimate reason to wait. If it has not
+//! changed for longer than the manager's limit permits, the component is hung: nothing more is
+//! reported, and the manager restarts the service. A restart cannot cure a disk, and shared storage
+//! pauses for all members at once, so waiting for the disk only causes a warning.
 
 use std::time::Duration;
 
@@ -81,8 +82,8 @@ impl Watchdog {
 
     /// Checks the counters, `since_last` after the last check.
     ///
-    /// A component may stand still for a third of the limit; together with the silence that follows, the service is
-    /// restarted after about the configured time.
+    /// A component may stand still for a third of the limit; together with the silence that
+    /// follows, the service is restarted after about the configured time.
     pub fn look(&mut self, progress: Progress, since_last: Duration) -> Verdict {
         let works = self.long_work.look(progress.long_work, since_last) < self.interval()
             && progress.long_work > 0;
@@ -114,7 +115,8 @@ fn timeout() -> Option<Duration> {
     (microseconds > 0).then(|| Duration::from_micros(microseconds))
 }
 
-/// Feeds the manager's watchdog while the runtime runs tasks, for a program without progress counters.
+/// Feeds the manager's watchdog while the runtime runs tasks, for a program without progress
+/// counters.
 pub async fn feed_watchdog_while_running() {
     let (notifier, Some(timeout)) = (Notifier::default(), timeout()) else {
         return;
@@ -125,8 +127,9 @@ pub async fn feed_watchdog_while_running() {
     }
 }
 
-/// Feeds the manager's watchdog while it is polled; returns immediately if there is none. Start this only when the
-/// service is ready: replay and waiting for a quorum are covered by the start timeout.
+/// Feeds the manager's watchdog while it is polled; returns immediately if there is none. Start
+/// this only when the service is ready: replay and waiting for a quorum are covered by the start
+/// timeout.
 pub async fn feed_watchdog(notifier: &Notifier, progress: impl Fn() -> Progress) {
     let Some(limit) = timeout() else {
         return;

@@ -1,5 +1,5 @@
-//! Predicts from local files whether the other side of a connection will reject a certificate. Unreadable files pass,
-//! because loading them reports that.
+//! Predicts from local files whether the other side of a connection will reject a certificate.
+//! Unreadable files pass, because loading them reports that.
 
 use std::fs;
 use std::path::Path;
@@ -95,7 +95,8 @@ pub fn server_rejections(options: &ServerOptions, hosts: &[&str], roots: Roots<'
     found
 }
 
-/// Why a listener with these options would reject a client certificate that connects from one of these hosts.
+/// Why a listener with these options would reject a client certificate that connects from one of
+/// these hosts.
 pub fn client_rejections(cert_file: &Path, options: &ServerOptions, hosts: &[&str]) -> Vec<String> {
     let chain = chain_in(cert_file);
     let chain = parsed(&chain);
@@ -141,7 +142,8 @@ pub fn is_for_clients(certificate: &[u8]) -> bool {
     Certificate::parse(certificate).is_ok_and(|it| it.is_for(Purpose::Client))
 }
 
-/// The subject of a CA in `other` whose client certificates a listener with these options accepts as well.
+/// The subject of a CA in `other` whose client certificates a listener with these options accepts
+/// as well.
 pub fn shared_authority(options: &ServerOptions, other: &Path) -> Option<String> {
     let algorithms = options
         .protocol

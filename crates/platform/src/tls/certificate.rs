@@ -1,7 +1,7 @@
 //! A certificate, parsed as far as is needed to decide whether to trust it.
 //!
-//! Strictness follows Go's library: a certificate that works with etcd must work here, whatever RFC 5280 says, and one
-//! that etcd rejects must not.
+//! Strictness follows Go's library: a certificate that works with etcd must work here, whatever RFC
+//! 5280 says, and one that etcd rejects must not.
 
 use std::borrow::Cow;
 
@@ -194,8 +194,9 @@ impl<'a> Certificate<'a> {
         Ok(())
     }
 
-    /// Checks that it can be a CA with this number of intermediates below it. Version 1 certificates do not state their
-    /// purpose and are accepted as CAs if they are explicitly trusted.
+    /// Checks that it can be a CA with this number of intermediates below it. Version 1
+    /// certificates do not state their purpose and are accepted as CAs if they are explicitly
+    /// trusted.
     pub(super) fn check_as_authority(
         &self,
         intermediates: usize,
@@ -240,7 +241,8 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// Ranks how well a CA's key identifier matches the issuer's in this certificate; lower is better.
+    /// Ranks how well a CA's key identifier matches the issuer's in this certificate; lower is
+    /// better.
     pub(super) fn distance(&self, authority: &Certificate<'_>) -> u8 {
         match (self.extensions.issuer_key_id, authority.extensions.key_id) {
             (wanted, found) if wanted == found => 0,

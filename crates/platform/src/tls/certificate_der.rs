@@ -1,7 +1,8 @@
-//! Reads the DER of certificates, accepting exactly the encodings that Go's certificate parser does.
+//! Reads the DER of certificates, accepting exactly the encodings that Go's certificate parser
+//! does.
 //!
-//! Values must have their shortest encoding. What follows the elements that a caller asks for is not looked at. After a
-//! method has returned `None`, the position is undefined.
+//! Values must have their shortest encoding. What follows the elements that a caller asks for is
+//! not looked at. After a method has returned `None`, the position is undefined.
 
 use std::borrow::Cow;
 

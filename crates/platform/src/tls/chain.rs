@@ -1,11 +1,12 @@
 //! Builds and verifies certificate chains up to explicitly trusted certificates.
 //!
-//! The rules are those of Go's `crypto/x509`, which etcd and most of its clients use. webpki's differ: it rejects
-//! version 1 certificates, CA certificates used by servers, and more that exists in practice, and does not check
-//! validity and constraints of trusted certificates. Servers and clients share this module.
+//! The rules are those of Go's `crypto/x509`, which etcd and most of its clients use. webpki's
+//! differ: it rejects version 1 certificates, CA certificates used by servers, and more that exists
+//! in practice, and does not check validity and constraints of trusted certificates. Servers and
+//! clients share this module.
 //!
-//! Whatever the order of the certificates and however many share a name, a valid chain is found if there is one within
-//! [`SIGNATURE_CHECKS_MAX`]. `tests/x509` compares the verdicts with Go's.
+//! Whatever the order of the certificates and however many share a name, a valid chain is found if
+//! there is one within [`SIGNATURE_CHECKS_MAX`]. `tests/x509` compares the verdicts with Go's.
 
 use std::collections::HashSet;
 
@@ -15,7 +16,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use super::certificate::{Certificate, Purpose};
 use super::{Malformed, VerificationError, policy};
 
-/// Maximum number of signatures checked per certificate, so that a maliciously complex set of certificates is rejected.
+/// Maximum number of signatures checked per certificate, so that a maliciously complex set of
+/// certificates is rejected.
 const SIGNATURE_CHECKS_MAX: usize = 100;
 pub(super) const TOO_MANY_CHECKS: &str =
     "signature check attempts limit reached while verifying certificate chain";
@@ -190,8 +192,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Whether a chain has a certificate with the same subject, key and alternative names. As in Go, the search ends at one
-/// that differs in whether it has alternative names at all.
+/// Whether a chain has a certificate with the same subject, key and alternative names. As in Go,
+/// the search ends at one that differs in whether it has alternative names at all.
 fn is_in_chain(candidate: &Certificate<'_>, chain: &[&Certificate<'_>]) -> bool {
     let names = candidate.extensions.encoded_names;
     (chain.iter())

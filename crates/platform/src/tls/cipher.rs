@@ -17,7 +17,8 @@ pub enum Version {
 /// Permitted versions and cipher suites.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Protocol {
-    /// Names of TLS 1.2 suites in order of preference; empty: the library's defaults. Does not affect TLS 1.3.
+    /// Names of TLS 1.2 suites in order of preference; empty: the library's defaults. Does not
+    /// affect TLS 1.3.
     pub cipher_suites: Vec<String>,
     pub version_min: Version,
     /// `None`: no limit.
@@ -67,12 +68,12 @@ impl Protocol {
     }
 }
 
-/// Number of records that may be encrypted with one key in TLS 1.2. The connection then ends, since that version cannot
-/// change keys.
+/// Number of records that may be encrypted with one key in TLS 1.2. The connection then ends, since
+/// that version cannot change keys.
 ///
-/// The library's limit for AES-GCM is 2^24, based on full records: a watch with a thousand events per second would
-/// break every five hours. With the limit here, even full records give an attacker only a chance of 2^-28. Go's library
-/// has no limit.
+/// The library's limit for AES-GCM is 2^24, based on full records: a watch with a thousand events
+/// per second would break every five hours. With the limit here, even full records give an attacker
+/// only a chance of 2^-28. Go's library has no limit.
 const RECORDS_PER_KEY_MAX: u64 = 1 << 40;
 
 /// The library's suites, with [`RECORDS_PER_KEY_MAX`] as their limit.
@@ -107,8 +108,8 @@ fn is_named(suite: &SupportedCipherSuite, name: &str) -> bool {
     ours == name || ours.strip_suffix("_SHA256") == Some(name) && name.ends_with("_POLY1305")
 }
 
-/// Names accepted by etcd for insecure suites, without forward secrecy or authenticated encryption. They are allowed in
-/// a list but never negotiated.
+/// Names accepted by etcd for insecure suites, without forward secrecy or authenticated encryption.
+/// They are allowed in a list but never negotiated.
 const OBSOLETE: &[&str] = &[
     "TLS_ECDHE_ECDSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",

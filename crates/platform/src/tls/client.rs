@@ -106,8 +106,8 @@ impl Client {
         self.current.load().config.clone()
     }
 
-    /// Performs the handshake with a server that was dialled by this name; `protocol` is the one to negotiate, such as
-    /// `h2`. Errors have the text of Go's library.
+    /// Performs the handshake with a server that was dialled by this name; `protocol` is the one to
+    /// negotiate, such as `h2`. Errors have the text of Go's library.
     pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         host: &str,
@@ -120,7 +120,8 @@ impl Client {
                 .await;
         }
         let (written, mut config) = (self.server_name(host), self.current.load().config.clone());
-        // rustls drops a final dot, and rejects names that Go accepts, such as `node.1`. Those are not sent to the server.
+        // rustls drops a final dot, and rejects names that Go accepts, such as `node.1`. Those are
+        // not sent to the server.
         let name = ServerName::try_from(written.to_owned());
         if name.is_err() || written.ends_with('.') {
             let verifier = NamedVerifier::new(self.current.load().verifier.clone(), written);

@@ -1,7 +1,7 @@
 //! Errors in certificate and key files.
 //!
-//! Invariant: none of these types can hold file contents. It may be a private key, while errors end up in the journal
-//! and in the unit's status, which every user may read.
+//! Invariant: none of these types can hold file contents. It may be a private key, while errors end
+//! up in the journal and in the unit's status, which every user may read.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -134,7 +134,8 @@ pub(super) enum Input {
     RevocationList,
 }
 
-/// A file that cannot be used, or only in part. Like [`PemDefect`], it has no room for contents of the file.
+/// A file that cannot be used, or only in part. Like [`PemDefect`], it has no room for contents of
+/// the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileError {
     pub(super) path: PathBuf,
@@ -178,7 +179,8 @@ impl fmt::Display for FileError {
     }
 }
 
-/// A path as it may be printed. An option that holds the text of a key instead of a file name must not leak it to the log.
+/// A path as it may be printed. An option that holds the text of a key instead of a file name must
+/// not leak it to the log.
 pub(super) fn file_name(path: &Path) -> String {
     /// What Linux accepts as a name.
     const NAME_BYTES_MAX: usize = 255;

@@ -1,4 +1,5 @@
-//! Splits DER into its elements, leniently, to tell what a file holds. Certificates are read by `certificate_der`.
+//! Splits DER into its elements, leniently, to tell what a file holds. Certificates are read by
+//! `certificate_der`.
 
 use x509_parser::asn1_rs::{Any, FromDer as _};
 

@@ -1,4 +1,5 @@
-//! What `aws-lc-rs` lacks for elliptic curves, but AWS-LC itself has: the curve P-224, and validation of its keys.
+//! What `aws-lc-rs` lacks for elliptic curves, but AWS-LC itself has: the curve P-224, and
+//! validation of its keys.
 
 use std::ptr::NonNull;
 
@@ -83,8 +84,8 @@ impl CurvePoint {
         let key = Self(NonNull::new(unsafe {
             aws_lc::EC_KEY_new_by_curve_name(nid)
         })?);
-        // SAFETY: the key is valid and not shared; pointer and length are those of a slice. The function stores the point
-        // in the key, and frees nothing if it fails.
+        // SAFETY: the key is valid and not shared; pointer and length are those of a slice. The
+        // function stores the point in the key, and frees nothing if it fails.
         let read =
             unsafe { aws_lc::o2i_ECPublicKey(&mut key.0.as_ptr(), &mut point.as_ptr(), length) };
         (!read.is_null()).then_some(key)

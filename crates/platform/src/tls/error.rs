@@ -76,13 +76,15 @@ pub enum VerificationError {
     Expired { now: i64, not_after: i64 },
     #[error("unhandled critical extension")]
     UnhandledCriticalExtension,
-    /// Not signed by a trusted CA. If a CA has the right name, contains the reason why it was rejected, and its name.
+    /// Not signed by a trusted CA. If a CA has the right name, contains the reason why it was
+    /// rejected, and its name.
     #[error("certificate signed by unknown authority{}", hint(.0))]
     UnknownAuthority(Option<(SignatureError, String)>),
     /// A server certificate for another host.
     #[error("{0}")]
     NotForHost(String),
-    /// The certificate, or one above it in the chain, violates a rule that has no variant of its own.
+    /// The certificate, or one above it in the chain, violates a rule that has no variant of its
+    /// own.
     #[error("{0}")]
     Unfit(String),
 }
@@ -114,7 +116,8 @@ fn hint(authority: &Option<(SignatureError, String)>) -> String {
     hint.unwrap_or_default()
 }
 
-/// The error determines the alert sent to the peer, so the library's errors are used where they have the right one.
+/// The error determines the alert sent to the peer, so the library's errors are used where they
+/// have the right one.
 impl From<VerificationError> for rustls::Error {
     fn from(reason: VerificationError) -> Self {
         let error = match reason {
@@ -172,7 +175,8 @@ impl TlsFailure {
         matches!(self, Self::CertificateRejected | Self::Alert { .. })
     }
 
-    /// Whether the cause is corruption in transit or an overloaded server, and no mistake in the settings.
+    /// Whether the cause is corruption in transit or an overloaded server, and no mistake in the
+    /// settings.
     pub fn is_transient(self) -> bool {
         matches!(
             self,
@@ -180,7 +184,8 @@ impl TlsFailure {
         )
     }
 
-    /// For a failed handshake, or an alert after it: with TLS 1.3, that is when a server rejects a certificate.
+    /// For a failed handshake, or an alert after it: with TLS 1.3, that is when a server rejects a
+    /// certificate.
     pub fn of(error: &io::Error) -> Option<Self> {
         if let Some(handshake) = error.get_ref()?.downcast_ref::<HandshakeError>() {
             return handshake.failure;
@@ -207,7 +212,8 @@ impl TlsFailure {
         }
     }
 
-    /// `None` if the transport has failed, or if this side's allow list or revocation list excludes the server.
+    /// `None` if the transport has failed, or if this side's allow list or revocation list excludes
+    /// the server.
     pub(super) fn of_handshake(error: &io::Error) -> Option<Self> {
         match tls_error(error)? {
             rustls::Error::InvalidCertificate(
@@ -285,7 +291,8 @@ pub fn handshake_error_text(error: &io::Error) -> String {
         }
         rustls::Error::InvalidCertificate(reason) => certificate_text(reason),
         rustls::Error::PeerIncompatible(reason) => incompatible_text(reason),
-        // rustls has no option to ignore the name, and the handshake's transcript forbids removing it.
+        // rustls has no option to ignore the name, and the handshake's transcript forbids removing
+        // it.
         rustls::Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
             "tls: the client's server name (SNI) is not a host name: configure it without port, brackets or commas"
                 .to_owned()

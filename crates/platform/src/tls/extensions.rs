@@ -1,4 +1,5 @@
-//! The extensions of a certificate. As in Go, a known one must be well-formed even if it does not affect trust.
+//! The extensions of a certificate. As in Go, a known one must be well-formed even if it does not
+//! affect trust.
 
 use std::collections::HashSet;
 

@@ -23,7 +23,8 @@ use crate::environment::Environment;
 /// How long a handshake waits for a check of the files, because a file system can hang.
 pub(super) const RELOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Identifies a version of a file. Includes the change time, because copying can preserve the modification time.
+/// Identifies a version of a file. Includes the change time, because copying can preserve the
+/// modification time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stamp {
     device: u64,
@@ -58,7 +59,8 @@ impl Watched {
     }
 
     /// Waits for a check that begins after this call, because the caller's peer may already reject
-    /// the previous certificate. Concurrent callers share one `check`, which runs on another thread.
+    /// the previous certificate. Concurrent callers share one `check`, which runs on another
+    /// thread.
     pub(super) async fn check_in_background(&self, check: impl FnOnce() + Send + 'static) {
         let is_hanging =
             self.is_stalled.load(Ordering::Relaxed) && self.checked.try_lock().is_err();
@@ -123,8 +125,8 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     fs::read(path).map_err(|error| TlsError::open(path, &error))
 }
 
-/// Reads a certificate chain and its key, and checks that they match. Adds to `broken` which of the other certificates
-/// cannot be read.
+/// Reads a certificate chain and its key, and checks that they match. Adds to `broken` which of the
+/// other certificates cannot be read.
 pub(super) fn certified_key(
     cert: &Path,
     key: &Path,
@@ -193,7 +195,8 @@ pub(super) fn trust(
     Ok(trust)
 }
 
-/// What is broken in changed files, but was not before. They may be half written, so the former ones should stay in use.
+/// What is broken in changed files, but was not before. They may be half written, so the former
+/// ones should stay in use.
 pub(super) fn newly_broken(now: &[FileError], before: &[FileError]) -> Result<(), FileError> {
     let mut new = now.iter().filter(|error| !before.contains(error));
     match new.next() {
@@ -231,13 +234,15 @@ pub(super) fn system_trust(
         None => BUNDLES.iter().find_map(|file| fs::read(file).ok()),
     };
     let given = variable("SSL_CERT_DIR");
-    // Beside a bundle, the default directories also hold certificates that nobody has chosen to trust.
+    // Beside a bundle, the default directories also hold certificates that nobody has chosen to
+    // trust.
     let is_strict = given.is_none() && bundle.is_some();
     let directories = given.unwrap_or_else(|| DIRECTORIES.to_owned());
     let entries = directories
         .split(':')
         .filter_map(|path| fs::read_dir(path).ok());
-    // Links within a directory, such as OpenSSL's hashes, only repeat its files. A pipe would block.
+    // Links within a directory, such as OpenSSL's hashes, only repeat its files. A pipe would
+    // block.
     let is_alias = |path: &Path| fs::read_link(path).is_ok_and(|it| it.iter().count() == 1);
     let paths = entries.flatten().flatten().map(|entry| entry.path());
     let paths = paths.filter(|path| !is_alias(path) && path.is_file());

@@ -1,7 +1,7 @@
 //! Chain verification as a function of bytes, for `fuzz/`.
 //!
-//! A mutated certificate has a bad signature, which would hide every later check from the fuzzer. Each input is
-//! therefore also verified with algorithms that accept or reject every signature.
+//! A mutated certificate has a bad signature, which would hide every later check from the fuzzer.
+//! Each input is therefore also verified with algorithms that accept or reject every signature.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -54,7 +54,8 @@ static ALGORITHMS: LazyLock<[WebPkiSupportedAlgorithms; 3]> = LazyLock::new(|| {
     [real, fixed(true), fixed(false)]
 });
 
-/// Verifies a chain for a client or a server, and returns whether it is trusted. Panics if the verdicts are inconsistent.
+/// Verifies a chain for a client or a server, and returns whether it is trusted. Panics if the
+/// verdicts are inconsistent.
 pub fn verify_chain(roots: &[&[u8]], sent: &[&[u8]], is_server: bool) -> bool {
     // `None`: the search was cut short.
     let is_trusted = |algorithms, sent: &[&[u8]]| {

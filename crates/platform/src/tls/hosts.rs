@@ -9,8 +9,8 @@ use super::certificate::Certificate;
 use super::names::{Name, address};
 
 impl Certificate<'_> {
-    /// Whether it is valid for an entry of a list of allowed hosts. As in Go, an entry that is no host name, such as
-    /// `*.example.com`, only matches the same text in a certificate.
+    /// Whether it is valid for an entry of a list of allowed hosts. As in Go, an entry that is no
+    /// host name, such as `*.example.com`, only matches the same text in a certificate.
     pub(super) fn has_allowed_name(&self, entry: &str) -> bool {
         let bare = entry.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
         match bare.unwrap_or(entry).parse::<IpAddr>() {
@@ -19,8 +19,8 @@ impl Certificate<'_> {
         }
     }
 
-    /// Whether it lists the address that another member connects from. For that, etcd also accepts a DNS name that
-    /// spells the address.
+    /// Whether it lists the address that another member connects from. For that, etcd also accepts
+    /// a DNS name that spells the address.
     pub fn has_source_address(&self, source: IpAddr) -> bool {
         let text = source.to_canonical().to_string();
         self.has_allowed_name(&text) || self.dns_names().any(|name| name == text)
@@ -79,8 +79,8 @@ impl Certificate<'_> {
     }
 }
 
-/// Whether a host matches a name, in which an asterisk can replace the first label. Unless both are host names, they must
-/// be the same text.
+/// Whether a host matches a name, in which an asterisk can replace the first label. Unless both are
+/// host names, they must be the same text.
 fn matches(pattern: &str, host: &str) -> bool {
     let relative = host.strip_suffix('.').unwrap_or(host);
     let domain = pattern.strip_prefix("*.");

@@ -1,16 +1,17 @@
 //! TLS with rustls: builds configurations for listeners and clients, and reloads certificate files.
 //!
-//! [`Server`] holds the configuration of one kind of listener, [`Client`] that of outgoing connections. Certificate,
-//! key, CA and CRL are re-read when any of the files changes, without a restart. Open connections only end if a
-//! new CRL lists their certificate. Each handshake requests the configuration, which first checks the files' metadata. A set
-//! of files that cannot be used (half written, key of another certificate) is logged once, and the
-//! previous set remains in use. Sessions are never resumed, so a client revoked by a new CRL cannot come back on an old
-//! ticket.
+//! [`Server`] holds the configuration of one kind of listener, [`Client`] that of outgoing
+//! connections. Certificate, key, CA and CRL are re-read when any of the files changes, without a
+//! restart. Open connections only end if a new CRL lists their certificate. Each handshake requests
+//! the configuration, which first checks the files' metadata. A set of files that cannot be used
+//! (half written, key of another certificate) is logged once, and the previous set remains in use.
+//! Sessions are never resumed, so a client revoked by a new CRL cannot come back on an old ticket.
 //!
-//! Certificates are verified by Go's rules, not webpki's, for servers and clients alike; see `chain`.
+//! Certificates are verified by Go's rules, not webpki's, for servers and clients alike; see
+//! `chain`.
 //!
-//! Errors start with the texts of Go's library, which people search for, followed by file names. Invariant: nothing
-//! read from a file or a peer causes a panic.
+//! Errors start with the texts of Go's library, which people search for, followed by file names.
+//! Invariant: nothing read from a file or a peer causes a panic.
 //!
 //! Deliberately absent: sockets (`etcd_http`) and OCSP.
 

@@ -1,4 +1,5 @@
-//! The syntax of domains, e-mail addresses and URIs in certificates, as Go's library understands it. All text is ASCII.
+//! The syntax of domains, e-mail addresses and URIs in certificates, as Go's library understands
+//! it. All text is ASCII.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -10,7 +11,8 @@ pub(super) fn is_domain(name: &str) -> bool {
     name.is_empty() || name.split('.').all(is_label)
 }
 
-/// Splits an e-mail address (RFC 2821) into its local part, without quotes and escapes, and its domain.
+/// Splits an e-mail address (RFC 2821) into its local part, without quotes and escapes, and its
+/// domain.
 pub(super) fn split_mailbox(mailbox: &str) -> Option<(String, &str)> {
     let quoted = mailbox.strip_prefix('"');
     let mut rest = quoted.unwrap_or(mailbox).chars();

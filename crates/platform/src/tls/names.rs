@@ -47,7 +47,8 @@ impl<'a> Name<'a> {
         }
     }
 
-    /// Whether it may be a subject alternative name. The syntax of the other types only matters under constraints.
+    /// Whether it may be a subject alternative name. The syntax of the other types only matters
+    /// under constraints.
     pub(super) fn is_well_formed(&self) -> bool {
         match self {
             Self::Address(bytes) => address(bytes).is_some(),
@@ -103,7 +104,8 @@ fn may_match(wildcard: &str, tree: &str) -> bool {
         && behind_first(wildcard).is_some_and(|rest| behind_first(tree) == Some(rest))
 }
 
-/// Whether a network, which is an address followed by its mask, contains an address of the same length.
+/// Whether a network, which is an address followed by its mask, contains an address of the same
+/// length.
 fn is_in_network(address: &[u8], network: &[u8]) -> bool {
     fn unmapped(address: &[u8]) -> &[u8] {
         const MAPPED: &[u8] = &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
@@ -115,8 +117,9 @@ fn is_in_network(address: &[u8], network: &[u8]) -> bool {
     base.len() == address.len() && bytes.all(|((base, byte), mask)| (base ^ byte) & mask == 0)
 }
 
-/// Whether a list of subtrees covers an address. Like Go, this only consults the nearest of the outermost networks, which
-/// makes a difference if the address of a network has bits outside its mask.
+/// Whether a list of subtrees covers an address. Like Go, this only consults the nearest of the
+/// outermost networks, which makes a difference if the address of a network has bits outside its
+/// mask.
 fn covers_address(trees: &[Name<'_>], address: &[u8]) -> bool {
     let length = address.len();
     let networks = trees.iter().filter_map(|tree| match *tree {
@@ -139,8 +142,8 @@ fn covers_address(trees: &[Name<'_>], address: &[u8]) -> bool {
     nearest.is_some_and(|network| is_in_network(address, network))
 }
 
-/// Whether a list of subtrees covers a name; `None` if the name is malformed. `in_part`: a wildcard is covered as soon as
-/// one of the names that it stands for is.
+/// Whether a list of subtrees covers a name; `None` if the name is malformed. `in_part`: a wildcard
+/// is covered as soon as one of the names that it stands for is.
 fn covers(trees: &[Name<'_>], name: &Name<'_>, in_part: bool) -> Option<bool> {
     if let Name::Address(address) = name {
         return Some(covers_address(trees, address));

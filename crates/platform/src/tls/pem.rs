@@ -1,8 +1,9 @@
 //! Reads certificates and keys, tolerating common formatting errors.
 //!
-//! They come out of editors, mail, environment variables and other programs: with other line ends or none, `\n` as two
-//! letters, indented, joined, in UTF-16, under a wrong label, or in DER. Whatever is unambiguous is read, which includes
-//! everything that Go's library reads. What a block holds is decided by its contents, not by its label.
+//! They come out of editors, mail, environment variables and other programs: with other line ends
+//! or none, `\n` as two letters, indented, joined, in UTF-16, under a wrong label, or in DER.
+//! Whatever is unambiguous is read, which includes everything that Go's library reads. What a block
+//! holds is decided by its contents, not by its label.
 //!
 //! Invariant: no error contains anything from a file; see `defect`.
 
@@ -40,8 +41,8 @@ impl<T> Found<T> {
     }
 }
 
-/// The certificates of a file, at least one, and what is wrong with other blocks. With a purpose, leaves out those that
-/// the file itself excludes from it.
+/// The certificates of a file, at least one, and what is wrong with other blocks. With a purpose,
+/// leaves out those that the file itself excludes from it.
 pub(super) fn certificates(
     file: &[u8],
     purpose: Option<Purpose>,
@@ -71,7 +72,8 @@ pub(super) fn certificates(
     Ok((found, defects))
 }
 
-/// Only the blocks that Go takes for certificates: those that start a line with the label `CERTIFICATE`.
+/// Only the blocks that Go takes for certificates: those that start a line with the label
+/// `CERTIFICATE`.
 pub(super) fn plain_certificates(file: &[u8]) -> Vec<CertificateDer<'static>> {
     let text = format!("\n{}", String::from_utf8_lossy(file));
     let parts = text.split("\n-----BEGIN ").skip(1);
@@ -96,7 +98,8 @@ pub fn private_key(file: &[u8]) -> Result<Found<PrivateKeyDer<'static>>, PemDefe
     found.into_iter().next().ok_or_else(|| decisive(&defects))
 }
 
-/// The first public key of a file, or that of its first certificate: the bare key, without its algorithm.
+/// The first public key of a file, or that of its first certificate: the bare key, without its
+/// algorithm.
 pub fn public_key(file: &[u8]) -> Result<Vec<u8>, PemDefect> {
     let (found, defects) = pick(file, |content, der| match content {
         PemContent::Certificate => {
@@ -114,7 +117,8 @@ pub fn public_key(file: &[u8]) -> Result<Vec<u8>, PemDefect> {
     first.ok_or_else(|| decisive(&defects))
 }
 
-/// The certificate revocation lists of a file. A certificate on an unreadable list would be accepted, so all must be readable.
+/// The certificate revocation lists of a file. A certificate on an unreadable list would be
+/// accepted, so all must be readable.
 pub(super) fn revocation_lists(file: &[u8]) -> Result<Vec<Vec<u8>>, PemDefect> {
     let (found, defects) = pick(file, |content, der| match content {
         PemContent::RevocationList => Ok(der),
@@ -147,8 +151,8 @@ fn pick<T>(
     (found, defects)
 }
 
-/// The defect that keeps a file from being used: rather a broken block or an encrypted key than something that belongs to
-/// another use.
+/// The defect that keeps a file from being used: rather a broken block or an encrypted key than
+/// something that belongs to another use.
 fn decisive(defects: &[PemDefect]) -> PemDefect {
     let is_key = |defect: &PemDefect| {
         use PemContent::{EncryptedKey, OpenSshKey};
@@ -188,8 +192,8 @@ fn blocks(file: &[u8]) -> Vec<Result<Found<Vec<u8>>, PemDefect>> {
     }
 }
 
-/// Whether the last line of a text has a comment mark and no words. Go ignores a block that begins there, so a CA that is
-/// commented out must not be trusted.
+/// Whether the last line of a text has a comment mark and no words. Go ignores a block that begins
+/// there, so a CA that is commented out must not be trusted.
 fn ends_in_comment_mark(text: &str) -> bool {
     let last = text.rsplit_once('\n').map_or(text, |(_, last)| last);
     last.contains(['#', ';', '/']) && !last.contains(char::is_alphanumeric)
@@ -278,7 +282,8 @@ const BIT_STRING: u8 = 0x03;
 const OCTET_STRING: u8 = 0x04;
 const SEQUENCE: u8 = 0x30;
 
-/// Object identifiers of PKCS #7, without the last number: 1 is the outer one of PKCS #12, 2 of a list of certificates.
+/// Object identifiers of PKCS #7, without the last number: 1 is the outer one of PKCS #12, 2 of a
+/// list of certificates.
 const PKCS7: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x07];
 /// How far from the start of a file it is.
 const PKCS7_OFFSET_MAX: usize = 32;
@@ -318,8 +323,8 @@ fn content(der: &[u8]) -> Result<PemContent, Cause> {
     })
 }
 
-/// Whether the trust data behind a certificate exclude a purpose: two lists, of purposes for which to trust it and for
-/// which not to.
+/// Whether the trust data behind a certificate exclude a purpose: two lists, of purposes for which
+/// to trust it and for which not to.
 fn excludes(trust_data: &[u8], purpose: Purpose) -> bool {
     const REJECTED: u8 = 0xa0;
     let (mut is_listed, mut is_trusted, mut is_rejected) = (false, false, false);

@@ -1,7 +1,7 @@
 //! Certificate policies (RFC 5280, section 6.1), for a verifier that accepts every policy.
 //!
-//! Such a verifier only asks whether any policy is valid for the whole chain. So instead of the RFC's tree, its lowest
-//! level is enough.
+//! Such a verifier only asks whether any policy is valid for the whole chain. So instead of the
+//! RFC's tree, its lowest level is enough.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +21,8 @@ pub(super) struct Policies<'a> {
     pub(super) inhibit_any_after: Option<u64>,
 }
 
-/// Whether a chain meets its policy constraints. `intermediates` go downwards, each with whether it is self-issued. The
-/// trusted certificate takes no part.
+/// Whether a chain meets its policy constraints. `intermediates` go downwards, each with whether it
+/// is self-issued. The trusted certificate takes no part.
 pub(super) fn are_met<'a>(
     intermediates: impl Iterator<Item = (&'a Policies<'a>, bool)>,
     end_entity: &'a Policies<'a>,

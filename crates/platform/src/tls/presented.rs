@@ -1,4 +1,5 @@
-//! The certificates that clients have presented, which shows whether a reissued one has been deployed.
+//! The certificates that clients have presented, which shows whether a reissued one has been
+//! deployed.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The server's verifier for certificates that are not in use yet: real handshakes in memory, and the checks that a CA needs.
+//! The server's verifier for certificates that are not in use yet: real handshakes in memory, and
+//! the checks that a CA needs.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -111,8 +112,9 @@ pub fn is_issued_by(certificate: &[u8], authority: &[u8]) -> bool {
     certificate.issuer == authority.subject && certificate.distance(&authority) < 2
 }
 
-/// Verifies a server's chain at a Unix time as OpenSSL does. It takes the first issuer that matches, prefers trusted ones, tries no
-/// other path, and applies the constraints of all trusted certificates up to the root.
+/// Verifies a server's chain at a Unix time as OpenSSL does. It takes the first issuer that
+/// matches, prefers trusted ones, tries no other path, and applies the constraints of all trusted
+/// certificates up to the root.
 pub fn verify_without_backtracking(
     sent: &[CertificateDer<'static>],
     trusted: &[CertificateDer<'static>],

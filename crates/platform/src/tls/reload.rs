@@ -1,4 +1,5 @@
-//! The parts of a TLS configuration. Each is reloaded by itself, so that one unusable file does not hold back a revocation.
+//! The parts of a TLS configuration. Each is reloaded by itself, so that one unusable file does not
+//! hold back a revocation.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -40,7 +41,8 @@ pub(super) struct TlsSources<'a> {
 }
 
 impl TlsParts {
-    /// Replaces each part that can be read. Returns the errors of the others, which stay as they are.
+    /// Replaces each part that can be read. Returns the errors of the others, which stay as they
+    /// are.
     pub(super) fn update(&mut self, from: &TlsSources<'_>) -> Vec<TlsError> {
         let TlsSources {
             purpose, provider, ..

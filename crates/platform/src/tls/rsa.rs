@@ -1,8 +1,8 @@
 //! Support for RSA keys shorter than 2048 bits, which old installations still use.
 //!
-//! `aws-lc-rs` rejects them for signing and verification, but AWS-LC itself does not, so this module calls it directly
-//! for these keys only. As in Go, the minimum is 1024 bits. The same goes for verification with keys above 8192 bits,
-//! which only a trusted certificate may have.
+//! `aws-lc-rs` rejects them for signing and verification, but AWS-LC itself does not, so this
+//! module calls it directly for these keys only. As in Go, the minimum is 1024 bits. The same goes
+//! for verification with keys above 8192 bits, which only a trusted certificate may have.
 
 use std::ops::RangeInclusive;
 use std::ptr::NonNull;
@@ -219,7 +219,8 @@ impl Signer for ShortKeySigner {
 #[derive(Debug)]
 struct Key(NonNull<aws_lc::RSA>);
 
-// SAFETY: AWS-LC allows concurrent use of a key as long as it is not modified, and it never is here.
+// SAFETY: AWS-LC allows concurrent use of a key as long as it is not modified, and it never is
+// here.
 unsafe impl Send for Key {}
 unsafe impl Sync for Key {}
 
@@ -236,7 +237,8 @@ const SALT_AS_LONG_AS_HASH: i32 = -1;
 impl Key {
     /// Parses an `RSAPublicKey`; `None` if it is neither a short nor a long key.
     fn public(der: &[u8]) -> Option<Self> {
-        // SAFETY: pointer and length are those of a slice; the function reads it and returns a new key or null.
+        // SAFETY: pointer and length are those of a slice; the function reads it and returns a new
+        // key or null.
         let key = unsafe { aws_lc::RSA_public_key_from_bytes(der.as_ptr(), der.len()) };
         Self::of_size(key, &[SHORT_BITS, LONG_BITS])
     }
@@ -267,8 +269,8 @@ impl Key {
     /// The public key as an `RSAPublicKey`.
     fn public_bytes(&self) -> Option<Vec<u8>> {
         let (mut bytes, mut length) = (std::ptr::null_mut(), 0);
-        // SAFETY: the key is valid; on success we own the buffer, which has that length and is copied before it is
-        // freed.
+        // SAFETY: the key is valid; on success we own the buffer, which has that length and is
+        // copied before it is freed.
         unsafe {
             if aws_lc::RSA_public_key_to_bytes(&mut bytes, &mut length, self.0.as_ptr()) != 1 {
                 return None;
@@ -281,7 +283,8 @@ impl Key {
 
     fn verifies(&self, method: &RsaAlgorithm, message: &[u8], signature: &[u8]) -> bool {
         let digest = (method.digest)(message);
-        // SAFETY: the key is valid; pointers and lengths are those of slices that outlive the calls.
+        // SAFETY: the key is valid; pointers and lengths are those of slices that outlive the
+        // calls.
         let valid = unsafe {
             if method.is_pss {
                 let hash = (method.hash)();

@@ -24,12 +24,12 @@ pub struct SelfSigned {
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Returns the certificate in `directory` (such as `<data-dir>/fixtures/client`). If there is none, creates one for
-/// these hosts (without ports), valid for `validity_years` times 365 days. With `for_clients`, it is also valid as a
-/// client certificate.
+/// Returns the certificate in `directory` (such as `<data-dir>/fixtures/client`). If there is none,
+/// creates one for these hosts (without ports), valid for `validity_years` times 365 days. With
+/// `for_clients`, it is also valid as a client certificate.
 ///
-/// Unlike etcd's, it is not marked as a CA: Go trusts a certificate listed in the trust file either way, whereas webpki
-/// and others reject a CA as a server certificate.
+/// Unlike etcd's, it is not marked as a CA: Go trusts a certificate listed in the trust file either
+/// way, whereas webpki and others reject a CA as a server certificate.
 pub fn self_signed(
     directory: &Path,
     hosts: &[String],

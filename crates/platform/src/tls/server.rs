@@ -142,7 +142,8 @@ impl Server {
         });
     }
 
-    /// Reloads the files even if they have not changed. The previous content of an unusable one remains in use.
+    /// Reloads the files even if they have not changed. The previous content of an unusable one
+    /// remains in use.
     pub fn reload(&self) -> Result<(), TlsError> {
         self.files.read_again(|| self.read_again(false))
     }
@@ -188,8 +189,9 @@ impl Server {
         errors.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Resolves when a new CRL lists one of a client's certificates. `None`: there is no CRL, or no certificate.
-    /// The certificate counts as [connected](Self::presentation) while the future exists.
+    /// Resolves when a new CRL lists one of a client's certificates. `None`: there is no CRL, or no
+    /// certificate. The certificate counts as [connected](Self::presentation) while the future
+    /// exists.
     pub fn revocation(
         &self,
         chain: Option<&[CertificateDer<'_>]>,
@@ -219,7 +221,8 @@ impl Server {
             .get(serial, jiff::Timestamp::now().as_second())
     }
 
-    /// Verifies a client's chain, leaf first, as a handshake would. `None`: clients are not asked for one.
+    /// Verifies a client's chain, leaf first, as a handshake would. `None`: clients are not asked
+    /// for one.
     pub fn check_client(&self, chain: &[CertificateDer<'_>]) -> Option<Result<(), String>> {
         let verifier = self.current.load().client_verifier.clone()?;
         let (own, others) = chain.split_first()?;
@@ -301,7 +304,8 @@ impl Server {
 }
 
 impl Loaded {
-    /// Updates `parts`, which are empty at first. Returns the errors of those that have kept their previous content.
+    /// Updates `parts`, which are empty at first. Returns the errors of those that have kept their
+    /// previous content.
     fn read(
         options: &ServerOptions,
         environment: &Environment,
@@ -364,7 +368,8 @@ impl Loaded {
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        // Clients must be verified again when they reconnect. Go clients never resume sessions anyway.
+        // Clients must be verified again when they reconnect. Go clients never resume sessions
+        // anyway.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         let loaded = Self {

@@ -1,7 +1,7 @@
 //! Public keys and signature algorithms of certificates.
 //!
-//! The cryptographic library knows one encoding of each, whereas CAs write several and Go accepts them. This module
-//! converts them to the library's.
+//! The cryptographic library knows one encoding of each, whereas CAs write several and Go accepts
+//! them. This module converts them to the library's.
 
 use std::borrow::Cow;
 
@@ -94,7 +94,8 @@ pub(super) struct PublicKey<'a> {
 }
 
 impl<'a> PublicKey<'a> {
-    /// Parses a `SubjectPublicKeyInfo`. A key of an unknown type is no error, but an invalid one of a known type is.
+    /// Parses a `SubjectPublicKeyInfo`. A key of an unknown type is no error, but an invalid one of
+    /// a known type is.
     pub(super) fn read(info: &'a [u8]) -> Option<Self> {
         let mut info = Der(info).enter(SEQUENCE)?;
         let Algorithm { oid, parameters } = Algorithm::read(info.take(SEQUENCE)?)?;

@@ -1,4 +1,5 @@
-//! Certificate verifiers for rustls: of clients, including revocation and restrictions, and of servers.
+//! Certificate verifiers for rustls: of clients, including revocation and restrictions, and of
+//! servers.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -68,7 +69,8 @@ impl Allowed {
     }
 }
 
-/// A longer list of CAs does not fit into a handshake. In that case none is sent, and clients present what they have.
+/// A longer list of CAs does not fit into a handshake. In that case none is sent, and clients
+/// present what they have.
 const HINT_BYTES_MAX: usize = 32 << 10;
 
 /// Verifies clients: first the chain, then the revocation list, then the restrictions.
@@ -287,8 +289,8 @@ fn parse<'a>(
     Ok(all)
 }
 
-/// Verifies that a peer has the private key of its certificate. The library's function requires a certificate that
-/// webpki can parse.
+/// Verifies that a peer has the private key of its certificate. The library's function requires a
+/// certificate that webpki can parse.
 fn verify_tls12_signature(
     message: &[u8],
     certificate: &CertificateDer<'_>,

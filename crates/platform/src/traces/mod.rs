@@ -1,10 +1,11 @@
 //! Distributed tracing: exports spans to an OpenTelemetry collector with OTLP over gRPC.
 //!
-//! Each gRPC call is a [`CallSpan`], which continues the caller's `traceparent`. While a unary call's handler runs, its span is
-//! the [`Parent`] of what the handler waits for.
+//! Each gRPC call is a [`CallSpan`], which continues the caller's `traceparent`. While a unary
+//! call's handler runs, its span is the [`Parent`] of what the handler waits for.
 //!
-//! Invariants: without [`start`], each function here only reads one static; requests never wait for the collector, and
-//! spans that exceed the SDK's queue of 2,048 are dropped. Spans contain neither keys nor values.
+//! Invariants: without [`start`], each function here only reads one static; requests never wait for
+//! the collector, and spans that exceed the SDK's queue of 2,048 are dropped. Spans contain neither
+//! keys nor values.
 
 mod exporter;
 mod target;

@@ -7,7 +7,8 @@ use crate::net::Address;
 /// gRPC's port for targets without one.
 const DEFAULT_PORT: u16 = 443;
 
-/// Parses `host:port`, `dns:///host:port`, `passthrough:///host:port`, `unix:path`, `unix:///path` or `unix-abstract:name`.
+/// Parses `host:port`, `dns:///host:port`, `passthrough:///host:port`, `unix:path`, `unix:///path`
+/// or `unix-abstract:name`.
 pub(super) fn parse(target: &str) -> Result<Address, String> {
     let (scheme, rest) = target.split_once(':').unwrap_or_default();
     match (&*scheme.to_ascii_lowercase(), rest.strip_prefix("//")) {

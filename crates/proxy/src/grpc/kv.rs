@@ -1,4 +1,5 @@
-//! The KV service. Its messages are only decoded for a namespace, for ordering, and for the leasing protocol.
+//! The KV service. Its messages are only decoded for a namespace, for ordering, and for the leasing
+//! protocol.
 
 use std::sync::Arc;
 

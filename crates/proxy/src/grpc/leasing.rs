@@ -1,9 +1,11 @@
-//! The writer side of etcd's leasing protocol, which lets etcd's proxies serve linearizable reads of keys that they own.
+//! The writer side of etcd's leasing protocol, which lets etcd's proxies serve linearizable reads
+//! of keys that they own.
 //!
-//! The owner of a key holds a leased ownership record under a prefix that all proxies share. A writer puts `REVOKE` into
-//! the record, and waits until the owner deletes it or its lease expires.
+//! The owner of a key holds a leased ownership record under a prefix that all proxies share. A
+//! writer puts `REVOKE` into the record, and waits until the owner deletes it or its lease expires.
 //!
-//! This proxy owns no keys: an owner cannot detect a restore, or that authentication was enabled (ADR 29).
+//! This proxy owns no keys: an owner cannot detect a restore, or that authentication was enabled
+//! (ADR 29).
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The member list served to clients. It lists proxies instead of members, so that endpoint sync does not bypass them.
+//! The member list served to clients. It lists proxies instead of members, so that endpoint sync
+//! does not bypass them.
 
 use std::time::Duration;
 
@@ -18,9 +19,11 @@ use etcd_client::{Client, Error, Session, prefix_end};
 
 /// Pause before a lost registration is renewed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Timeout for looking up the other proxies, well below the 5 s that clients allow for a member list.
+/// Timeout for looking up the other proxies, well below the 5 s that clients allow for a member
+/// list.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for asking the cluster for a current header. Upstream's proxy responds at once, even if its cluster hangs.
+/// Timeout for asking the cluster for a current header. Upstream's proxy responds at once, even if
+/// its cluster hangs.
 const HEADER_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(super) struct Members {
@@ -30,7 +33,8 @@ pub(super) struct Members {
     pub(super) registry: Option<Bytes>,
     pub(super) host_name: String,
     pub(super) client: Client,
-    /// The header of the cluster's latest member list. Some clients check the cluster ID of every response.
+    /// The header of the cluster's latest member list. Some clients check the cluster ID of every
+    /// response.
     header: Mutex<Option<ResponseHeader>>,
     /// The result of the latest successful look-up.
     proxies: Mutex<Vec<Member>>,
@@ -79,7 +83,8 @@ impl Members {
         !self.advertised.is_empty()
     }
 
-    /// All registered proxies, or only this one. `of_cluster` is the cluster's own member list, which supplies the header.
+    /// All registered proxies, or only this one. `of_cluster` is the cluster's own member list,
+    /// which supplies the header.
     pub(super) async fn list(
         &self,
         of_cluster: impl Future<Output = Result<MemberListResponse, Status>>,
@@ -134,7 +139,8 @@ impl Members {
             match Session::start(&self.client, ttl_seconds).await {
                 Ok(session) => {
                     let registering = async {
-                        // With the same lease: a put that has failed may still be applied after the next one.
+                        // With the same lease: a put that has failed may still be applied after the
+                        // next one.
                         while let Err(error) = self.put_registration(registry, &session).await {
                             tracing::warn!(%error, "failed to create a session");
                             tokio::time::sleep(RETRY_PAUSE).await;

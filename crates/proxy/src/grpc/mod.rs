@@ -1,11 +1,12 @@
 //! `etcd grpc-proxy start`: multiplexes many clients over a few connections to the cluster.
 //!
-//! Calls are forwarded unchanged (`upstream`) with the caller's token, and responses keep their status codes. `routes` lists
-//! what the proxy must decode: watches, which are coalesced (`watch`), and keys, if clients are confined to a prefix
-//! (`namespace`) or revisions must be monotonic (`ordering`).
+//! Calls are forwarded unchanged (`upstream`) with the caller's token, and responses keep their
+//! status codes. `routes` lists what the proxy must decode: watches, which are coalesced (`watch`),
+//! and keys, if clients are confined to a prefix (`namespace`) or revisions must be monotonic
+//! (`ordering`).
 //!
-//! etcd's protocol cannot forward the common name of a client certificate. Users therefore need tokens, and the proxy's own
-//! certificate must not have a common name.
+//! etcd's protocol cannot forward the common name of a client certificate. Users therefore need
+//! tokens, and the proxy's own certificate must not have a common name.
 //!
 //! The proxy is stateless: it can be stopped at any time, and clients fail over to another.
 

@@ -1,4 +1,5 @@
-//! `--namespace`: confines clients to a key prefix, which is added to requests and stripped from responses.
+//! `--namespace`: confines clients to a key prefix, which is added to requests and stripped from
+//! responses.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;

@@ -1,8 +1,9 @@
-//! `--experimental-serializable-ordering`: response revisions never decrease, whichever member responds.
+//! `--experimental-serializable-ordering`: response revisions never decrease, whichever member
+//! responds.
 //!
-//! The high-water mark is the highest revision that the proxy has returned. Only serializable reads can be stale, so only they
-//! are retried until they reach the mark as it was when they were sent. The mark decreases only if a linearizable call
-//! returns a lower revision, which proves a restore.
+//! The high-water mark is the highest revision that the proxy has returned. Only serializable reads
+//! can be stale, so only they are retried until they reach the mark as it was when they were sent.
+//! The mark decreases only if a linearizable call returns a lower revision, which proves a restore.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -70,7 +71,8 @@ impl HighWaterMark {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Notes the revision of a linearizable call that began at `mark`. It is only lower after a restore.
+    /// Notes the revision of a linearizable call that began at `mark`. It is only lower after a
+    /// restore.
     fn set_latest(&self, mark: i64, revision: i64) {
         let _ = (self.0).compare_exchange(mark, revision, Ordering::Relaxed, Ordering::Relaxed);
         self.raise(revision);

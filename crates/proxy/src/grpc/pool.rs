@@ -1,7 +1,8 @@
 //! A connection pool for streams, whose clients may stop reading.
 //!
-//! Stalled streams exhaust per-connection resources: the flow-control window, and a connection's shares of the member's
-//! memory budget and concurrent snapshots. Limiting the streams per connection contains that.
+//! Stalled streams exhaust per-connection resources: the flow-control window, and a connection's
+//! shares of the member's memory budget and concurrent snapshots. Limiting the streams per
+//! connection contains that.
 
 use std::sync::{Arc, Weak};
 

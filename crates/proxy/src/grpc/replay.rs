@@ -1,4 +1,5 @@
-//! The requests of a stream, recorded until a member has accepted it, so that the next member can get them too.
+//! The requests of a stream, recorded until a member has accepted it, so that the next member can
+//! get them too.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! How the proxy handles each method. With a namespace, a method that is not listed as translated or forwarded is rejected.
+//! How the proxy handles each method. With a namespace, a method that is not listed as translated
+//! or forwarded is rejected.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {

@@ -64,8 +64,8 @@ pub(super) struct Upstream {
 }
 
 impl Upstream {
-    /// Makes a unary call. The response is received as a whole, so that a client that does not read keeps nothing of the
-    /// shared connection.
+    /// Makes a unary call. The response is received as a whole, so that a client that does not read
+    /// keeps nothing of the shared connection.
     pub(super) async fn unary(
         &self,
         path: &'static str,
@@ -182,7 +182,8 @@ fn is_of_learner(status: &Status) -> bool {
     status.message() == text::NOT_SUPPORTED_FOR_LEARNER
 }
 
-/// Whether a call does no harm after its client has gone: it reads, or is maintenance that can take long.
+/// Whether a call does no harm after its client has gone: it reads, or is maintenance that can take
+/// long.
 pub(super) fn may_be_late(path: &str) -> bool {
     REPEATABLE.contains(&path)
         || matches!(
@@ -221,8 +222,8 @@ pub(super) enum Relay {
 }
 
 impl Relay {
-    /// Clients give up a watch that ends for lack of a leader. If one member has lost it, they get an error after which they resume,
-    /// and the new stream goes to a member that has one.
+    /// Clients give up a watch that ends for lack of a leader. If one member has lost it, they get
+    /// an error after which they resume, and the new stream goes to a member that has one.
     pub(super) fn resumable(mut self) -> impl Stream<Item = Result<Encoded, Status>> {
         futures_util::stream::poll_fn(move |cx| {
             let next = ready!(Pin::new(&mut self).poll_next(cx));

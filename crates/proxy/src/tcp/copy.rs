@@ -1,13 +1,16 @@
 //! Copies bytes between two connections.
 //!
-//! Short messages pass through a buffer, which saves a system call. Once a read fills the buffer, the following data is
-//! spliced through a pipe (zero-copy) until the sender pauses. An idle connection holds neither a buffer nor a pipe.
+//! Short messages pass through a buffer, which saves a system call. Once a read fills the buffer,
+//! the following data is spliced through a pipe (zero-copy) until the sender pauses. An idle
+//! connection holds neither a buffer nor a pipe.
 //!
 //! Invariants of each direction:
 //!
-//! * Nothing is read while `rest` or the pipe holds bytes. That keeps their order, and passes on backpressure.
+//! * Nothing is read while `rest` or the pipe holds bytes. That keeps their order, and passes on
+//!   backpressure.
 //! * EOF is forwarded after the last byte.
-//! * Events are edge-triggered, so a turn ends only if another event is certain to follow, or as [`Turn::IsUnfinished`].
+//! * Events are edge-triggered, so a turn ends only if another event is certain to follow, or as
+//!   [`Turn::IsUnfinished`].
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -38,8 +41,8 @@ pub(super) enum Turn {
     IsOver,
 }
 
-/// A client and its endpoint. A side that ends is only closed for writing on the other, which may still have to respond. An
-/// error ends both.
+/// A client and its endpoint. A side that ends is only closed for writing on the other, which may
+/// still have to respond. An error ends both.
 pub(super) struct Pair {
     client: TcpStream,
     endpoint: TcpStream,
@@ -112,7 +115,8 @@ struct Direction {
     rest: Vec<u8>,
     /// The pipe for splicing, held during a bulk transfer.
     pipe: Option<Pipe>,
-    /// Whether the sender has ended, whether all that it sent has been read, and whether the receiver has been sent the EOF.
+    /// Whether the sender has ended, whether all that it sent has been read, and whether the
+    /// receiver has been sent the EOF.
     has_ended: bool,
     is_read: bool,
     is_over: bool,

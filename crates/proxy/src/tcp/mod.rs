@@ -1,9 +1,11 @@
 //! `etcd gateway start`: a TCP proxy for the members of a cluster.
 //!
-//! Each client connection gets one upstream connection, to an endpoint chosen by `endpoints`. Dedicated threads (`relay`) copy
-//! bytes in both directions (`copy`) until both sides have shut down or one connection fails. TLS passes through.
+//! Each client connection gets one upstream connection, to an endpoint chosen by `endpoints`.
+//! Dedicated threads (`relay`) copy bytes in both directions (`copy`) until both sides have shut
+//! down or one connection fails. TLS passes through.
 //!
-//! Deliberately absent: health checks beyond connecting, and failover of established connections: clients reconnect.
+//! Deliberately absent: health checks beyond connecting, and failover of established connections:
+//! clients reconnect.
 
 mod copy;
 mod endpoints;
@@ -39,14 +41,16 @@ const RETRY_DELAY_DEFAULT: Duration = Duration::from_secs(300);
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 const SOCKETS_PER_CLIENT: usize = 2;
 
-/// Messages that arrive no longer interrupt whoever is running. On a busy machine, clients and members can so write what they
-/// have, and it is passed on together; an idle processor still takes up each message at once (ADR 30).
+/// Messages that arrive no longer interrupt whoever is running. On a busy machine, clients and
+/// members can so write what they have, and it is passed on together; an idle processor still takes
+/// up each message at once (ADR 30).
 ///
 /// Applies to this thread and to those that it starts.
 pub(super) fn use_batch_scheduling() {
     // SAFETY: all fields are numbers, and zero is the only priority there is for this policy.
     let priority: libc::sched_param = unsafe { std::mem::zeroed() };
-    // SAFETY: the call only reads the priority. A sandbox may refuse it; the unit has the same setting.
+    // SAFETY: the call only reads the priority. A sandbox may refuse it; the unit has the same
+    // setting.
     unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const priority) };
 }
 

@@ -1,7 +1,7 @@
 //! Pipes for splicing bytes from one socket to another.
 //!
-//! A connection holds one only during a bulk transfer. Unprivileged users have a small limit on pipe pages, which thousands
-//! of idle connections would exhaust.
+//! A connection holds one only during a bulk transfer. Unprivileged users have a small limit on
+//! pipe pages, which thousands of idle connections would exhaust.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

@@ -1,7 +1,7 @@
 //! Threads that relay bytes between clients and endpoints.
 //!
-//! Each runs its own event loop: tokio would account for a quarter of the gateway's time (ADR 30). No connection can starve
-//! the others: I/O is non-blocking, and connections are served in turn.
+//! Each runs its own event loop: tokio would account for a quarter of the gateway's time (ADR 30).
+//! No connection can starve the others: I/O is non-blocking, and connections are served in turn.
 
 use std::io;
 use std::mem::take;
@@ -53,7 +53,8 @@ impl Relay {
         })
     }
 
-    /// Passes on what each of two connections receives to the other, until both are done. Neither may block.
+    /// Passes on what each of two connections receives to the other, until both are done. Neither
+    /// may block.
     pub(super) fn join(
         &self,
         client: TcpStream,

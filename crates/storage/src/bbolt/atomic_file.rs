@@ -20,8 +20,8 @@ pub fn write_beside<S: RowSource>(
     write(source, &follow_links(path), None, None)
 }
 
-/// Writes an offline snapshot next to `path`: a bbolt file with the marker, and its checksum. It replaces a symbolic link, whose
-/// target may be an older backup.
+/// Writes an offline snapshot next to `path`: a bbolt file with the marker, and its checksum. It
+/// replaces a symbolic link, whose target may be an older backup.
 pub fn write_offline_snapshot_beside<S: RowSource>(
     source: &S,
     path: &Path,

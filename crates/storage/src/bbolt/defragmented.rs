@@ -1,7 +1,8 @@
 //! The size of a database after upstream etcd has defragmented it.
 //!
-//! bbolt splits a page after its second element even if that leaves an overflow page almost empty, so it needs up to
-//! twice as much as a file written here. Compactions split the pages that they change in the same way.
+//! bbolt splits a page after its second element even if that leaves an overflow page almost empty,
+//! so it needs up to twice as much as a file written here. Compactions split the pages that they
+//! change in the same way.
 
 use super::RowSource;
 use super::page::{ELEMENT_BYTES, HEADER_BYTES, PAGE_BYTES};

@@ -67,8 +67,8 @@ impl File {
         Ok(this)
     }
 
-    /// Returns the valid meta page with the higher transaction id. The second meta page is located by the page size in
-    /// the first; if the first is corrupt, every page size is tried.
+    /// Returns the valid meta page with the higher transaction id. The second meta page is located
+    /// by the page size in the first; if the first is corrupt, every page size is tried.
     fn newest_meta(&self) -> Result<Meta, BboltError> {
         let first = self.meta_at(0)?;
         let sizes = (0..15).map(|shift| PAGE_BYTES_MIN << shift);

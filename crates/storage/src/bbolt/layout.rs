@@ -1,9 +1,10 @@
 //! Writing a file front to back from sorted rows, with its size known in advance.
 //!
-//! The trees are built bottom-up. Only the last two pages of each level are in memory; a full page gets the next
-//! number and is written out, and its first key and number are added to the level above. The last page left is the
-//! root. Planning runs the same code without output and with sizes instead of values, so the plan always matches the
-//! file, and the meta pages at the front can name a root that is written last.
+//! The trees are built bottom-up. Only the last two pages of each level are in memory; a full page
+//! gets the next number and is written out, and its first key and number are added to the level
+//! above. The last page left is the root. Planning runs the same code without output and with sizes
+//! instead of values, so the plan always matches the file, and the meta pages at the front can name
+//! a root that is written last.
 
 use std::io::{self, Write};
 
@@ -14,11 +15,13 @@ use super::page::{
     Meta, PAGE_BYTES, VALUE_BYTES_MAX,
 };
 
-/// A page grows by overflow pages until at most one part in this many is padding. With headers and branches, that stays
-/// within the 90 % fill that the reported database size assumes, whatever the size of the values.
+/// A page grows by overflow pages until at most one part in this many is padding. With headers and
+/// branches, that stays within the 90 % fill that the reported database size assumes, whatever the
+/// size of the values.
 pub(super) const PADDING_DIVISOR: usize = 12;
-/// Fewest elements of a page other than a root. A branch needs two: bbolt panics when it rebalances an only child, and
-/// each level must be narrower than the one below. bbolt never splits up to four, so fewer could need more padding.
+/// Fewest elements of a page other than a root. A branch needs two: bbolt panics when it rebalances
+/// an only child, and each level must be narrower than the one below. bbolt never splits up to
+/// four, so fewer could need more padding.
 pub(super) const ELEMENTS_MIN: usize = 4;
 /// A bucket up to this size is stored inline in its parent, as in bbolt.
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
@@ -39,8 +42,8 @@ pub trait RowSource {
     /// Calls `row` with each key and the size of its value, in ascending key order.
     fn sizes(&self, bucket: &str, row: &mut SizeVisitor<'_>) -> Result<(), Self::Error>;
 
-    /// Calls `row` with each key and value in ascending key order, until it fails; its error is returned in the inner
-    /// result.
+    /// Calls `row` with each key and value in ascending key order, until it fails; its error is
+    /// returned in the inner result.
     fn rows(&self, bucket: &str, row: &mut RowVisitor<'_>) -> Result<io::Result<()>, Self::Error>;
 }
 
@@ -131,8 +134,8 @@ pub struct RowTooLarge {
     value_bytes: usize,
 }
 
-/// Builds a file incrementally, for callers that supply rows a few at a time: the rows of each bucket in ascending
-/// order, followed by the bucket's name. Bucket names must ascend too.
+/// Builds a file incrementally, for callers that supply rows a few at a time: the rows of each
+/// bucket in ascending order, followed by the bucket's name. Bucket names must ascend too.
 pub struct Builder {
     pages: Pages,
     root: TreeWriter,
@@ -370,7 +373,8 @@ struct TreeWriter {
 struct Level {
     /// The page being filled.
     open: Page,
-    /// Its predecessor, held back until `open` has [`ELEMENTS_MIN`] elements. If the level ends first, they are merged.
+    /// Its predecessor, held back until `open` has [`ELEMENTS_MIN`] elements. If the level ends
+    /// first, they are merged.
     held: Page,
     /// Pages of this level written so far, not counting overflow pages.
     written: u64,
@@ -485,7 +489,8 @@ impl TreeWriter {
     }
 }
 
-/// How many pages a bucket with these key and value sizes has at `height` above the leaves, not counting its root.
+/// How many pages a bucket with these key and value sizes has at `height` above the leaves, not
+/// counting its root.
 #[cfg(test)]
 pub(super) fn level_width(sizes: &[(usize, usize)], height: usize) -> u64 {
     let (mut file, key) = (Builder::plan(), [0; KEY_BYTES_MAX]);

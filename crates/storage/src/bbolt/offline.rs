@@ -1,6 +1,8 @@
-//! Marks a snapshot that was made from a stopped member's files, and so may not be a state of its cluster (ADR 43).
+//! Marks a snapshot that was made from a stopped member's files, and so may not be a state of its
+//! cluster (ADR 43).
 //!
-//! The marker is in the padding of the second meta page. No hash of rows covers it, and bbolt's first commit overwrites it.
+//! The marker is in the padding of the second meta page. No hash of rows covers it, and bbolt's
+//! first commit overwrites it.
 
 use super::page::{HEADER_BYTES, META_BYTES, PAGE_BYTES};
 

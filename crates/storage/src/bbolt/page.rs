@@ -81,7 +81,8 @@ pub(super) fn leaf_element(page: &[u8], index: usize) -> Option<LeafElement<'_>>
     })
 }
 
-/// Element `index` of a branch: the first key of a child and its page number. `None` if it extends beyond the page.
+/// Element `index` of a branch: the first key of a child and its page number. `None` if it extends
+/// beyond the page.
 pub(super) fn branch_element(page: &[u8], index: usize) -> Option<(&[u8], u64)> {
     let at = HEADER_BYTES + index * ELEMENT_BYTES;
     let key_at = at.checked_add(u32_at(page, at)? as usize)?;

@@ -1,4 +1,5 @@
-//! Read-ahead for consecutive pages: a tree traversal usually continues with the next page of the file.
+//! Read-ahead for consecutive pages: a tree traversal usually continues with the next page of the
+//! file.
 
 /// Minimum and maximum read-ahead after sequential page reads.
 const AHEAD_BYTES_MIN: usize = 16 << 10;

@@ -8,7 +8,8 @@ use super::page::{
 use super::read_ahead::ReadAhead;
 use super::{BboltError, File};
 
-/// Deepest tree accepted. Full branches have dozens of children, so real trees have fewer than ten levels.
+/// Deepest tree accepted. Full branches have dozens of children, so real trees have fewer than ten
+/// levels.
 const LEVELS_MAX: usize = 64;
 
 /// Where a bucket's tree starts.
@@ -50,8 +51,8 @@ impl<'a> Rows<'a> {
 
 /// A position in a tree.
 ///
-/// Keys must ascend over the whole walk, and only the leaf of an empty tree has none. A page reached twice therefore
-/// ends the walk, which makes it linear in the size of the file.
+/// Keys must ascend over the whole walk, and only the leaf of an empty tree has none. A page
+/// reached twice therefore ends the walk, which makes it linear in the size of the file.
 #[derive(Debug)]
 pub(super) struct Walk<'a> {
     file: &'a File,
@@ -142,7 +143,8 @@ impl<'a> Walk<'a> {
         self.enter(page, content, Some(header))
     }
 
-    /// Descends into a page. An inline page has no number of its own, so the one in its header is ignored.
+    /// Descends into a page. An inline page has no number of its own, so the one in its header is
+    /// ignored.
     fn enter(
         &mut self,
         page: u64,
@@ -182,7 +184,8 @@ impl<'a> Walk<'a> {
         Err(self.file.corrupt(page, reason))
     }
 
-    /// The element to start at: on the way down to the first leaf the one that leads to `from`, otherwise the first.
+    /// The element to start at: on the way down to the first leaf the one that leads to `from`,
+    /// otherwise the first.
     fn first_element(&self, content: &[u8], count: usize, is_leaf: bool) -> usize {
         if self.started || self.from.is_empty() {
             return 0;

@@ -30,8 +30,8 @@ pub fn has_sha256(file_bytes: u64) -> bool {
     file_bytes % SECTOR_BYTES == SHA256_BYTES as u64
 }
 
-/// Compares the checksum at the end of a file of this size with the rest of its content, which `read` reads from an
-/// offset.
+/// Compares the checksum at the end of a file of this size with the rest of its content, which
+/// `read` reads from an offset.
 pub fn verify_sha256<E: From<Sha256Mismatch>>(
     file_bytes: u64,
     read: impl Fn(&mut [u8], u64) -> Result<usize, E>,

@@ -1,4 +1,5 @@
-//! Tests with files from etcd 3.7.1 (see `testdata/README.md`), files written here, and corrupted ones.
+//! Tests with files from etcd 3.7.1 (see `testdata/README.md`), files written here, and corrupted
+//! ones.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

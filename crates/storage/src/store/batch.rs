@@ -1,4 +1,5 @@
-//! Revisions encoded for the database in batches, each of which an import writes in one transaction.
+//! Revisions encoded for the database in batches, each of which an import writes in one
+//! transaction.
 
 use prost::Message;
 

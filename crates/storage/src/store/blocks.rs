@@ -12,22 +12,24 @@
 //! ```
 //!
 //! This is as crash-safe as redb alone:
-//! - All commits here use redb's two-phase mode, so unsynced blocks after a crash are never part of the state named by
-//!   the durable header, whether or not they match their checksums.
-//! - Checksums are rewritten in place, in sectors of 512 bytes with a checksum each. A disk writes a sector either
-//!   completely or not at all, and in both cases the checksums of unchanged blocks are intact.
-//! - The header is also written in place, as redb does. It has two copies with sequence numbers, one of which survives
-//!   an interrupted write or corruption.
+//! - All commits here use redb's two-phase mode, so unsynced blocks after a crash are never part of
+//!   the state named by the durable header, whether or not they match their checksums.
+//! - Checksums are rewritten in place, in sectors of 512 bytes with a checksum each. A disk writes
+//!   a sector either completely or not at all, and in both cases the checksums of unchanged blocks
+//!   are intact.
+//! - The header is also written in place, as redb does. It has two copies with sequence numbers,
+//!   one of which survives an interrupted write or corruption.
 //!
 //! Corrupt pages in the table of records are repaired as far as possible (`salvage`); corruption
 //! anywhere else is an error, and so is a block that the disk cannot read.
 //!
-//! While building a database that need not survive a crash, syncs only start writeback, so that the next rows are
-//! prepared while the disk writes. A large transaction starts writeback as well, so that its commit takes no longer than a small one's.
+//! While building a database that need not survive a crash, syncs only start writeback, so that the
+//! next rows are prepared while the disk writes. A large transaction starts writeback as well, so
+//! that its commit takes no longer than a small one's.
 //!
-//! Blocks that were never written cannot be read, so zeroed parts of the file are detected as well. The head contains
-//! the minimum length of the file: it is updated before the file shrinks and after it has grown, with a sync in
-//! between.
+//! Blocks that were never written cannot be read, so zeroed parts of the file are detected as well.
+//! The head contains the minimum length of the file: it is updated before the file shrinks and
+//! after it has grown, with a sync in between.
 //!
 //! Deliberately absent: locks. The caller has already locked it.
 
@@ -158,8 +160,8 @@ pub(super) struct BlockFile {
     groups: RwLock<Vec<Arc<Mutex<Group>>>>,
     /// The groups whose checksums have changed since they were last written.
     dirty_groups: Mutex<BTreeSet<usize>>,
-    /// Blocks that redb has written but the file does not have yet. They are written before the head is, and before a
-    /// sync.
+    /// Blocks that redb has written but the file does not have yet. They are written before the
+    /// head is, and before a sync.
     buffered: RwLock<WriteBuffer>,
     /// What redb has written since the last sync.
     unsynced_bytes: AtomicU64,
@@ -474,7 +476,8 @@ impl StorageBackend for BlockFile {
             if is_partly_buffered {
                 self.write_buffered()?;
             }
-            // Disk errors may be temporary, so nothing is salvaged after one: that would discard the rest of the page.
+            // Disk errors may be temporary, so nothing is salvaged after one: that would discard
+            // the rest of the page.
             self.read_run(block, &run, part).inspect_err(|error| {
                 let is_corrupt = error.kind() == io::ErrorKind::InvalidData;
                 self.has_corruption.fetch_or(is_corrupt, Ordering::Relaxed);
@@ -489,8 +492,8 @@ impl StorageBackend for BlockFile {
             return Ok(());
         };
         self.has_corruption.store(true, Ordering::Relaxed);
-        // redb reads whole pages. A dropped write leaves an intact leaf where redb expects a page of any table, so such a leaf
-        // must match its checksums once its unused space is cleared.
+        // redb reads whole pages. A dropped write leaves an intact leaf where redb expects a page
+        // of any table, so such a leaf must match its checksums once its unused space is cleared.
         let may_be_stale = looks_intact(out);
         if !keep_records(out)
             || (may_be_stale && self.contradicts_sums(offset, out)?)
@@ -635,7 +638,8 @@ pub(super) fn read_header(file: &dyn DiskFile) -> io::Result<Header> {
     Ok(Head::decode(&block)?.content)
 }
 
-/// Reads data blocks from number `first` on, without their checksums. Returns whether the file has all of them.
+/// Reads data blocks from number `first` on, without their checksums. Returns whether the file has
+/// all of them.
 pub(super) fn read_raw(file: &dyn DiskFile, first: u64, out: &mut [u8]) -> io::Result<bool> {
     for run in runs((1 + first) * BLOCK_BYTES as u64, out.len())? {
         let part = &mut out[run.buffer_offset..run.buffer_offset + run.blocks * BLOCK_BYTES];
@@ -646,8 +650,9 @@ pub(super) fn read_raw(file: &dyn DiskFile, first: u64, out: &mut [u8]) -> io::R
     Ok(true)
 }
 
-/// Reads data blocks from number `first` on, with zeros for unreadable ones. Returns the first corruption. `is_used`: a block that
-/// was never written is corrupt too, since zeros in place of both a block and its checksum look like that.
+/// Reads data blocks from number `first` on, with zeros for unreadable ones. Returns the first
+/// corruption. `is_used`: a block that was never written is corrupt too, since zeros in place of
+/// both a block and its checksum look like that.
 pub(super) fn read_unverified(
     file: &dyn DiskFile,
     first: u64,
@@ -705,7 +710,8 @@ fn encode_sums(sums: &[u32; GROUP_BLOCKS]) -> [u8; BLOCK_BYTES] {
     block
 }
 
-/// Decodes a block of checksums, or returns which sector is corrupt. A sector of zeros was never written.
+/// Decodes a block of checksums, or returns which sector is corrupt. A sector of zeros was never
+/// written.
 fn decode_sums(block: &[u8; BLOCK_BYTES]) -> Result<Box<[u32; GROUP_BLOCKS]>, usize> {
     let mut sums = Box::new([0; GROUP_BLOCKS]);
     let places = sums.chunks_exact_mut(SECTOR_SUMS);
@@ -724,7 +730,8 @@ fn decode_sums(block: &[u8; BLOCK_BYTES]) -> Result<Box<[u32; GROUP_BLOCKS]>, us
     Ok(sums)
 }
 
-/// Whether each block of a group, as read from the file and starting with its checksums, is intact or was never written.
+/// Whether each block of a group, as read from the file and starting with its checksums, is intact
+/// or was never written.
 pub(super) fn check_group(group: usize, content: &[u8]) -> Vec<bool> {
     let blocks = content.as_chunks::<BLOCK_BYTES>().0;
     let Some(sums) = blocks.first().and_then(|block| decode_sums(block).ok()) else {
@@ -758,7 +765,8 @@ pub(super) fn logical_blocks(file_bytes: u64) -> u64 {
     blocks / group_blocks * GROUP_BLOCKS as u64 + (blocks % group_blocks).saturating_sub(1)
 }
 
-/// Splits whole blocks at group boundaries. Offsets are those of redb: after the head, without checksums.
+/// Splits whole blocks at group boundaries. Offsets are those of redb: after the head, without
+/// checksums.
 fn runs(offset: u64, bytes: usize) -> io::Result<Vec<Run>> {
     if offset < BLOCK_BYTES as u64
         || !offset.is_multiple_of(BLOCK_BYTES as u64)

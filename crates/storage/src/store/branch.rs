@@ -7,7 +7,8 @@ pub(super) const BRANCH: u8 = 2;
 /// A region has two to the power of this many blocks.
 pub(super) const REGION_BITS: u32 = 20;
 
-/// The data blocks of a page. Its number has the index within the region, the region, and in its highest bits the order.
+/// The data blocks of a page. Its number has the index within the region, the region, and in its
+/// highest bits the order.
 pub(super) fn blocks_of(number: u64) -> Range<u64> {
     let (mask, order) = ((1_u64 << REGION_BITS) - 1, number >> 59);
     let first = (number & (mask << REGION_BITS)) + ((number & (mask >> order)) << order);

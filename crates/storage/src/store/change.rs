@@ -18,7 +18,8 @@ pub struct StoredRow<Key> {
     pub revision: Revision,
     /// Whether this revision deleted the key. The following three numbers are then 0.
     pub tombstone: bool,
-    /// The key. Empty only in the row that a restore with a raised revision creates to mark that revision.
+    /// The key. Empty only in the row that a restore with a raised revision creates to mark that
+    /// revision.
     pub key: Key,
     /// Main revision of the first put since the key was last created.
     pub create_revision: i64,
@@ -82,15 +83,16 @@ impl Change {
     }
 }
 
-/// A row with its revision, header and share of a page. Long rows may leave half of their pages empty. One that exceeds a page
-/// gets its own, whose size is a power of two.
+/// A row with its revision, header and share of a page. Long rows may leave half of their pages
+/// empty. One that exceeds a page gets its own, whose size is a power of two.
 fn paged_bytes(bytes: usize) -> u64 {
     let bytes = bytes as u64 + 32;
     (bytes + bytes * bytes.min(2048) / 2048).min((bytes + 4096).next_power_of_two())
 }
 
-/// All buckets except `key`. Their keys and values are in etcd's encoding, so that snapshot files can be written
-/// without conversion. The buckets' own numbers are stored, too, and must never change.
+/// All buckets except `key`. Their keys and values are in etcd's encoding, so that snapshot files
+/// can be written without conversion. The buckets' own numbers are stored, too, and must never
+/// change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Bucket {
     /// Raised alarms: encoded `AlarmMember`s without values.

@@ -1,5 +1,5 @@
-//! Writes a checkpoint in a single transaction: sorted appends at the end of the tables, removals, and the other
-//! buckets.
+//! Writes a checkpoint in a single transaction: sorted appends at the end of the tables, removals,
+//! and the other buckets.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -21,10 +21,12 @@ use super::schema::{
 use super::write_buffer::BLOCK_BYTES;
 use etcd_base::types::Revision;
 
-/// Size of a run of appended records. The database keeps a run in memory until it ends, in addition to its pages.
+/// Size of a run of appended records. The database keeps a run in memory until it ends, in addition
+/// to its pages.
 const RUN_BYTES: u64 = 64 * 1024;
 
-/// Revisions are removed in one pass over their range if their main or sub revisions are at most this far apart.
+/// Revisions are removed in one pass over their range if their main or sub revisions are at most
+/// this far apart.
 const NEAR_REVISIONS: i64 = 8;
 
 /// A transaction that tracks the size of the content.
@@ -111,8 +113,8 @@ impl<'a> Transaction<'a> {
         Ok(filled)
     }
 
-    /// Appends a batch of revisions, which must be newer than all existing ones. Their rows are written side by side, because
-    /// every start reads them, and no records.
+    /// Appends a batch of revisions, which must be newer than all existing ones. Their rows are
+    /// written side by side, because every start reads them, and no records.
     pub(super) fn append_batch(&mut self, batch: &Batch) -> Result<(), StoreError> {
         self.append_to(ROWS, batch.rows())?;
         let mut records = batch.records().peekable();
@@ -188,8 +190,9 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// redb still counts the records that a salvaged page has lost, and panics on that count when a removal leaves less than a
-    /// page. In that case, rewrites the table without the `removed` revisions and returns their size.
+    /// redb still counts the records that a salvaged page has lost, and panics on that count when a
+    /// removal leaves less than a page. In that case, rewrites the table without the `removed`
+    /// revisions and returns their size.
     fn correct_record_count(&self, removed: &[Revision]) -> Result<u64, redb::Error> {
         let table = self.txn.open_table(RECORDS)?;
         let (mut kept, mut kept_bytes) = (Vec::new(), 0);
@@ -316,7 +319,8 @@ impl Appender<'_> {
     }
 }
 
-/// Whether there are probably few revisions between two. A high sub revision is the sign of large transactions.
+/// Whether there are probably few revisions between two. A high sub revision is the sign of large
+/// transactions.
 fn is_near(one: &Revision, next: &Revision, distance: i64) -> bool {
     match next.main - one.main {
         0 => next.sub - one.sub <= distance,
@@ -325,7 +329,8 @@ fn is_near(one: &Revision, next: &Revision, distance: i64) -> bool {
     }
 }
 
-/// Removes those of the sorted revisions that a table has, rewriting each leaf once; returns the size of the removed data.
+/// Removes those of the sorted revisions that a table has, rewriting each leaf once; returns the
+/// size of the removed data.
 fn remove_run(
     table: &mut Table<'_, StoredKey, &'static [u8]>,
     run: &[Revision],

@@ -1,4 +1,5 @@
-//! Keeps track of corrupt records, and of intact copies until a checkpoint has written them (ADR 43).
+//! Keeps track of corrupt records, and of intact copies until a checkpoint has written them (ADR
+//! 43).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;

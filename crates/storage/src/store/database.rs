@@ -1,10 +1,11 @@
 //! An open database file, and the reference to the current one.
 //!
-//! Writer and readers share a `CurrentDatabase`, whose database is replaced as a whole. Transactions commit in two phases
-//! and with the allocator's state, so opening the file after a crash repairs nothing. `last_commit` verifies it then.
+//! Writer and readers share a `CurrentDatabase`, whose database is replaced as a whole.
+//! Transactions commit in two phases and with the allocator's state, so opening the file after a
+//! crash repairs nothing. `last_commit` verifies it then.
 //!
-//! The first failure is kept and returned by every later call, because memory and disk may differ after it. A corrupt
-//! record is not such a failure.
+//! The first failure is kept and returned by every later call, because memory and disk may differ
+//! after it. A corrupt record is not such a failure.
 
 use std::io;
 use std::path::PathBuf;
@@ -30,7 +31,8 @@ use super::{Corruption, DiskUse, StoreError};
 use etcd_base::disk::DiskFile;
 use etcd_base::types::RestoreId;
 
-/// Size of the page cache for tools that open a database for a moment; up to half of it may be dirty pages.
+/// Size of the page cache for tools that open a database for a moment; up to half of it may be
+/// dirty pages.
 pub const PAGE_CACHE_BYTES: usize = 16 << 20;
 
 pub(super) struct Database {
@@ -232,7 +234,8 @@ impl Database {
         self.first_error.get().cloned()
     }
 
-    /// Makes all further reads of the file fail. Closing the database reads pages that another writer may have reused.
+    /// Makes all further reads of the file fail. Closing the database reads pages that another
+    /// writer may have reused.
     pub(super) fn detach(&self) {
         self.is_detached.store(true, Ordering::Relaxed);
     }
@@ -247,8 +250,8 @@ impl Database {
         self.is_draft.store(false, Ordering::Relaxed);
         self.check(|| {
             let mut txn = self.redb()?.begin_write()?;
-            // Commits in two phases and includes the allocator state, so that opening the file after a crash does not
-            // need to verify or rebuild anything.
+            // Commits in two phases and includes the allocator state, so that opening the file
+            // after a crash does not need to verify or rebuild anything.
             txn.set_quick_repair(true);
             Ok(txn)
         })
@@ -283,7 +286,8 @@ impl Database {
             .map_err(|_| redb::Error::DatabaseClosed)
     }
 
-    /// Marks the file as closed, and fails all further reads. After an error, the next start verifies it, as after a crash.
+    /// Marks the file as closed, and fails all further reads. After an error, the next start
+    /// verifies it, as after a crash.
     pub(super) fn close(&self) -> Result<(), StoreError> {
         let redb = self.redb.write().take();
         let closed = redb.map_or(Ok(()), redb::Database::close);
@@ -349,7 +353,8 @@ pub(super) struct CurrentDatabase {
     failed: OnceLock<StoreError>,
 }
 
-/// An earlier checkpoint whose records remain readable while this exists. It keeps a replaced file on the disk.
+/// An earlier checkpoint whose records remain readable while this exists. It keeps a replaced file
+/// on the disk.
 pub struct Retained {
     pub(super) txn: ReadTransaction,
     pub(super) database: Arc<Database>,
@@ -364,8 +369,8 @@ impl CurrentDatabase {
         })
     }
 
-    /// Runs `with` unless there was an earlier failure, and remembers its failure. Corrupt records are not remembered,
-    /// because others are still readable.
+    /// Runs `with` unless there was an earlier failure, and remembers its failure. Corrupt records
+    /// are not remembered, because others are still readable.
     pub(super) fn attempt<R>(
         &self,
         with: impl FnOnce() -> Result<R, StoreError>,

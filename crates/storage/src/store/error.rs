@@ -15,8 +15,8 @@ use etcd_base::types::Revision;
 
 /// Why stored state could not be read or written.
 ///
-/// After any of these from [`super::Store::write`] it is unknown what has reached the disk: the process must stop and
-/// find out after a restart.
+/// After any of these from [`super::Store::write`] it is unknown what has reached the disk: the
+/// process must stop and find out after a restart.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
     /// Another process has locked the file.
@@ -47,7 +47,8 @@ pub enum StoreError {
     Torn {
         path: PathBuf,
         reason: String,
-        /// Whether blocks do not match their checksums. Otherwise they are intact, but of different commits.
+        /// Whether blocks do not match their checksums. Otherwise they are intact, but of different
+        /// commits.
         has_corrupt_blocks: bool,
     },
     /// A defragmentation would take the disk space that the member needs.
@@ -56,7 +57,8 @@ pub enum StoreError {
         HumanBytes(*needed_bytes), HumanBytes(*free_bytes)
     )]
     NoRoomForCopy { needed_bytes: u64, free_bytes: u64 },
-    /// A record is missing, or its checksum does not match. Everything else can still be read and written.
+    /// A record is missing, or its checksum does not match. Everything else can still be read and
+    /// written.
     #[error(
         "the value of key {:?} at revision {} is damaged on disk: delete the key or put it again, then compact the \
          history up to that revision", shown_key(key), revision.main

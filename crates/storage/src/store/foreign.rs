@@ -1,4 +1,5 @@
-//! Reads the revisions of a bbolt file in place, for tools that inspect a file without importing it.
+//! Reads the revisions of a bbolt file in place, for tools that inspect a file without importing
+//! it.
 
 use bytes::Bytes;
 

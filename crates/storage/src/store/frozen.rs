@@ -62,7 +62,8 @@ impl Frozen {
         Ok(stored.map_or_else(T::default, |stored| decode(stored.value())))
     }
 
-    /// Shows these revisions as deletions of their keys. Without their rows, earlier values would reappear.
+    /// Shows these revisions as deletions of their keys. Without their rows, earlier values would
+    /// reappear.
     pub fn omitting(self, omitted: BTreeSet<Revision>) -> Self {
         Self { omitted, ..self }
     }
@@ -120,8 +121,8 @@ impl Frozen {
         }
     }
 
-    /// Calls `row` with the rows of a bucket from key `from` on, until it returns false; that row is then where to
-    /// continue. Returns whether the end of the bucket was reached.
+    /// Calls `row` with the rows of a bucket from key `from` on, until it returns false; that row
+    /// is then where to continue. Returns whether the end of the bucket was reached.
     fn rows_from(
         &self,
         bucket: &str,
@@ -291,8 +292,8 @@ impl Cursor {
     }
 }
 
-/// Computes the checksum returned by Maintenance.Hash: a CRC32C of each bucket's name, keys and values, without data
-/// that legitimately differs between members.
+/// Computes the checksum returned by Maintenance.Hash: a CRC32C of each bucket's name, keys and
+/// values, without data that legitimately differs between members.
 #[derive(Default)]
 pub struct Hashing {
     position: Cursor,
@@ -332,7 +333,8 @@ impl Hashing {
 
 /// Builds a snapshot: a bbolt file that is first planned and then written front to back.
 ///
-/// This happens in steps of a few milliseconds, so no thread is needed while the client receives the previous piece.
+/// This happens in steps of a few milliseconds, so no thread is needed while the client receives
+/// the previous piece.
 pub struct Snapshot {
     position: Cursor,
     file: Builder,
@@ -381,7 +383,8 @@ impl Snapshot {
         Ok(Some(layout.file_bytes()))
     }
 
-    /// Returns the next part of the file; empty at the end. Planning must be complete, with the same view.
+    /// Returns the next part of the file; empty at the end. Planning must be complete, with the
+    /// same view.
     pub fn write(&mut self, frozen: &Frozen) -> Result<Vec<u8>, WriteError<StoreError>> {
         while let Some(bucket) = self.position.bucket(frozen) {
             let (file, mut rejected) = (&mut self.file, Ok(()));

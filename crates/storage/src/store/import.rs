@@ -1,8 +1,8 @@
 //! Builds a database from a snapshot, or from the database of a stopped etcd.
 //!
-//! It is built beside the current database, if there is one, on any thread. The caller decides when it becomes the current
-//! one: immediately when restoring a member, and once the raft log has recorded it for a snapshot from the leader. Until
-//! then it stays under a name of its own.
+//! It is built beside the current database, if there is one, on any thread. The caller decides when
+//! it becomes the current one: immediately when restoring a member, and once the raft log has
+//! recorded it for a snapshot from the leader. Until then it stays under a name of its own.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use crate::bbolt;
 use etcd_base::disk::Disk;
 use etcd_base::types::RestoreId;
 
-/// Minimum page cache during an import. redb keeps dirty pages in half of it, and pages may be half empty. A page that is
-/// evicted before the commit of its batch is read back and written twice.
+/// Minimum page cache during an import. redb keeps dirty pages in half of it, and pages may be half
+/// empty. A page that is evicted before the commit of its batch is read back and written twice.
 const CACHE_BATCHES_MIN: usize = 8;
 
 /// Modifications during the import.
@@ -29,8 +29,8 @@ const CACHE_BATCHES_MIN: usize = 8;
 pub struct Edit {
     /// Buckets to leave out.
     pub without: Vec<Bucket>,
-    /// A checkpoint to write at the end. Its applied index may be lower than that of the file. `None`: the file's index
-    /// is kept.
+    /// A checkpoint to write at the end. Its applied index may be lower than that of the file.
+    /// `None`: the file's index is kept.
     pub then: Option<Checkpoint>,
 }
 
@@ -81,7 +81,8 @@ impl Importer {
         Ok(Self { paths, cache_bytes })
     }
 
-    /// For a directory whose database is corrupt or missing. It must be set aside before the new one is installed.
+    /// For a directory whose database is corrupt or missing. It must be set aside before the new
+    /// one is installed.
     pub fn replacing(disk: Arc<dyn Disk>, directory: &Path, cache_bytes: usize) -> Self {
         Self {
             paths: DatabasePaths::new(disk, directory),
@@ -89,7 +90,8 @@ impl Importer {
         }
     }
 
-    /// Returns this importer: every import reads its source on the calling thread. Earlier releases exported the method.
+    /// Returns this importer: every import reads its source on the calling thread. Earlier releases
+    /// exported the method.
     #[deprecated = "remove the call"]
     pub fn in_parallel(self) -> Self {
         self
@@ -103,7 +105,8 @@ impl Importer {
         }
     }
 
-    /// Builds a database. Its file remains until it is installed or discarded, even if the process ends.
+    /// Builds a database. Its file remains until it is installed or discarded, even if the process
+    /// ends.
     pub fn import<'a>(
         &self,
         source: impl Into<ImportSource<'a>>,
@@ -126,8 +129,8 @@ impl Importer {
         self.paths.has_new()
     }
 
-    /// Opens the database that an import left, also in a previous process. Only a database that [`Importer::import`]
-    /// has returned is known to be complete.
+    /// Opens the database that an import left, also in a previous process. Only a database that
+    /// [`Importer::import`] has returned is known to be complete.
     pub fn reopen(&self) -> Result<Imported, StoreError> {
         let finished = Finished::open(&self.paths, self.cache_bytes)?;
         Ok(Imported {

@@ -17,8 +17,9 @@ const RECOVERY_REQUIRED: u8 = 2;
 /// Leaves are read in runs of about 256 KiB, which stay in the CPU cache until they are hashed.
 const RUN_BLOCKS: u64 = 64;
 
-/// Fails if a file that was not closed has pages of several commits, as a copy of a running member's may. Each of its blocks
-/// matches its checksum, but redb would return wrong rows or panic. Corrupt blocks are left to the reads that meet them.
+/// Fails if a file that was not closed has pages of several commits, as a copy of a running
+/// member's may. Each of its blocks matches its checksum, but redb would return wrong rows or
+/// panic. Corrupt blocks are left to the reads that meet them.
 pub(super) fn require_one_commit(file: Arc<dyn DiskFile>, path: &Path) -> Result<(), StoreError> {
     let pages = Pages::new(file.clone(), path)?;
     let Some(commit) = pages.last_commit()? else {
@@ -62,7 +63,8 @@ fn verify(file: &dyn DiskFile, pages: &Pages, trees: &[Tree]) -> Result<(), Stor
             let content = content
                 .filter(|_| is_read)
                 .and_then(|it| leaf_content(it, tree.widths));
-            // After a mismatch or a read error, the block checksums tell corruption from a stale page.
+            // After a mismatch or a read error, the block checksums tell corruption from a stale
+            // page.
             if content.is_none_or(|it| Some(XxHash3_128::oneshot(it)) != page.checksum) {
                 verify_page(pages, *page, tree)?;
             }

@@ -26,7 +26,8 @@ pub struct Loaded {
     pub conf_state: ConfState,
     /// All rows of all buckets except `key`, sorted by bucket name and key.
     pub buckets: Vec<BucketRow>,
-    /// Revision of the last requested compaction. If it is higher than the finished one, compaction must continue.
+    /// Revision of the last requested compaction. If it is higher than the finished one, compaction
+    /// must continue.
     pub scheduled_compact: Option<i64>,
     /// Revision of the last finished compaction.
     pub finished_compact: Option<i64>,

@@ -1,9 +1,10 @@
 //! The location of a member's database (ADR 33).
 //!
-//! It is at `snap/db`, where etcd has its own, and `state.redb` is a link to it. The first database of a directory is
-//! built as the file `state.redb`, while `snap/db` may still be etcd's database or the marker of a restore in progress,
-//! and then moved. Directories of earlier releases are in that state, too. As long as `state.redb` is anything but that
-//! link, it is the database. If `snap` is on a volume of its own, the first database is built there, as `snap/state.redb`.
+//! It is at `snap/db`, where etcd has its own, and `state.redb` is a link to it. The first database
+//! of a directory is built as the file `state.redb`, while `snap/db` may still be etcd's database
+//! or the marker of a restore in progress, and then moved. Directories of earlier releases are in
+//! that state, too. As long as `state.redb` is anything but that link, it is the database. If
+//! `snap` is on a volume of its own, the first database is built there, as `snap/state.redb`.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -72,7 +73,8 @@ pub fn is_native(disk: &dyn Disk, path: &Path) -> bool {
     first_block(disk, path).is_ok_and(|block| has_head(&block)) || has_lost_head(disk, path)
 }
 
-/// Whether the second block shows that a file whose first one is corrupt or unreadable is this server's.
+/// Whether the second block shows that a file whose first one is corrupt or unreadable is this
+/// server's.
 fn has_lost_head(disk: &dyn Disk, path: &Path) -> bool {
     let mut blocks = [[0; BLOCK_BYTES]; 2];
     let is_read = !path.metadata().is_ok_and(|found| !found.is_file())
@@ -179,7 +181,8 @@ pub(super) fn is_target_open(error: &io::Error) -> bool {
     )
 }
 
-/// Replaces `snap/db` while it is open, by way of the staged name. After the inner error, nothing has changed.
+/// Replaces `snap/db` while it is open, by way of the staged name. After the inner error, nothing
+/// has changed.
 pub(super) fn replace_open(
     disk: &dyn Disk,
     member_dir: &Path,
@@ -197,7 +200,8 @@ pub(super) fn replace_open(
     move_into_place(disk, member_dir).map(|_| vacated)
 }
 
-/// Removes `snap/db` while it is open. SMB keeps the name of a deleted file until it is closed, so the file is renamed first.
+/// Removes `snap/db` while it is open. SMB keeps the name of a deleted file until it is closed, so
+/// the file is renamed first.
 fn vacate(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
     let snap_dir = member_dir.join("snap");
     let names = disk.names(&snap_dir)?;
@@ -242,8 +246,8 @@ pub fn create_link(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Moves the database, which the caller has locked, to `snap/db`. That must not be etcd's. Returns where another database
-/// that had this name is kept.
+/// Moves the database, which the caller has locked, to `snap/db`. That must not be etcd's. Returns
+/// where another database that had this name is kept.
 pub fn rename_into_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<Option<PathBuf>> {
     let (position, staged) = (database_path(member_dir), staged_path(member_dir));
     let snap_dir = member_dir.join("snap");
@@ -322,7 +326,8 @@ mod tests {
         store.write(&checkpoint).unwrap();
     }
 
-    /// Starts on a directory, and replaces the file. Returns the applied index, and whether a file was set aside.
+    /// Starts on a directory, and replaces the file. Returns the applied index, and whether a file
+    /// was set aside.
     fn start(member_dir: &Path) -> (u64, bool) {
         let (mut store, _) = Store::open(Arc::new(RealDisk), member_dir, PAGE_CACHE_BYTES).unwrap();
         let superseded = store.move_into_place().unwrap();

@@ -1,29 +1,35 @@
-//! Durable state: the replicated state as of the last checkpoint in a redb database, with later changes in memory on
-//! top.
+//! Durable state: the replicated state as of the last checkpoint in a redb database, with later
+//! changes in memory on top.
 //!
-//! Between checkpoints, the raft log (`wal`) is authoritative. A [`Checkpoint`] contains the effects of a range of log
-//! entries and the index of the last one. It is written in a single transaction, so a restart reapplies exactly the
-//! entries after it.
+//! Between checkpoints, the raft log (`wal`) is authoritative. A [`Checkpoint`] contains the
+//! effects of a range of log entries and the index of the last one. It is written in a single
+//! transaction, so a restart reapplies exactly the entries after it.
 //!
-//! All other modules read records through [`Values`] and need not know whether a record is in memory or on disk.
+//! All other modules read records through [`Values`] and need not know whether a record is in
+//! memory or on disk.
 //!
 //! # Reading order
-//! - [`Store`] writes and is used by one thread at a time; [`Reader`] reads from any thread and never waits for the
-//!   writer. `record_tree` finds its records without redb.
-//! - `schema`: the tables. `checkpoint`: writes a checkpoint in one transaction. `blocks`: the checksummed file
-//!   underneath redb. `readahead`: what it does when the page cache misses.
+//! - [`Store`] writes and is used by one thread at a time; [`Reader`] reads from any thread and
+//!   never waits for the writer. `record_tree` finds its records without redb.
+//! - `schema`: the tables. `checkpoint`: writes a checkpoint in one transaction. `blocks`: the
+//!   checksummed file underneath redb. `readahead`: what it does when the page cache misses.
 //! - [`Frozen`]: the complete state as of one checkpoint, for hashes and snapshots.
 //! - `location`: where in a member's directory the file is.
-//! - `successor`: a database that replaces the current one after defragmentation or `import`. `read_back` verifies it.
-//! - `corruption`, `scrub`, `rescue`: corrupt records are repaired from other members, searched for, or omitted (ADR 43).
-//! - `pages`, `tables`: how a rescue reads the file without redb (ADR 11). `last_commit`: how a start after a crash does.
+//! - `successor`: a database that replaces the current one after defragmentation or `import`.
+//!   `read_back` verifies it.
+//! - `corruption`, `scrub`, `rescue`: corrupt records are repaired from other members, searched
+//!   for, or omitted (ADR 43).
+//! - `pages`, `tables`: how a rescue reads the file without redb (ADR 11). `last_commit`: how a
+//!   start after a crash does.
 //!
 //! # Invariants
 //! - Applied index and effects are one transaction.
-//! - After an error every later call fails with the same error; the process stops. The exception are corrupt records:
-//!   only reads of such a record fail.
-//! - A row without a record means that the record is corrupt: `rows` and `records` get and lose theirs together.
-//! - The database file is complete at any time: a database is built under another name, then renamed.
+//! - After an error every later call fails with the same error; the process stops. The exception
+//!   are corrupt records: only reads of such a record fail.
+//! - A row without a record means that the record is corrupt: `rows` and `records` get and lose
+//!   theirs together.
+//! - The database file is complete at any time: a database is built under another name, then
+//!   renamed.
 //!
 //! Deliberately absent: retries, redb's `compact` and savepoints.
 

@@ -11,7 +11,8 @@ pub(super) fn page_header(page: &[u8]) -> Option<(u8, usize)> {
     Some((kind, u16::from_le_bytes([low, high]).into()))
 }
 
-/// Where consecutive keys or values claim to be. Those without a fixed width have a list of their ends.
+/// Where consecutive keys or values claim to be. Those without a fixed width have a list of their
+/// ends.
 pub(super) fn extents(
     page: &[u8],
     width: Option<usize>,

@@ -1,7 +1,8 @@
 //! Reads redb's trees (file format 3) without redb, which cannot skip a page.
 //!
-//! Each pointer has the checksum of its page, from the header down. A page that matches is therefore exactly what that commit has
-//! written, whatever the block checksums say, and a stale page never matches.
+//! Each pointer has the checksum of its page, from the header down. A page that matches is
+//! therefore exactly what that commit has written, whatever the block checksums say, and a stale
+//! page never matches.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -215,7 +216,8 @@ impl Pages {
         Ok(None)
     }
 
-    /// Whether a search for `key` ends in a leaf that begins at `block`, whose own content need not be intact.
+    /// Whether a search for `key` ends in a leaf that begins at `block`, whose own content need not
+    /// be intact.
     pub(super) fn leads_to(&self, tree: Tree, key: &[u8], block: u64) -> Result<bool, StoreError> {
         let (mut next, mut sibling) = (tree.root, None);
         while let Some(page) = next.filter(|it| it.first != block) {
@@ -237,8 +239,9 @@ impl Pages {
         Ok(next.is_some() && count == Some(tree.length))
     }
 
-    /// Whether a page of an earlier commit begins at `block`, and stays allocated for its readers. Also true if the list of these is
-    /// lost in another block, which a running member may have reused meanwhile.
+    /// Whether a page of an earlier commit begins at `block`, and stays allocated for its readers.
+    /// Also true if the list of these is lost in another block, which a running member may have
+    /// reused meanwhile.
     pub(super) fn may_be_retained(&self, commit: Commit, block: u64) -> Result<bool, StoreError> {
         let mut reached = Vec::new();
         let tables = self.pairs(commit.system, &mut reached)?.and_then(catalog);
@@ -254,8 +257,9 @@ impl Pages {
         Ok(lists.flatten().any(|it| it.first == block))
     }
 
-    /// Which blocks belong to a commit's data, but not to the `reached` pages: those below lost ones. Each commit stores the state of
-    /// the allocator, which tells them from stale pages. `None` if that is lost as well.
+    /// Which blocks belong to a commit's data, but not to the `reached` pages: those below lost
+    /// ones. Each commit stores the state of the allocator, which tells them from stale pages.
+    /// `None` if that is lost as well.
     pub(super) fn orphans(
         &self,
         commit: Commit,
@@ -302,7 +306,8 @@ fn mark(used: &mut [bool], first: u64, blocks: u64, is_used: bool) {
     used[range].fill(is_used);
 }
 
-/// Reads the buddy allocator of a region. It has a tree of bitmaps for each order of pages, whose last level has 0 for a free page.
+/// Reads the buddy allocator of a region. It has a tree of bitmaps for each order of pages, whose
+/// last level has 0 for a free page.
 fn mark_allocated(key: &[u8], state: &[u8], used: &mut [bool]) -> Option<()> {
     let first = (u32_at(key, 1)? as u64) << REGION_BITS;
     let orders = usize::from(*state.first()?) + 1;
@@ -382,7 +387,8 @@ pub(super) fn parse(page: &Bytes, (key_width, value_width): Widths) -> Option<(N
     }
 }
 
-/// A child of a branch. The header is followed by the checksums of all children, then by their page numbers.
+/// A child of a branch. The header is followed by the checksums of all children, then by their page
+/// numbers.
 pub(super) fn child(branch: &[u8], at: usize) -> Option<Page> {
     let (_, keys) = page_header(branch)?;
     let checksum = u128_at(branch, 8 + 16 * at)?;

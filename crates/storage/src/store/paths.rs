@@ -1,8 +1,9 @@
 //! The paths of the database file and its successor.
 //!
-//! A successor is built under another name, and renamed when it is complete. A file is locked before it is truncated,
-//! because it may belong to another process, and the lock stays with it through the rename. A received snapshot and a
-//! defragmentation have different names, so both can be in progress.
+//! A successor is built under another name, and renamed when it is complete. A file is locked
+//! before it is truncated, because it may belong to another process, and the lock stays with it
+//! through the rename. A received snapshot and a defragmentation have different names, so both can
+//! be in progress.
 
 use std::fs;
 use std::io;
@@ -34,7 +35,8 @@ pub(super) struct DatabasePaths {
     /// The successor, which takes its name.
     new_path: PathBuf,
     corruption: Arc<Corruption>,
-    /// The IDs that tie the database to its log, as rows of the table `about`. Its successors have the same.
+    /// The IDs that tie the database to its log, as rows of the table `about`. Its successors have
+    /// the same.
     pub(super) ids: Vec<(&'static str, u64)>,
     /// Its successors have the same.
     pub(super) steps: StepSizes,
@@ -129,7 +131,8 @@ impl DatabasePaths {
         Ok(names.iter().any(|name| path.ends_with(name)))
     }
 
-    /// Disk space used by the database. Its size, if the operating system does not report it (as for a simulated disk).
+    /// Disk space used by the database. Its size, if the operating system does not report it (as
+    /// for a simulated disk).
     pub(super) fn allocated_bytes(&self) -> Result<u64, StoreError> {
         self.allocated_bytes_of(&self.path)
     }
@@ -201,12 +204,14 @@ impl DatabasePaths {
         synced.map_err(|error| StoreError::io(&self.new_path, error))
     }
 
-    /// Removes an abandoned successor to free its disk space. If this fails, the next start does it.
+    /// Removes an abandoned successor to free its disk space. If this fails, the next start does
+    /// it.
     pub(super) fn discard_new(&self) {
         let _ = self.disk.remove_file(&self.new_path);
     }
 
-    /// Durably renames the successor to the current database. After the inner error, nothing has changed.
+    /// Durably renames the successor to the current database. After the inner error, nothing has
+    /// changed.
     pub(super) fn install_new(&self) -> Result<Result<(), StoreError>, StoreError> {
         let failed = |error| StoreError::io(&self.new_path, error);
         let (disk, member_dir) = (&*self.disk, &self.member_dir);

@@ -6,7 +6,8 @@ use super::pages::{Pages, catalog};
 use super::{Loaded, StoreError, location, tables};
 use etcd_base::disk::{Access, Disk};
 
-/// The last checkpoint of a member's database, without its revisions. Takes no lock, and may fail while the file is written.
+/// The last checkpoint of a member's database, without its revisions. Takes no lock, and may fail
+/// while the file is written.
 pub fn peek(disk: &dyn Disk, member_dir: &Path) -> Result<Loaded, StoreError> {
     let path = location::locate(disk, member_dir);
     let file = disk.open(&path, Access::Read);

@@ -1,6 +1,8 @@
-//! Compares what the disk has stored of a file with what was written, before that file replaces the only copy.
+//! Compares what the disk has stored of a file with what was written, before that file replaces the
+//! only copy.
 //!
-//! A disk may drop a write without an error, and the page cache hides that until the block is evicted.
+//! A disk may drop a write without an error, and the page cache hides that until the block is
+//! evicted.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -47,7 +49,8 @@ impl ReadBack {
         }
     }
 
-    /// Verifies the blocks whose writeback has ended: all after a durable sync, otherwise those before the previous one.
+    /// Verifies the blocks whose writeback has ended: all after a durable sync, otherwise those
+    /// before the previous one.
     pub(super) fn synced(&self, file: &dyn DiskFile, is_durable: bool) -> io::Result<()> {
         let mut due = BTreeMap::new();
         if let Some(Unverified { dirty, flushing }) = &mut *self.0.lock() {

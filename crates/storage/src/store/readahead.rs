@@ -1,8 +1,10 @@
-//! What a database learns from reads that miss the page cache: that it is cold, and what to read ahead.
+//! What a database learns from reads that miss the page cache: that it is cold, and what to read
+//! ahead.
 //!
-//! redb reuses freed pages, so leaves that are adjacent in a table are scattered over the file, and the kernel sees no sequential
-//! access. A scan would wait for the disk once per leaf. Here, two misses on nearby children of one branch count as a scan, and the
-//! remaining children are requested at once.
+//! redb reuses freed pages, so leaves that are adjacent in a table are scattered over the file, and
+//! the kernel sees no sequential access. A scan would wait for the disk once per leaf. Here, two
+//! misses on nearby children of one branch count as a scan, and the remaining children are
+//! requested at once.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -60,7 +62,8 @@ impl Readahead {
         }
     }
 
-    /// Records a miss on the page that begins at a data block. Returns the data blocks to read ahead.
+    /// Records a miss on the page that begins at a data block. Returns the data blocks to read
+    /// ahead.
     pub(super) fn missed(&self, block: u64) -> Vec<Range<u64>> {
         self.lookups_left.store(WARMING_LOOKUPS, Ordering::Relaxed);
         let mut branches = self.branches.lock();

@@ -13,8 +13,8 @@ use etcd_base::types::Revision;
 
 /// Reads the state of the last checkpoint. Cheap to clone.
 ///
-/// Every call uses the latest checkpoint and releases it before returning, so readers never prevent later checkpoints
-/// from reusing space.
+/// Every call uses the latest checkpoint and releases it before returning, so readers never prevent
+/// later checkpoints from reusing space.
 #[derive(Clone)]
 pub struct Reader {
     shared: Arc<CurrentDatabase>,
@@ -25,13 +25,14 @@ impl Reader {
         Self { shared }
     }
 
-    /// Closes the database after its [`Store`](super::Store) is gone, although readers are left. Their reads fail from now on.
+    /// Closes the database after its [`Store`](super::Store) is gone, although readers are left.
+    /// Their reads fail from now on.
     pub fn close_database(&self) -> Result<(), StoreError> {
         self.shared.current.load().close()
     }
 
-    /// Calls `visit` with the rows between a revision and a main revision (exclusive), in order, until it returns false.
-    /// Does not read records, so a million rows take a tenth of a second.
+    /// Calls `visit` with the rows between a revision and a main revision (exclusive), in order,
+    /// until it returns false. Does not read records, so a million rows take a tenth of a second.
     pub fn scan_rows(
         &self,
         from: Revision,
@@ -205,7 +206,8 @@ fn verified(revision: Revision, stored: &[u8]) -> Option<Bytes> {
     decode_record(&revision_key(revision), stored).map(Bytes::copy_from_slice)
 }
 
-/// The record of a revision, which is recovered if it is corrupt. `None` if compaction has removed it with its row.
+/// The record of a revision, which is recovered if it is corrupt. `None` if compaction has removed
+/// it with its row.
 fn recovered_record(
     database: &Database,
     txn: &ReadTransaction,

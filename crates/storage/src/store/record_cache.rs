@@ -31,8 +31,8 @@ pub(super) struct RecordCache {
     grown_bytes_max: AtomicUsize,
 }
 
-/// Records are stored in the queue, and the table only has their positions: half of a hash table is empty, so a table
-/// of records would be larger than the queue.
+/// Records are stored in the queue, and the table only has their positions: half of a hash table is
+/// empty, so a table of records would be larger than the queue.
 #[derive(Default)]
 struct Shard {
     /// Eviction order. Records read since they were queued get a second round.

@@ -1,6 +1,7 @@
 //! Reads what is left of a corrupt database that is not in use, without changing it (ADR 11).
 //!
-//! Rows and records stand in for each other: a lost row is derived from its record, and a row names its lost record.
+//! Rows and records stand in for each other: a lost row is derived from its record, and a row names
+//! its lost record.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +30,8 @@ const BATCH_BYTES: usize = 4 << 20;
 
 type Records = [(RevisionRow, Option<Bytes>)];
 
-/// A database that redb can open, but whose revisions may be corrupt. Opening it reads little, unless it was not closed.
+/// A database that redb can open, but whose revisions may be corrupt. Opening it reads little,
+/// unless it was not closed.
 pub struct Rescue {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -133,7 +135,8 @@ impl Remains {
         Ok(found)
     }
 
-    /// The newest checkpoint in the file that has no lost page. Only the log can bring it up to date.
+    /// The newest checkpoint in the file that has no lost page. Only the log can bring it up to
+    /// date.
     pub fn earlier(&self) -> Result<Option<Self>, StoreError> {
         let earlier = Self::search(&self.pages)?;
         Ok(earlier
@@ -224,7 +227,8 @@ impl Remains {
     }
 }
 
-/// Passes all rows with their records to `take`, in batches. Returns the number of those that are missing.
+/// Passes all rows with their records to `take`, in batches. Returns the number of those that are
+/// missing.
 fn scan(
     pages: &Pages,
     tables: &Tables,

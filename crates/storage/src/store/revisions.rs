@@ -107,7 +107,8 @@ impl Revisions {
     }
 }
 
-/// Calls `visit` with the rows between a revision and a main revision (exclusive), until it returns false.
+/// Calls `visit` with the rows between a revision and a main revision (exclusive), until it returns
+/// false.
 pub(super) fn scan_rows(
     database: &Database,
     rows: &RevisionTable,

@@ -22,8 +22,9 @@ use super::schema::{
 const ENDS_AT: usize = 4;
 const END_BYTES: usize = 4;
 
-/// Reduces a corrupt page to the records that are intact, or at least in the right place. Returns false and leaves the
-/// page unchanged if there are none, or if it might not be a leaf of the table of records.
+/// Reduces a corrupt page to the records that are intact, or at least in the right place. Returns
+/// false and leaves the page unchanged if there are none, or if it might not be a leaf of the table
+/// of records.
 pub(super) fn keep_records(page: &mut [u8]) -> bool {
     let mut kept = intact_records(page);
     if kept.is_empty() {
@@ -80,8 +81,8 @@ fn pairs(
     kept
 }
 
-/// Whether a record with a wrong checksum still contains its revision, which proves that it is a record and belongs
-/// there.
+/// Whether a record with a wrong checksum still contains its revision, which proves that it is a
+/// record and belongs there.
 fn is_in_its_place(key: &RevisionKey, stored: &[u8]) -> bool {
     const KEY: u32 = 1;
     const MOD_REVISION: u32 = 3;

@@ -1,10 +1,11 @@
 //! All database tables and the encoding of their rows.
 //!
-//! `rows` and `records` only grow at the end, in revision order. No key may ever sort after the revisions: redb fills
-//! pages completely only if inserts go to the very end, and otherwise splits them in half.
+//! `rows` and `records` only grow at the end, in revision order. No key may ever sort after the
+//! revisions: redb fills pages completely only if inserts go to the very end, and otherwise splits
+//! them in half.
 //!
-//! `records` contains what etcd stores as values in its `key` bucket. `rows` contains what a restart needs to know
-//! about them, so that it does not have to read values.
+//! `records` contains what etcd stores as values in its `key` bucket. `rows` contains what a
+//! restart needs to know about them, so that it does not have to read values.
 
 use redb::TableDefinition;
 
@@ -28,12 +29,15 @@ pub(super) const ABOUT: TableDefinition<'static, &str, u64> = TableDefinition::n
 pub(super) const ABOUT_FORMAT: &str = "format";
 /// In [`ABOUT`]: total size of all keys and values in the other tables.
 pub(super) const ABOUT_CONTENT_BYTES: &str = "content_bytes";
-/// In [`ABOUT`]: the [`RestoreId`](etcd_base::types::RestoreId) of the log that goes with the database. Missing unless the
-/// cluster was restored. Earlier releases also omit it on members that joined later or were migrated.
+/// In [`ABOUT`]: the [`RestoreId`](etcd_base::types::RestoreId) of the log that goes with the
+/// database. Missing unless the cluster was restored. Earlier releases also omit it on members that
+/// joined later or were migrated.
 pub(super) const ABOUT_RESTORE: &str = "restore";
-/// In [`ABOUT`]: the ID of the member that last started with the database. Missing in those of earlier releases.
+/// In [`ABOUT`]: the ID of the member that last started with the database. Missing in those of
+/// earlier releases.
 pub(super) const ABOUT_OWNER: &str = "owner";
-/// In [`ABOUT`]: the ID of that member's cluster. If it is present, so is [`ABOUT_RESTORE`] in a restored cluster.
+/// In [`ABOUT`]: the ID of that member's cluster. If it is present, so is [`ABOUT_RESTORE`] in a
+/// restored cluster.
 pub(super) const ABOUT_CLUSTER: &str = "cluster";
 
 /// Main and sub revision, both big-endian.
@@ -59,10 +63,12 @@ pub(super) const META_FINISHED_COMPACT: &[u8] = b"finishedCompactRev";
 /// Key in [`Bucket::Auth`]: one byte, 1 if authentication is enabled.
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 
-/// First byte of an encoded row. For a tombstone it is followed by record size and key, for a put by all numbers.
+/// First byte of an encoded row. For a tombstone it is followed by record size and key, for a put
+/// by all numbers.
 const ROW_PUT: u8 = 0;
 const ROW_TOMBSTONE: u8 = 1;
-/// A put with a lease. The lease ID takes eight bytes little-endian: IDs are random, so a varint would be longer.
+/// A put with a lease. The lease ID takes eight bytes little-endian: IDs are random, so a varint
+/// would be longer.
 const ROW_PUT_LEASED: u8 = 2;
 
 pub(super) fn revision_key(revision: Revision) -> RevisionKey {
@@ -147,7 +153,8 @@ pub(super) fn decode_record<'a>(key: &RevisionKey, stored: &'a [u8]) -> Option<&
     (u32::from_le_bytes(*crc) == record_crc(key, record)).then_some(record)
 }
 
-/// CRC32C of revision and record, so that a record stored under the wrong revision is also detected.
+/// CRC32C of revision and record, so that a record stored under the wrong revision is also
+/// detected.
 fn record_crc(key: &RevisionKey, record: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(key), record)
 }

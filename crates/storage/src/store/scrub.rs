@@ -44,7 +44,8 @@ impl BlockScrub {
         })
     }
 
-    /// Reads the next 4 MiB from the disk. Returns whether they need [`BlockScrub::rewrite`], or `None` at the end.
+    /// Reads the next 4 MiB from the disk. Returns whether they need [`BlockScrub::rewrite`], or
+    /// `None` at the end.
     pub fn step(&mut self) -> Result<Option<bool>, StoreError> {
         let part = self.next_part;
         let (stored, unreadable) = self.read(part, GROUP_BYTES, true)?;
@@ -94,7 +95,8 @@ impl BlockScrub {
         Ok(rewritten)
     }
 
-    /// The first block so far that is unreadable or has corrupt checksums, and was not rewritten. It need not be in use.
+    /// The first block so far that is unreadable or has corrupt checksums, and was not rewritten.
+    /// It need not be in use.
     pub fn corruption(&self) -> Option<StoreError> {
         let corrupt = self.corrupt.lock();
         let (offset, reason) = corrupt.first_key_value()?;

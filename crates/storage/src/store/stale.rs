@@ -1,6 +1,7 @@
 //! Tells a corrupt leaf of records from a stale one (ADR 17).
 //!
-//! A dropped write leaves what the block had before, often a leaf of records. redb panics if it gets that in place of another page.
+//! A dropped write leaves what the block had before, often a leaf of records. redb panics if it
+//! gets that in place of another page.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +13,8 @@ use super::pages::{Node, Pages, catalog, parse};
 use super::schema::REVISION_KEY_BYTES;
 use etcd_base::disk::DiskFile;
 
-/// True unless the last commit shows that a salvaged leaf may belong at `block`. Without the header, nothing does.
+/// True unless the last commit shows that a salvaged leaf may belong at `block`. Without the
+/// header, nothing does.
 pub(super) fn is_stale(file: Arc<dyn DiskFile>, block: u64, leaf: &[u8]) -> bool {
     let pages = Pages::new(file, Path::new(""));
     !matches!(

@@ -1,7 +1,8 @@
-//! How much a long operation on the database does at once. These are values so that tests get several steps from little data.
+//! How much a long operation on the database does at once. These are values so that tests get
+//! several steps from little data.
 
-/// Amount of data copied per defragmentation step. A step takes about 12 ms plus one sync, during which others may have
-/// to wait.
+/// Amount of data copied per defragmentation step. A step takes about 12 ms plus one sync, during
+/// which others may have to wait.
 pub const DEFRAGMENT_STEP_BYTES: u64 = 2 << 20;
 
 #[derive(Clone, Copy, Debug)]

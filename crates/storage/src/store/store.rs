@@ -1,14 +1,14 @@
 //! The single writer: opens the database, writes checkpoints, creates readers.
 //!
-//! A checkpoint, and each step of a sweep, is one durable transaction. Defragmentation and a snapshot from the leader
-//! instead build a second file, which then takes the name of the first.
+//! A checkpoint, and each step of a sweep, is one durable transaction. Defragmentation and a
+//! snapshot from the leader instead build a second file, which then takes the name of the first.
 //!
 //! Invariants:
 //! - A crash leaves all of a transaction or nothing, and the old file or the new one.
-//! - Readers stay valid across a replacement. The old database is closed here, once nobody reads it, because closing takes
-//!   a while.
-//! - A defragmentation that fails before its copy is in place leaves the database unchanged. The copy is read back from
-//!   the disk first.
+//! - Readers stay valid across a replacement. The old database is closed here, once nobody reads
+//!   it, because closing takes a while.
+//! - A defragmentation that fails before its copy is in place leaves the database unchanged. The
+//!   copy is read back from the disk first.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -56,7 +56,8 @@ pub enum Defragmented {
     Partly,
     /// The file is as small as its content permits.
     Complete,
-    /// The defragmentation failed, for instance because the disk lacks the space. The database is unchanged.
+    /// The defragmentation failed, for instance because the disk lacks the space. The database is
+    /// unchanged.
     Aborted(StoreError),
 }
 
@@ -91,8 +92,8 @@ pub struct Store {
     /// Total size of all keys and values.
     content_bytes: u64,
     defragmentation: Option<Defragmentation>,
-    /// Replaced databases that may still be in use by readers. Closing one takes a while, so it is done here and not by
-    /// a reader.
+    /// Replaced databases that may still be in use by readers. Closing one takes a while, so it is
+    /// done here and not by a reader.
     replaced: Vec<Arc<Database>>,
 }
 
@@ -109,7 +110,8 @@ impl Store {
     pub(super) fn create_at(paths: DatabasePaths, cache_bytes: usize) -> Result<Self, StoreError> {
         paths.require_vacant()?;
         let successor = Successor::begin(&paths, cache_bytes)?;
-        // Another process may have created one in the meantime, so check again while holding the lock of the new file.
+        // Another process may have created one in the meantime, so check again while holding the
+        // lock of the new file.
         paths.require_vacant()?;
         let built = successor.finish(|_| Ok(()))?.install()?;
         Ok(Self::new(paths, cache_bytes, built, 0))
@@ -143,7 +145,8 @@ impl Store {
         Self::loaded(database, paths, cache_bytes)
     }
 
-    /// Opens a file of any name, such as a copy, after verifying all of it. The file never changes: writes stay in memory.
+    /// Opens a file of any name, such as a copy, after verifying all of it. The file never changes:
+    /// writes stay in memory.
     pub fn open_copy(disk: &dyn Disk, path: &Path) -> Result<(Self, Loaded), StoreError> {
         let file = open_read_only(disk, path)?;
         let paths = DatabasePaths::of_file(path);
@@ -193,8 +196,8 @@ impl Store {
         }
     }
 
-    /// Moves the file to `snap/db` unless it is there. No successor may exist. Returns where another database that had this name is
-    /// kept.
+    /// Moves the file to `snap/db` unless it is there. No successor may exist. Returns where
+    /// another database that had this name is kept.
     pub fn move_into_place(&mut self) -> Result<Option<PathBuf>, StoreError> {
         self.paths.move_into_place()
     }
@@ -221,7 +224,8 @@ impl Store {
         Ok(retained)
     }
 
-    /// The last checkpoint, for a scrub. Fails, without affecting the store, if the file could not be opened again.
+    /// The last checkpoint, for a scrub. Fails, without affecting the store, if the file could not
+    /// be opened again.
     pub fn scrub_view(&self) -> Result<ScrubView, StoreError> {
         ScrubView::new(&self.paths, self.frozen()?)
     }
@@ -231,7 +235,8 @@ impl Store {
         BlockScrub::new(&self.paths)
     }
 
-    /// Adds a suffix to the name of the database in a directory, which must not be in use. Returns the new path, if there was one.
+    /// Adds a suffix to the name of the database in a directory, which must not be in use. Returns
+    /// the new path, if there was one.
     pub fn set_aside(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -247,8 +252,8 @@ impl Store {
         self.applied_index
     }
 
-    /// Writes a checkpoint, which is durable when this returns. After an error, a restart finds either all of it or
-    /// nothing.
+    /// Writes a checkpoint, which is durable when this returns. After an error, a restart finds
+    /// either all of it or nothing.
     pub fn write(&mut self, checkpoint: &Checkpoint) -> Result<Written, StoreError> {
         let shared = self.shared.clone();
         shared.attempt(|| self.write_checkpoint(checkpoint))
@@ -272,7 +277,8 @@ impl Store {
         Ok(written)
     }
 
-    /// Removes compacted revisions in one transaction, which is durable when this returns. `fill` decides how many.
+    /// Removes compacted revisions in one transaction, which is durable when this returns. `fill`
+    /// decides how many.
     pub fn remove(
         &mut self,
         fill: impl FnOnce(&mut Remover<'_, '_>) -> Result<(), StoreError>,
@@ -323,7 +329,8 @@ impl Store {
         })
     }
 
-    /// Records the IDs of the log that the database is used with, so that a start with another log notices.
+    /// Records the IDs of the log that the database is used with, so that a start with another log
+    /// notices.
     pub fn set_owner(
         &mut self,
         owner: MemberId,
@@ -363,7 +370,8 @@ impl Store {
         }
     }
 
-    /// Starts or continues releasing unused space for about 12 ms. Checkpoints can be written between steps.
+    /// Starts or continues releasing unused space for about 12 ms. Checkpoints can be written
+    /// between steps.
     pub fn defragment_step(&mut self) -> Result<Defragmented, StoreError> {
         self.shared.check()?;
         let current = self.shared.current.load_full();
@@ -425,8 +433,8 @@ impl Store {
         Importer::beside(&self.paths, self.cache_bytes)
     }
 
-    /// Replaces the entire state by an imported one, for snapshots from the leader. Existing readers read the new state
-    /// from now on.
+    /// Replaces the entire state by an imported one, for snapshots from the leader. Existing
+    /// readers read the new state from now on.
     pub fn install(&mut self, imported: Imported) -> Result<Loaded, StoreError> {
         let Imported {
             finished, loaded, ..
@@ -487,7 +495,8 @@ impl Store {
             .retain(|database| Arc::strong_count(database) > 1);
     }
 
-    /// Reports an error not yet returned, and closes the file unless readers still have it. All data is already durable.
+    /// Reports an error not yet returned, and closes the file unless readers still have it. All
+    /// data is already durable.
     pub fn close(self) -> Result<(), StoreError> {
         self.shared.check()?;
         Arc::into_inner(self.shared).map_or(Ok(()), |shared| shared.current.load().close())
@@ -495,8 +504,8 @@ impl Store {
 }
 
 impl BlockScrub {
-    /// Rewrites the blocks of the last step that are intact in the page cache but not on the disk. Returns their number. The
-    /// store is borrowed so that nothing else writes meanwhile.
+    /// Rewrites the blocks of the last step that are intact in the page cache but not on the disk.
+    /// Returns their number. The store is borrowed so that nothing else writes meanwhile.
     pub fn rewrite(&self, _: &mut Store) -> Result<usize, StoreError> {
         self.rewrite_step()
     }

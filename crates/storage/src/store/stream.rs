@@ -1,13 +1,15 @@
 //! The native snapshot format, in which members of this server send each other a database (ADR 43).
 //!
-//! Rows and records travel as they are stored, so the receiver imports them while they arrive. The format is never stored.
+//! Rows and records travel as they are stored, so the receiver imports them while they arrive. The
+//! format is never stored.
 //!
 //! ```text
 //! magic | frame: index and term | frames of revisions … | frame: all other buckets
 //! frame: kind (1 byte), size of the data (8), size of the index (8), data, index, CRC32C of all before it (4)
 //! ```
 //!
-//! Numbers are little-endian. The index has the end offsets of the items in the data: revision, row and record, or key and value.
+//! Numbers are little-endian. The index has the end offsets of the items in the data: revision, row
+//! and record, or key and value.
 
 use std::io::Read;
 

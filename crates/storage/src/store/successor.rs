@@ -1,9 +1,9 @@
-//! Builds a database next to the current one and then replaces it: for the first database, a defragmented copy, or an
-//! import.
+//! Builds a database next to the current one and then replaces it: for the first database, a
+//! defragmented copy, or an import.
 //!
-//! It grows under a temporary name in transactions that do not survive a crash, ends with a durable one, and is then
-//! renamed. There is therefore always exactly one complete database, or none before the first. An abandoned successor
-//! leaves nothing behind.
+//! It grows under a temporary name in transactions that do not survive a crash, ends with a durable
+//! one, and is then renamed. There is therefore always exactly one complete database, or none
+//! before the first. An abandoned successor leaves nothing behind.
 
 use std::sync::Arc;
 
@@ -76,8 +76,8 @@ impl Finished {
         self.file.stays = false;
     }
 
-    /// Replaces the current database. Returns the new one and the size of its content. After an error it is unknown
-    /// which of the two is in place.
+    /// Replaces the current database. Returns the new one and the size of its content. After an
+    /// error it is unknown which of the two is in place.
     pub(super) fn install(mut self) -> Result<(Arc<Database>, u64), StoreError> {
         self.file.stays = true;
         self.try_install()?

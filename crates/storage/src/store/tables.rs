@@ -1,4 +1,5 @@
-//! Finds the leaves of a checkpoint's tables in a corrupt file, and the ranges of keys that are lost (ADR 11).
+//! Finds the leaves of a checkpoint's tables in a corrupt file, and the ranges of keys that are
+//! lost (ADR 11).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -59,7 +60,8 @@ impl Table {
         self.lost().any(|range| contains(range, key))
     }
 
-    /// Inserts the leaves that were below lost pages, given by their first keys, with the number of their pairs.
+    /// Inserts the leaves that were below lost pages, given by their first keys, with the number of
+    /// their pairs.
     fn adopt(&mut self, orphans: &BTreeMap<Bytes, (Page, u64)>) {
         for (at, range) in self.lost.iter().rev() {
             let below = orphans.iter().filter(|(key, _)| contains(range, key));
@@ -78,7 +80,8 @@ fn contains((after, up_to): &KeyRange, key: &[u8]) -> bool {
 pub(super) struct Tables {
     /// In the order of [`NAMES`].
     pub(super) all: [Table; 4],
-    /// Intact records in corrupt pages. These pages may be stale, so only a row shows that such a record exists.
+    /// Intact records in corrupt pages. These pages may be stale, so only a row shows that such a
+    /// record exists.
     pub(super) salvaged: BTreeMap<RevisionKey, Bytes>,
     /// The pages that were read.
     reached: Vec<Page>,
@@ -126,8 +129,8 @@ impl Tables {
         Ok(Some(tables))
     }
 
-    /// The newest checkpoint of which no page is lost, and whether all blocks of the file are intact. If not, a newer one may have
-    /// been in those.
+    /// The newest checkpoint of which no page is lost, and whether all blocks of the file are
+    /// intact. If not, a newer one may have been in those.
     pub(super) fn newest_complete(pages: &Pages) -> Result<Option<(Self, bool)>, StoreError> {
         let (mut candidates, mut is_intact) = (Vec::new(), true);
         for block in 0..pages.blocks {
@@ -149,7 +152,8 @@ impl Tables {
             let loaded = load(pages, &about, &buckets, last)?;
             // A database that is being built gets its applied index last.
             if loaded.applied_index > 0 {
-                // A restore lowers the applied index, and then sets its ID. A compaction or a repair may change neither.
+                // A restore lowers the applied index, and then sets its ID. A compaction or a
+                // repair may change neither.
                 let age = (
                     loaded.current_revision(),
                     loaded.restore_id.is_some(),
@@ -166,7 +170,8 @@ impl Tables {
         candidates.sort_by_key(|(age, _)| Reverse(*age));
         for (_, trees) in candidates {
             let tables = Self::walk(pages, trees)?;
-            // Nothing has verified the catalog itself. redb still counts records that a salvaged page has lost.
+            // Nothing has verified the catalog itself. redb still counts records that a salvaged
+            // page has lost.
             let [about, buckets, _, rows] = &tables.all;
             let has_all = [about, buckets, rows]
                 .iter()
@@ -223,7 +228,8 @@ impl Tables {
         Ok(tables)
     }
 
-    /// Adds the leaves below lost pages to their tables. Returns whether that was possible for all of them.
+    /// Adds the leaves below lost pages to their tables. Returns whether that was possible for all
+    /// of them.
     fn adopt_orphans(&mut self, pages: &Pages, commit: Commit) -> Result<bool, StoreError> {
         let Some(orphans) = pages.orphans(commit, std::mem::take(&mut self.reached))? else {
             return Ok(false);
@@ -287,7 +293,8 @@ fn trees(catalog: &Catalog) -> Option<[Tree; 4]> {
     Some([tree(0)?, tree(1)?, tree(2)?, tree(3)?])
 }
 
-/// The table of a leaf, and its pairs. No leaf passes the test of an earlier table: a revision starts with zeros, which are no offset.
+/// The table of a leaf, and its pairs. No leaf passes the test of an earlier table: a revision
+/// starts with zeros, which are no offset.
 fn identify(page: &Bytes) -> Option<(usize, Vec<LeafEntry>)> {
     let tests: [fn(&[LeafEntry]) -> bool; 4] = [
         |pairs| pairs.iter().any(|(key, _)| *key == ABOUT_FORMAT),

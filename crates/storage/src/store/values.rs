@@ -1,10 +1,13 @@
-//! Looks up records by revision: in changes not yet checkpointed, then in a bounded cache, then in the database.
+//! Looks up records by revision: in changes not yet checkpointed, then in a bounded cache, then in
+//! the database.
 //!
-//! A revision's record never changes, so the cache needs no invalidation, except that compaction removes records.
+//! A revision's record never changes, so the cache needs no invalidation, except that compaction
+//! removes records.
 //!
 //! Invariants:
 //! - Recent changes have one batch per main revision, without gaps.
-//! - A batch leaves them only once the database has it. A lookup that tries memory first therefore misses nothing.
+//! - A batch leaves them only once the database has it. A lookup that tries memory first therefore
+//!   misses nothing.
 //! - The database's rows are complete above the pruned revision. A scan checks that afterwards.
 
 use std::collections::VecDeque;
@@ -18,7 +21,8 @@ use super::record_cache::RecordCache;
 use super::{Change, RevisionRow, StoreError};
 use etcd_base::types::Revision;
 
-/// Maximum number of records looked up while holding the lock; limits how long a large read delays writes.
+/// Maximum number of records looked up while holding the lock; limits how long a large read delays
+/// writes.
 const LOOKUP_RECORDS: usize = 128;
 
 /// Where records that are no longer in memory are read from.
@@ -48,8 +52,8 @@ pub trait RevisionSource: Send + Sync {
         };
         revisions.iter().map(row).collect()
     }
-    /// Rows with `from <= revision.main < to` in order. Returns at most `limit_rows`, but only complete main revisions,
-    /// and at least one.
+    /// Rows with `from <= revision.main < to` in order. Returns at most `limit_rows`, but only
+    /// complete main revisions, and at least one.
     fn rows(&self, from: i64, to: i64, limit_rows: usize) -> Result<Vec<RevisionRow>, StoreError>;
     /// Whether a read has recently had to wait for the disk.
     fn is_cold(&self) -> bool {
@@ -59,7 +63,8 @@ pub trait RevisionSource: Send + Sync {
 
 /// All existing records, in memory or on disk.
 ///
-/// The apply thread adds records, the checkpoint thread advances the durable revision, and any thread can read.
+/// The apply thread adds records, the checkpoint thread advances the durable revision, and any
+/// thread can read.
 pub struct Values {
     recent: RwLock<Recent>,
     cache: RecordCache,
@@ -86,8 +91,8 @@ struct Recent {
 }
 
 impl Values {
-    /// Creates the store on top of `source`, whose last main revision is `durable_revision`. Without a source,
-    /// everything stays in memory, for tests and simulations.
+    /// Creates the store on top of `source`, whose last main revision is `durable_revision`.
+    /// Without a source, everything stays in memory, for tests and simulations.
     pub fn new(
         source: Option<Arc<dyn RevisionSource>>,
         durable_revision: i64,
@@ -116,7 +121,8 @@ impl Values {
         self.cache.allow_growth(bytes_max);
     }
 
-    /// Whether reading a record that is not in memory is likely to wait for the disk. Threads that serve many callers avoid that.
+    /// Whether reading a record that is not in memory is likely to wait for the disk. Threads that
+    /// serve many callers avoid that.
     pub fn is_cold(&self) -> bool {
         self.source.as_ref().is_some_and(|source| source.is_cold())
     }
@@ -136,8 +142,8 @@ impl Values {
         recent.batches.push_back(batch);
     }
 
-    /// Records that everything up to this main revision can be read from the source. Its records in memory become part
-    /// of the cache.
+    /// Records that everything up to this main revision can be read from the source. Its records in
+    /// memory become part of the cache.
     pub fn durable(&self, revision: i64) {
         if self.source.is_none() {
             return;
@@ -172,8 +178,9 @@ impl Values {
         Ok(record)
     }
 
-    /// The records of several revisions, in the given order. With `keep`, records read from the source may displace
-    /// others in the cache: right for a client's range, wrong for a scan of everything.
+    /// The records of several revisions, in the given order. With `keep`, records read from the
+    /// source may displace others in the cache: right for a client's range, wrong for a scan of
+    /// everything.
     pub fn records(
         &self,
         revisions: &[Revision],
@@ -204,9 +211,9 @@ impl Values {
         }
     }
 
-    /// Calls `show` with the records of the given revisions in order; returns how many there were. Stops at the first
-    /// revision without a record. Records in memory are not copied; some of those read from the source are added to the
-    /// cache.
+    /// Calls `show` with the records of the given revisions in order; returns how many there were.
+    /// Stops at the first revision without a record. Records in memory are not copied; some of
+    /// those read from the source are added to the cache.
     pub fn visit(
         &self,
         revisions: &[Revision],
@@ -260,7 +267,8 @@ impl Values {
         records
     }
 
-    /// The rows of several revisions, in the given order; `None` for those that are not in the database.
+    /// The rows of several revisions, in the given order; `None` for those that are not in the
+    /// database.
     pub fn durable_rows(
         &self,
         revisions: &[Revision],
@@ -282,8 +290,8 @@ impl Values {
         self.pruned_revision.load(Ordering::Acquire)
     }
 
-    /// Rows of the main revisions `from..to` in order. Returns at least one main revision if there is one, and stops
-    /// once `limit_rows` is reached.
+    /// Rows of the main revisions `from..to` in order. Returns at least one main revision if there
+    /// is one, and stops once `limit_rows` is reached.
     pub fn rows(
         &self,
         from: i64,

@@ -1,10 +1,11 @@
 //! Buffers blocks so that adjacent ones are written in a single system call.
 //!
-//! redb writes the pages of a commit individually, and not in file order, because its buffer is sharded by offset. The
-//! overhead of a system call for each would exceed the cost of writing the data.
+//! redb writes the pages of a commit individually, and not in file order, because its buffer is
+//! sharded by offset. The overhead of a system call for each would exceed the cost of writing the
+//! data.
 //!
-//! A commit that exceeds half of redb's cache also reads each spilled page back for its checksum, and then writes it again
-//! unchanged. That second write is dropped here.
+//! A commit that exceeds half of redb's cache also reads each spilled page back for its checksum,
+//! and then writes it again unchanged. That second write is dropped here.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -16,7 +17,8 @@ use etcd_base::disk::PARTS_MAX;
 
 /// Size of a block, and of redb's pages.
 pub(super) const BLOCK_BYTES: usize = 4096;
-/// How much may be buffered: more than most commits write, because adjacent blocks may arrive far apart.
+/// How much may be buffered: more than most commits write, because adjacent blocks may arrive far
+/// apart.
 pub(super) const BUFFERED_BYTES_MAX: u64 = 8 << 20;
 /// Maximum number of blocks in a single write: 1 MiB.
 const CALL_BLOCKS_MAX: usize = 256;
@@ -25,7 +27,8 @@ const _: () = assert!(CALL_BLOCKS_MAX <= PARTS_MAX);
 /// Blocks by file offset.
 pub(super) struct WriteBuffer {
     blocks: BTreeMap<u64, Box<[u8]>>,
-    /// The hashes of the blocks that were added since the last commit, whether they are still buffered or not.
+    /// The hashes of the blocks that were added since the last commit, whether they are still
+    /// buffered or not.
     uncommitted: HashMap<u64, u128>,
     /// Random, so that no client can craft values with equal hashes.
     seed: u64,
@@ -42,7 +45,8 @@ impl Default for WriteBuffer {
 }
 
 impl WriteBuffer {
-    /// Adds whole blocks at `offset` in the file, replacing buffered ones. Returns the size of those that it did not have already.
+    /// Adds whole blocks at `offset` in the file, replacing buffered ones. Returns the size of
+    /// those that it did not have already.
     pub(super) fn put(&mut self, offset: u64, data: &[u8]) -> u64 {
         let (offsets, mut bytes) = ((offset..).step_by(BLOCK_BYTES), 0);
         for (at, block) in offsets.zip(data.chunks(BLOCK_BYTES)) {
@@ -79,8 +83,8 @@ impl WriteBuffer {
         self.blocks.clear();
     }
 
-    /// Passes all blocks to `write`, with adjacent ones combined. They remain buffered, so that readers can still find
-    /// them.
+    /// Passes all blocks to `write`, with adjacent ones combined. They remain buffered, so that
+    /// readers can still find them.
     pub(super) fn write_all(
         &self,
         mut write: impl FnMut(u64, &[IoSlice<'_>]) -> io::Result<()>,

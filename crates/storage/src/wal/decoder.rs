@@ -1,8 +1,9 @@
 //! Decodes the records of a segment in order and verifies the checksum chain.
 //!
-//! Each record's checksum continues that of its predecessor, also across segments, so a missing or reordered record is
-//! noticed like a changed one. Only the last segment may end with an incomplete record. A sync marker shortly after the
-//! apparent end proves that the end is a hole in durable records, which is corruption.
+//! Each record's checksum continues that of its predecessor, also across segments, so a missing or
+//! reordered record is noticed like a changed one. Only the last segment may end with an incomplete
+//! record. A sync marker shortly after the apparent end proves that the end is a hole in durable
+//! records, which is corruption.
 
 use std::path::PathBuf;
 
@@ -13,7 +14,8 @@ use super::tail::{self, Tail};
 use etcd_base::disk::SECTOR_BYTES;
 use etcd_base::fault::{Fault, is_planted};
 
-/// How far the zeros after the last complete record are searched for a sync marker. Searching all would slow every start.
+/// How far the zeros after the last complete record are searched for a sync marker. Searching all
+/// would slow every start.
 const ZEROS_SEARCHED_BYTES: u64 = 4 << 20;
 
 /// Reads a single segment.
@@ -59,7 +61,8 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Continues after a record read earlier by another decoder of this segment; see [`Decoder::position`].
+    /// Continues after a record read earlier by another decoder of this segment; see
+    /// [`Decoder::position`].
     pub(super) fn go_to(&mut self, at: u64, crc: u32) {
         (self.at, self.crc) = (at, Some(crc));
         // The head of the segment has already been read.
@@ -97,8 +100,8 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Fails if the apparent end of the last segment is a hole in durable records. Call this after [`Decoder::next`] has
-    /// returned `None`.
+    /// Fails if the apparent end of the last segment is a hole in durable records. Call this after
+    /// [`Decoder::next`] has returned `None`.
     pub(super) fn check_end(&mut self) -> Result<(), WalError> {
         if !self.last || is_planted(Fault::IgnoreSyncMarker) {
             return Ok(());
@@ -112,7 +115,8 @@ impl<'a> Decoder<'a> {
         if !found.map_err(io_error("read", &self.path))? {
             return Ok(());
         }
-        // Read the frame again: a running member may have written the record and the sync marker since the first read.
+        // Read the frame again: a running member may have written the record and the sync marker
+        // since the first read.
         self.source.forget();
         match self.frame(self.at).map_err(io_error("read", &self.path))? {
             Frame::Record(..) => Ok(()),
@@ -125,12 +129,14 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Whether the records end in the middle of a sector whose rest is zeros, as in a segment that was copied while it was being written.
+    /// Whether the records end in the middle of a sector whose rest is zeros, as in a segment that
+    /// was copied while it was being written.
     pub(super) fn ends_like_copy(&self) -> bool {
         !self.torn && !self.at.is_multiple_of(SECTOR_BYTES)
     }
 
-    /// Skips to the end of the next frame with an intact header, and takes the chain from there. Returns whether there is one.
+    /// Skips to the end of the next frame with an intact header, and takes the chain from there.
+    /// Returns whether there is one.
     pub(super) fn skip(&mut self) -> Result<bool, WalError> {
         let found = self
             .source

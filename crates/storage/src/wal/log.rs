@@ -1,11 +1,13 @@
 //! The log, as used by its single writer.
 //!
-//! Appends are encoded into a buffer, and [`Wal::sync`] makes them durable together. Space is zeroed slightly ahead of the
-//! end, so that a small sync need not commit the file system's journal (ADR 13).
+//! Appends are encoded into a buffer, and [`Wal::sync`] makes them durable together. Space is
+//! zeroed slightly ahead of the end, so that a small sync need not commit the file system's journal
+//! (ADR 13).
 //!
 //! Invariants, besides those of the parent module:
 //! - Only the last segment is written, and it always exists.
-//! - Every segment begins with the metadata and the last hard state, so that earlier ones can be deleted.
+//! - Every segment begins with the metadata and the last hard state, so that earlier ones can be
+//!   deleted.
 //! - Entries that would leave a gap are rejected before anything is written.
 
 use std::io;
@@ -32,9 +34,11 @@ const TEMPORARY: [&str; 2] = ["0.tmp", restore_marker::NAME];
 
 /// Distance between the last record and the end of the prepared space.
 const PREPARED_AHEAD_BYTES: u64 = 64 * 1024;
-/// Space is not prepared for larger syncs: they are dominated by the data itself, and writing zeros would double it.
+/// Space is not prepared for larger syncs: they are dominated by the data itself, and writing zeros
+/// would double it.
 const PREPARED_WRITE_BYTES_MAX: u64 = 16 * 1024;
-/// Buffered records are written to the file, without waiting for a sync, once they exceed this size.
+/// Buffered records are written to the file, without waiting for a sync, once they exceed this
+/// size.
 const APPENDED_BYTES_MAX: usize = 1 << 20;
 
 /// A log opened for appending. It locks its segments until it is dropped.
@@ -52,7 +56,8 @@ pub struct Wal {
     snapshot_index: u64,
     /// Segments still needed, in sequence. The last one always exists and is the one written to.
     segments: Vec<Segment>,
-    /// Offset of the next record in the last segment. Records that are not written yet are in `encoder`.
+    /// Offset of the next record in the last segment. Records that are not written yet are in
+    /// `encoder`.
     offset: u64,
     /// Offset of the next record at the time of the last sync.
     synced_offset: u64,
@@ -65,8 +70,9 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Creates a log in a directory without one; its parent must exist. The result is either complete and durable, or
-    /// nothing. Other files stay: the directory may be a file system of its own, with its `lost+found`.
+    /// Creates a log in a directory without one; its parent must exist. The result is either
+    /// complete and durable, or nothing. Other files stay: the directory may be a file system of
+    /// its own, with its `lost+found`.
     pub fn create(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -112,8 +118,9 @@ impl Wal {
         }
     }
 
-    /// Opens a log for appending and reads everything after the snapshot `at`, of which the log must have a record. An
-    /// incomplete write at the end is repaired. If another process has the log open, nothing is changed.
+    /// Opens a log for appending and reads everything after the snapshot `at`, of which the log
+    /// must have a record. An incomplete write at the end is repaired. If another process has the
+    /// log open, nothing is changed.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -123,8 +130,9 @@ impl Wal {
         Self::open_copy(disk, dir, at, options, |_| false)
     }
 
-    /// Like [`Wal::open`], for a log that may have been copied while it was written. Such a copy has zeros where the log ended when
-    /// that part was read, and later records behind them. The log ends at the zeros if `may_truncate` accepts what precedes them.
+    /// Like [`Wal::open`], for a log that may have been copied while it was written. Such a copy
+    /// has zeros where the log ended when that part was read, and later records behind them. The
+    /// log ends at the zeros if `may_truncate` accepts what precedes them.
     pub fn open_copy(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -177,7 +185,8 @@ impl Wal {
         self.last_index
     }
 
-    /// Appends entries and a hard state together. They are durable after [`Wal::sync`]. Returns their size in the log.
+    /// Appends entries and a hard state together. They are durable after [`Wal::sync`]. Returns
+    /// their size in the log.
     ///
     /// Entries must be consecutive. They may replace earlier ones, but must not leave a gap.
     pub fn append(
@@ -230,7 +239,8 @@ impl Wal {
         self.options.segment_bytes = bytes;
     }
 
-    /// Starts a new segment, so that all earlier ones can be retired after the next entry is in a snapshot.
+    /// Starts a new segment, so that all earlier ones can be retired after the next entry is in a
+    /// snapshot.
     pub fn rotate(&mut self) -> Result<(), WalError> {
         match self.sync()? {
             Some(_) => Ok(()),
@@ -238,7 +248,10 @@ impl Wal {
         }
     }
 
-    /// Durably starts a segment with everything needed to restart from the snapshot `at`: the snapshot record, the `entries` after it and the hard state. etcd needs this because its replay skips entries up to the snapshot without dropping the later entries that they replaced.
+    /// Durably starts a segment with everything needed to restart from the snapshot `at`: the
+    /// snapshot record, the `entries` after it and the hard state. etcd needs this because its
+    /// replay skips entries up to the snapshot without dropping the later entries that they
+    /// replaced.
     pub fn rebase(
         &mut self,
         at: &WalSnapshot,
@@ -276,7 +289,9 @@ impl Wal {
         Ok(())
     }
 
-    /// Removes the segments before the `corrupt` one, and renames that one with the given suffix. If `corrupt` is `None`, removes all segments that the last snapshot record makes unnecessary. Returns false, having done nothing, if the segments are still needed.
+    /// Removes the segments before the `corrupt` one, and renames that one with the given suffix.
+    /// If `corrupt` is `None`, removes all segments that the last snapshot record makes
+    /// unnecessary. Returns false, having done nothing, if the segments are still needed.
     pub fn retire(&mut self, corrupt: Option<(&CorruptSegment, &str)>) -> Result<bool, WalError> {
         let mut names = self.segments.iter().map(|segment| segment.name);
         let Some(kept) = names.rfind(|name| name.first_index <= self.snapshot_index) else {
@@ -309,9 +324,12 @@ impl Wal {
         Ok(true)
     }
 
-    /// Removes the oldest segments that the last snapshot record makes unnecessary, until `bytes` are freed. Returns the bytes freed and, if a segment that is still needed stopped the removal, the snapshot index that would release it.
+    /// Removes the oldest segments that the last snapshot record makes unnecessary, until `bytes`
+    /// are freed. Returns the bytes freed and, if a segment that is still needed stopped the
+    /// removal, the snapshot index that would release it.
     pub fn shorten(&mut self, bytes: u64) -> Result<(u64, Option<u64>), WalError> {
-        // Sync before removing segments: a restart ignores a snapshot from the leader unless the hard state after its record is durable.
+        // Sync before removing segments: a restart ignores a snapshot from the leader unless the
+        // hard state after its record is durable.
         self.sync()?;
         let mut freed_bytes = 0;
         for pair in segment::list(&*self.disk, &self.dir)?.windows(2) {
@@ -341,15 +359,16 @@ impl Wal {
         LogScrub::new(self.disk.clone(), &self.dir, held, self.synced_offset)
     }
 
-    /// Writes what was appended. [`Wal::sync`] does so, too; this is for callers that measure both. Returns whether anything was
-    /// written.
+    /// Writes what was appended. [`Wal::sync`] does so, too; this is for callers that measure both.
+    /// Returns whether anything was written.
     pub fn write(&mut self) -> Result<bool, WalError> {
         let has_records = !self.encoder.bytes().is_empty();
         self.unless_poisoned(Self::write_appended)?;
         Ok(has_records)
     }
 
-    /// Makes everything appended so far durable. Starts a new segment if the last one is full, and returns it.
+    /// Makes everything appended so far durable. Starts a new segment if the last one is full, and
+    /// returns it.
     pub fn sync(&mut self) -> Result<Option<PathBuf>, WalError> {
         self.unless_poisoned(|wal| {
             wal.write_appended()?;
@@ -380,7 +399,8 @@ impl Wal {
         self.obsolete(segments_max)
     }
 
-    /// Returns the released segments to delete, oldest first, to get as close to `segments_max` segments as possible. A limit of 0 keeps all.
+    /// Returns the released segments to delete, oldest first, to get as close to `segments_max`
+    /// segments as possible. A limit of 0 keeps all.
     pub fn obsolete(&self, segments_max: usize) -> Result<ObsoleteSegments, WalError> {
         let mut files = Vec::new();
         if segments_max > 0 {
@@ -422,7 +442,8 @@ impl Wal {
         self.unless_poisoned(|wal| {
             let before = wal.encoder.bytes().len();
             if wal.offset == wal.synced_offset && wal.options.sync {
-                // The first record after a sync is a sync marker, which proves that everything before it was durable.
+                // The first record after a sync is a sync marker, which proves that everything
+                // before it was durable.
                 wal.encoder.crc();
             }
             encode(&mut wal.encoder);
@@ -496,7 +517,8 @@ impl Wal {
         head: impl FnOnce(&mut Encoder),
     ) -> Result<PathBuf, WalError> {
         let temporary = &self.dir.join(TEMPORARY[0]);
-        // Truncated only after locking, because it may belong to another process that creates a log here.
+        // Truncated only after locking, because it may belong to another process that creates a log
+        // here.
         let file = self
             .disk
             .open(temporary, Access::Create)
@@ -533,8 +555,9 @@ impl Wal {
         Ok(path)
     }
 
-    /// If a small sync has exceeded the prepared space, prepares more: the first write to reserved space makes
-    /// fdatasync commit the file system's journal, which more than doubles its duration.
+    /// If a small sync has exceeded the prepared space, prepares more: the first write to reserved
+    /// space makes fdatasync commit the file system's journal, which more than doubles its
+    /// duration.
     fn prepare(&mut self) -> Result<(), WalError> {
         let synced_bytes = self.offset - self.synced_offset;
         if self.offset <= self.prepared_offset || !self.options.sync {
@@ -594,7 +617,8 @@ impl ObsoleteSegments {
         self.files.is_empty()
     }
 
-    /// Deletes the files and returns their paths. The file system may take tens of milliseconds for each.
+    /// Deletes the files and returns their paths. The file system may take tens of milliseconds for
+    /// each.
     pub fn delete(self) -> Result<Vec<PathBuf>, WalError> {
         for path in &self.files {
             let removed = self.disk.remove_file(path);

@@ -1,8 +1,10 @@
-//! The raft log: write-ahead log files in etcd's format, so that etcd's tools can read them, and a member that changes
-//! between the implementations keeps its log. Only its database has to be converted.
+//! The raft log: write-ahead log files in etcd's format, so that etcd's tools can read them, and a
+//! member that changes between the implementations keeps its log. Only its database has to be
+//! converted.
 //!
-//! A log is a directory of *segments*, `<sequence>-<first index>.wal`, which are preallocated and filled one after the
-//! other with checksummed records: entries, hard states, snapshot records. The byte format is described in `record`.
+//! A log is a directory of *segments*, `<sequence>-<first index>.wal`, which are preallocated and
+//! filled one after the other with checksummed records: entries, hard states, snapshot records. The
+//! byte format is described in `record`.
 //!
 //! ```text
 //!   Wal::create ─┐                         ┌─ append … sync ── one write, one fdatasync
@@ -11,17 +13,23 @@
 //! ```
 //!
 //! Invariants:
-//! - Everything confirmed by [`Wal::sync`] is found by every later [`Wal::open`], whatever happens to the machine;
-//!   otherwise `open` fails and names file and offset. `tail` explains how the two cases are distinguished.
-//! - The first write after a sync starts with a *sync marker*, a checksum record, which proves that all before it was durable.
-//! - Records are never modified in place. Entries are replaced by later entries with the same index.
-//! - A name only appears once its content is complete: segments are written under a temporary name, synced and renamed. A new
-//!   log is its first segment, so that its directory may exist, also as a mount point.
-//! - After a failed write or sync the log accepts nothing more, because the state on disk is unknown.
+//! - Everything confirmed by [`Wal::sync`] is found by every later [`Wal::open`], whatever happens
+//!   to the machine; otherwise `open` fails and names file and offset. `tail` explains how the two
+//!   cases are distinguished.
+//! - The first write after a sync starts with a *sync marker*, a checksum record, which proves that
+//!   all before it was durable.
+//! - Records are never modified in place. Entries are replaced by later entries with the same
+//!   index.
+//! - A name only appears once its content is complete: segments are written under a temporary name,
+//!   synced and renamed. A new log is its first segment, so that its directory may exist, also as a
+//!   mount point.
+//! - After a failed write or sync the log accepts nothing more, because the state on disk is
+//!   unknown.
 //!
-//! A [`Wal`] is owned by a single thread; a separate [`LogReader`] can read old entries. Deliberately absent: clocks and
-//! metrics (the caller measures its calls), threads (`sync` also starts new segments; their space is reserved and only
-//! written slightly ahead), and any knowledge of raft.
+//! A [`Wal`] is owned by a single thread; a separate [`LogReader`] can read old entries.
+//! Deliberately absent: clocks and metrics (the caller measures its calls), threads (`sync` also
+//! starts new segments; their space is reserved and only written slightly ahead), and any knowledge
+//! of raft.
 
 mod decoder;
 mod error;
@@ -68,12 +76,13 @@ pub struct Metadata {
     /// The snapshot from which the log continues. `None`: the log is etcd's, or of a release that
     /// did not record it.
     pub restore_id: Option<RestoreId>,
-    /// `None`: this member was not restored from an archive, or by a release that did not record it.
+    /// `None`: this member was not restored from an archive, or by a release that did not record
+    /// it.
     pub origin: Option<Origin>,
 }
 
-/// Records that a snapshot of the state up to `index` exists outside the log. The default stands for the beginning of
-/// the log.
+/// Records that a snapshot of the state up to `index` exists outside the log. The default stands
+/// for the beginning of the log.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WalSnapshot {
     /// Index of the last entry in the snapshot.

@@ -1,7 +1,7 @@
 //! Reads old entries for slow followers while the log is being written.
 //!
-//! A reader takes no locks and changes nothing. It remembers where its last reads ended, so that continuing there does
-//! not require reading a segment from the start.
+//! A reader takes no locks and changes nothing. It remembers where its last reads ended, so that
+//! continuing there does not require reading a segment from the start.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -47,11 +47,12 @@ impl LogReader {
         }
     }
 
-    /// Returns the entries `first..=last`, or fewer if they exceed `bytes_max`, or none if they have been deleted. They
-    /// must be committed and all have the given term.
+    /// Returns the entries `first..=last`, or fewer if they exceed `bytes_max`, or none if they
+    /// have been deleted. They must be committed and all have the given term.
     ///
-    /// As in a replay, an entry replaces all from its index on. Index and term do not identify it: etcd's `--force-new-cluster`
-    /// replaces uncommitted entries within their term. So this reads on until a hard state commits them, or the log ends.
+    /// As in a replay, an entry replaces all from its index on. Index and term do not identify it:
+    /// etcd's `--force-new-cluster` replaces uncommitted entries within their term. So this reads
+    /// on until a hard state commits them, or the log ends.
     pub fn read(
         &mut self,
         first: u64,
@@ -72,7 +73,8 @@ impl LogReader {
             Some(position) => names.iter().position(|name| *name == position.segment),
             None => names.iter().rposition(|name| name.first_index <= first),
         };
-        // Each entry is stored with the cumulative size of the data and the position after the entry.
+        // Each entry is stored with the cumulative size of the data and the position after the
+        // entry.
         let mut found: Vec<(Entry, usize, Position)> = Vec::new();
         let is_enough = |found: &[(Entry, usize, Position)]| {
             found

@@ -1,14 +1,15 @@
 //! Records: their five types, payloads and frames.
 //!
-//! A frame consists of a little-endian length (low 56 bits; the top byte is 0x80 plus the size of the padding, if any),
-//! a protobuf `Record`, and zeros up to a multiple of eight. The checksum of a record is the CRC32-Castagnoli of the
-//! payloads of all records so far, across segments.
+//! A frame consists of a little-endian length (low 56 bits; the top byte is 0x80 plus the size of
+//! the padding, if any), a protobuf `Record`, and zeros up to a multiple of eight. The checksum of
+//! a record is the CRC32-Castagnoli of the payloads of all records so far, across segments.
 //!
-//! The checksum covers neither the type nor the length, so these are checked in other ways: a record must be encoded
-//! exactly as by etcd, and its payload must be plausible for its type. A corrupt byte is therefore always detected.
+//! The checksum covers neither the type nor the length, so these are checked in other ways: a
+//! record must be encoded exactly as by etcd, and its payload must be plausible for its type. A
+//! corrupt byte is therefore always detected.
 //!
-//! Scalars are written even if they are zero, as in etcd up to 3.6 (3.7 omits an entry's type), because 3.7's
-//! `etcd-dump-logs` crashes on entries without a type.
+//! Scalars are written even if they are zero, as in etcd up to 3.6 (3.7 omits an entry's type),
+//! because 3.7's `etcd-dump-logs` crashes on entries without a type.
 
 use bytes::Bytes;
 use prost::Message;
@@ -96,8 +97,8 @@ impl RecordHeader {
     /// Maximum size of a header.
     pub(super) const BYTES_MAX: u64 = 1 + 1 + 1 + 5 + 1 + 10;
 
-    /// Parses the header at the start of `bytes`. The error is the position of the first byte that no writer would have
-    /// written.
+    /// Parses the header at the start of `bytes`. The error is the position of the first byte that
+    /// no writer would have written.
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, u64> {
         let mut at = 0;
         let kind = i32::try_from(field(bytes, &mut at, 0x08)?).map_err(|_| 1_u64)?;
@@ -426,8 +427,8 @@ pub(super) fn decode_entry(data: Bytes) -> Option<Entry> {
     Entry::decode(data).ok().filter(is_entry)
 }
 
-/// Whether a log can contain this entry. Configuration changes must have a payload, so that hard states cannot be
-/// mistaken for them.
+/// Whether a log can contain this entry. Configuration changes must have a payload, so that hard
+/// states cannot be mistaken for them.
 pub(super) fn is_entry(entry: &Entry) -> bool {
     let has_payload = match EntryType::try_from(entry.entry_type) {
         Ok(EntryType::EntryNormal) => true,
@@ -449,7 +450,8 @@ pub(super) fn decode_state(data: Bytes) -> Option<HardState> {
     (stored.encoded_len() == bytes && is_state(&state)).then_some(state)
 }
 
-/// Whether a log can contain this hard state. It must have a term, so that empty entries cannot be mistaken for it.
+/// Whether a log can contain this hard state. It must have a term, so that empty entries cannot be
+/// mistaken for it.
 pub(super) fn is_state(state: &HardState) -> bool {
     state.term > 0
 }

@@ -1,8 +1,8 @@
-//! Prepares a log for appending after it was read: removes an incomplete write, zeros the space after the last record,
-//! and makes all of that durable before anything is appended.
+//! Prepares a log for appending after it was read: removes an incomplete write, zeros the space
+//! after the last record, and makes all of that durable before anything is appended.
 //!
-//! The last point matters: if a new record were written over the remains of an old one and then also interrupted, the
-//! combination would look like corruption.
+//! The last point matters: if a new record were written over the remains of an old one and then
+//! also interrupted, the combination would look like corruption.
 
 use std::path::{Path, PathBuf};
 

@@ -1,12 +1,13 @@
 //! Reads a log and combines its records.
 //!
-//! A log is a history of writes, not a list of entries. Replaying it keeps the last hard state, and lets each entry replace
-//! all from its index on, as a new leader did. That also holds for an entry before the snapshot from which the log is read.
+//! A log is a history of writes, not a list of entries. Replaying it keeps the last hard state, and
+//! lets each entry replace all from its index on, as a new leader did. That also holds for an entry
+//! before the snapshot from which the log is read.
 //!
 //! Invariants:
 //! - The recovered entries follow the snapshot without gaps. A gap is an error.
-//! - Only [`salvage`] skips corruption among the records that it needs, and no member starts from its result: a vote may be
-//!   missing.
+//! - Only [`salvage`] skips corruption among the records that it needs, and no member starts from
+//!   its result: a vote may be missing.
 
 use std::path::{Path, PathBuf};
 
@@ -38,7 +39,9 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// Whether the log ends with a deposed leader's entries that conflict with a newer database. `applied` and `term` identify the database's last entry, and `found` is the log's term at that index.
+    /// Whether the log ends with a deposed leader's entries that conflict with a newer database.
+    /// `applied` and `term` identify the database's last entry, and `found` is the log's term at
+    /// that index.
     pub fn is_superseded(&self, (applied, term): (u64, u64), found: Option<u64>) -> bool {
         let is_older = |entry: &Entry| entry.index > applied && entry.term < term;
         applied > self.hard_state.commit
@@ -120,8 +123,9 @@ pub fn valid_snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<WalSnapshot>, 
     Ok(replay.snapshots)
 }
 
-/// The latest snapshot record up to `applied`, the last entry in the database. It is valid even if the log does not yet
-/// say that this entry is committed. Reads segments backwards and only as many as necessary.
+/// The latest snapshot record up to `applied`, the last entry in the database. It is valid even if
+/// the log does not yet say that this entry is committed. Reads segments backwards and only as many
+/// as necessary.
 pub fn newest_snapshot(
     disk: &dyn Disk,
     dir: &Path,
@@ -138,8 +142,9 @@ pub fn newest_snapshot(
         let marks = marks_of(disk, dir, *name, names.last() == Some(name))?.snapshots;
         let marks = marks.into_iter().filter(|mark| mark.index <= index_max);
         newest = marks.chain(newest).max_by_key(|mark| mark.index);
-        // Earlier releases could record an old checkpoint after a newer snapshot, so an earlier segment may have a later record.
-        // The log can only be read from one that precedes this segment.
+        // Earlier releases could record an old checkpoint after a newer snapshot, so an earlier
+        // segment may have a later record. The log can only be read from one that precedes this
+        // segment.
         index_max = index_max.min(name.first_index.saturating_sub(1));
         let is_final = |mark: &WalSnapshot| {
             mark.index >= index_max || is_planted(Fault::OutdatedCheckpointRecord)
@@ -194,8 +199,8 @@ pub fn read_until_corruption(
     }
 }
 
-/// Reads the entries after the one that a database has applied, and skips corruption before them. For rescuing data, never
-/// for starting a member: what is skipped may be a vote.
+/// Reads the entries after the one that a database has applied, and skips corruption before them.
+/// For rescuing data, never for starting a member: what is skipped may be a vote.
 pub fn salvage(
     disk: &dyn Disk,
     dir: &Path,
@@ -234,7 +239,8 @@ pub fn salvage(
             };
             let kind = record.kind;
             if loss.is_some() && kind == RecordKind::Entry {
-                // An entry replaces all entries from its index on. So an entry at or before `applied + 1` makes the skipped entries irrelevant.
+                // An entry replaces all entries from its index on. So an entry at or before
+                // `applied + 1` makes the skipped entries irrelevant.
                 let entry = record::decode_entry(record.data.clone());
                 if entry.is_none_or(|entry| entry.index.saturating_sub(1) > applied) {
                     continue;
@@ -290,7 +296,8 @@ pub(super) struct Replay {
     pub(super) last_index: u64,
     /// The term of the entry before the first one kept, if known.
     start_term: Option<u64>,
-    /// The error for a gap that may come from copying the log while it was written. [`Replay::finish`] returns it unless the caller has taken it.
+    /// The error for a gap that may come from copying the log while it was written.
+    /// [`Replay::finish`] returns it unless the caller has taken it.
     pub(super) hole: Option<WalError>,
 }
 
@@ -319,7 +326,8 @@ impl Replay {
         Ok((replay, ending))
     }
 
-    /// Replays consecutive segments. `has_last` says whether they include the last segment of the log.
+    /// Replays consecutive segments. `has_last` says whether they include the last segment of the
+    /// log.
     fn segments(
         &mut self,
         dir: &Path,
@@ -375,7 +383,8 @@ impl Replay {
                 self.last_index = self.last_index.max(snapshot.index);
                 if self.keep == Keep::Behind(snapshot.index) {
                     let term = self.start_term.replace(snapshot.term);
-                    // The leader had other entries up to this index, so the following ones are invalid.
+                    // The leader had other entries up to this index, so the following ones are
+                    // invalid.
                     if term != Some(snapshot.term) {
                         self.entries.clear();
                         self.last_index = snapshot.index;
@@ -404,7 +413,8 @@ impl Replay {
         let index = entry.index;
         self.last_index = index;
         if index <= start {
-            // This entry replaced all later ones, including those after the snapshot. Any that the new leader sent again follow in the log.
+            // This entry replaced all later ones, including those after the snapshot. Any that the
+            // new leader sent again follow in the log.
             self.entries.clear();
             self.start_term = (index == start).then_some(entry.term);
             return Ok(());

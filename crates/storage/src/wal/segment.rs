@@ -54,7 +54,8 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<Name>, WalError> {
     Ok(segments)
 }
 
-/// Durably adds a suffix to the names of all segments, oldest first, so that what remains is never a complete log.
+/// Durably adds a suffix to the names of all segments, oldest first, so that what remains is never
+/// a complete log.
 pub fn set_aside(disk: &dyn Disk, dir: &Path, suffix: &str) -> Result<(), WalError> {
     for name in list(disk, dir)? {
         let path = name.path(dir);
@@ -86,8 +87,8 @@ pub(super) fn open_all(
     names.iter().map(open).collect()
 }
 
-/// The segments needed to continue from the snapshot at `index`: from the latest one that may contain the next entry up
-/// to the last, without gaps.
+/// The segments needed to continue from the snapshot at `index`: from the latest one that may
+/// contain the next entry up to the last, without gaps.
 pub(super) fn needed(dir: &Path, segments: &[Name], index: u64) -> Result<Vec<Name>, WalError> {
     let missing = |missing| WalError::MissingSegment {
         dir: dir.to_owned(),

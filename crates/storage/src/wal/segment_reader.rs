@@ -1,5 +1,5 @@
-//! Reads a segment through a sliding window. The log may be larger than memory, and keeping an entry only keeps its
-//! window in memory, not the whole segment.
+//! Reads a segment through a sliding window. The log may be larger than memory, and keeping an
+//! entry only keeps its window in memory, not the whole segment.
 
 use std::io;
 

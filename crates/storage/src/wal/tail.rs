@@ -1,18 +1,21 @@
-//! Finds the end of the last segment, and distinguishes writes interrupted by a power failure from corruption.
+//! Finds the end of the last segment, and distinguishes writes interrupted by a power failure from
+//! corruption.
 //!
-//! The last segment contains zeros after its last record. An interrupted write leaves either the old or the new content
-//! in each sector that it touched, and the old content after the last synced record is zeros. This determines how to
-//! treat a record that cannot be read:
+//! The last segment contains zeros after its last record. An interrupted write leaves either the
+//! old or the new content in each sector that it touched, and the old content after the last synced
+//! record is zeros. This determines how to treat a record that cannot be read:
 //!
-//! - Anything that an interrupted write cannot cause is corruption: a wrong record without a missing sector, a length
-//!   that contradicts its record, or a missing length in front of a record in the same sector.
-//! - A record that lacks a whole sector or extends beyond the file was never synced: the log ends before it.
+//! - Anything that an interrupted write cannot cause is corruption: a wrong record without a
+//!   missing sector, a length that contradicts its record, or a missing length in front of a record
+//!   in the same sector.
+//! - A record that lacks a whole sector or extends beyond the file was never synced: the log ends
+//!   before it.
 //! - The log also ends before a stray bit among the zeros.
-//! - Neither applies if a sync marker follows: then the record was durable, and its loss is corruption
-//!   ([`has_sync_marker`]).
+//! - Neither applies if a sync marker follows: then the record was durable, and its loss is
+//!   corruption ([`has_sync_marker`]).
 //!
-//! Deliberately absent: correcting a record. Among the millions of bits of a large one, some single bit often explains the
-//! checksum of a torn write, too.
+//! Deliberately absent: correcting a record. Among the millions of bits of a large one, some single
+//! bit often explains the checksum of a torn write, too.
 
 use std::io;
 use std::ops::Range;
@@ -42,7 +45,8 @@ pub(super) fn classify_frame(source: &mut SegmentReader<'_>, at: u64) -> io::Res
             Tail::Torn
         });
     };
-    // The rest of the length's own sector, which was written either together with the length or not at all.
+    // The rest of the length's own sector, which was written either together with the length or not
+    // at all.
     let beside = source.bytes(head, sector_after(at))?;
     match field {
         0 if beside.is_empty() && bits(&source.bytes(head, sector_after(head))?) > 1 => {
@@ -55,10 +59,11 @@ pub(super) fn classify_frame(source: &mut SegmentReader<'_>, at: u64) -> io::Res
     }
 }
 
-/// Whether a sync marker follows the unreadable frame at `at`. The search ends after `zeros_max` consecutive zeros.
+/// Whether a sync marker follows the unreadable frame at `at`. The search ends after `zeros_max`
+/// consecutive zeros.
 ///
-/// Frames with an intact header are skipped as a whole, so a value that contains a marker is only mistaken for one if the start
-/// of its frame is lost.
+/// Frames with an intact header are skipped as a whole, so a value that contains a marker is only
+/// mistaken for one if the start of its frame is lost.
 pub(super) fn has_sync_marker(
     source: &mut SegmentReader<'_>,
     first: u64,
@@ -74,7 +79,8 @@ pub(super) fn has_sync_marker(
     Ok(false)
 }
 
-/// The first frame from `at` on whose length agrees with its header. The search ends after `zeros_max` consecutive zeros.
+/// The first frame from `at` on whose length agrees with its header. The search ends after
+/// `zeros_max` consecutive zeros.
 pub(super) fn next_header(
     source: &mut SegmentReader<'_>,
     mut at: u64,
@@ -117,7 +123,8 @@ fn broken_record(source: &mut SegmentReader<'_>, at: u64, field: u64) -> io::Res
     })
 }
 
-/// Whether `head..end` extends beyond the file, or a sector of it after the frame's first one is all zeros.
+/// Whether `head..end` extends beyond the file, or a sector of it after the frame's first one is
+/// all zeros.
 fn lacks_sector(source: &mut SegmentReader<'_>, head: u64, end: u64) -> io::Result<bool> {
     if end > source.size() {
         return Ok(true);

@@ -1,10 +1,12 @@
-//! Tails the log for continuous archiving: reads committed entries in order while the log is being written.
+//! Tails the log for continuous archiving: reads committed entries in order while the log is being
+//! written.
 //!
-//! The files also contain entries that were never committed, and the entries that replaced them. An entry is known to
-//! be committed once a later hard state or snapshot record covers it, or once it is followed by an entry that the
-//! caller knows to be applied.
+//! The files also contain entries that were never committed, and the entries that replaced them. An
+//! entry is known to be committed once a later hard state or snapshot record covers it, or once it
+//! is followed by an entry that the caller knows to be applied.
 //!
-//! Like [`LogReader`](super::LogReader), it takes no locks, changes nothing and keeps its position between reads.
+//! Like [`LogReader`](super::LogReader), it takes no locks, changes nothing and keeps its position
+//! between reads.
 
 use std::collections::VecDeque;
 use std::io;
@@ -57,8 +59,9 @@ impl LogTailer {
         self.next_index
     }
 
-    /// Returns the next committed entries, up to about `bytes_max`, and not beyond `applied`: index and term of an
-    /// entry that has been applied. Returns `None` if the log no longer has the next entry.
+    /// Returns the next committed entries, up to about `bytes_max`, and not beyond `applied`: index
+    /// and term of an entry that has been applied. Returns `None` if the log no longer has the next
+    /// entry.
     pub fn read(
         &mut self,
         applied: (u64, u64),
@@ -72,7 +75,8 @@ impl LogTailer {
         let read = self.read_files(applied, bytes_max, &mut batch);
         if !matches!(read, Ok(true)) {
             self.position = None;
-            // Return the entries read so far. The next call meets the same error or gap and reports it.
+            // Return the entries read so far. The next call meets the same error or gap and reports
+            // it.
             if !batch.is_empty() {
                 return Ok(Some(batch));
             }

@@ -1,5 +1,5 @@
-//! The settings of the backup units: their environment, and what `etcd-backup-setup prepare` has handed over. A cron job has
-//! neither, and reads backup.conf itself.
+//! The settings of the backup units: their environment, and what `etcd-backup-setup prepare` has
+//! handed over. A cron job has neither, and reads backup.conf itself.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -113,7 +113,8 @@ impl BackupSettings {
     }
 }
 
-/// The variables of backup.conf that the environment leaves open. Neither the keys nor the connection are mixed from both.
+/// The variables of backup.conf that the environment leaves open. Neither the keys nor the
+/// connection are mixed from both.
 fn configured() -> Result<BTreeMap<String, String>, Failure> {
     let variables = match backup_location::settings() {
         Err(why) if !nix::unistd::geteuid().is_root() => {
@@ -176,7 +177,8 @@ fn retention(configured: &BTreeMap<String, String>) -> Result<Retention, Failure
         };
         match (variable(name, &[]), configured.get(name)) {
             (Some(own), _) => parse(&own),
-            // Earlier releases applied the default to a cron job's directory, so a shorter setting would delete its snapshots.
+            // Earlier releases applied the default to a cron job's directory, so a shorter setting
+            // would delete its snapshots.
             (None, Some(configured)) => Ok(parse(configured)?.max(default)),
             (None, None) => Ok(default),
         }

@@ -1,8 +1,9 @@
 //! The snapshots-only mode: saves a snapshot, verifies it, and then deletes expired ones.
 //!
-//! Nothing is deleted if the new snapshot has a lower revision than the previous one: data has been lost or this is the wrong
-//! cluster, and the older snapshots may be all that is left. A manual run deletes nothing either, and its snapshot is kept: people
-//! start one before and after a mistake, and must not lose the snapshot of that hour.
+//! Nothing is deleted if the new snapshot has a lower revision than the previous one: data has been
+//! lost or this is the wrong cluster, and the older snapshots may be all that is left. A manual run
+//! deletes nothing either, and its snapshot is kept: people start one before and after a mistake,
+//! and must not lose the snapshot of that hour.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, IsTerminal, Read};
@@ -31,7 +32,8 @@ use etcd_platform::systemd::Notifier;
 
 /// The exit status if the snapshot is saved, but has a lower revision than the previous one.
 const REVISION_DECREASED: u8 = 3;
-/// systemd touches it whenever the timer elapses. `TRIGGER_UNIT` needs systemd 252, and is documented as unreliable.
+/// systemd touches it whenever the timer elapses. `TRIGGER_UNIT` needs systemd 252, and is
+/// documented as unreliable.
 const TIMER_STAMP: &str = "/var/lib/systemd/timers/stamp-etcd-backup.timer";
 /// Without a quorum, `etcdctl role list` waits for ever.
 const ROLE_LIST_MAX: Duration = Duration::from_secs(10);
@@ -87,8 +89,8 @@ pub(super) fn run(settings: &BackupSettings, is_once: bool) -> Result<(), Failur
     Ok(())
 }
 
-/// Keeps a second run from replacing the files of this one. It is a file, because a cron job may hold the directory's lock around
-/// the command.
+/// Keeps a second run from replacing the files of this one. It is a file, because a cron job may
+/// hold the directory's lock around the command.
 struct RunLock {
     path: PathBuf,
     _file: File,
@@ -109,7 +111,8 @@ impl RunLock {
             options.open(&path)
         });
         let file = file.map_err(failed("open", &path))?;
-        // A file system without locks is no reason to go without a backup. A file without a name is that of a run that just ended.
+        // A file system without locks is no reason to go without a backup. A file without a name is
+        // that of a run that just ended.
         if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) || file.metadata()?.nlink() == 0
         {
             return Err(Failure::error(format!(
@@ -160,7 +163,8 @@ fn save(
 
     let files = UnverifiedFiles::new(directory)?;
     let [plain, _, encrypted] = &files.0;
-    // A share must never see the plaintext. The service's state directory is private, and /var/tmp may be too small for it.
+    // A share must never see the plaintext. The service's state directory is private, and /var/tmp
+    // may be too small for it.
     let temporary = settings
         .variable("TMPDIR")
         .or_else(|| (!settings.is_service).then(|| "/var/tmp".to_owned()));
@@ -253,7 +257,8 @@ fn plaintext_snapshot(directory: &Path) -> Result<Option<String>, Failure> {
         .rfind(|it| it.ends_with(PLAIN)))
 }
 
-/// The snapshot that a periodic run continues: the latest periodic one or, without one, the latest kept one.
+/// The snapshot that a periodic run continues: the latest periodic one or, without one, the latest
+/// kept one.
 fn latest_in_series(names: &[String]) -> Option<&String> {
     let mut complete = names
         .iter()
@@ -275,7 +280,8 @@ fn previous(directory: &Path, is_encrypting: bool) -> Result<Option<String>, Fai
             directory.display()
         )));
     }
-    // A name from a clock that was ahead would stay the latest, and every new snapshot would be compared with it.
+    // A name from a clock that was ahead would stay the latest, and every new snapshot would be
+    // compared with it.
     let (now, own) = (
         current_prefix(),
         if is_encrypting { ENCRYPTED } else { PLAIN },
@@ -314,7 +320,8 @@ fn rename_durably(from: &Path, to: &Path, directory: &Path) -> Result<(), Failur
         .map_err(failed("fsync", directory))
 }
 
-/// The downloaded, the partial and the encrypted file. Their names are fixed, so that killed runs cannot fill the disk.
+/// The downloaded, the partial and the encrypted file. Their names are fixed, so that killed runs
+/// cannot fill the disk.
 struct UnverifiedFiles([PathBuf; 3]);
 
 impl UnverifiedFiles {
@@ -379,7 +386,8 @@ fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
     ))
 }
 
-/// A snapshot file does not name its cluster. A member that does not say may be production without a quorum.
+/// A snapshot file does not name its cluster. A member that does not say may be production without
+/// a quorum.
 fn is_drill(settings: &BackupSettings, endpoint: Option<&str>) -> bool {
     let output = etcdctl(settings, ["endpoint", "status"])
         .envs(endpoint.map(|endpoint| (ENDPOINTS, endpoint)))
@@ -411,8 +419,8 @@ fn wait_with_headroom(mut child: Child, directory: &Path) -> Result<ExitStatus, 
     }
 }
 
-/// The configured keys or, unless the cluster is known to allow plaintext, the cluster's. Members cannot tell this service from
-/// `etcdctl snapshot save`, so it enforces their requirement itself.
+/// The configured keys or, unless the cluster is known to allow plaintext, the cluster's. Members
+/// cannot tell this service from `etcdctl snapshot save`, so it enforces their requirement itself.
 fn choose_encryption(
     settings: &BackupSettings,
     is_once: bool,

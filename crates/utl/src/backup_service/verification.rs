@@ -1,4 +1,5 @@
-//! The scheduled verification. `backup verify` runs as a child, so that a crash, an OOM kill or a hang is recorded as a failure.
+//! The scheduled verification. `backup verify` runs as a child, so that a crash, an OOM kill or a
+//! hang is recorded as a failure.
 
 use std::path::Path;
 use std::process::Stdio;

@@ -1,8 +1,9 @@
 //! Writes the data directory.
 //!
-//! The order is: check the directory and the source, mark the directory, stage the database, write the log, and give the database
-//! its name. Only that last step makes it a member. Files are deleted only while the mark is locked, and a directory is marked
-//! only if it has no files, or those of an unfinished restore.
+//! The order is: check the directory and the source, mark the directory, stage the database, write
+//! the log, and give the database its name. Only that last step makes it a member. Files are
+//! deleted only while the mark is locked, and a directory is marked only if it has no files, or
+//! those of an unfinished restore.
 
 use std::fs::File as OsFile;
 use std::io;
@@ -103,7 +104,8 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let member_dir = directories.member_dir().map_err(Failure::error)?;
-    // Reading the source may have taken minutes, in which another restore or a server may have created a member.
+    // Reading the source may have taken minutes, in which another restore or a server may have
+    // created a member.
     if !is_unfinished(&member_dir) && holds_file(&member_dir, None) {
         return Err(Failure::error(not_empty(&directories.data_text)));
     }
@@ -197,7 +199,8 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
         );
         Failure::error(reason)
     })?;
-    // The member is complete: next to its database, the mark is ignored, and the server would replace it as well.
+    // The member is complete: next to its database, the mark is ignored, and the server would
+    // replace it as well.
     let moved = || {
         store::rename_into_place(&*disk, &member_dir)
             .and_then(|_| store::create_link(&*disk, &member_dir))
@@ -325,7 +328,8 @@ fn not_empty(data_dir: &str) -> String {
 /// Whether all that a member directory contains was written by a restore that has not finished.
 fn is_unfinished(member_dir: &Path) -> bool {
     let mark = store::database_path(member_dir);
-    // A mark is durable before anything else is written. An empty file beside others is a lost database, whose log may be intact.
+    // A mark is durable before anything else is written. An empty file beside others is a lost
+    // database, whose log may be intact.
     let is_lost = mark.metadata().is_ok_and(|it| it.len() == 0)
         && holds_file(member_dir, Some(mark.as_path()));
     !is_lost
@@ -336,7 +340,8 @@ fn is_unfinished(member_dir: &Path) -> bool {
         )
 }
 
-/// Whether a path is or contains more than directories, such as a file system's `lost+found`. What cannot be read counts.
+/// Whether a path is or contains more than directories, such as a file system's `lost+found`. What
+/// cannot be read counts.
 fn holds_file(directory: &Path, except: Option<&Path>) -> bool {
     let is_empty = |entry: io::Result<std::fs::DirEntry>| {
         entry.is_ok_and(|entry| {
@@ -447,7 +452,8 @@ impl NewMember<'_> {
         database.begin_log(&then, restore_id)?;
         self.write_log(disk, restore_id)?;
         let written = database.path();
-        // Opened before the other one is closed: the kernel may forget a failed write of a file that nobody has open.
+        // Opened before the other one is closed: the kernel may forget a failed write of a file
+        // that nobody has open.
         let file = disk.open(&written, Access::Write);
         let file = file.map_err(|error| path_error("open", &written, &error))?;
         database.close()?;
@@ -458,7 +464,8 @@ impl NewMember<'_> {
         Ok(())
     }
 
-    /// The restore ID of a replayed state. Without later entries, it equals that of the snapshot file.
+    /// The restore ID of a replayed state. Without later entries, it equals that of the snapshot
+    /// file.
     fn replayed_id(&self, state: &Frozen, unchanged: Option<&File>) -> Result<RestoreId, BoxError> {
         match unchanged {
             Some(snapshot) => restore_id::of(snapshot, self.bumped.revision, self.disable_auth),

@@ -1,11 +1,12 @@
 //! Creates the data directory of a new member from a snapshot.
 //!
-//! Keys, leases, users and alarms come from the snapshot; the cluster is new. The directory is for this server or, with
-//! `--format=go`, for upstream etcd.
+//! Keys, leases, users and alarms come from the snapshot; the cluster is new. The directory is for
+//! this server or, with `--format=go`, for upstream etcd.
 //!
-//! Until the last step, which gives the database its name, no etcd can start from the directory, because it is marked
-//! as [`Unfinished`](etcd_storage::store::Unfinished). A failed or interrupted restore therefore never results in an
-//! empty cluster that looks healthy. Unlike etcd's restore, it can be repeated and leaves nothing else behind if it fails.
+//! Until the last step, which gives the database its name, no etcd can start from the directory,
+//! because it is marked as [`Unfinished`](etcd_storage::store::Unfinished). A failed or interrupted
+//! restore therefore never results in an empty cluster that looks healthy. Unlike etcd's restore,
+//! it can be repeated and leaves nothing else behind if it fails.
 
 mod check;
 mod command;

@@ -61,7 +61,8 @@ pub struct RestoreOptions {
 /// What the other members need to restore exactly the same state.
 #[derive(Debug)]
 pub struct RestoreResult {
-    /// Names that state whatever the time is, and whatever is added to the archive. It contains no secrets.
+    /// Names that state whatever the time is, and whatever is added to the archive. It contains no
+    /// secrets.
     pub point: RestorePoint,
     /// What was added to the revision.
     pub revision_bump: u64,

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use crate::PROGRAM;
 use etcd_cli::{Path, Program};
 
-/// The flags that etcd lacks. Before you add one, compare it with every other flag of its command, and declare the pointless
-/// combinations with `Flag::needing` and `Flag::excluding`.
+/// The flags that etcd lacks. Before you add one, compare it with every other flag of its command,
+/// and declare the pointless combinations with `Flag::needing` and `Flag::excluding`.
 const REVIEWED: &str = "\
 etcdctl defrag: data-dir
 etcdctl get: tree decode

@@ -1,6 +1,8 @@
-//! The model of a claim: a member, a copy of its disk from any moment, and `etcd cluster recover`, around the real [`Tokens`].
+//! The model of a claim: a member, a copy of its disk from any moment, and `etcd cluster recover`,
+//! around the real [`Tokens`].
 //!
-//! Each access to the disk or the store is a step. Any process may crash between two, and its write may arrive afterwards.
+//! Each access to the disk or the store is a step. Any process may crash between two, and its write
+//! may arrive afterwards.
 
 use stateright::{Checker, Model, Property};
 

@@ -1,10 +1,13 @@
-//! Raft with etcd's membership changes, reduced to what the witness interacts with, around the real [`WitnessProxy`].
+//! Raft with etcd's membership changes, reduced to what the witness interacts with, around the real
+//! [`WitnessProxy`].
 //!
-//! A message between members is delivered together with its response, or not at all, which covers partitions. Requests to the
-//! store take separate steps, so they can be delayed, lost, or take effect after their timeout or their sender's crash.
+//! A message between members is delivered together with its response, or not at all, which covers
+//! partitions. Requests to the store take separate steps, so they can be delayed, lost, or take
+//! effect after their timeout or their sender's crash.
 //!
-//! A copy of the first member runs beside it under the same ID, and each message may reach either. Its claim is lost from the start:
-//! `claims.rs` shows that a renewal has that effect, and nothing detects a copy before one.
+//! A copy of the first member runs beside it under the same ID, and each message may reach either.
+//! Its claim is lost from the start: `claims.rs` shows that a renewal has that effect, and nothing
+//! detects a copy before one.
 
 use crate::*;
 
@@ -100,7 +103,8 @@ pub(super) struct Member {
 pub(super) struct Cluster {
     pub(super) members: [Member; 3],
     pub(super) record: Record,
-    /// A swap that is still on its way although its sender has given up. Of all those with one condition, only one can succeed.
+    /// A swap that is still on its way although its sender has given up. Of all those with one
+    /// condition, only one can succeed.
     pub(super) delayed: Option<Record>,
     /// The voters before the first membership change.
     pub(super) initial: u8,
@@ -350,7 +354,8 @@ impl Cluster {
         }
     }
 
-    /// The commit index is written lazily. Only a later membership change proves that one is committed.
+    /// The commit index is written lazily. Only a later membership change proves that one is
+    /// committed.
     pub(super) fn restart(&mut self, at: usize) {
         // For the others, waiting for the check is only a delay.
         let proxy = if self.is_copy(at) {
@@ -365,7 +370,8 @@ impl Cluster {
         self.follow(at, 0);
     }
 
-    /// Sends the next request. A read is executed at once: the proxy uses its result arbitrarily late anyway.
+    /// Sends the next request. A read is executed at once: the proxy uses its result arbitrarily
+    /// late anyway.
     pub(super) fn ask_store(&mut self, at: usize, is_alone: bool) {
         let view = self.view(at, is_alone);
         match self.members[at].proxy.next_request(&view) {
@@ -396,7 +402,8 @@ impl Cluster {
         }
     }
 
-    /// `is_delayed`: the swap is not lost. This also stands for one that its sender's crash abandons.
+    /// `is_delayed`: the swap is not lost. This also stands for one that its sender's crash
+    /// abandons.
     pub(super) fn time_out(&mut self, at: usize, is_delayed: bool) {
         if let Some((record, false)) = self.members[at].swap.take()
             && is_delayed
@@ -406,7 +413,8 @@ impl Cluster {
         self.respond(at, StoreResponse::Unknown);
     }
 
-    /// Fails the swaps whose condition can no longer hold. Waiting for that response would only keep their senders from acting.
+    /// Fails the swaps whose condition can no longer hold. Waiting for that response would only
+    /// keep their senders from acting.
     pub(super) fn fail_outdated_swaps(&mut self) {
         for at in 0..3 {
             if matches!(self.members[at].swap, Some((it, false)) if it.serial <= self.record.serial)
@@ -416,7 +424,8 @@ impl Cluster {
         }
     }
 
-    /// `etcd cluster recover` on either host. Its member leaves, which the model covers by not scheduling it.
+    /// `etcd cluster recover` on either host. Its member leaves, which the model covers by not
+    /// scheduling it.
     pub(super) fn revoke(&mut self) {
         self.compare_and_swap(self.record.revoked());
     }

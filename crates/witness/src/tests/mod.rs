@@ -131,7 +131,8 @@ fn holds_after(steps: &[Step], property: &'static str, fault: Option<Fault>) -> 
     (model.property(property).condition)(&model, &cluster)
 }
 
-/// Each counterexample is within the bounds of the full check, and is replayed because a search takes minutes.
+/// Each counterexample is within the bounds of the full check, and is replayed because a search
+/// takes minutes.
 #[test]
 fn each_planted_fault_violates_a_property() {
     use Step::*;

@@ -168,7 +168,8 @@ impl Model for Check {
                     confirming_alone(cluster).filter(|at| cluster.has_committed_in_term(*at));
                 readers.all(|at| cluster.members[at].commit == cluster.committed.len)
             }),
-            // A new leader restarts all TTLs, and a renewal is only acknowledged after a quorum's confirmation (ADR 41).
+            // A new leader restarts all TTLs, and a renewal is only acknowledged after a quorum's
+            // confirmation (ADR 41).
             Property::always("no lease is cut short", |_, cluster: &Cluster| {
                 let later =
                     |at: usize| &cluster.leaders[usize::from(cluster.members[at].term) + 1..];
@@ -214,7 +215,8 @@ impl Model for Check {
                     let leaders = cluster.members.iter().zip(1..);
                     let mut leaders = leaders.filter(|(it, _)| it.role == Role::Leader);
                     leaders.all(|(leader, id)| {
-                        // Any committed entry may be the last that a follower knows to be committed.
+                        // Any committed entry may be the last that a follower knows to be
+                        // committed.
                         let committed = &cluster.committed;
                         let mut entries = (1..=committed.len).map(|len| committed.id(len));
                         !entries.any(|it| cluster.record.lacks(id, leader.term.into(), it))
@@ -271,7 +273,8 @@ fn confirming_alone(cluster: &Cluster) -> impl Iterator<Item = usize> {
     })
 }
 
-/// A leader that would report two copies and a witness, and its follower, if they have applied the same entries.
+/// A leader that would report two copies and a witness, and its follower, if they have applied the
+/// same entries.
 fn healthy_pair(cluster: &Cluster) -> Option<[usize; 2]> {
     let mut pairs = (0..3).flat_map(|leader| (0..3).map(move |follower| [leader, follower]));
     pairs.find(|&[at, other]| {

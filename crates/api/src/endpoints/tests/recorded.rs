@@ -65,7 +65,8 @@ impl<'a> Recorded<'a> {
     }
 }
 
-/// Decodes a body that the recording script printed as a Python literal because of control characters.
+/// Decodes a body that the recording script printed as a Python literal because of control
+/// characters.
 fn unquoted(text: &str) -> Vec<u8> {
     let Some(inside) = text
         .strip_prefix('\'')

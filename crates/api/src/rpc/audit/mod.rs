@@ -55,7 +55,8 @@ pub struct Audit {
     sink: AuditSink,
 }
 
-/// A call in progress. If it is dropped, its client has gone or its deadline has expired, and a write may still be applied.
+/// A call in progress. If it is dropped, its client has gone or its deadline has expired, and a
+/// write may still be applied.
 pub(super) struct Auditing<'a> {
     audit: &'a Audit,
     meter: &'a Meter,
@@ -132,8 +133,8 @@ impl Drop for Auditing<'_> {
     }
 }
 
-/// Whether a status is an authentication or authorization failure. Matches by text, because the lock services and several of
-/// etcd's errors have no specific code.
+/// Whether a status is an authentication or authorization failure. Matches by text, because the
+/// lock services and several of etcd's errors have no specific code.
 fn is_denial(status: &Status, is_user_missing: bool) -> bool {
     use AuthError::{
         Failed, InvalidToken, NoPasswordUser, OldRevision, PermissionDenied, UserEmpty,

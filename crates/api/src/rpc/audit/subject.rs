@@ -1,4 +1,5 @@
-//! What each request is about. Fields are named one by one, so that no value or password can get into a record.
+//! What each request is about. Fields are named one by one, so that no value or password can get
+//! into a record.
 
 use std::borrow::Cow;
 
@@ -32,7 +33,8 @@ pub(in crate::rpc) struct Subject {
     pub(super) may_touch_any_key: bool,
     pub(super) lease: i64,
     pub(super) details: Vec<(&'static str, String)>,
-    /// The branch that contains each transaction, in the order of the request; `None` for the outer one.
+    /// The branch that contains each transaction, in the order of the request; `None` for the outer
+    /// one.
     txns: Vec<Option<Branch>>,
     /// The branches that ran, if one of them is nested.
     pub(super) branches: Vec<String>,
@@ -196,7 +198,8 @@ impl Subject {
         }
     }
 
-    /// Marks what has run, given the outcome of each transaction that has, in the order of the request.
+    /// Marks what has run, given the outcome of each transaction that has, in the order of the
+    /// request.
     pub(super) fn resolve(&mut self, outcomes: &[bool]) {
         let mut outcomes = outcomes.iter().copied();
         let mut taken: Vec<Option<(bool, Cow<'static, str>)>> = Vec::with_capacity(self.txns.len());

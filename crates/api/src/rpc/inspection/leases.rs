@@ -35,7 +35,8 @@ impl Server {
         if request.by_keys {
             all.sort_by_key(|lease| (std::cmp::Reverse(lease.keys), lease.id))
         } else {
-            // Only the leader knows about renewals. Elsewhere, those come first that need most of them.
+            // Only the leader knows about renewals. Elsewhere, those come first that need most of
+            // them.
             all.sort_by_cached_key(|lease| {
                 let left = self
                     .node

@@ -1,7 +1,7 @@
 //! The Inspection service, which etcd does not have: what `etcdctl usage` and the console show.
 //!
-//! It serves this member's local state and reveals nothing that callers could not read otherwise. Expensive requests
-//! run in steps on the threads for long reads.
+//! It serves this member's local state and reveals nothing that callers could not read otherwise.
+//! Expensive requests run in steps on the threads for long reads.
 
 mod leases;
 mod revision_at;

@@ -1,4 +1,5 @@
-//! `Inspection/RevisionAt`: feeds a [`RevisionSearch`] from history and log, in steps on the threads for long reads.
+//! `Inspection/RevisionAt`: feeds a [`RevisionSearch`] from history and log, in steps on the
+//! threads for long reads.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use etcd_member::node::LongRead;
 const SPANS_MAX: usize = 1024;
 /// Size of the entries read in one step.
 const STEP_BYTES: usize = 1 << 20;
-/// A follower may apply entries before they are in its own log files: how long and how often to wait for them.
+/// A follower may apply entries before they are in its own log files: how long and how often to
+/// wait for them.
 const LOG_PAUSE: Duration = Duration::from_millis(20);
 const LOG_PAUSES_MAX: u32 = 50;
 

@@ -1,13 +1,15 @@
 //! Finds the revision that corresponds to a given time for a set of keys.
 //!
-//! History has revisions but no times; log entries have times but no revisions, and not every entry results in one. The
-//! member's recorded revision timestamps give a window around the time, a few seconds or minutes long. Within it, the
-//! changes of the keys are matched with the entries that could have caused them, once as early and once as late as
-//! their order permits. The true entry lies between the two, which bounds the time of each change; usually they are the
-//! same entry. Where the log no longer has the window, or its entries have no times, those timestamps are the only
-//! bounds.
+//! History has revisions but no times; log entries have times but no revisions, and not every entry
+//! results in one. The member's recorded revision timestamps give a window around the time, a few
+//! seconds or minutes long. Within it, the changes of the keys are matched with the entries that
+//! could have caused them, once as early and once as late as their order permits. The true entry
+//! lies between the two, which bounds the time of each change; usually they are the same entry.
+//! Where the log no longer has the window, or its entries have no times, those timestamps are the
+//! only bounds.
 //!
-//! Deliberately absent: bookkeeping on the write path, and any guess. A change whose bounds include the time is undecided.
+//! Deliberately absent: bookkeeping on the write path, and any guess. A change whose bounds include
+//! the time is undecided.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -25,7 +27,8 @@ use etcd_core::mvcc::{KeyRange, MvccError, PastChange, RangeEnd, View};
 
 /// How far the times of entries may be out of order at the edges of the window.
 const MARGIN_MILLISECONDS: i64 = 1000;
-/// Number of revisions, and of logged operations, kept in memory. Beyond that, the revision timestamps are the only bounds.
+/// Number of revisions, and of logged operations, kept in memory. Beyond that, the revision
+/// timestamps are the only bounds.
 const ITEMS_MAX: usize = 500_000;
 /// Number of changes read from history in one step.
 const STEP_CHANGES: usize = 1000;
@@ -34,7 +37,8 @@ const UNDECIDED_MAX: usize = 20;
 /// The upper bound of an unknown time.
 const UNBOUNDED: i64 = i64::MAX;
 
-/// One change that stands for its revision. Keys and values of puts are hashed: a collision only widens bounds.
+/// One change that stands for its revision. Keys and values of puts are hashed: a collision only
+/// widens bounds.
 enum SampledChange {
     Put { key: u64, value: u64 },
     Delete { key: Box<[u8]>, lease: i64 },
@@ -76,7 +80,8 @@ impl Proposed {
     }
 }
 
-/// See the module documentation. Call `read_history` until it is done, `read_entry` while it asks, then `finish`.
+/// See the module documentation. Call `read_history` until it is done, `read_entry` while it asks,
+/// then `finish`.
 pub(super) struct RevisionSearch {
     view: View,
     spans: Vec<KeySpan>,
@@ -332,7 +337,8 @@ impl RevisionSearch {
         let Some(matches) = self.matches() else {
             return (compacted_latest, changes);
         };
-        // Entries before a change cannot be later than it, nor those after it earlier, whatever their clocks say.
+        // Entries before a change cannot be later than it, nor those after it earlier, whatever
+        // their clocks say.
         let times = self.proposed.iter().map(|proposed| proposed.time);
         let known = |time| if time == 0 { UNBOUNDED } else { time };
         let latest = running(times.clone().map(known), i64::max);
@@ -357,8 +363,9 @@ impl RevisionSearch {
         (compacted_latest, changes)
     }
 
-    /// For each sampled change in the part of the window that was read from the log, the first and the last entry that can be
-    /// its cause. `None`: the log was not read to the end, or does not fit.
+    /// For each sampled change in the part of the window that was read from the log, the first and
+    /// the last entry that can be its cause. `None`: the log was not read to the end, or does not
+    /// fit.
     fn matches(&self) -> Option<Vec<(usize, usize)>> {
         if self.next_index <= self.last_index {
             return None;
@@ -396,7 +403,8 @@ fn upper_bound(mark: &RevisionTime) -> Option<i64> {
     [mark.time, mark.observed].into_iter().find(|it| *it != 0)
 }
 
-/// The revision timestamps around a time; never empty. If the clock was set back, it spans every pass over that time.
+/// The revision timestamps around a time; never empty. If the clock was set back, it spans every
+/// pass over that time.
 fn window(marks: &[RevisionTime], time: i64) -> Vec<RevisionTime> {
     let empty_store = RevisionTime {
         revision: 1,
@@ -436,7 +444,8 @@ mod tests {
 
     const START: i64 = 1_000_000;
 
-    /// A member's history, log and revision timestamps, and the true time of each change under `/a/`.
+    /// A member's history, log and revision timestamps, and the true time of each change under
+    /// `/a/`.
     struct Past {
         mvcc: Mvcc,
         log: Vec<Request>,
@@ -446,7 +455,8 @@ mod tests {
     }
 
     impl Past {
-        /// Generates a random history. In a plain one, every request succeeds, has its time and puts a value of its own.
+        /// Generates a random history. In a plain one, every request succeeds, has its time and
+        /// puts a value of its own.
         fn random(random: &mut StdRng, is_plain: bool) -> Self {
             let mut past = Self {
                 mvcc: Mvcc::new(Values::new(None, 1, 0)),

@@ -1,5 +1,6 @@
-//! Changes of users, roles and permissions: what they do to the revision, to tokens and to open watches. The last sections
-//! recorded from etcd (`tests/golden/permissions.txt`) are made again and compared line by line.
+//! Changes of users, roles and permissions: what they do to the revision, to tokens and to open
+//! watches. The last sections recorded from etcd (`tests/golden/permissions.txt`) are made again
+//! and compared line by line.
 
 use std::path::Path;
 use std::sync::LazyLock;

@@ -1,4 +1,5 @@
-//! One client's expensive requests, and what others can do meanwhile. The apply thread is held to stand in for a slow entry.
+//! One client's expensive requests, and what others can do meanwhile. The apply thread is held to
+//! stand in for a slow entry.
 
 use std::pin::pin;
 use std::sync::mpsc;
@@ -225,7 +226,8 @@ fn the_ranges_of_a_write_are_read_afterwards_and_survive_a_compaction() {
         );
         let mut call = pin!(world.call::<_, TxnResponse>("/etcdserverpb.KV/Txn", &txn));
         assert!(poll!(&mut call).is_pending());
-        // The call is not polled, so only the apply thread can have told the compaction what to retain.
+        // The call is not polled, so only the apply thread can have told the compaction what to
+        // retain.
         assert_eq!(world.put("later", "").await, revision + 1);
         let compaction = CompactionRequest {
             revision: revision + 1,

@@ -175,7 +175,8 @@ fn a_winner_takes_its_key_back_from_a_repetition() {
 
 #[test]
 fn two_thousand_waiters_can_cancel_at_once() {
-    // The request timeout and the minimum TTL follow from it. Neither may expire on a slow machine, so only `make lock` keeps them.
+    // The request timeout and the minimum TTL follow from it. Neither may expire on a slow machine,
+    // so only `make lock` keeps them.
     let timeouts = |settings: &mut Settings| {
         if std::env::var_os("LOCK_DEFAULT_TIMEOUTS").is_none() {
             settings.election_timeout = 10 * WAIT_MAX;

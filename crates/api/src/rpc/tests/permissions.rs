@@ -1,5 +1,5 @@
-//! Permissions: all kinds of users try every request, and the results must match those recorded from etcd
-//! (`tests/golden/permissions.txt`).
+//! Permissions: all kinds of users try every request, and the results must match those recorded
+//! from etcd (`tests/golden/permissions.txt`).
 
 use bytes::Bytes;
 
@@ -370,7 +370,8 @@ fn call(label: &str, user: &str) -> (&'static str, Bytes) {
     }
 }
 
-/// The method and request of a row for the Lock and Election services, whose queues hold at most a leader.
+/// The method and request of a row for the Lock and Election services, whose queues hold at most a
+/// leader.
 async fn lock_call(world: &TestMember, root: &User, label: &str) -> (&'static str, Bytes) {
     for (key, range_end) in [("k1/", "k10"), ("z/", "z0")] {
         let delete = DeleteRangeRequest {

@@ -1,4 +1,5 @@
-//! Writes a delivery of events as responses. A large one is written in pieces, so that a stream holds no copy of it.
+//! Writes a delivery of events as responses. A large one is written in pieces, so that a stream
+//! holds no copy of it.
 
 use bytes::BufMut;
 use prost::encoding::{bool, int64, message};
@@ -16,7 +17,8 @@ const FRAGMENT_BYTES: usize = 2;
 
 pub(super) struct Writing {
     header: ResponseHeader,
-    /// The fields of the current response before its events. Consecutive parts usually share the first `header_bytes`.
+    /// The fields of the current response before its events. Consecutive parts usually share the
+    /// first `header_bytes`.
     head: Vec<u8>,
     header_bytes: usize,
     events: Events,
@@ -53,8 +55,9 @@ impl Writing {
         &self.events.fields[self.events.shares[share] as usize]
     }
 
-    /// Continues the current response, or begins the next. It is a fragment if its part exceeds `bytes_max` and the client supports
-    /// that. Returns the number of events in the response that it has begun.
+    /// Continues the current response, or begins the next. It is a fragment if its part exceeds
+    /// `bytes_max` and the client supports that. Returns the number of events in the response that
+    /// it has begun.
     pub(super) fn write_some(&mut self, out: &mut Outgoing, bytes_max: usize) -> usize {
         if self.share < self.response_end {
             self.offset += out.append(&self.field(self.share)[self.offset..]);

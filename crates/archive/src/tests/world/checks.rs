@@ -141,7 +141,8 @@ impl World {
             else {
                 continue;
             };
-            // An archiver that lags may collide with a clone's at any time, and finds out with its next audit.
+            // An archiver that lags may collide with a clone's at any time, and finds out with its
+            // next audit.
             let is_settled =
                 !self.has_clone && time > self.disturbed + 2 * AUDIT.as_millis() as i64;
             if !report.error.is_empty() || !is_settled {
@@ -201,7 +202,8 @@ impl World {
                 "the state of site {site} is not in the archive"
             );
         }
-        // Without `--timeline`, the latest state is that of the only cluster, or the target is ambiguous.
+        // Without `--timeline`, the latest state is that of the only cluster, or the target is
+        // ambiguous.
         let latest = archive
             .recover::<Model>(&wanted(Target::Latest, None), self.scratch.path())
             .await;

@@ -1,4 +1,5 @@
-//! A year of one cluster, whose hosts have different retention settings, releases and keys, and join, leave and lag.
+//! A year of one cluster, whose hosts have different retention settings, releases and keys, and
+//! join, leave and lag.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +90,8 @@ impl Year {
         sleep(Duration::from_secs(12)).await;
     }
 
-    /// Its archiver leaves no record. A host of this release joins with the defaults while the archive is young, and later takes over.
+    /// Its archiver leaves no record. A host of this release joins with the defaults while the
+    /// archive is young, and later takes over.
     async fn run_earlier_release(&mut self) {
         self.reach("earlier release");
         self.world.processes[0].retention = None;
@@ -234,7 +236,8 @@ impl Year {
         })
     }
 
-    /// The member's data grows until the archive has three quarters of the disk. Later the operator enlarges it.
+    /// The member's data grows until the archive has three quarters of the disk. Later the operator
+    /// enlarges it.
     async fn fill_disk(&mut self) {
         self.reach("full disk");
         let shared = self.world.store.shared.clone();
@@ -269,7 +272,8 @@ impl Year {
         assert!(!self.reports_error("keeps growing"));
     }
 
-    /// Once the archivers have audited the archive, each key that a listing calls current restores the latest state alone.
+    /// Once the archivers have audited the archive, each key that a listing calls current restores
+    /// the latest state alone.
     async fn check_keys(&mut self) {
         for _ in 0..2 {
             advance(AUDIT).await;

@@ -12,7 +12,8 @@ use crate::disk::{BLOCK_BYTES, SECTOR_BYTES};
 pub(super) enum Survival {
     Nothing,
     Everything,
-    /// The probability of each sector, size and directory to survive in its latest state rather than an older one.
+    /// The probability of each sector, size and directory to survive in its latest state rather
+    /// than an older one.
     Some(f64),
 }
 

@@ -1,12 +1,14 @@
 //! An in-memory disk that can lose power.
 //!
-//! It keeps durable state separate from unsynced changes. [`SimulatedDisk::crash`] decides from a seed which changes
-//! survive: each sector has one of its contents since the last sync, each file one of its sizes, each directory one of
-//! its states. A disk that writes sectors atomically and honours syncs cannot do anything else, so a program that
-//! survives every seed also survives real file systems, which are more orderly.
+//! It keeps durable state separate from unsynced changes. [`SimulatedDisk::crash`] decides from a
+//! seed which changes survive: each sector has one of its contents since the last sync, each file
+//! one of its sizes, each directory one of its states. A disk that writes sectors atomically and
+//! honours syncs cannot do anything else, so a program that survives every seed also survives real
+//! file systems, which are more orderly.
 //!
-//! Calls are counted, and the n-th can be made to fail ([`SimulatedDisk::fail_after`]) or to be the last one before a
-//! power failure. There are no threads and no clock; the same seed always yields the same disk.
+//! Calls are counted, and the n-th can be made to fail ([`SimulatedDisk::fail_after`]) or to be the
+//! last one before a power failure. There are no threads and no clock; the same seed always yields
+//! the same disk.
 //!
 //! Deliberately absent: hard links, renames between directories, permissions.
 
@@ -93,8 +95,8 @@ impl SimulatedDisk {
         self.0.lock().fault = None;
     }
 
-    /// Cuts the power and restores it: open files become unusable, locks are released, and `seed` decides which
-    /// unsynced changes survive.
+    /// Cuts the power and restores it: open files become unusable, locks are released, and `seed`
+    /// decides which unsynced changes survive.
     pub fn crash(&self, seed: u64) {
         let mut machine = self.0.lock();
         let mut random = SmallRng::seed_from_u64(seed);
@@ -105,7 +107,8 @@ impl SimulatedDisk {
         machine.fault = None;
     }
 
-    /// An independent copy of the disk, including unsynced changes, without open files or pending faults.
+    /// An independent copy of the disk, including unsynced changes, without open files or pending
+    /// faults.
     pub fn fork(&self) -> Self {
         let mut machine = self.0.lock().clone();
         machine.fault = None;
@@ -133,8 +136,8 @@ impl SimulatedDisk {
         machine.tree.sync_parent(path)
     }
 
-    /// Makes reads of the block at `offset` fail with `EIO` until it is overwritten. If it `is_cached`, only those that bypass the page
-    /// cache fail before the next crash.
+    /// Makes reads of the block at `offset` fail with `EIO` until it is overwritten. If it
+    /// `is_cached`, only those that bypass the page cache fail before the next crash.
     pub fn make_unreadable(&self, path: &Path, offset: u64, is_cached: bool) -> io::Result<()> {
         let mut machine = self.0.lock();
         let id = machine.tree.find(path)?;
@@ -350,8 +353,8 @@ impl Drop for SimulatedFile {
     }
 }
 
-/// The part of a failing write that is still done: everything in a power failure, since the crash decides what
-/// survives, otherwise half, up to a sector boundary as on a full disk.
+/// The part of a failing write that is still done: everything in a power failure, since the crash
+/// decides what survives, otherwise half, up to a sector boundary as on a full disk.
 fn done_before(fault: Fault, offset: u64, bytes: &[u8]) -> &[u8] {
     let half = offset + bytes.len() as u64 / 2;
     let end = (half - half % super::SECTOR_BYTES).saturating_sub(offset) as usize;

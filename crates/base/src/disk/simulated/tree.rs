@@ -189,7 +189,8 @@ impl Tree {
                 names.insert(new, id);
             });
         }
-        // Directories survive a power failure independently here, so only a durable rename between two is atomic.
+        // Directories survive a power failure independently here, so only a durable rename between
+        // two is atomic.
         self.change_names(other, |names| {
             names.insert(new, id);
         })?;

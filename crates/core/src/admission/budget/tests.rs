@@ -27,8 +27,8 @@ fn holder(connection: usize) -> Holder<usize, usize> {
 enum Event {
     /// Several calls of a connection, with their size. A request is followed by a response.
     Calls(usize, usize, Purpose, u64),
-    /// The client neither sends nor reads, and may never resume. With `true`, its socket is full, which pins the memory of
-    /// cancelled calls.
+    /// The client neither sends nor reads, and may never resume. With `true`, its socket is full,
+    /// which pins the memory of cancelled calls.
     Stop(usize, bool),
     /// The client makes progress, but never finishes.
     SlowDown(usize),

@@ -1,8 +1,9 @@
 //! Backpressure from the disk and the state machine (ADR 48).
 //!
-//! While its backlog is full, a leader appends no proposals, and a follower drops the entries of appends without a response.
-//! A rejection would make the leader repeat them at once. When half of the backlog is left, the follower responds, so that
-//! new entries arrive before it runs out of work. Any leader sees only lost and delayed messages.
+//! While its backlog is full, a leader appends no proposals, and a follower drops the entries of
+//! appends without a response. A rejection would make the leader repeat them at once. When half of
+//! the backlog is left, the follower responds, so that new entries arrive before it runs out of
+//! work. Any leader sees only lost and delayed messages.
 
 use raft_proto::eraftpb::{Message, MessageType};
 
@@ -12,8 +13,8 @@ use crate::raft::output::Role;
 use crate::raft::validate::Rejected;
 
 impl Core {
-    /// Always falls to 0 without any message. Uncommitted entries alone do not count once they are on disk: it may take
-    /// another append to commit or replace them.
+    /// Always falls to 0 without any message. Uncommitted entries alone do not count once they are
+    /// on disk: it may take another append to commit or replace them.
     fn backlog_bytes(&self) -> u64 {
         let is_applying = self.applied < self.node.committed();
         let unapplied = if is_applying {

@@ -1,13 +1,16 @@
-//! Followers that are behind: which part of the log is kept for them, reading it from disk, and snapshots.
+//! Followers that are behind: which part of the log is kept for them, reading it from disk, and
+//! snapshots.
 //!
-//! Replaying entries is cheaper than a snapshot, up to a point. So a leader keeps the log for a member that makes progress,
-//! up to a multiple of the database, and less for one that does not. Entries that have left memory are requested as a
-//! [`Fetch`], and offered to `raft` only while the response is handled.
+//! Replaying entries is cheaper than a snapshot, up to a point. So a leader keeps the log for a
+//! member that makes progress, up to a multiple of the database, and less for one that does not.
+//! Entries that have left memory are requested as a [`Fetch`], and offered to `raft` only while the
+//! response is handled.
 //!
 //! Invariants:
 //! - Only applied entries are dropped from the log.
 //! - A snapshot is only sent if it is of an applied index, and the log continues it.
-//! - Beyond the configured minimum, entries are kept only while the disk has room. Otherwise the member gets a snapshot.
+//! - Beyond the configured minimum, entries are kept only while the disk has room. Otherwise the
+//!   member gets a snapshot.
 
 use etcd_witness::is_witness;
 use raft_proto::eraftpb::{Entry, Snapshot};
@@ -23,12 +26,13 @@ use etcd_base::fault::{Fault, is_planted};
 const UPSTREAM_ENTRIES_MIN: u64 = 100;
 /// A member is absent after this many election timeouts without a response.
 const SILENT_ELECTIONS_MAX: usize = 2;
-/// A member that acknowledges nothing for this many election timeouts makes no progress. Installing a snapshot, a
-/// restart, or applying a full backlog can each take minutes.
+/// A member that acknowledges nothing for this many election timeouts makes no progress. Installing
+/// a snapshot, a restart, or applying a full backlog can each take minutes.
 const STALLED_ELECTIONS_MAX: usize = 300;
 /// The log that is kept for a member is at most this multiple of the database, or `lag_bytes_max`.
 const LAG_DATABASES_MAX: u64 = 4;
-/// Applied entries that every member keeps in memory, so that it need not read the WAL if it becomes the leader.
+/// Applied entries that every member keeps in memory, so that it need not read the WAL if it
+/// becomes the leader.
 const RECENT_LOG_BYTES: u64 = 1 << 20;
 
 impl Core {
@@ -55,9 +59,10 @@ impl Core {
         self.node.report_snapshot(id, is_delivered);
     }
 
-    /// Responds to `Output::snapshots_wanted` with a snapshot at an applied index for member `to`, or with none if it
-    /// could not be created. Returns whether the next output contains the message; it does not if the snapshot is no
-    /// longer needed, or is older than the start of the log.
+    /// Responds to `Output::snapshots_wanted` with a snapshot at an applied index for member `to`,
+    /// or with none if it could not be created. Returns whether the next output contains the
+    /// message; it does not if the snapshot is no longer needed, or is older than the start of the
+    /// log.
     pub fn offer_snapshot(&mut self, to: u64, snapshot: Option<Snapshot>) -> bool {
         self.catch_up.snapshots_asked.remove(&to);
         let Some(snapshot) = snapshot else {
@@ -111,8 +116,8 @@ impl Core {
         }
     }
 
-    /// Records a durable checkpoint at `index`. Returns the index after which other members still need the log;
-    /// everything up to it may be removed from disk.
+    /// Records a durable checkpoint at `index`. Returns the index after which other members still
+    /// need the log; everything up to it may be removed from disk.
     pub fn checkpointed(&mut self, index: u64) -> u64 {
         let mut kept_behind = index
             .saturating_sub(self.config.catch_up_entries)
@@ -128,8 +133,9 @@ impl Core {
         self.compact_log(kept_behind, absent_bytes_max)
     }
 
-    /// Drops entries that would stop a new etcd member, which then gets a snapshot. It judges an added learner by its current
-    /// `--max-learners`, so that entry is served no longer than in etcd. After a downgrade, it panics at the former version.
+    /// Drops entries that would stop a new etcd member, which then gets a snapshot. It judges an
+    /// added learner by its current `--max-learners`, so that entry is served no longer than in
+    /// etcd. After a downgrade, it panics at the former version.
     pub(super) fn expire_entries(&mut self) {
         let (log, applied) = (self.node.log(), self.node.applied());
         let expired = applied
@@ -141,8 +147,9 @@ impl Core {
         }
     }
 
-    /// Drops the entries up to `kept_behind`, except those that other members need and the disk has room for. One that makes
-    /// no progress may need up to `absent_bytes_max`. Returns the last one dropped.
+    /// Drops the entries up to `kept_behind`, except those that other members need and the disk has
+    /// room for. One that makes no progress may need up to `absent_bytes_max`. Returns the last one
+    /// dropped.
     fn compact_log(&mut self, kept_behind: u64, absent_bytes_max: u64) -> u64 {
         let (node, log) = (&self.node, self.node.log());
         let log_bytes = log.bytes_between(0, log.last_index());
@@ -167,7 +174,8 @@ impl Core {
                 }
                 continue;
             }
-            // A member that is further behind is slower than the writes, and snapshots serve it better.
+            // A member that is further behind is slower than the writes, and snapshots serve it
+            // better.
             let mut lag_bytes = LAG_DATABASES_MAX * space.database_bytes;
             if !follower.is_joining {
                 lag_bytes = lag_bytes.min(space.beside_defragmentation(log_bytes))
@@ -209,8 +217,8 @@ impl Core {
         (position, is_served && !is_stalled)
     }
 
-    /// Responds to `Output::fetches` with the requested entries, or the first of them; none if they are no longer on
-    /// disk.
+    /// Responds to `Output::fetches` with the requested entries, or the first of them; none if they
+    /// are no longer on disk.
     pub fn fetched(&mut self, fetch: &Fetch, entries: Vec<Entry>) {
         self.catch_up.fetching.remove(&fetch.first);
         let Some(last) = entries.last().map(|entry| entry.index) else {

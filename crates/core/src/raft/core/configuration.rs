@@ -1,7 +1,7 @@
 //! Raft's configuration follows the state machine's membership, which is its only source (ADR 48).
 //!
-//! A change takes effect only once a commit index that covers it is durable. A removed member stops for good, so a
-//! member that forgot the commit in a crash could need its vote and never get it.
+//! A change takes effect only once a commit index that covers it is durable. A removed member stops
+//! for good, so a member that forgot the commit in a crash could need its vote and never get it.
 
 use raft_proto::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry};
 
@@ -11,8 +11,9 @@ use crate::raft::output::{Output, Role};
 use etcd_base::fault::{Fault, is_planted};
 
 impl Core {
-    /// Adopts the voters and learners, sorted by ID, as of the applied entry `index`. Call it before that index is reported as
-    /// applied. It has no effect if raft has already restored a later snapshot.
+    /// Adopts the voters and learners, sorted by ID, as of the applied entry `index`. Call it
+    /// before that index is reported as applied. It has no effect if raft has already restored a
+    /// later snapshot.
     ///
     /// # Errors
     /// Raft cannot have this configuration. The member must stop.
@@ -52,7 +53,8 @@ impl Core {
         !is_conf_change(entry) || entry.index <= self.writes.persisted_commit()
     }
 
-    /// The withheld and the newly `committed` entries, up to the first change whose commit is not durable.
+    /// The withheld and the newly `committed` entries, up to the first change whose commit is not
+    /// durable.
     pub(super) fn take_deliverable(&mut self, committed: Vec<Entry>) -> Vec<Entry> {
         if self.withheld.is_empty() && committed.iter().all(|it| self.can_deliver(it)) {
             return committed;
@@ -62,9 +64,10 @@ impl Core {
         self.withheld.drain(..count.count()).collect()
     }
 
-    /// Whether messages must wait until the commit index is durable, because it may cover a change that this leader of
-    /// two voters has not delivered. The other voter would apply its own removal and stop. With more voters, the rest
-    /// are a quorum, and heartbeats must not wait for the disk.
+    /// Whether messages must wait until the commit index is durable, because it may cover a change
+    /// that this leader of two voters has not delivered. The other voter would apply its own
+    /// removal and stop. With more voters, the rest are a quorum, and heartbeats must not wait for
+    /// the disk.
     pub(super) fn must_hide_commit(&self, output: &Output) -> bool {
         let node = &self.node;
         let delivered = output.committed.last().map(|it| it.index);

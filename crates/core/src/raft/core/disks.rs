@@ -44,7 +44,8 @@ impl Core {
                 self.campaign.count += u64::from(is_due && self.node.is_promotable());
                 self.node.tick();
             }
-            // Time continues, so that a campaign can start with the first tick after the disk has recovered.
+            // Time continues, so that a campaign can start with the first tick after the disk has
+            // recovered.
             (Role::Follower, _) => self.node.set_election_elapsed(elapsed + 1),
             // A candidate's time starts when its requests are sent, which is after its write.
             _ => {}

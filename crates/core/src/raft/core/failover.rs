@@ -19,8 +19,8 @@ use crate::raft::output::{Role, SoftState};
 const SUPPORT_TICKS: usize = 2;
 
 impl Core {
-    /// A death notice: all connections with this member are closed, and it refuses new ones. The notice may be false, and
-    /// must be repeated while it holds.
+    /// A death notice: all connections with this member are closed, and it refuses new ones. The
+    /// notice may be false, and must be repeated while it holds.
     pub fn report_dead(&mut self, id: u64) {
         self.report_unreachable(id);
         self.failover.deaths.insert(id, 0);
@@ -83,7 +83,8 @@ impl Core {
         if !self.config.pre_vote || !self.suspects(self.soft_state()) {
             return false;
         }
-        // If the others seemed dead as well, the fault is more likely in a proxy or firewall that they share.
+        // If the others seemed dead as well, the fault is more likely in a proxy or firewall that
+        // they share.
         let is_alive = |id: &u64| !self.failover.deaths.contains_key(id);
         let alive = node.members().map(|(id, _)| id).filter(is_alive);
         node.election_elapsed() >= self.config.election_ticks
@@ -179,7 +180,8 @@ impl Core {
         }
     }
 
-    /// If two candidates of one term split the vote, the better one tries again after [`SUPPORT_TICKS`] instead of a timeout.
+    /// If two candidates of one term split the vote, the better one tries again after
+    /// [`SUPPORT_TICKS`] instead of a timeout.
     pub(super) fn break_tie(&mut self, message: &Message) {
         let node = &self.node;
         if !self.config.pre_vote

@@ -1,10 +1,12 @@
-//! The invariants of a [`Core`], asserted for every output in all builds. The cost is linear in the size of the output.
+//! The invariants of a [`Core`], asserted for every output in all builds. The cost is linear in the
+//! size of the output.
 //!
 //! - Term and commit index never decrease, and a vote does not change within its term.
 //! - applied ≤ committed ≤ last index, and persisted ≤ last index.
 //! - Committed entries are delivered consecutively, and no write replaces one that was delivered.
 //! - A configuration change is delivered only once its commit is durable.
-//! - Writes are numbered in order, and a message that promises a term is sent only once that term is durable.
+//! - Writes are numbered in order, and a message that promises a term is sent only once that term
+//!   is durable.
 
 use raft_proto::eraftpb::{Entry, Message, MessageType};
 

@@ -1,7 +1,7 @@
 //! Decides whether the leader of a pair can count on its follower, or needs the witness (ADR 46).
 //!
-//! Every engagement costs the second copy, so a follower that responds and makes progress is waited for while clients can. No
-//! safety property depends on these decisions.
+//! Every engagement costs the second copy, so a follower that responds and makes progress is waited
+//! for while clients can. No safety property depends on these decisions.
 
 use etcd_witness::is_witness;
 use raft_proto::eraftpb::{Message, MessageType};
@@ -28,7 +28,8 @@ struct PartnerFacts {
     awaited_bytes: u64,
     /// The last verdict was not [`Partner::Present`].
     was_alone: bool,
-    /// It has what was committed half an election timeout ago, and that includes an entry of this term.
+    /// It has what was committed half an election timeout ago, and that includes an entry of this
+    /// term.
     is_caught_up: bool,
     /// It is known to lack entries of earlier terms, and the leader has committed none of its own.
     lacks_earlier_terms: bool,
@@ -44,7 +45,8 @@ enum Partner {
     Away,
 }
 
-/// Only time tells a slow disk from one that hangs, so the leader waits for as long as its clients can.
+/// Only time tells a slow disk from one that hangs, so the leader waits for as long as its clients
+/// can.
 fn judge_partner(facts: PartnerFacts, config: &Config) -> Partner {
     let election_ticks = config.election_ticks;
     // Small writes must not time out meanwhile.
@@ -120,8 +122,8 @@ impl Core {
         })
     }
 
-    /// A leader engages after half an election timeout of silence: before its quorum check fails, and before a follower that is
-    /// cut off asks for the witness's vote.
+    /// A leader engages after half an election timeout of silence: before its quorum check fails,
+    /// and before a follower that is cut off asks for the witness's vote.
     pub(super) fn tick_partner(&mut self) {
         let partner = self.witness.as_ref().and_then(|_| self.partner());
         let (node, Some(state)) = (&self.node, &mut self.witness) else {

@@ -1,12 +1,14 @@
-//! Chooses the member to which a leader transfers leadership: when it has to give it up, and when another member has a
-//! higher priority (ADR 37).
+//! Chooses the member to which a leader transfers leadership: when it has to give it up, and when
+//! another member has a higher priority (ADR 37).
 //!
-//! A leader that stops, or stalls while others do not, transfers at once to the best voter. A transfer by priority waits for the
-//! target's probation, and counts as a strike against the target until that is seen to lead.
+//! A leader that stops, or stalls while others do not, transfers at once to the best voter. A
+//! transfer by priority waits for the target's probation, and counts as a strike against the target
+//! until that is seen to lead.
 //!
 //! Invariants:
 //! - Leadership only moves by raft's transfer. No vote depends on a priority.
-//! - A transfer by priority needs a strictly higher one, so equal members never exchange leadership.
+//! - A transfer by priority needs a strictly higher one, so equal members never exchange
+//!   leadership.
 
 use etcd_witness::is_witness;
 
@@ -17,7 +19,8 @@ use crate::raft::preference::PROBATION_ELECTIONS;
 
 /// The priority of a member that should not lead now.
 pub(super) const UNFIT: i64 = i64::MIN;
-/// Leading for this many election timeouts clears a member's strikes; failing as the leader earlier adds one.
+/// Leading for this many election timeouts clears a member's strikes; failing as the leader earlier
+/// adds one.
 const STABLE_ELECTIONS: usize = 600;
 
 impl Core {
@@ -96,8 +99,8 @@ impl Core {
         self.transfer_to_preferred();
     }
 
-    /// Returns whether this leader's backlog has blocked writes for an election timeout while another voter keeps up. If all
-    /// are overloaded, a transfer gains nothing.
+    /// Returns whether this leader's backlog has blocked writes for an election timeout while
+    /// another voter keeps up. If all are overloaded, a transfer gains nothing.
     pub(super) fn tick_backlog(&mut self) -> bool {
         let ticks =
             (self.preference.backlogged_ticks + 1) * usize::from(self.is_backlogged_leader());
@@ -152,7 +155,8 @@ impl Core {
         self.transfer_to_best(|_| true);
     }
 
-    /// Transfers leadership to the eligible voter that is connected and caught up, then has the highest priority, then the longest log.
+    /// Transfers leadership to the eligible voter that is connected and caught up, then has the
+    /// highest priority, then the longest log.
     pub(super) fn transfer_to_best(&mut self, is_eligible: impl Fn(u64) -> bool) {
         let (node, preference) = (&self.node, &self.preference);
         if node.role() != Role::Leader || node.transferee().is_some() {

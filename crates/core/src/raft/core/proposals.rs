@@ -1,12 +1,13 @@
 //! Appends proposals to a leader's log, or sends them to the leader.
 //!
-//! A follower binds a proposal to the term if its leader supports that. Who waits for the result is the driver's concern.
+//! A follower binds a proposal to the term if its leader supports that. Who waits for the result is
+//! the driver's concern.
 //!
 //! Invariants:
 //! - Nothing of a rejected proposal is in the log, or was sent.
 //! - A follower sends nothing to a leader that it suspects.
-//! - The leader of two voters, or of a cluster with a witness, never appends its own removal: it transfers leadership
-//!   first.
+//! - The leader of two voters, or of a cluster with a witness, never appends its own removal: it
+//!   transfers leadership first.
 
 use bytes::Bytes;
 use raft_proto::eraftpb::{Entry, EntryType, Message, MessageType};
@@ -31,8 +32,8 @@ impl Core {
         }
     }
 
-    /// Whether another member's proposal would be accepted or forwarded now. `raft` replaces a membership change by an
-    /// empty entry while the previous one has not been applied.
+    /// Whether another member's proposal would be accepted or forwarded now. `raft` replaces a
+    /// membership change by an empty entry while the previous one has not been applied.
     pub(in crate::raft) fn can_take(&self, proposal: &Message) -> bool {
         let node = &self.node;
         let is_pending = node.role() == Role::Leader && node.has_pending_conf();
@@ -40,8 +41,8 @@ impl Core {
         self.can_propose().is_ok() && !must_wait && !self.is_stranding(proposal)
     }
 
-    /// Whether a change removes the leader of a pair, and must be left to its partner. That could not win an election if it missed
-    /// the commit or, with a witness, the entry.
+    /// Whether a change removes the leader of a pair, and must be left to its partner. That could
+    /// not win an election if it missed the commit or, with a witness, the entry.
     fn would_strand_partner(&self, change: &Bytes) -> bool {
         self.node.role() == Role::Leader
             && conf_change::decode(change).is_ok_and(|it| conf_change::removes(&it, self.config.id))
@@ -69,7 +70,8 @@ impl Core {
         }
     }
 
-    /// Proposes entries, either all or none. On a follower they are sent to the leader, which may still drop them.
+    /// Proposes entries, either all or none. On a follower they are sent to the leader, which may
+    /// still drop them.
     ///
     /// # Errors
     /// The entries were rejected.
@@ -84,8 +86,9 @@ impl Core {
         self.propose_entries(payloads.into_iter().map(entry).collect())
     }
 
-    /// Proposes a configuration change, encoded as etcd's `ConfChange`. Only one may be pending: the leader rejects a
-    /// second one here, where `raft` would silently replace it with an empty entry.
+    /// Proposes a configuration change, encoded as etcd's `ConfChange`. Only one may be pending:
+    /// the leader rejects a second one here, where `raft` would silently replace it with an empty
+    /// entry.
     ///
     /// # Errors
     /// The change was rejected.
@@ -97,7 +100,8 @@ impl Core {
             return Err(ProposalRejected::PendingConfChange);
         }
         if self.would_strand_partner(&payload) {
-            // The driver retries after every output, and each attempt at a postponed transfer would cause one.
+            // The driver retries after every output, and each attempt at a postponed transfer would
+            // cause one.
             if !self.succession.has_postponed_transfer() {
                 self.transfer_to_any();
             }

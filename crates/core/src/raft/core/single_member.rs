@@ -6,9 +6,9 @@ use super::Core;
 use crate::raft::output::Role;
 
 impl Core {
-    /// Whether this member leads, is the only one, and has applied what former ones may have acknowledged. Its state then
-    /// includes every acknowledged write by the time the response is sent, so reads need no read-index round. A learner may
-    /// have applied and acknowledged more.
+    /// Whether this member leads, is the only one, and has applied what former ones may have
+    /// acknowledged. Its state then includes every acknowledged write by the time the response is
+    /// sent, so reads need no read-index round. A learner may have applied and acknowledged more.
     #[must_use]
     pub fn is_sole_leader(&self) -> bool {
         self.has_applied_own_term()
@@ -17,8 +17,8 @@ impl Core {
             && self.node.members().len() == 1
     }
 
-    /// Whether a message would tell a removed member of a commit after `shared_commit`. It might apply and acknowledge that
-    /// write before this member does.
+    /// Whether a message would tell a removed member of a commit after `shared_commit`. It might
+    /// apply and acknowledge that write before this member does.
     pub(super) fn reveals_commit(&self, message: &Message) -> bool {
         let commit = match message.get_msg_type() {
             MessageType::MsgReadIndexResp => message.index,
@@ -29,8 +29,8 @@ impl Core {
             && self.node.members().len() == 1
     }
 
-    /// Whether these entries, which follow `delivered`, are committed once they are on this member's disk, whatever
-    /// happens until then. Unused, but earlier releases exported it.
+    /// Whether these entries, which follow `delivered`, are committed once they are on this
+    /// member's disk, whatever happens until then. Unused, but earlier releases exported it.
     #[doc(hidden)]
     #[must_use]
     pub fn commits_alone(&self, delivered: u64, entries: &[Entry]) -> bool {

@@ -1,14 +1,15 @@
 //! Keeps leader changes safe in clusters with members that run upstream etcd or earlier releases
 //! (ADR 40, 41).
 //!
-//! Feature bits in messages tell a follower whether it may bind proposals to its leader's term, and whether that leader is
-//! *settled*: no earlier one can still renew leases for longer than the usual extension. See "Lease succession" in
-//! `docs/internals/protocol.md`.
+//! Feature bits in messages tell a follower whether it may bind proposals to its leader's term, and
+//! whether that leader is *settled*: no earlier one can still renew leases for longer than the
+//! usual extension. See "Lease succession" in `docs/internals/protocol.md`.
 //!
 //! Invariants:
-//! - A leader with other voters is settled only if its predecessor was, or after an election timeout and a margin.
-//! - Within an election timeout of an unsettled leader's message, only a transfer gets another implementation this member's
-//!   vote.
+//! - A leader with other voters is settled only if its predecessor was, or after an election
+//!   timeout and a margin.
+//! - Within an election timeout of an unsettled leader's message, only a transfer gets another
+//!   implementation this member's vote.
 //! - An unsettled leader sends `MsgTimeoutNow` only to a follower that has shown the extensions.
 
 use raft_proto::eraftpb::{Message, MessageType};
@@ -36,8 +37,8 @@ impl Core {
         proposal.term != 0 && (node.role(), node.term()) != (Role::Leader, proposal.term)
     }
 
-    /// The ticks that this leader must add to every lease for its predecessors' unconfirmed renewals, besides the
-    /// usual election timeout.
+    /// The ticks that this leader must add to every lease for its predecessors' unconfirmed
+    /// renewals, besides the usual election timeout.
     #[must_use]
     pub fn extra_lease_ticks(&self) -> usize {
         let is_needed =

@@ -33,9 +33,10 @@ impl Core {
                 || node.role() == Role::Leader && may_commit())
     }
 
-    /// Whether an append only advances the commit index. It follows an entry of the same leader, which has an acknowledgement of its
-    /// own, so a response would tell nothing new. If that acknowledgement is lost, the leader repeats the append after each
-    /// heartbeat, and the commit index cannot keep advancing without new entries.
+    /// Whether an append only advances the commit index. It follows an entry of the same leader,
+    /// which has an acknowledgement of its own, so a response would tell nothing new. If that
+    /// acknowledgement is lost, the leader repeats the append after each heartbeat, and the commit
+    /// index cannot keep advancing without new entries.
     pub(super) fn is_commit_notification(&self, message: &Message) -> bool {
         message.get_msg_type() == MessageType::MsgAppend
             && message.entries.is_empty()

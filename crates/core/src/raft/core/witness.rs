@@ -1,14 +1,18 @@
-//! Speaks for a witness (ADR 46). `raft` sees an ordinary voter, whose responses this member supplies as far as its
-//! [`WitnessProxy`] permits. Without a witness, `Core::witness` is `None` and nothing here runs.
+//! Speaks for a witness (ADR 46). `raft` sees an ordinary voter, whose responses this member
+//! supplies as far as its [`WitnessProxy`] permits. Without a witness, `Core::witness` is `None`
+//! and nothing here runs.
 //!
-//! Messages from `raft` to the witness never leave this file. The leader sends it no entries; while the proxy is engaged,
-//! its heartbeats are echoed and its durable entries acknowledged. Votes and pre-votes become requests to the store, and
-//! grants are stepped when the response arrives. See "The witness" in `docs/internals/protocol.md`.
+//! Messages from `raft` to the witness never leave this file. The leader sends it no entries; while
+//! the proxy is engaged, its heartbeats are echoed and its durable entries acknowledged. Votes and
+//! pre-votes become requests to the store, and grants are stepped when the response arrives. See
+//! "The witness" in `docs/internals/protocol.md`.
 //!
 //! Invariants:
 //! - At most one request to the store is in progress.
-//! - A candidate asks for the vote only once its term is durable, and a leader engages only once an entry of its term is.
-//! - Timers and `is_alone` decide when to ask. Only the proxy decides what the witness may have said.
+//! - A candidate asks for the vote only once its term is durable, and a leader engages only once an
+//!   entry of its term is.
+//! - Timers and `is_alone` decide when to ask. Only the proxy decides what the witness may have
+//!   said.
 
 use etcd_witness::{
     ClaimState, EntryId, Hearing, MemberView, MessageKind, Standing, StoreResponse, VoteRejected,
@@ -98,8 +102,9 @@ impl Core {
         }
     }
 
-    /// The last step before a shutdown. This member engages the witness no more, and releases it if the other member may have
-    /// every committed entry, so that that one can start without this one.
+    /// The last step before a shutdown. This member engages the witness no more, and releases it if
+    /// the other member may have every committed entry, so that that one can start without this
+    /// one.
     pub fn release_witness(&mut self) {
         if let Some(state) = &mut self.witness {
             state.is_stopping = true;
@@ -131,7 +136,8 @@ impl Core {
         self.preference.tenure.0.leader == 0
     }
 
-    /// Whether a witness is still to be replayed from the log, so that this member cannot have checked its claim.
+    /// Whether a witness is still to be replayed from the log, so that this member cannot have
+    /// checked its claim.
     fn replays_witness(&self) -> bool {
         let mut additions = self.node.log().witnesses_added.iter();
         self.witness.is_none()
@@ -238,7 +244,8 @@ impl Core {
         }
     }
 
-    /// Takes `raft`'s messages to the witness, responds to them, and prepares the next request to the store.
+    /// Takes `raft`'s messages to the witness, responds to them, and prepares the next request to
+    /// the store.
     pub(in crate::raft) fn speak_for_witness(&mut self) {
         let Some(witness) = self.witness.as_ref().map(|it| it.id) else {
             return;
@@ -333,8 +340,8 @@ impl Core {
         state.removal = (node.term(), index);
     }
 
-    /// Whether this member must not campaign now. A candidate waits for its request: the store may be slower than its timeout, and
-    /// a new term would make the response useless.
+    /// Whether this member must not campaign now. A candidate waits for its request: the store may
+    /// be slower than its timeout, and a new term would make the response useless.
     pub(super) fn awaits_witness(&self) -> bool {
         let Some(state) = &self.witness else {
             return self.replays_witness();
@@ -346,8 +353,9 @@ impl Core {
             || self.node.role() == Role::Candidate && is_asking
     }
 
-    /// Compares a leader's append or snapshot with the record. A snapshot replaces this member's data without any comparison of
-    /// logs, so only the record can show that its sender lacks committed entries.
+    /// Compares a leader's append or snapshot with the record. A snapshot replaces this member's
+    /// data without any comparison of logs, so only the record can show that its sender lacks
+    /// committed entries.
     pub(super) fn check_sender(&self, message: &Message) -> Result<(), Rejected> {
         let Some(state) = &self.witness else {
             return Ok(());
@@ -389,8 +397,8 @@ impl Core {
             && (self.witness.as_ref()).is_some_and(|it| it.record_term < node.term())
     }
 
-    /// Drops the log up to the addition of each witness that is gone. etcd panics on the location in that entry, so a member that
-    /// joins later gets a snapshot instead.
+    /// Drops the log up to the addition of each witness that is gone. etcd panics on the location
+    /// in that entry, so a member that joins later gets a snapshot instead.
     pub(super) fn expire_witness_additions(&mut self) {
         while let Some(&(index, id)) = (self.node.log().witnesses_added.iter())
             .find(|(index, id)| *index <= self.node.applied() && !self.node.is_member(*id))

@@ -8,8 +8,8 @@ use super::trio::Trio;
 /// A hung disk, in ticks per sync.
 const HUNG: usize = usize::MAX;
 
-/// Lets time pass while a client writes at member 2, one request after the other. `sync_ticks`: how long a member's next sync takes.
-/// Returns the number of responses.
+/// Lets time pass while a client writes at member 2, one request after the other. `sync_ticks`: how
+/// long a member's next sync takes. Returns the number of responses.
 fn load(trio: &mut Trio, ticks: usize, mut sync_ticks: impl FnMut(u64) -> usize) -> usize {
     let before = trio.responded.len();
     let mut requests = before + trio.rejected.len();
@@ -66,7 +66,8 @@ fn slow_disks_keep_the_leader_beside_etcd() {
 
 #[test]
 fn a_hung_leader_hands_over_also_to_slow_disks() {
-    // The transfer is repeated while the first candidate syncs its vote, which may cost a second election.
+    // The transfer is repeated while the first candidate syncs its vote, which may cost a second
+    // election.
     for (others, ticks, term_max) in [(0, 12, 2), (22, 300, 3)] {
         let mut trio = Trio::new();
         load(&mut trio, ticks, |id| if id == 1 { HUNG } else { others });

@@ -31,7 +31,8 @@ fn alone() -> Alone {
     driver
 }
 
-/// Performs all actions, including writes. Returns the number of writes and the IDs of committed requests.
+/// Performs all actions, including writes. Returns the number of writes and the IDs of committed
+/// requests.
 fn run(driver: &mut Alone) -> (usize, Vec<u64>) {
     let (mut writes, mut committed, mut last_write) = (0, Vec::new(), 0);
     while let Some(actions) = driver.take_actions() {

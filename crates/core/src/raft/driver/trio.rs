@@ -211,7 +211,8 @@ impl Trio {
             // New members do not exist yet.
             if let Some(member) = self.members.get_mut(&message.to) {
                 let outcome = member.step(message);
-                // A response of the previous leader or of a removed member, or a transfer to a stalled member.
+                // A response of the previous leader or of a removed member, or a transfer to a
+                // stalled member.
                 assert!(
                     matches!(
                         outcome,
@@ -249,8 +250,8 @@ impl Trio {
         }
     }
 
-    /// One tick, in which each sync that starts takes as many ticks as `sync_ticks` returns for its member. Like etcd, the
-    /// upstream member neither ticks nor sends during a sync.
+    /// One tick, in which each sync that starts takes as many ticks as `sync_ticks` returns for its
+    /// member. Like etcd, the upstream member neither ticks nor sends during a sync.
     pub(super) fn pass_with_disks(&mut self, mut sync_ticks: impl FnMut(u64) -> usize) {
         for id in 1..=3 {
             self.disks.entry(id).or_default();

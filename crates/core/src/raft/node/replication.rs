@@ -1,8 +1,9 @@
 //! Corrections to how a leader of the `raft` crate handles its followers' responses.
 //!
-//! The crate limits a follower's window by messages instead of bytes, repeats a whole append for every heartbeat response,
-//! leaves an idle follower in `Probe`, and probes below the match index after a delayed rejection. Each is corrected around
-//! the crate's own step. The corrections change what is sent and when; only the crate advances a match index.
+//! The crate limits a follower's window by messages instead of bytes, repeats a whole append for
+//! every heartbeat response, leaves an idle follower in `Probe`, and probes below the match index
+//! after a delayed rejection. Each is corrected around the crate's own step. The corrections change
+//! what is sent and when; only the crate advances a match index.
 
 use etcd_witness::is_witness;
 use raft_proto::eraftpb::{Entry, Message, MessageType};
@@ -12,8 +13,8 @@ use crate::raft::output::{ProgressState, Role};
 
 /// A probe is repeated with this much of its entries: whole copies would fill a slow link.
 const REPEATED_ENTRY_BYTES_MAX: usize = 1 << 10;
-/// Size of unacknowledged entries at which a follower is paused. `raft` only counts messages, and would overflow the
-/// transport's queue, after which it sends everything again.
+/// Size of unacknowledged entries at which a follower is paused. `raft` only counts messages, and
+/// would overflow the transport's queue, after which it sends everything again.
 const WINDOW_BYTES: u64 = 32 << 20;
 
 impl Node {
@@ -32,7 +33,8 @@ impl Node {
                 },
             );
         }
-        // `raft` only leaves this state with the next entry. Until then the follower would count as disconnected.
+        // `raft` only leaves this state with the next entry. Until then the follower would count as
+        // disconnected.
         let is_idle_probe =
             progress.state == ProgressState::Probe && progress.matched == self.last_index();
         match message.get_msg_type() {
@@ -138,7 +140,8 @@ impl Node {
         self.raw.step(rejection)
     }
 
-    /// `raft` sends a paused follower a full append for every heartbeat response, and each read round causes one.
+    /// `raft` sends a paused follower a full append for every heartbeat response, and each read
+    /// round causes one.
     fn retry_once_per_tick(&mut self, response: Message, before: Progress) -> ::raft::Result<()> {
         let from = response.from;
         if before.state == ProgressState::Snapshot {
@@ -168,7 +171,8 @@ impl Node {
         let (from, queued) = (response.from, self.raw.raft.msgs.len());
         self.raw.step(response)?;
         for probe in &mut self.raw.raft.msgs[queued..] {
-            // The first entry of a term is small, and shows the follower whether the logs have diverged.
+            // The first entry of a term is small, and shows the follower whether the logs have
+            // diverged.
             let mut bytes = 0;
             let fits = |entry: &&Entry| {
                 bytes += entry.data.len();

@@ -1,5 +1,5 @@
-//! A timer for hyper's header timeout that starts with the first byte of a request, as Go's does. hyper's own starts at
-//! the end of the previous response. The same timer ends an idle connection.
+//! A timer for hyper's header timeout that starts with the first byte of a request, as Go's does.
+//! hyper's own starts at the end of the previous response. The same timer ends an idle connection.
 
 use std::pin::Pin;
 use std::sync::Arc;

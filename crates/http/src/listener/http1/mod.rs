@@ -1,5 +1,5 @@
-//! Runs HTTP/1 on an accepted connection, with the behaviour of Go's `net/http` where hyper's defaults differ
-//! (docs/reference/limits.md).
+//! Runs HTTP/1 on an accepted connection, with the behaviour of Go's `net/http` where hyper's
+//! defaults differ (docs/reference/limits.md).
 
 mod head_timer;
 mod shared_io;
@@ -40,8 +40,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(300);
 const HEAD_BYTES_MAX: usize = (1 << 20) + 4096;
 /// Go has no limit, but hyper allocates room for this many with every request.
 const HEADERS_MAX: usize = 1024;
-/// After the last response, input is discarded until it pauses this long. Closing a socket with unread input resets the
-/// connection, and the client may then lose that response.
+/// After the last response, input is discarded until it pauses this long. Closing a socket with
+/// unread input resets the connection, and the client may then lose that response.
 const LINGER: Duration = Duration::from_millis(500);
 
 /// What happens to a connection between requests.
@@ -52,8 +52,8 @@ pub enum Idle {
     TimesOut(Duration),
 }
 
-/// What a connection is used for after a response with status 101. Requests for another protocol have it among their
-/// extensions.
+/// What a connection is used for after a response with status 101. Requests for another protocol
+/// have it among their extensions.
 #[derive(Clone, Default)]
 pub struct UpgradeHandler(Arc<Mutex<Option<Session>>>);
 
@@ -66,8 +66,9 @@ impl UpgradeHandler {
     }
 }
 
-/// Whether a request can wait indefinitely, so that the end of its client's input has to cancel it. A half-close cannot
-/// be told from a close, and a client that has gone must not keep a watcher, get a lock or renew a lease.
+/// Whether a request can wait indefinitely, so that the end of its client's input has to cancel it.
+/// A half-close cannot be told from a close, and a client that has gone must not keep a watcher,
+/// get a lock or renew a lease.
 fn is_cancelled_by_eof(path: &str) -> bool {
     let path = percent_decode_str(path).decode_utf8_lossy();
     match path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/")) {
@@ -135,7 +136,8 @@ pub async fn run_http1<S, H, F, B>(
         async move {
             let response = competing_polls(pin!(response)).await;
             let is_call = is_call_pending.swap(false, Ordering::Relaxed);
-            // hyper closes the connection after an unread body. It says so only if it notices before it gets the response.
+            // hyper closes the connection after an unread body. It says so only if it notices
+            // before it gets the response.
             if has_body && !(is_call && response.status().is_success()) {
                 yield_once().await;
             }

@@ -40,7 +40,8 @@ impl<S: AsyncRead + Unpin> SharedIo<S> {
         self.0.lock().bytes_read.clone()
     }
 
-    /// Ready when the input has ended or failed. An end that follows unread input is not noticed, as in Go.
+    /// Ready when the input has ended or failed. An end that follows unread input is not noticed,
+    /// as in Go.
     pub(super) fn poll_eof(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut inner = self.0.lock();
         if inner.peeked.is_some() {
@@ -76,7 +77,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for SharedIo<S> {
         match inner.peeked.take_if(|_| buffer.remaining() > 0) {
             Some(byte) => {
                 buffer.put_slice(&[byte]);
-                // Otherwise a large body would arrive byte by byte. After an error, the next read finds the end.
+                // Otherwise a large body would arrive byte by byte. After an error, the next read
+                // finds the end.
                 let _ = Pin::new(&mut inner.io).poll_read(context, buffer);
             }
             None => ready!(Pin::new(&mut inner.io).poll_read(context, buffer))?,

@@ -1,4 +1,5 @@
-//! pprof's `profile.proto`. The profiler's own encoder would add a second protobuf library and its code generator to the build.
+//! pprof's `profile.proto`. The profiler's own encoder would add a second protobuf library and its
+//! code generator to the build.
 
 use std::collections::HashMap;
 use std::io::{self, Write};

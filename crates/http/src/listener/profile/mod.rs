@@ -1,6 +1,7 @@
 //! `/debug/pprof/`: a CPU profile for `go tool pprof`.
 //!
-//! The kernel sends `SIGPROF` to whichever thread uses the CPU, so this needs no privilege and works in the unit's sandbox.
+//! The kernel sends `SIGPROF` to whichever thread uses the CPU, so this needs no privilege and
+//! works in the unit's sandbox.
 
 mod format;
 
@@ -17,8 +18,9 @@ use etcd_platform::net::response::{HttpResponse, PLAIN_TEXT, error, ok, query_va
 const SAMPLES_PER_SECOND: i32 = 100;
 const SECONDS_DEFAULT: u64 = 30;
 const SECONDS_MAX: u64 = 600;
-/// The unwinder must not interrupt itself or the loader, and some kernels describe the frames of the vDSO wrongly. Samples in
-/// the C library are kept, because they stand for the time in system calls.
+/// The unwinder must not interrupt itself or the loader, and some kernels describe the frames of
+/// the vDSO wrongly. Samples in the C library are kept, because they stand for the time in system
+/// calls.
 const NOT_SAMPLED: [&str; 3] = ["libgcc", "ld-linux", "vdso"];
 
 const INDEX: &str = "profile?seconds=30: a CPU profile for go tool pprof\n";

@@ -1,8 +1,8 @@
 //! Replaces the `:authority` of an HPACK block (RFC 7541) if it is not a URI authority.
 //!
-//! The replacement has the length of the original, so the dynamic tables of client and server evict the same entries, and
-//! later references to the entry need no change. No other field is decoded. HPACK crates can only decode whole blocks,
-//! which would double that work for every request.
+//! The replacement has the length of the original, so the dynamic tables of client and server evict
+//! the same entries, and later references to the entry need no change. No other field is decoded.
+//! HPACK crates can only decode whole blocks, which would double that work for every request.
 
 use std::borrow::Cow;
 
@@ -25,7 +25,8 @@ pub(super) struct Authorities {
 }
 
 impl Authorities {
-    /// The block with valid authorities; `None` if it needs no change, or is malformed, which `h2` reports.
+    /// The block with valid authorities; `None` if it needs no change, or is malformed, which `h2`
+    /// reports.
     pub(super) fn sanitize(&mut self, block: &[u8]) -> Option<Vec<u8>> {
         let (mut out, mut copied) = (Vec::new(), 0);
         let mut rest = block;

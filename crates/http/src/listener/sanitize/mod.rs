@@ -1,14 +1,16 @@
 //! Accepts input that grpc-go accepts and `h2` does not: any `:authority`, and empty DATA frames.
 //!
-//! `h2` resets a stream whose `:authority` is not a URI authority, and has no option for that. etcd's Go client up to 3.5.0
-//! sends `#initially=[…]`, gRPC's C core a list of addresses or the path of a socket. Nothing in etcd reads the value, so it
-//! is replaced before `h2` reads it.
+//! `h2` resets a stream whose `:authority` is not a URI authority, and has no option for that.
+//! etcd's Go client up to 3.5.0 sends `#initially=[…]`, gRPC's C core a list of addresses or the
+//! path of a socket. Nothing in etcd reads the value, so it is replaced before `h2` reads it.
 //!
-//! `h2` closes a connection after 100 empty DATA frames in its whole life, and Bun sends one per call. They are dropped while they are
-//! in proportion to the other frames; a flood still reaches `h2`.
+//! `h2` closes a connection after 100 empty DATA frames in its whole life, and Bun sends one per
+//! call. They are dropped while they are in proportion to the other frames; a flood still reaches
+//! `h2`.
 //!
-//! Bytes are inspected in the reader's buffer. They are only copied if a header block arrives in pieces or has to change.
-//! After a framing error everything passes unchanged, and `h2` closes the connection.
+//! Bytes are inspected in the reader's buffer. They are only copied if a header block arrives in
+//! pieces or has to change. After a framing error everything passes unchanged, and `h2` closes the
+//! connection.
 
 mod hpack;
 #[cfg(test)]
@@ -59,7 +61,8 @@ impl<S> Sanitized<S> {
         }
     }
 
-    /// Inspects bytes that have arrived. Returns how many of the first can be read as they are; the others are kept.
+    /// Inspects bytes that have arrived. Returns how many of the first can be read as they are; the
+    /// others are kept.
     fn inspect(&mut self, arrived: &[u8]) -> usize {
         let mut kept = std::mem::take(&mut self.incomplete);
         let mut is_in_place = kept.is_empty();
@@ -132,8 +135,8 @@ struct Scanner {
 }
 
 impl Scanner {
-    /// Consumes some of the first bytes: returns their number, and their replacement if they need one. `None`: more bytes are
-    /// needed.
+    /// Consumes some of the first bytes: returns their number, and their replacement if they need
+    /// one. `None`: more bytes are needed.
     fn next(&mut self, bytes: &[u8]) -> Option<(usize, Option<Vec<u8>>)> {
         if self.opaque_bytes == 0 {
             let header = FrameHeader::parse(bytes)?;

@@ -1,5 +1,5 @@
-//! The file that persists backup status across restarts: a CRC-32C of the rest, the wall-clock time to which the ages
-//! refer, and a `BackupsResponse`.
+//! The file that persists backup status across restarts: a CRC-32C of the rest, the wall-clock time
+//! to which the ages refer, and a `BackupsResponse`.
 
 use std::io;
 use std::path::Path;

@@ -1,10 +1,11 @@
 //! Backup health: what archivers have reported to any member of the cluster.
 //!
-//! An archiver reports to one member. Members poll each other and keep the latest report of each archiver ([`BackupTable`]), so a
-//! member that is new or was down learns of an archiver that died long ago. Each keeps a copy in a file (`file`).
+//! An archiver reports to one member. Members poll each other and keep the latest report of each
+//! archiver ([`BackupTable`]), so a member that is new or was down learns of an archiver that died
+//! long ago. Each keeps a copy in a file (`file`).
 //!
-//! Deliberately absent: the raft log and the key space, where reports would fill the archive that they are about, and which
-//! members of etcd share.
+//! Deliberately absent: the raft log and the key space, where reports would fill the archive that
+//! they are about, and which members of etcd share.
 
 mod file;
 #[cfg(test)]
@@ -58,7 +59,8 @@ impl Backups {
             BackupTable::default()
         });
         let mut current = saved.clone();
-        // A restore leaves no file, but one from an archive proves that the cluster had an archiver.
+        // A restore leaves no file, but one from an archive proves that the cluster had an
+        // archiver.
         if identity.origin.is_some() {
             current.expect_archiver();
         }

@@ -74,9 +74,10 @@ fn names(table: &BackupTable) -> Vec<&str> {
     table.active().map(|it| it.archiver.as_str()).collect()
 }
 
-/// Members with skewed clocks take reports, lose their copies, fall back to old ones, and restart with a clock that has gone
-/// back. Once they have polled each other, each has the last report of every archiver, with its true age. Copies that have
-/// passed through a member of an earlier release lack the details.
+/// Members with skewed clocks take reports, lose their copies, fall back to old ones, and restart
+/// with a clock that has gone back. Once they have polled each other, each has the last report of
+/// every archiver, with its true age. Copies that have passed through a member of an earlier
+/// release lack the details.
 #[test]
 fn members_converge_on_the_last_reports() {
     let mut completed = 0;

@@ -1,4 +1,5 @@
-//! A view of the database that is held for a client or a scrub, and that the `checkpoint` stage revokes if the disk lacks the space.
+//! A view of the database that is held for a client or a scrub, and that the `checkpoint` stage
+//! revokes if the disk lacks the space.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
-//! The history that reads in progress need. A sweep waits for a hash, which ends by itself. It passes a response, whose client may
-//! never receive it, and its records are retained (`threads/checkpoint/pins.rs`).
+//! The history that reads in progress need. A sweep waits for a hash, which ends by itself. It
+//! passes a response, whose client may never receive it, and its records are retained
+//! (`threads/checkpoint/pins.rs`).
 
 use std::sync::{Arc, Weak};
 
@@ -55,7 +56,8 @@ impl Needs {
     }
 
     pub(crate) fn all(&self) -> Vec<Need> {
-        // In this order, because a response is only dropped after its read has stated what it needs.
+        // In this order, because a response is only dropped after its read has stated what it
+        // needs.
         let mut deferred = self.deferred.lock();
         deferred.retain(|(_, known)| known.strong_count() > 0);
         let mut all = Vec::from_iter(deferred.iter().map(|(need, _)| *need));

@@ -1,13 +1,14 @@
 //! Threads for long reads: a fixed number per core, whatever the load.
 //!
-//! Most reads take microseconds and run on the threads that serve connections. Longer ones run here in steps of a few
-//! milliseconds. Between steps a read occupies no thread, whether it is waiting for its turn or for its client to
-//! receive data. A read whose client does not receive therefore costs nothing, and a cancelled one ends with its
-//! current step. New reads take precedence: listing a few thousand keys does not have to wait for hundreds of
-//! snapshots.
+//! Most reads take microseconds and run on the threads that serve connections. Longer ones run here
+//! in steps of a few milliseconds. Between steps a read occupies no thread, whether it is waiting
+//! for its turn or for its client to receive data. A read whose client does not receive therefore
+//! costs nothing, and a cancelled one ends with its current step. New reads take precedence:
+//! listing a few thousand keys does not have to wait for hundreds of snapshots.
 //!
-//! The memory budget limits ranges. Other reads have a number of places per connection and [`ReadKind`], and further ones
-//! wait: streams that a client does not receive delay no other kind of read.
+//! The memory budget limits ranges. Other reads have a number of places per connection and
+//! [`ReadKind`], and further ones wait: streams that a client does not receive delay no other kind
+//! of read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,10 +25,11 @@ use crate::node::reads::run_queue::RunQueue;
 use crate::node::writes::admission::Admission;
 use etcd_accounting::{CALL_BYTES, CallStage, Connection, Limit, Meter, Tenant};
 
-/// Maximum number of concurrent long reads per client and [`ReadKind`], because a snapshot that is not received can keep 2 MiB
-/// in memory.
+/// Maximum number of concurrent long reads per client and [`ReadKind`], because a snapshot that is
+/// not received can keep 2 MiB in memory.
 const READS_PER_CLIENT_MAX: usize = 128;
-/// Maximum number of waiting long reads per client and [`ReadKind`]; the backlog usually limits them first.
+/// Maximum number of waiting long reads per client and [`ReadKind`]; the backlog usually limits
+/// them first.
 const READS_WAITING_MAX: usize = 65_536;
 /// How long a long read waits while its connection is not served.
 const WAITING_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,7 +49,8 @@ const STEP_WORK_MAX: u64 = 20_000;
 #[derive(Clone, Copy)]
 pub(crate) enum Lane {
     Steps,
-    /// Work that cannot be divided, such as a sort. The kernel preempts it, and one client can occupy only half of these threads.
+    /// Work that cannot be divided, such as a sort. The kernel preempts it, and one client can
+    /// occupy only half of these threads.
     Scans,
 }
 
@@ -233,7 +236,8 @@ impl Drop for Counted {
 }
 
 impl LongRead {
-    /// Keeps the records of the states from a main revision on readable until the read ends, as long as the disk has room.
+    /// Keeps the records of the states from a main revision on readable until the read ends, as
+    /// long as the disk has room.
     pub fn needs(&mut self, oldest: i64) {
         let newest = i64::MAX;
         self.pool
@@ -247,15 +251,16 @@ impl LongRead {
             .inspect(|key| self.pool.needs.limit(*key, newest));
     }
 
-    /// Makes the sweeps of later compactions wait until the read ends, which must not depend on a client.
+    /// Makes the sweeps of later compactions wait until the read ends, which must not depend on a
+    /// client.
     pub(crate) fn needs_rows(&mut self, compact_revision: i64) {
         self.pool
             .needs
             .set(&mut self.needed, Need::Rows(compact_revision));
     }
 
-    /// Queues a step immediately and returns its result. The step can ask whether it has been cancelled; if it is before its
-    /// turn, it does not run.
+    /// Queues a step immediately and returns its result. The step can ask whether it has been
+    /// cancelled; if it is before its turn, it does not run.
     pub fn step<R, S>(
         &self,
         step: S,
@@ -267,7 +272,8 @@ impl LongRead {
         self.step_of(0, step)
     }
 
-    /// Like [`LongRead::step`], for a step that may take long; `work` is its estimate, in keys visited.
+    /// Like [`LongRead::step`], for a step that may take long; `work` is its estimate, in keys
+    /// visited.
     pub fn step_of<R, S>(
         &self,
         work: u64,
@@ -298,8 +304,8 @@ impl LongRead {
         async move { response.await.map_err(|_| NodeError::Stopped) }
     }
 
-    /// A stream of the results of repeated steps, until one returns nothing more. The next result is computed while one
-    /// is being sent to the client, but no further ones.
+    /// A stream of the results of repeated steps, until one returns nothing more. The next result
+    /// is computed while one is being sent to the client, but no further ones.
     pub fn results<R: Send + 'static>(
         self,
         step: impl FnMut() -> Option<R> + Send + 'static,

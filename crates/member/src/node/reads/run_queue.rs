@@ -103,7 +103,8 @@ impl RunQueue {
         }
     }
 
-    /// Runs steps until [`RunQueue::stop`]. A spare thread only does while another one waits for the disk.
+    /// Runs steps until [`RunQueue::stop`]. A spare thread only does while another one waits for
+    /// the disk.
     pub(super) fn run(self: &Arc<Self>, is_spare: bool) {
         let queue = self.clone();
         etcd_base::disk::set_wait_handler(move |read| {

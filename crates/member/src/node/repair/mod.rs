@@ -1,8 +1,11 @@
 //! Finds disk corruption and repairs it from other members (ADR 43).
 //!
-//! - While the member runs (`online`): corrupt values are fetched (`values`), and corrupt log segments are retired. `scrub` finds both.
-//! - Before it starts (`offline`): a corrupt database is rebuilt, and a member with a corrupt log is replaced (`rebuild`).
-//! - `protocol` and `serve` are the two ends of the requests between members; `state` is what outlasts a restart.
+//! - While the member runs (`online`): corrupt values are fetched (`values`), and corrupt log
+//!   segments are retired. `scrub` finds both.
+//! - Before it starts (`offline`): a corrupt database is rebuilt, and a member with a corrupt log
+//!   is replaced (`rebuild`).
+//! - `protocol` and `serve` are the two ends of the requests between members; `state` is what
+//!   outlasts a restart.
 
 pub(crate) mod offline;
 pub(crate) mod online;

@@ -1,23 +1,26 @@
-//! Repairs that a member makes before it starts: rebuilding its database, and having itself replaced.
+//! Repairs that a member makes before it starts: rebuilding its database, and having itself
+//! replaced.
 //!
 //! What is lost decides the repair (ADR 43):
 //!
-//! - **The database.** Term, vote and log are intact, so the member keeps its ID. The database is rebuilt by replaying a
-//!   complete log, or from another member's snapshot.
-//! - **The log.** The member may have forgotten a vote or an acknowledgement, so it must never vote under its ID again.
-//!   Another member removes it and adds a new ID, under which it joins without data.
+//! - **The database.** Term, vote and log are intact, so the member keeps its ID. The database is
+//!   rebuilt by replaying a complete log, or from another member's snapshot.
+//! - **The log.** The member may have forgotten a vote or an acknowledgement, so it must never vote
+//!   under its ID again. Another member removes it and adds a new ID, under which it joins without
+//!   data.
 //!
 //! Invariants:
 //! - Corrupt files are renamed, not deleted.
-//! - A replacement is saved, with its new ID, before another member is asked to make it. After a crash,
-//!   [`Repairer::resume`] continues the same one. The old files are set aside only once it is confirmed.
+//! - A replacement is saved, with its new ID, before another member is asked to make it. After a
+//!   crash, [`Repairer::resume`] continues the same one. The old files are set aside only once it
+//!   is confirmed.
 //! - A voter is not replaced if its removal would need its own vote.
-//! - A missing log, or a database that is missing without a trace, is not repaired automatically: its file system may not
-//!   be mounted.
+//! - A missing log, or a database that is missing without a trace, is not repaired automatically:
+//!   its file system may not be mounted.
 //! - A database is rebuilt automatically at most once in 24 hours.
 //!
-//! This file also has the questions that a stopped member or a command asks before it acts: [`diagnose`], and whether the
-//! others can do without this member.
+//! This file also has the questions that a stopped member or a command asks before it acts:
+//! [`diagnose`], and whether the others can do without this member.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -124,13 +127,14 @@ impl Repairer {
         }
     }
 
-    /// Grows while a start or a repair makes progress. On a slow link, an import rarely writes to the disk.
+    /// Grows while a start or a repair makes progress. On a slow link, an import rarely writes to
+    /// the disk.
     pub fn progress(&self) -> u64 {
         etcd_base::disk::operations() + self.received_bytes.load(Ordering::Relaxed)
     }
 
-    /// Waits while a start would fail again for lack of space. Also waits while the disk is full and the cluster does not need this
-    /// member, which could only use up its reserve.
+    /// Waits while a start would fail again for lack of space. Also waits while the disk is full
+    /// and the cluster does not need this member, which could only use up its reserve.
     pub async fn wait_for_space(&self) {
         let settings = &*self.settings;
         let space = || StartSpace::new(self.disk.clone(), settings, Volume::measure);
@@ -169,7 +173,8 @@ impl Repairer {
         }
     }
 
-    /// Makes the repair that was requested or interrupted, if any. Returns the cluster to join if the member is being replaced.
+    /// Makes the repair that was requested or interrupted, if any. Returns the cluster to join if
+    /// the member is being replaced.
     pub async fn resume(&self) -> Result<Option<Bootstrap>, StartError> {
         let request = RepairRequest::load(&*self.disk, &self.settings.member_dir);
         let outcome = match request.map_err(failed)? {
@@ -181,7 +186,8 @@ impl Repairer {
                 return resumed.map_err(|it| self.explain(cause, it));
             }
             Some(RepairRequest::Database { reason }) => {
-                // If there is no rebuild, the member runs for as long as it does not read the corrupt data.
+                // If there is no rebuild, the member runs for as long as it does not read the
+                // corrupt data.
                 let is_wanted = self.settings.auto_repair >= AutoRepair::Data;
                 if is_wanted && let Err(failure) = self.rebuild_automatically(&reason.cause).await {
                     let error = self.explain(&reason.cause, failure);
@@ -213,7 +219,8 @@ impl Repairer {
         outcome
     }
 
-    /// Repairs the cause of a failed start, as far as the settings permit. Returns like [`Repairer::resume`].
+    /// Repairs the cause of a failed start, as far as the settings permit. Returns like
+    /// [`Repairer::resume`].
     pub async fn repair(&self, corruption: Diagnosis) -> Result<Option<Bootstrap>, StartError> {
         if self.settings.auto_repair == AutoRepair::Off {
             return Err(StartError::Corrupt(corruption));
@@ -670,8 +677,8 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(failed)?
 }
 
-/// Finds the corruption of a member, which may be running, without changing anything. Returns the repair that it needs, and
-/// why.
+/// Finds the corruption of a member, which may be running, without changing anything. Returns the
+/// repair that it needs, and why.
 pub fn diagnose(
     member_dir: &Path,
     wal_dir: &Path,
@@ -731,7 +738,8 @@ pub fn diagnose(
     Ok(corruption.map(|cause| (RepairKind::Database, cause)))
 }
 
-/// Whether the others have a quorum without a member, and whether one of them can help with its repair.
+/// Whether the others have a quorum without a member, and whether one of them can help with its
+/// repair.
 pub async fn others_can_repair(
     http: HttpClient,
     stored: &StoredMember,
@@ -766,8 +774,9 @@ pub async fn dependent_voters(
         .collect()
 }
 
-/// Whether the other member of a cluster with a witness can use it, and would lead without this one. `has_eligible_partner`: this
-/// member leads, and the other one has all committed entries. Needs no proof of membership.
+/// Whether the other member of a cluster with a witness can use it, and would lead without this
+/// one. `has_eligible_partner`: this member leads, and the other one has all committed entries.
+/// Needs no proof of membership.
 pub async fn partner_can_continue(
     http: HttpClient,
     stored: &StoredMember,

@@ -1,10 +1,11 @@
 //! Repairs while the member runs, and stops it for those that need a restart.
 //!
-//! Corrupt values are replaced by copies from other members. A corrupt log segment is retired once a snapshot record makes
-//! it unnecessary, because a running member has in memory what it needs of it. Other corruption of the database needs a
-//! rebuild, which `offline` makes at the next start.
+//! Corrupt values are replaced by copies from other members. A corrupt log segment is retired once
+//! a snapshot record makes it unnecessary, because a running member has in memory what it needs of
+//! it. Other corruption of the database needs a rebuild, which `offline` makes at the next start.
 //!
-//! A member whose database is still usable stops for that only if the cluster can spare it and can help.
+//! A member whose database is still usable stops for that only if the cluster can spare it and can
+//! help.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -80,7 +81,8 @@ pub(crate) async fn run(
             }
         }
         if is_due && unreadable == UnreadableBlocks::NeedsScrub {
-            // It logs its failure. A task of its own, so that this one still notices fatal corruption.
+            // It logs its failure. A task of its own, so that this one still notices fatal
+            // corruption.
             if repairs.scrubbing.try_lock().is_ok() {
                 let (storage, proposals) = (storage.clone(), proposals.clone());
                 tokio::spawn(async move { drop(Box::pin(scrub(&storage, &proposals)).await) });
@@ -117,8 +119,8 @@ fn is_enabled(shared: &Shared) -> bool {
     shared.settings.auto_repair >= AutoRepair::Data
 }
 
-/// If the database is unusable because of corruption, or a thread has failed with `error` because of that, requests a rebuild
-/// and returns the diagnosis. Blocks.
+/// If the database is unusable because of corruption, or a thread has failed with `error` because
+/// of that, requests a rebuild and returns the diagnosis. Blocks.
 pub(crate) fn fatal_corruption(
     reader: &Reader,
     repairs: &Repairs,
@@ -186,8 +188,8 @@ async fn repair_values(storage: &Storage, retry: bool) -> Result<(), NodeError> 
     Ok(())
 }
 
-/// Verifies the log, and retires corrupt segments: a running member has in memory what it needs of them. Returns the number of
-/// bytes verified.
+/// Verifies the log, and retires corrupt segments: a running member has in memory what it needs of
+/// them. Returns the number of bytes verified.
 async fn repair_log(storage: &Storage, proposals: &Proposals) -> Result<u64, BoxError> {
     let repairs = &storage.shared.repairs;
     loop {
@@ -217,7 +219,8 @@ async fn repair_log(storage: &Storage, proposals: &Proposals) -> Result<u64, Box
     }
 }
 
-/// Makes the segments before the current one unnecessary, and retires them up to the corrupt one. Needs a quorum.
+/// Makes the segments before the current one unnecessary, and retires them up to the corrupt one.
+/// Needs a quorum.
 async fn retire(
     storage: &Storage,
     proposals: &Proposals,
@@ -247,7 +250,8 @@ async fn retire(
     Ok(false)
 }
 
-/// Stops a member whose database is corrupt but still usable, if the cluster can spare it and can help.
+/// Stops a member whose database is corrupt but still usable, if the cluster can spare it and can
+/// help.
 async fn stop_for_rebuild(shared: &Shared) -> Option<Failure> {
     let (repairs, state) = (shared.repairs.clone(), shared.repairs.state());
     let reason = state
@@ -373,7 +377,8 @@ async fn scrub(storage: &Storage, proposals: &Proposals) -> Result<ScrubResponse
 }
 
 impl NodeHandle {
-    /// Verifies the database and the log, after a scrub that is running, and repairs what it can. The response has no header.
+    /// Verifies the database and the log, after a scrub that is running, and repairs what it can.
+    /// The response has no header.
     pub async fn scrub(&self) -> Result<ScrubResponse, BoxError> {
         let (storage, proposals) = (self.storage.clone(), self.proposals.clone());
         // A task of its own does not stop in the middle of a repair if the client gives up.

@@ -1,4 +1,5 @@
-//! The requests of a corrupt member to the others, on their peer ports. etcd and earlier releases respond with 404.
+//! The requests of a corrupt member to the others, on their peer ports. etcd and earlier releases
+//! respond with 404.
 
 use std::io;
 use std::time::Duration;
@@ -164,7 +165,8 @@ impl RepairClient {
         health.can_use_witness && (health.is_leader || self.has_eligible_partner)
     }
 
-    /// Whether the cluster needs this member although its disk is full. `own`: its report, if it is running.
+    /// Whether the cluster needs this member although its disk is full. `own`: its report, if it is
+    /// running.
     pub(crate) async fn necessity(
         &self,
         membership: &Membership,
@@ -193,8 +195,8 @@ impl RepairClient {
         full_disk::necessity(self.member_id, &voters, &reports)
     }
 
-    /// Whether the other voters have a quorum of members that are `wanted` and report a health that is `accepted`. Also returns
-    /// whether one of those can help with a repair.
+    /// Whether the other voters have a quorum of members that are `wanted` and report a health that
+    /// is `accepted`. Also returns whether one of those can help with a repair.
     pub(crate) async fn others_have_quorum(
         &self,
         membership: &Membership,

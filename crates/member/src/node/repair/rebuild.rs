@@ -1,5 +1,5 @@
-//! The changes to a stopped member's files that a repair makes. A crash at any point leaves either a member that starts, or one
-//! whose next start repeats the repair.
+//! The changes to a stopped member's files that a repair makes. A crash at any point leaves either
+//! a member that starts, or one whose next start repeats the repair.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -77,7 +77,8 @@ impl Rebuild {
         Ok(has_every_entry(&*self.disk, &self.settings.wal_dir)?)
     }
 
-    /// Replaces the database by an empty one, on which the next start replays the log. Returns where the old one is kept.
+    /// Replaces the database by an empty one, on which the next start replays the log. Returns
+    /// where the old one is kept.
     pub fn empty_database(&self, suffix: &str) -> Result<Option<PathBuf>, StartError> {
         let (aside, settings) = (self.set_aside(suffix)?, &self.settings);
         let created = Store::create(
@@ -94,8 +95,8 @@ impl Rebuild {
         Store::set_aside(self.disk.clone(), &self.settings.member_dir, suffix).map_err(failed)
     }
 
-    /// Replaces the database by a snapshot from a member whose current term is `term`. After an error, another snapshot can be
-    /// tried. Returns where the old database is kept.
+    /// Replaces the database by a snapshot from a member whose current term is `term`. After an
+    /// error, another snapshot can be tried. Returns where the old database is kept.
     pub fn install(
         &mut self,
         snapshot: StreamReader,
@@ -180,7 +181,8 @@ impl Rebuild {
     }
 }
 
-/// Adds a suffix to the names of a member's database, `.snap` files and log. Directories stay: they may be mount points.
+/// Adds a suffix to the names of a member's database, `.snap` files and log. Directories stay: they
+/// may be mount points.
 pub fn set_member_aside(
     disk: &Arc<dyn Disk>,
     settings: &Settings,

@@ -17,7 +17,8 @@ const VIEW_MAX: Duration = Duration::from_secs(2);
 /// Each view costs a checkpoint, so it is kept that much longer for each part of this size.
 const VIEW_SCALE_BYTES: i64 = 1 << 30;
 
-/// The pause after a step, as a multiple of its duration: in the background, and while a client waits.
+/// The pause after a step, as a multiple of its duration: in the background, and while a client
+/// waits.
 const BACKGROUND_PAUSES: u32 = 19;
 const AWAITED_PAUSES: u32 = 1;
 
@@ -141,7 +142,8 @@ pub(super) async fn log(storage: &Storage) -> Result<(u64, Option<CorruptSegment
                 .step(scrub, |scrub| scrub.step())
                 .await?;
         }
-        // A segment may have been purged in the meantime, so only corruption that is found twice counts.
+        // A segment may have been purged in the meantime, so only corruption that is found twice
+        // counts.
         let corrupt = corrupt?;
         if corrupt.is_none() || corrupt == suspected {
             return Ok((scrub.bytes, corrupt));

@@ -1,4 +1,5 @@
-//! What a member remembers about corruption and repairs, and the request for a repair at its next start.
+//! What a member remembers about corruption and repairs, and the request for a repair at its next
+//! start.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +21,8 @@ use etcd_platform::metrics;
 /// The state file and the request file, both in the member's directory.
 const STATE_FILE: &str = "repairs.json";
 const REQUEST_FILE: &str = "repair-request.json";
-/// A disk that needs a second rebuild within this time is failing. Repairs are reported for as long.
+/// A disk that needs a second rebuild within this time is failing. Repairs are reported for as
+/// long.
 const RECENT_SECONDS: i64 = 86_400;
 
 /// What was repaired.
@@ -71,7 +73,8 @@ pub struct RepairState {
     pub has_disk_alarm: bool,
     /// The disk has once had room for the whole reserve.
     pub had_reserve: bool,
-    /// A NOSPACE alarm in this member's name would be the operator's. Unset in the data of etcd and of earlier releases.
+    /// A NOSPACE alarm in this member's name would be the operator's. Unset in the data of etcd and
+    /// of earlier releases.
     pub has_raised_no_alarm: bool,
     /// Unrepaired corruption of the log. Each start checks the log anew.
     #[serde(skip)]
@@ -266,7 +269,8 @@ pub struct Replacement {
 }
 
 impl RepairRequest {
-    /// An unreadable request is an error: without it, a member whose data is set aside would look like a new one.
+    /// An unreadable request is an error: without it, a member whose data is set aside would look
+    /// like a new one.
     pub fn load(disk: &dyn Disk, member_dir: &Path) -> Result<Option<Self>, String> {
         let path = member_dir.join(REQUEST_FILE);
         let unreadable = |error: &dyn std::fmt::Display| {

@@ -1,4 +1,5 @@
-//! Tells a bad sector from a temporary I/O error, such as during the failover of a storage path, which may hit all members at once.
+//! Tells a bad sector from a temporary I/O error, such as during the failover of a storage path,
+//! which may hit all members at once.
 
 use std::time::{Duration, Instant};
 

@@ -26,7 +26,8 @@ use etcd_platform::net::{HttpClient, HttpOptions};
 use etcd_storage::store::{CorruptionHandler, RevisionRow, is_record_of, shown_key};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The runtime also carries raft's messages, so its threads wait much less than an election timeout.
+/// The runtime also carries raft's messages, so its threads wait much less than an election
+/// timeout.
 const RUNTIME_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the other members are waited for after the first copy.
 const OTHERS_TIMEOUT: Duration = Duration::from_millis(50);
@@ -37,7 +38,8 @@ const BACKOFF: Duration = Duration::from_secs(1);
 const FETCHES_MAX: usize = 32;
 
 thread_local! {
-    /// Set on the apply thread, which stops the member if it gets no copy: limits that reads have reached do not affect it.
+    /// Set on the apply thread, which stops the member if it gets no copy: limits that reads have
+    /// reached do not affect it.
     pub(crate) static IS_APPLYING: Cell<bool> = const { Cell::new(false) };
 }
 

@@ -1,5 +1,6 @@
-//! Bootstraps a member without data: it creates a new cluster or joins an existing one. Also recovers from quorum loss
-//! by restarting a member as a single-member cluster (`--force-new-cluster`).
+//! Bootstraps a member without data: it creates a new cluster or joins an existing one. Also
+//! recovers from quorum loss by restarting a member as a single-member cluster
+//! (`--force-new-cluster`).
 
 use crate::node::error::{Exclusion, StartError, failed};
 use etcd_base::pb::raftpb::{Entry, EntryType, HardState};
@@ -22,8 +23,8 @@ pub struct Bootstrap {
     pub restore_id: Option<RestoreId>,
     /// All members, including this one.
     pub members: Vec<Member>,
-    /// Whether the members are bootstrapping the cluster. If not, it is already running, and this member gets its state
-    /// from the others.
+    /// Whether the members are bootstrapping the cluster. If not, it is already running, and this
+    /// member gets its state from the others.
     pub is_new_cluster: bool,
 }
 
@@ -101,16 +102,17 @@ pub(crate) fn initial_members(entries: &[Entry]) -> Membership {
     changes.filter_map(initial_member).collect()
 }
 
-/// The error for the data of a removed member. Its ID cannot be used again, not even with `--force-new-cluster`.
+/// The error for the data of a removed member. Its ID cannot be used again, not even with
+/// `--force-new-cluster`.
 pub(crate) fn removed(own: MemberId) -> StartError {
     Exclusion::Removed(own).into()
 }
 
-/// Removes all other members from the cluster (`--force-new-cluster`), for when they are lost. `membership` is the
-/// state after the entry `applied`, `recovered` the contents of the log.
+/// Removes all other members from the cluster (`--force-new-cluster`), for when they are lost.
+/// `membership` is the state after the entry `applied`, `recovered` the contents of the log.
 ///
-/// All entries in the log count as committed. etcd drops those not known to be committed, but the commit index in the
-/// log lags behind what the other members had acknowledged.
+/// All entries in the log count as committed. etcd drops those not known to be committed, but the
+/// commit index in the log lags behind what the other members had acknowledged.
 pub(crate) fn force_new_cluster(
     wal: &mut Wal,
     recovered: &mut Recovered,

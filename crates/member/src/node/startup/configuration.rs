@@ -1,7 +1,8 @@
 //! Reconciles the membership with the raft configuration that was stored or sent with it (ADR 48).
 //!
-//! Either can be stale: the configuration by a fault of earlier releases, the membership if it came from etcd 3.5. A member only ever
-//! advances from learner to voter to removed, so the later of its two states is the true one.
+//! Either can be stale: the configuration by a fault of earlier releases, the membership if it came
+//! from etcd 3.5. A member only ever advances from learner to voter to removed, so the later of its
+//! two states is the true one.
 
 use crate::node::error::StartError;
 use etcd_base::pb::conf_state_eq;
@@ -9,7 +10,8 @@ use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::MemberId;
 use etcd_core::machine::Machine;
 
-/// Fails if the membership lacks a voter: without it the quorum would be too small, and its URLs are unknown.
+/// Fails if the membership lacks a voter: without it the quorum would be too small, and its URLs
+/// are unknown.
 pub(super) fn check_voters(machine: &Machine, stored: &ConfState) -> Result<(), StartError> {
     let membership = machine.publish().membership;
     let listed = membership.conf_state();

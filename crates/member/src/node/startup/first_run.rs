@@ -1,8 +1,9 @@
-//! Checks, before the first start of a restored member, that its cluster is not still running with diverged data.
+//! Checks, before the first start of a restored member, that its cluster is not still running with
+//! diverged data.
 //!
-//! Members that know their restore IDs reject each other anyway (`etcd_peer`), but upstream etcd does not: it would replicate
-//! entries from a different history. A cluster that is still running lists this member as started, whereas one that was
-//! restored together with it does not.
+//! Members that know their restore IDs reject each other anyway (`etcd_peer`), but upstream etcd
+//! does not: it would replicate entries from a different history. A cluster that is still running
+//! lists this member as started, whereas one that was restored together with it does not.
 
 use std::time::Duration;
 
@@ -24,8 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Rejects a restored member if another one has diverged data, or has seen this one run. A restart succeeds once those have
-/// stopped, as when the members are restored one after another. Blocks.
+/// Rejects a restored member if another one has diverged data, or has seen this one run. A restart
+/// succeeds once those have stopped, as when the members are restored one after another. Blocks.
 pub(crate) fn check(
     opened: &Opened,
     settings: &Settings,

@@ -10,8 +10,8 @@ use etcd_storage::store::{Mark, Store, database_path};
 /// Subdirectories of the data directory in which distributions' etcd packages keep a member.
 const OTHER_PACKAGES_DIRECTORIES: [&str; 2] = ["default", "default.etcd"];
 
-/// Refuses to start a new member on top of or next to data that is not from this server: migrating it requires a tool, not a
-/// guess.
+/// Refuses to start a new member on top of or next to data that is not from this server: migrating
+/// it requires a tool, not a guess.
 pub fn reject_foreign_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
     let data_dir = member_dir.parent().unwrap_or(member_dir);
     let beside = OTHER_PACKAGES_DIRECTORIES.map(|name| data_dir.join(name).join("member"));
@@ -52,7 +52,8 @@ pub fn reject_foreign_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), Sta
     Ok(())
 }
 
-/// The mark of a restore is durable before anything else is written, so an empty file beside others is not one.
+/// The mark of a restore is durable before anything else is written, so an empty file beside others
+/// is not one.
 fn has_lost_database(disk: &dyn Disk, member_dir: &Path) -> bool {
     let files = |name: &str| disk.names(&member_dir.join(name)).unwrap_or_default().len();
     let file = disk.open(&database_path(member_dir), Access::Read);

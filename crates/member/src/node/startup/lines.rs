@@ -1,7 +1,7 @@
 //! etcd's log lines about opening the data and joining the cluster.
 //!
-//! Deliberately absent: lines about parts that this server does not have (a bbolt file, snapshot files, and the tasks
-//! that purge them).
+//! Deliberately absent: lines about parts that this server does not have (a bbolt file, snapshot
+//! files, and the tasks that purge them).
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,8 +1,10 @@
-//! Compares the end of the log with the database, and decides when a log that lacks applied entries may continue (ADR 43).
+//! Compares the end of the log with the database, and decides when a log that lacks applied entries
+//! may continue (ADR 43).
 //!
-//! A member applies only what its log has. Its own database therefore proves that such a log has lost its end, as in a copy of a
-//! running member, and with it perhaps a vote. That matters only if there are other members. Another member's database proves
-//! nothing, and counts as a snapshot from the leader.
+//! A member applies only what its log has. Its own database therefore proves that such a log has
+//! lost its end, as in a copy of a running member, and with it perhaps a vote. That matters only if
+//! there are other members. Another member's database proves nothing, and counts as a snapshot from
+//! the leader.
 
 use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::settings::{AutoRepair, Settings};
@@ -26,7 +28,8 @@ fn is_of_same_restore(database: &Loaded, log: &Recovered) -> bool {
     database.restore_id == log.metadata.restore_id.filter(|id| id.is_of_snapshot())
 }
 
-/// Whether the files may be a copy of one member, and no other can depend on what its log has lost after `log`.
+/// Whether the files may be a copy of one member, and no other can depend on what its log has lost
+/// after `log`.
 pub(super) fn may_lose_end(settings: &Settings, database: &Loaded, log: &Recovered) -> bool {
     let own = log.metadata.node_id.0;
     let adds_itself = |entry: &Entry| {
@@ -47,7 +50,8 @@ pub(super) fn may_lose_end(settings: &Settings, database: &Loaded, log: &Recover
         || is_alone && is_of_same_restore(database, log) && settings.auto_repair >= AutoRepair::Data
 }
 
-/// Makes a log that lacks the last entry of the database continue after it, if that is safe. Returns whether it did.
+/// Makes a log that lacks the last entry of the database continue after it, if that is safe.
+/// Returns whether it did.
 pub(super) fn continue_after(
     disk: &dyn Disk,
     settings: &Settings,
@@ -144,7 +148,8 @@ pub(super) fn check_term(
     }
 }
 
-/// Fails unless a log that was read from `at` has everything that is known to be committed after the entry `applied`.
+/// Fails unless a log that was read from `at` has everything that is known to be committed after
+/// the entry `applied`.
 pub(crate) fn check_log(log: &Recovered, at: &WalSnapshot, applied: u64) -> Result<(), StartError> {
     let last_index = log.entries.last().map_or(at.index, |entry| entry.index);
     let commit = log.hard_state.commit;

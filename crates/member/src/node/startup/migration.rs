@@ -1,7 +1,9 @@
-//! Migrates the data of upstream etcd at startup: this server's database is built from etcd's, and the log is reused.
+//! Migrates the data of upstream etcd at startup: this server's database is built from etcd's, and
+//! the log is reused.
 //!
-//! The new database appears under its name when it is complete, so an interruption leaves the data as it was, and the next
-//! start begins again. etcd's own files are then moved aside, which frees the path `snap/db`. A rejection changes nothing.
+//! The new database appears under its name when it is complete, so an interruption leaves the data
+//! as it was, and the next start begins again. etcd's own files are then moved aside, which frees
+//! the path `snap/db`. A rejection changes nothing.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,8 +19,8 @@ use etcd_storage::store::{self, Importer, Mark, Store, StoreError, Unfinished, V
 
 /// The directory for etcd's database and snapshot files, beside the new database.
 const FORMER_FILES: &str = "snap.before-take-over";
-/// The directory for etcd's files from the latest migration, if there were several. Those of intermediate ones would only fill
-/// the disk: each restart during a downgrade is a migration.
+/// The directory for etcd's files from the latest migration, if there were several. Those of
+/// intermediate ones would only fill the disk: each restart during a downgrade is a migration.
 const LATER_FILES: &str = "snap.before-take-over.2";
 const DATABASE: &str = "db";
 
@@ -32,7 +34,8 @@ impl From<Rejection> for StartError {
     }
 }
 
-/// Identifies the file at the path of etcd's database. Without permission, the data belongs to another user.
+/// Identifies the file at the path of etcd's database. Without permission, the data belongs to
+/// another user.
 pub(crate) fn find(disk: &dyn Disk, member_dir: &Path) -> Result<Mark, StartError> {
     Unfinished::find(disk, member_dir).map_err(|error| match error {
         StoreError::Io { path, error } if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -89,7 +92,8 @@ pub(crate) fn migrate(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(), S
     }
 }
 
-/// A rollback that is interrupted at its last step leaves both databases, like a migration. etcd may have run since.
+/// A rollback that is interrupted at its last step leaves both databases, like a migration. etcd
+/// may have run since.
 fn set_aside_if_overtaken(disk: &Arc<dyn Disk>, member_dir: &Path) -> Result<(), StartError> {
     if !Store::exists(&**disk, member_dir) || find(&**disk, member_dir)? != Mark::Database {
         return Ok(());
@@ -159,7 +163,8 @@ fn convert(
         return Err(failed(error));
     }
     drop((values, reader));
-    // Before its record, which the next attempt would not write again. It is copied with etcd's own files.
+    // Before its record, which the next attempt would not write again. It is copied with etcd's own
+    // files.
     let snap_dir = settings.member_dir.join("snap");
     let written = member.write_snap_file(&**disk, &snap_dir);
     written.map_err(|error| failed(format!("write to {}: {error}", snap_dir.display())))?;
@@ -183,14 +188,16 @@ fn move_aside(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Tools begin to read the log at such a file. A member does not, so a failure is no reason to stop.
+/// Tools begin to read the log at such a file. A member does not, so a failure is no reason to
+/// stop.
 fn copy_snap_files(disk: &dyn Disk, kept: &Path, member_dir: &Path) {
     if let Err(error) = snap_file::copy_membership(disk, kept, &member_dir.join("snap")) {
         tracing::warn!(path = %kept.display(), %error, "failed to copy the .snap files");
     }
 }
 
-/// Whether etcd creates this name beside its database. `snap` may be a volume that also has the WAL, or the operator's files.
+/// Whether etcd creates this name beside its database. `snap` may be a volume that also has the
+/// WAL, or the operator's files.
 fn is_auxiliary_file(name: &str) -> bool {
     let name = name.strip_suffix(".broken").unwrap_or(name);
     let is_index = |text: &str| text.len() == 16 && text.bytes().all(|it| it.is_ascii_hexdigit());
@@ -201,8 +208,8 @@ fn is_auxiliary_file(name: &str) -> bool {
         || random.is_some_and(|it| it.len() > 4 && it.parse::<u32>().is_ok())
 }
 
-/// Keeps etcd's files under a name that no etcd uses. They move one by one, because `snap` may be a mount point or a link. The
-/// database is last, so the next start continues an interrupted move.
+/// Keeps etcd's files under a name that no etcd uses. They move one by one, because `snap` may be a
+/// mount point or a link. The database is last, so the next start continues an interrupted move.
 fn set_aside(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StartError> {
     let (snap_dir, parent) = (member_dir.join("snap"), store::staging_dir(member_dir));
     let is_complete = |dir: &Path| match disk.names(dir) {

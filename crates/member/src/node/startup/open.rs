@@ -1,8 +1,9 @@
 //! Opens a member's data, or creates it for a new member.
 //!
-//! For a new member the log is created first, with the entries that bootstrap the cluster, and the database last. A
-//! database without a log therefore never belongs to a new member: files are missing, and recreating them would serve
-//! an empty cluster. A log without a database is replayed if it has no snapshot record; otherwise a repair decides.
+//! For a new member the log is created first, with the entries that bootstrap the cluster, and the
+//! database last. A database without a log therefore never belongs to a new member: files are
+//! missing, and recreating them would serve an empty cluster. A log without a database is replayed
+//! if it has no snapshot record; otherwise a repair decides.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -226,7 +227,8 @@ fn move_into_place(store: &mut Store) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Releases unused space before the member starts serving, if there is at least `threshold_bytes`; 0: never.
+/// Releases unused space before the member starts serving, if there is at least `threshold_bytes`;
+/// 0: never.
 fn defragment(store: &mut Store, threshold_bytes: u64) -> Result<(), StoreError> {
     if threshold_bytes == 0 {
         return Ok(());

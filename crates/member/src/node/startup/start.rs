@@ -43,15 +43,16 @@ pub struct Running {
     pub failures: mpsc::UnboundedReceiver<Failure>,
     /// Whether this member has been removed from the cluster.
     pub removed: watch::Receiver<bool>,
-    /// Drain requests, made before this member is removed. Each gets its response when the in-flight calls have finished.
+    /// Drain requests, made before this member is removed. Each gets its response when the
+    /// in-flight calls have finished.
     pub drains: mpsc::Receiver<oneshot::Sender<()>>,
     threads: Vec<JoinHandle<()>>,
     /// Background tasks that have not been started.
     tasks: Vec<BoxFuture<'static, ()>>,
 }
 
-/// Opens or creates the data directory and starts the threads. Background tasks are started separately by
-/// [`Running::spawn_tasks`].
+/// Opens or creates the data directory and starts the threads. Background tasks are started
+/// separately by [`Running::spawn_tasks`].
 pub fn start(settings: Settings) -> Result<Running, StartError> {
     let reserve_disk = ReserveDisk::new(Arc::new(RealDisk), &settings.member_dir);
     let disk: Arc<dyn Disk> = Arc::new(reserve_disk.clone());
@@ -201,8 +202,8 @@ impl Running {
         }
     }
 
-    /// Completes when this member is published and may serve clients. If configured, it first compares its data with the
-    /// other members'; after an error it must not serve.
+    /// Completes when this member is published and may serve clients. If configured, it first
+    /// compares its data with the other members'; after an error it must not serve.
     pub fn ready(&self) -> impl Future<Output = Result<(), Failure>> + use<> {
         let node = self.handle.clone();
         async move {
@@ -215,13 +216,14 @@ impl Running {
         }
     }
 
-    /// Stops the threads in order: first new input, then the log, then a final checkpoint of what has been applied.
-    /// Blocks until all have ended, or one has failed.
+    /// Stops the threads in order: first new input, then the log, then a final checkpoint of what
+    /// has been applied. Blocks until all have ended, or one has failed.
     pub fn stop(self) {
         let _ = self.try_stop();
     }
 
-    /// Like [`Self::stop`], but reports a failure on the way, such as that of the final checkpoint. A failure ends the wait.
+    /// Like [`Self::stop`], but reports a failure on the way, such as that of the final checkpoint.
+    /// A failure ends the wait.
     pub fn try_stop(mut self) -> Result<(), Failure> {
         let shared = &self.handle.shared;
         let _ = shared.raft.send(RaftInput::Stop);
@@ -236,7 +238,8 @@ impl Running {
             let _ = thread.join();
             first_failure()?;
         }
-        // Otherwise the next start verifies the whole file. Background jobs may hold it for much longer.
+        // Otherwise the next start verifies the whole file. Background jobs may hold it for much
+        // longer.
         if let Err(error) = shared.reader.close_database() {
             tracing::warn!(%error, "failed to close the database; its last checkpoint is durable");
         }
@@ -254,7 +257,8 @@ fn spawn(
     let spawned = thread.spawn(move || {
         if let Err(error) = run() {
             space.failed(&error);
-            // After enough restarts there is another leader, which does not know what this member has lost.
+            // After enough restarts there is another leader, which does not know what this member
+            // has lost.
             let cause = match error.downcast_ref() {
                 Some(Rejected::LostData { .. }) => Some(format!("{error}; ")),
                 Some(Rejected::Diverged { .. }) => Some(format!(

@@ -1,13 +1,15 @@
-//! Loads the replicated state from a database: at startup, after a restore, and when a snapshot arrives while the member
-//! is serving.
+//! Loads the replicated state from a database: at startup, after a restore, and when a snapshot
+//! arrives while the member is serving.
 //!
-//! A received snapshot replaces the state in three steps. A crash leaves either the old state or the new one:
+//! A received snapshot replaces the state in three steps. A crash leaves either the old state or
+//! the new one:
 //! 1. [`Received::import`] builds a database beside the current one. A restart removes it.
-//! 2. Raft accepts the message, and the log records the snapshot. From now on a restart completes step 3.
+//! 2. Raft accepts the message, and the log records the snapshot. From now on a restart completes
+//!    step 3.
 //! 3. [`Received::install`] replaces the current database.
 //!
-//! [`Values`] live as long as the member. Views of the old state remain valid: the new database has the same history, so it
-//! also has their records, except for those that were compacted.
+//! [`Values`] live as long as the member. Views of the old state remain valid: the new database has
+//! the same history, so it also has their records, except for those that were compacted.
 
 use std::sync::Arc;
 
@@ -51,8 +53,8 @@ pub struct Received {
 }
 
 impl Received {
-    /// Builds a database from a snapshot and loads its state. Fails if the snapshot does not match the message. This may
-    /// take minutes, during which the member keeps serving.
+    /// Builds a database from a snapshot and loads its state. Fails if the snapshot does not match
+    /// the message. This may take minutes, during which the member keeps serving.
     pub fn import<'a>(
         importer: &Importer,
         source: impl Into<ImportSource<'a>>,
@@ -127,8 +129,8 @@ impl Received {
         self.imported.discard();
     }
 
-    /// Replaces the contents of `store`. The log must have recorded the snapshot: otherwise a crash would leave a log that
-    /// ends before the state.
+    /// Replaces the contents of `store`. The log must have recorded the snapshot: otherwise a crash
+    /// would leave a log that ends before the state.
     pub fn install(self, store: &mut Store, values: &Values) -> Result<State, StoreError> {
         let view = self.state.machine.publish().mvcc;
         // Before any rows disappear, because a scan through an older view checks this at its end.
@@ -222,7 +224,8 @@ mod tests {
         }
     }
 
-    /// The message for the state of `leader`, as the leader of the cluster of `follower` would send it.
+    /// The message for the state of `leader`, as the leader of the cluster of `follower` would send
+    /// it.
     async fn prepare(leader: &Running, follower: &Running) -> (Message, SnapshotBody) {
         // Both formats in turn.
         static IS_NATIVE: AtomicBool = AtomicBool::new(false);
@@ -420,7 +423,8 @@ mod tests {
             }
             assert_eq!(value(&old.mvcc, "key").unwrap().as_deref(), Some("1"));
 
-            // Compacted events end them. Old views miss compacted records, frozen ones have everything.
+            // Compacted events end them. Old views miss compacted records, frozen ones have
+            // everything.
             let last = write(&leader, "key", "4").await;
             let compaction = CompactionRequest {
                 revision: write(&leader, "key", "5").await,

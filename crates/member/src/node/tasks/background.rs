@@ -1,4 +1,5 @@
-//! Background tasks of a member: publishing itself, starting the first election early, and acting on applied entries.
+//! Background tasks of a member: publishing itself, starting the first election early, and acting
+//! on applied entries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,8 @@ const SNAPSHOT_POLL: Duration = Duration::from_millis(50);
 /// Time for which a removed member continues to run, as in etcd.
 const DRAIN: Duration = Duration::from_secs(1);
 
-/// Publishes name and client URLs through the log. Returns when that is applied and the member is ready.
+/// Publishes name and client URLs through the log. Returns when that is applied and the member is
+/// ready.
 pub(crate) async fn publish_attributes(proposals: &Proposals) {
     let shared = &proposals.shared;
     let identity = &shared.identity;
@@ -52,7 +54,8 @@ pub(crate) async fn publish_attributes(proposals: &Proposals) {
         };
         match published {
             Ok(_) => break,
-            // There are no other clients yet: entries committed before startup are still being applied.
+            // There are no other clients yet: entries committed before startup are still being
+            // applied.
             Err(NodeError::TooManyRequests) => tokio::time::sleep(CATCH_UP_PAUSE).await,
             Err(error) => {
                 tracing::warn!(

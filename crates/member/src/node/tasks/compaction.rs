@@ -19,8 +19,8 @@ pub(crate) async fn compact_automatically(proposals: Proposals, mode: AutoCompac
     }
 }
 
-/// Keeps the history of the last `period`: samples the revision ten times per period and compacts at the oldest sample,
-/// at most once per hour (or per period, if that is shorter).
+/// Keeps the history of the last `period`: samples the revision ten times per period and compacts
+/// at the oldest sample, at most once per hour (or per period, if that is shorter).
 async fn compact_periodically(proposals: &Proposals, period: Duration) {
     let interval = period.min(Duration::from_secs(3600));
     let sample_every = (interval / SAMPLES_PER_PERIOD).max(Duration::from_millis(1));
@@ -63,7 +63,8 @@ async fn compact_by_count(proposals: &Proposals, kept: i64) {
     }
 }
 
-/// Returns whether the history up to a revision was compacted; with `physical` once it has been removed, too.
+/// Returns whether the history up to a revision was compacted; with `physical` once it has been
+/// removed, too.
 pub(crate) async fn compact(proposals: &Proposals, revision: i64, physical: bool) -> bool {
     if !proposals.shared.is_leader() {
         return false;

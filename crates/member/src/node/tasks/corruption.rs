@@ -1,7 +1,9 @@
-//! Corruption checks: compares the members' data before a member serves, periodically, and after compactions. A
-//! difference raises the alarm CORRUPT, which blocks all writes until an operator has cleared it.
+//! Corruption checks: compares the members' data before a member serves, periodically, and after
+//! compactions. A difference raises the alarm CORRUPT, which blocks all writes until an operator
+//! has cleared it.
 //!
-//! Members that are unreachable or lag behind are skipped. Only voters count: a learner's mismatch is logged and exported.
+//! Members that are unreachable or lag behind are skipped. Only voters count: a learner's mismatch
+//! is logged and exported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,7 +31,8 @@ use etcd_platform::metrics;
 /// Marks a request for a hash whose mismatch raises no alarm. A read replica responds to no other.
 pub const LEARNER_HASH_QUERY: &str = "learner";
 
-/// A hash shows no progress, so another member gets this many times as long as this one took, besides the request timeout.
+/// A hash shows no progress, so another member gets this many times as long as this one took,
+/// besides the request timeout.
 const HASH_TIME_FACTOR: u32 = 4;
 const LEARNER_DELAY: Duration = Duration::from_secs(1);
 
@@ -164,8 +167,8 @@ async fn check_all_data(storage: &Storage, proposals: &Proposals) -> Result<(), 
     Ok(())
 }
 
-/// The first member whose response contradicts the leader's data, and the reason. The leader computed its own hash before
-/// and after it asked; its revision is now at least `revision`.
+/// The first member whose response contradicts the leader's data, and the reason. The leader
+/// computed its own hash before and after it asked; its revision is now at least `revision`.
 fn suspect(
     own: MemberId,
     (before, after): (KvHash, KvHash),

@@ -1,8 +1,8 @@
 //! Admission at the leader for very expensive writes that other members have forwarded.
 //!
-//! Each member lets one such write into the log at a time. Without this, every request would wait for one per member. A write
-//! that is bound to a term stays bound to it (ADR 40). Later writes of the same member and keys are held until it is applied
-//! (ADR 42).
+//! Each member lets one such write into the log at a time. Without this, every request would wait
+//! for one per member. A write that is bound to a term stays bound to it (ADR 40). Later writes of
+//! the same member and keys are held until it is applied (ADR 42).
 
 use std::sync::Arc;
 
@@ -22,7 +22,8 @@ use etcd_core::admission::KeySet;
 use etcd_core::machine::Request;
 use etcd_core::raft::Proposal;
 
-/// Beyond this, forwarded writes enter the log at once. Only members of upstream etcd forward so many.
+/// Beyond this, forwarded writes enter the log at once. Only members of upstream etcd forward so
+/// many.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 const WRITE_OVERHEAD_BYTES: usize = 4096;
 /// The first byte of an entry with a deletion or a transaction.
@@ -59,8 +60,8 @@ pub(crate) fn diversion(own: MemberId) -> (Diversion, mpsc::UnboundedReceiver<Wr
 }
 
 impl Diversion {
-    /// Takes the very expensive writes, and those that must follow one, out of a proposal. Pass them to [`Diversion::start`] after
-    /// the rest of the message has been passed on.
+    /// Takes the very expensive writes, and those that must follow one, out of a proposal. Pass
+    /// them to [`Diversion::start`] after the rest of the message has been passed on.
     pub(crate) fn divert(&self, message: &mut Message, published: &ApplyStatus) -> Vec<Write> {
         let mut writes = Vec::new();
         if message.msg_type == MessageType::MsgPropose as i32 {
@@ -90,7 +91,8 @@ impl Diversion {
         if !is_ranged && self.orders.is_empty() {
             return None;
         }
-        // This member's own write may come back from an earlier leader. It was admitted already, and has a waiter.
+        // This member's own write may come back from an earlier leader. It was admitted already,
+        // and has a waiter.
         let request = Request::of_entry(entry).filter(|it| !is_from(self.own, it.header.id))?;
         let work = published.load().work(&request.command);
         let is_slow = is_ranged && work > SLOW_WORK_MIN;
@@ -124,8 +126,8 @@ pub(crate) async fn run(shared: Arc<Shared>, mut writes: mpsc::UnboundedReceiver
         .await;
 }
 
-/// The member that forwarded the write finds it in the log by its ID. If it is dropped here, that member repeats it in
-/// the next term, or its caller times out.
+/// The member that forwarded the write finds it in the log by its ID. If it is dropped here, that
+/// member repeats it in the next term, or its caller times out.
 async fn propose(shared: &Shared, write: Write) {
     let admission = &shared.admission;
     let mut message = write.message;

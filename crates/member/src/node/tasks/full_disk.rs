@@ -1,8 +1,9 @@
 //! Keeps the reserve, and acts on a disk that fills up (ADR 44).
 //!
-//! A member that needs more space than there is first shortens its WAL. If that is not enough and the other members have a quorum
-//! with free space, the cluster keeps accepting writes, and this member stops before its reserve is gone. Otherwise it raises the
-//! NOSPACE alarm, which `space` disarms.
+//! A member that needs more space than there is first shortens its WAL. If that is not enough and
+//! the other members have a quorum with free space, the cluster keeps accepting writes, and this
+//! member stops before its reserve is gone. Otherwise it raises the NOSPACE alarm, which `space`
+//! disarms.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -29,7 +30,8 @@ use etcd_platform::logging::{HumanBytes, message_id};
 use etcd_platform::metrics;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// With less free space than this many log segments, clients could fill the disk within the interval.
+/// With less free space than this many log segments, clients could fill the disk within the
+/// interval.
 const FAST_SEGMENTS: u64 = 32;
 const FAST_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -93,7 +95,8 @@ pub(crate) struct SpaceKeeper {
     storage: Arc<Storage>,
     disk: ReserveDisk,
     volumes: Vec<(Volume, SpacePolicy)>,
-    /// Until a checkpoint has passed this entry, the reserve may be meant for entries that are still to be replayed.
+    /// Until a checkpoint has passed this entry, the reserve may be meant for entries that are
+    /// still to be replayed.
     replayed_index: u64,
     has_small_segments: bool,
     /// The response to the last request to the WAL, as from `Wal::shorten`.
@@ -158,7 +161,8 @@ impl SpaceKeeper {
         if self.disk.take_has_lent() {
             self.lent_at_index = applied_index;
         }
-        // A member that waits for a snapshot does not grow. Nor would it see its alarm, which only it disarms.
+        // A member that waits for a snapshot does not grow. Nor would it see its alarm, which only
+        // it disarms.
         let is_waiting = self.lent_at_index == applied_index;
         SpaceActions {
             growth: if is_waiting {
@@ -239,7 +243,8 @@ impl SpaceKeeper {
         false
     }
 
-    /// Gives up preallocated space first, and then the oldest entries: followers may need any of them.
+    /// Gives up preallocated space first, and then the oldest entries: followers may need any of
+    /// them.
     fn adjust_wal(&mut self, verdict: SpaceVerdict) {
         let (is_tight, excess_bytes) = (verdict.state.is_tight, verdict.wal_excess_bytes);
         let reclaim = self.storage.shared.disk_space.reclaimer();

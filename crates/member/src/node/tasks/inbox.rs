@@ -21,8 +21,8 @@ use etcd_core::reaction::rejection::{self, Standing};
 use etcd_peer::{Receiver, SnapshotBody, SnapshotRejected};
 use etcd_platform::metrics;
 
-/// The receiver of the transport. Nothing here waits: if the raft thread's inbox is full, messages are dropped, and raft
-/// sends them again.
+/// The receiver of the transport. Nothing here waits: if the raft thread's inbox is full, messages
+/// are dropped, and raft sends them again.
 pub(crate) struct Inbox {
     pub(crate) member_id: MemberId,
     pub(crate) raft: Sender<RaftInput>,
@@ -35,7 +35,8 @@ pub(crate) struct Inbox {
     pub(crate) raft_status: Arc<RaftStatus>,
     pub(crate) published: Arc<ApplyStatus>,
     pub(crate) failures: mpsc::UnboundedSender<Failure>,
-    /// The members at startup. One that joins has them from the others, long before it applies their entries.
+    /// The members at startup. One that joins has them from the others, long before it applies
+    /// their entries.
     pub(crate) known_members: Membership,
     /// The members that reject the data of this one now.
     pub(crate) objectors: watch::Sender<BTreeSet<MemberId>>,
@@ -92,7 +93,8 @@ impl Receiver for Inbox {
     }
 
     fn snapshot_sent(&self, to: MemberId, is_delivered: bool) {
-        // Must not be lost: raft sends nothing to the member until then. A full inbox is drained within moments.
+        // Must not be lost: raft sends nothing to the member until then. A full inbox is drained
+        // within moments.
         let _ = self.raft.send(RaftInput::SnapshotSent { to, is_delivered });
     }
 

@@ -1,4 +1,5 @@
-//! Exports how far each permanent learner is behind. Every voter measures it, so that a new leader still knows.
+//! Exports how far each permanent learner is behind. Every voter measures it, so that a new leader
+//! still knows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

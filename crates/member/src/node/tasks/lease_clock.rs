@@ -1,10 +1,12 @@
-//! The leader's lease clock: proposes revocations of expired leases, and checkpoints of remaining times.
+//! The leader's lease clock: proposes revocations of expired leases, and checkpoints of remaining
+//! times.
 //!
 //! Invariants:
 //! - Both are proposed only as the leader of the term whose clock they come from.
-//! - Both are proposed with the lock on the deadlines held, so that they are ordered with grants and renewals.
-//! - No round begins while a revocation of the previous one may still be applied in this term: a repetition could hit a
-//!   later lease with the same ID.
+//! - Both are proposed with the lock on the deadlines held, so that they are ordered with grants
+//!   and renewals.
+//! - No round begins while a revocation of the previous one may still be applied in this term: a
+//!   repetition could hit a later lease with the same ID.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,14 +37,16 @@ pub(crate) async fn run(leases: Arc<Leases>) {
     let mut next_checkpoint = tokio::time::Instant::now();
     loop {
         timer.tick().await;
-        // Read first, so that the expired leases found below are proposed in this term or not at all.
+        // Read first, so that the expired leases found below are proposed in this term or not at
+        // all.
         let term = shared.status().term;
         // Until a new term's first entry is applied, the deadlines may be those of an earlier one.
         if shared.raft_status.led_term() > term {
             continue;
         }
         let revoked = shared.leases.with(|deadlines, now| {
-            // Checked with the lock held, because the apply thread starts the clock at the beginning of a term.
+            // Checked with the lock held, because the apply thread starts the clock at the
+            // beginning of a term.
             let expired = deadlines.tick(now, shared.is_leader(), REVOKE_RETRY_MILLISECONDS);
             metrics::global().lease_expired.add(expired.len() as u64);
             // Also proposed with the lock held, so that no later lease has taken one of the IDs.
@@ -63,11 +67,13 @@ pub(crate) async fn run(leases: Arc<Leases>) {
     }
 }
 
-/// Proposes revocations at once. What it returns waits until each has been applied or never will be, or the term has ended.
-/// Otherwise, on a slow disk, the next round would add to this one, and clients would be rejected because of it. And a
-/// repeated revocation could follow the first one in the log, and hit a later lease with the same ID.
+/// Proposes revocations at once. What it returns waits until each has been applied or never will
+/// be, or the term has ended. Otherwise, on a slow disk, the next round would add to this one, and
+/// clients would be rejected because of it. And a repeated revocation could follow the first one in
+/// the log, and hit a later lease with the same ID.
 ///
-/// Only the leader of `term` may propose this: under the next leader, the lease may have been renewed.
+/// Only the leader of `term` may propose this: under the next leader, the lease may have been
+/// renewed.
 pub(crate) fn revoke<'a>(
     leases: &'a Leases,
     term: u64,
@@ -112,7 +118,8 @@ async fn checkpoint(leases: &Leases, term: u64, interval: Duration) {
     let deadlines = &leases.shared.leases;
     let proposed: Vec<_> = deadlines.with(|deadlines, now| {
         let remaining = deadlines.begin_checkpoint(now, interval.as_secs() as i64);
-        // Proposed with the lock held, so that the entry with which a renewal clears a checkpoint comes later.
+        // Proposed with the lock held, so that the entry with which a renewal clears a checkpoint
+        // comes later.
         let propose = |some: &[_]| (some.to_vec(), leases.propose_checkpoint(term, some));
         remaining
             .chunks(CHECKPOINTS_PER_ENTRY_MAX)

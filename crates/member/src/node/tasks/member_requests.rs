@@ -43,7 +43,8 @@ impl Shared {
         self.ask_with(&self.http, member, request, limit).await
     }
 
-    /// Like [`Self::ask`], for a request whose response may take longer than peers are otherwise silent.
+    /// Like [`Self::ask`], for a request whose response may take longer than peers are otherwise
+    /// silent.
     pub(crate) async fn ask_slow(
         &self,
         member: &Member,
@@ -80,8 +81,9 @@ impl Shared {
         outcome
     }
 
-    /// Sends a request to the leader, and repeats it until a response is final, because the leader may change. One that has
-    /// been partitioned does not respond, so there is no waiting for it once another is sought.
+    /// Sends a request to the leader, and repeats it until a response is final, because the leader
+    /// may change. One that has been partitioned does not respond, so there is no waiting for it
+    /// once another is sought.
     pub(crate) async fn ask_leader(
         &self,
         request: &Request<Bytes>,

@@ -55,8 +55,8 @@ fn is_running(shared: &Shared, learner: &Member) -> bool {
     is_connected && !learner.client_urls.is_empty() && shared.status().leader != 0
 }
 
-/// A leader that runs upstream etcd promotes no learner by itself. With authentication, it only does so for a client with the
-/// role root.
+/// A leader that runs upstream etcd promotes no learner by itself. With authentication, it only
+/// does so for a client with the role root.
 async fn ask_leader(node: &NodeHandle, learner: &Member, is_first: bool) -> bool {
     let id = MemberId(learner.id);
     let asked = node.promote_learner(id, None).await;

@@ -1,6 +1,7 @@
 //! On a follower: merges the keep-alives of all streams into few requests to the leader (ADR 21).
 //!
-//! A batch gets one attempt. Its callers retry for themselves, so nothing is retried for one who has gone.
+//! A batch gets one attempt. Its callers retry for themselves, so nothing is retried for one who
+//! has gone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +38,8 @@ pub(crate) async fn run(shared: Arc<Shared>, renewals: mpsc::Receiver<Renewal>) 
     merge(renewals, |leases| ask_leader(&shared, &unsupported, leases)).await;
 }
 
-/// `unsupported` has the last leader and term that lacked the path: upstream etcd, or an earlier release.
+/// `unsupported` has the last leader and term that lacked the path: upstream etcd, or an earlier
+/// release.
 async fn ask_leader(
     shared: &Shared,
     unsupported: &Mutex<Option<(u64, u64)>>,
@@ -140,7 +142,8 @@ mod tests {
     use super::*;
     use etcd_base::types::LeaseId;
 
-    /// Callers come and go, while the leader is slow, fails or sends nonsense. The TTL of a lease is its ID.
+    /// Callers come and go, while the leader is slow, fails or sends nonsense. The TTL of a lease
+    /// is its ID.
     #[tokio::test(start_paused = true)]
     async fn callers_get_their_own_ttls_and_nothing_is_sent_for_those_who_have_gone() {
         let reached = RefCell::new(BTreeSet::new());

@@ -1,7 +1,8 @@
 //! Receives snapshots from the leader.
 //!
-//! The sender and the index are checked before anything is written to disk. The sender gets its response once raft has
-//! accepted the snapshot, so that the entries it sends next fit. `state` describes how the snapshot is installed.
+//! The sender and the index are checked before anything is written to disk. The sender gets its
+//! response once raft has accepted the snapshot, so that the entries it sends next fit. `state`
+//! describes how the snapshot is installed.
 
 use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
@@ -106,7 +107,8 @@ fn warn_of_space(shared: &Shared, directory: &Path, is_native: bool) {
     }
 }
 
-/// Writes a bbolt file and opens it. Its name is removed at once, so that its space is freed when it is closed.
+/// Writes a bbolt file and opens it. Its name is removed at once, so that its space is freed when
+/// it is closed.
 fn save(path: &Path, mut input: impl Read) -> io::Result<bbolt::File> {
     let mut file = BufWriter::with_capacity(BUFFER_BYTES, open_file(path, Access::Replace)?);
     let received = io::copy(&mut input, &mut file)

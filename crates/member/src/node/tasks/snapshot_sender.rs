@@ -1,7 +1,8 @@
 //! Sends snapshots to members that need entries the log no longer has.
 //!
-//! Each member gets the state as of a checkpoint written for it, read from a view of the database while writes continue.
-//! The view (`checkpoint/pins.rs`) and the log after it (`raft::Space`) are kept as far as the disk has room for them.
+//! Each member gets the state as of a checkpoint written for it, read from a view of the database
+//! while writes continue. The view (`checkpoint/pins.rs`) and the log after it (`raft::Space`) are
+//! kept as far as the disk has room for them.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -29,8 +30,8 @@ use etcd_storage::store::{self, Bucket, Frozen, StreamWriter};
 
 /// Counts reads for other members separately from those of clients. No client has this address.
 const MEMBERS: ClientAddress = Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0));
-/// Minimum time between two snapshots for the same member. It does not grow: the quorum may be waiting for that member, and
-/// the leader cannot see when the cause of a failure ends.
+/// Minimum time between two snapshots for the same member. It does not grow: the quorum may be
+/// waiting for that member, and the leader cannot see when the cause of a failure ends.
 const PAUSE: Duration = Duration::from_secs(2);
 /// A member that needs another snapshot within this time has failed to install the last one.
 const REPEAT_WINDOW: Duration = Duration::from_secs(60);

@@ -1,5 +1,5 @@
-//! Compacts early, if permitted, when the database approaches its quota, and disarms the NOSPACE alarm once space is
-//! available.
+//! Compacts early, if permitted, when the database approaches its quota, and disarms the NOSPACE
+//! alarm once space is available.
 
 use std::time::Duration;
 
@@ -52,8 +52,8 @@ pub(crate) async fn run(proposals: Proposals) {
     }
 }
 
-/// Removes up to the older half of the history's bytes. Only where history is compacted automatically: elsewhere clients may
-/// need it.
+/// Removes up to the older half of the history's bytes. Only where history is compacted
+/// automatically: elsewhere clients may need it.
 async fn compact_early(proposals: &Proposals, fill: Fill<'_>, revision_max: i64) {
     let (shared, settings) = (&proposals.shared, &proposals.shared.settings);
     let view = shared.view().mvcc.clone();
@@ -88,7 +88,8 @@ fn alarms(shared: &Shared) -> impl Iterator<Item = (MemberId, AlarmSource)> {
 
 fn source(shared: &Shared, member: MemberId) -> AlarmSource {
     let (identity, membership) = (&shared.identity, &shared.view().membership);
-    // A restore forgets the former members. Without a quota, an unknown ID is more likely the operator's choice.
+    // A restore forgets the former members. Without a quota, an unknown ID is more likely the
+    // operator's choice.
     let has_quota = shared.settings.quota_bytes.is_some();
     let may_be_former = membership.is_removed(member)
         || has_quota && member.0 != 0 && identity.restore_id.is_some_and(RestoreId::is_of_snapshot);
@@ -142,7 +143,8 @@ async fn end_alarms(proposals: &Proposals, quota_bytes: i64, commits: &mut Commi
     }
 }
 
-/// Records that this member has no alarm, so that one which appears in its name is known to be the operator's.
+/// Records that this member has no alarm, so that one which appears in its name is known to be the
+/// operator's.
 async fn record_end_of_alarm(proposals: &Proposals) {
     let (shared, repairs) = (&proposals.shared, &proposals.shared.repairs);
     let is_over = || !shared.has_raised_no_space() && !shared.disk_space.blocks_writes();

@@ -1,11 +1,12 @@
-//! The cluster version: the leader keeps it at the lowest version of all members, or at the target of a downgrade in
-//! progress.
+//! The cluster version: the leader keeps it at the lowest version of all members, or at the target
+//! of a downgrade in progress.
 //!
-//! A leader decides only once it has applied the entries of earlier leaders, and its proposals are bound to its term. Without a
-//! response from every member, it changes nothing but a missing version.
+//! A leader decides only once it has applied the entries of earlier leaders, and its proposals are
+//! bound to its term. Without a response from every member, it changes nothing but a missing
+//! version.
 //!
-//! A member can be told to report an older version than its own, to allow a rollback to that version of upstream etcd. Only
-//! then can this server lead at the end of a downgrade.
+//! A member can be told to report an older version than its own, to allow a rollback to that
+//! version of upstream etcd. Only then can this server lead at the end of a downgrade.
 
 use std::io;
 use std::sync::Arc;
@@ -69,7 +70,8 @@ fn is_behind(led_term: u64, applied_term: u64) -> bool {
     led_term > applied_term.max(BOOTSTRAP_TERM + 1)
 }
 
-/// The next cluster version, if it has to change. `lowest` is the lowest version of all members, if all have responded.
+/// The next cluster version, if it has to change. `lowest` is the lowest version of all members, if
+/// all have responded.
 fn decide(membership: &Membership, lowest: Option<&Version>) -> Option<Version> {
     let minor = |version: &Version| Version::new(version.major, version.minor, 0);
     let parse = |text: &str| Version::parse(text).ok();
@@ -83,11 +85,13 @@ fn decide(membership: &Membership, lowest: Option<&Version>) -> Option<Version> 
     }
     let target = parse(&downgrade.target_version)?;
     let next = Version::new(target.major, target.minor + 1, 0);
-    // etcd refuses to lower it if some member reports an even older version already, which only this server can.
+    // etcd refuses to lower it if some member reports an even older version already, which only
+    // this server can.
     (minor(&now) == next && lowest <= next).then_some(target)
 }
 
-/// Whether a downgrade in progress has reached all members. `highest` is the highest version of any.
+/// Whether a downgrade in progress has reached all members. `highest` is the highest version of
+/// any.
 fn has_downgraded(membership: &Membership, highest: &Version) -> bool {
     let downgrade = membership.downgrade();
     downgrade.enabled
@@ -210,8 +214,8 @@ pub(crate) fn announce(storage: &Arc<Storage>, former: Option<&str>) {
     }
 }
 
-/// Makes the older version durable first. The WAL's commit index may lag, so after a crash a member without a quorum would not
-/// apply the change again, and would not convert its data.
+/// Makes the older version durable first. The WAL's commit index may lag, so after a crash a member
+/// without a quorum would not apply the change again, and would not convert its data.
 async fn announce_downgrade(storage: Arc<Storage>, version: String) {
     if storage.with_store(|_| ()).await.is_ok() {
         tracing::info!(

@@ -1,5 +1,5 @@
-//! The `apply` stage: applies committed entries and snapshots in the order of its queue, prunes the index between them,
-//! and submits checkpoints.
+//! The `apply` stage: applies committed entries and snapshots in the order of its queue, prunes the
+//! index between them, and submits checkpoints.
 
 pub(crate) mod applier;
 mod compaction;
@@ -28,13 +28,15 @@ use etcd_core::machine::Fatal;
 use etcd_datadir::state::State;
 use etcd_platform::metrics;
 
-/// Interval for refreshing sizes and looking for a due checkpoint; the same as that of etcd's backend commits.
+/// Interval for refreshing sizes and looking for a due checkpoint; the same as that of etcd's
+/// backend commits.
 const TIMER: Duration = Duration::from_millis(100);
 
 pub(crate) struct ApplyStage {
     pub(crate) applier: Applier,
     pub(crate) inputs: Receiver<ApplyInput>,
-    /// While this outbox has a backlog, the stage takes no input. That bounds the memory of changes that await a checkpoint.
+    /// While this outbox has a backlog, the stage takes no input. That bounds the memory of changes
+    /// that await a checkpoint.
     checkpoints: OrderedOutbox<CheckpointInput>,
     shared: Arc<Shared>,
     phase: Phase,
@@ -61,7 +63,8 @@ impl PipelineStage for ApplyStage {
             Phase::Installing(state) => match state.try_recv() {
                 Ok(installed) => self.finish_install(installed)?,
                 Err(TryRecvError::Empty) => return Ok(Next::Retry),
-                // The `checkpoint` stage has failed and reports the error itself. Stop, because the old state is no longer valid.
+                // The `checkpoint` stage has failed and reports the error itself. Stop, because the
+                // old state is no longer valid.
                 Err(TryRecvError::Closed) => return Ok(Next::Stopped),
             },
             Phase::Stopping => return Ok(Next::Stopped),
@@ -103,7 +106,8 @@ impl ApplyStage {
         })
     }
 
-    /// Applies queued entries as one batch with a single publication, and then at most one other input.
+    /// Applies queued entries as one batch with a single publication, and then at most one other
+    /// input.
     fn take_inputs(&mut self) -> Result<(), Fatal> {
         let (mut entries, mut other) = (Vec::new(), None);
         while other.is_none() && entries.len() < self.shared.limits.batch_entries {
@@ -147,7 +151,8 @@ impl ApplyStage {
             self.applier.timer();
         }
         if self.applier.is_checkpoint_due(now) {
-            // While checkpoints are being written, the next one grows up to a limit instead of delaying responses.
+            // While checkpoints are being written, the next one grows up to a limit instead of
+            // delaying responses.
             if self.checkpoints.is_full() && self.applier.can_postpone_checkpoint() {
                 let retry = now + self.shared.limits.retry;
                 let next_step = self.applier.compactions.next_step();

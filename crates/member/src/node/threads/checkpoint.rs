@@ -1,11 +1,13 @@
-//! The `checkpoint` stage: makes applied state durable, sweeps compacted history, and performs operations that need the database.
+//! The `checkpoint` stage: makes applied state durable, sweeps compacted history, and performs
+//! operations that need the database.
 //!
-//! It is the only writer of the database. Sweeps and defragmentations proceed in short steps between checkpoints, so that
-//! they delay none for long and no load starves them.
+//! It is the only writer of the database. Sweeps and defragmentations proceed in short steps
+//! between checkpoints, so that they delay none for long and no load starves them.
 //!
 //! Invariants:
 //! - A snapshot record is requested for the log only once its checkpoint is durable.
-//! - Before a sweep removes history, what reads in progress need of it is pinned, while the disk has room.
+//! - Before a sweep removes history, what reads in progress need of it is pinned, while the disk
+//!   has room.
 //! - The stage stops after `apply`, whose last checkpoint is durable then.
 
 mod pins;
@@ -40,13 +42,15 @@ use etcd_storage::store::{
     Checkpoint, DEFRAGMENT_STEP_BYTES, Defragmented, Store, StoreError, Written,
 };
 
-/// Interval of snapshot records in bytes of log; limits how much log a restart reads in addition to entries not yet
-/// checkpointed.
+/// Interval of snapshot records in bytes of log; limits how much log a restart reads in addition to
+/// entries not yet checkpointed.
 const UNMARKED_LOG_BYTES_MAX: usize = 16 << 20;
-/// Removing a revision copies up to two pages in each table. The old ones are only free after the commit.
+/// Removing a revision copies up to two pages in each table. The old ones are only free after the
+/// commit.
 const REMOVAL_BYTES: u64 = 16 << 10;
 const REMOVALS_MIN: u64 = 8;
-/// How long a sweep fills one transaction, while checkpoints wait. It grows like the intervals of checkpoints.
+/// How long a sweep fills one transaction, while checkpoints wait. It grows like the intervals of
+/// checkpoints.
 const SWEEP_STEP: Duration = Duration::from_millis(50);
 /// Interval for looking whether readers have ended.
 const READERS_INTERVAL: Duration = Duration::from_millis(100);
@@ -70,7 +74,8 @@ pub(crate) struct CheckpointStage {
     sweeps: Sweeps,
     /// The defragmentation in progress.
     defragmentation: Option<Defragmentation>,
-    /// Callers that asked for a defragmentation while another one ran. Its copy may have what was compacted since.
+    /// Callers that asked for a defragmentation while another one ran. Its copy may have what was
+    /// compacted since.
     next_defragmentation: Vec<DefragmentResponder>,
     shrink: ShrinkPolicy,
 }
@@ -249,7 +254,8 @@ impl CheckpointStage {
         }
     }
 
-    /// How many revisions one transaction can remove with the free space and a small part of the reserve.
+    /// How many revisions one transaction can remove with the free space and a small part of the
+    /// reserve.
     fn removals_max(&self) -> usize {
         let spare_bytes = self.shared.settings.wal_segment_bytes / 16;
         let fitting = self.store.free_bytes().map_or(usize::MAX, |free_bytes| {
@@ -265,7 +271,8 @@ impl CheckpointStage {
     ) -> Result<u64, StoreError> {
         let written = self.watched(write)?;
         let metrics = metrics::global();
-        // Alerts take this for the speed of the disk. In etcd, hardly any other time passes during a commit.
+        // Alerts take this for the speed of the disk. In etcd, hardly any other time passes during
+        // a commit.
         metrics.backend_commit.observe_duration(written.commit);
         metrics
             .backend_commit_write
@@ -386,7 +393,8 @@ impl CheckpointStage {
         self.shrink.require_space(self.store.size()?, free_bytes)
     }
 
-    /// Runs a database operation and signals the watchdog, as the apply thread may be waiting for it.
+    /// Runs a database operation and signals the watchdog, as the apply thread may be waiting for
+    /// it.
     fn watched<R>(
         &mut self,
         work: impl FnOnce(&mut Store) -> Result<R, StoreError>,
@@ -472,8 +480,8 @@ impl CheckpointStage {
         }
     }
 
-    /// Writes a snapshot record to the log if a snapshot is due or after a number of bytes, and deletes log segments no
-    /// longer needed.
+    /// Writes a snapshot record to the log if a snapshot is due or after a number of bytes, and
+    /// deletes log segments no longer needed.
     fn mark_in_log(&mut self, checkpoint: Checkpoint, snapshot: Option<u64>, members: &Membership) {
         let (index, term) = (checkpoint.applied_index, checkpoint.applied_term);
         let is_due = snapshot.is_some();
@@ -490,7 +498,8 @@ impl CheckpointStage {
                 "triggering snapshot"
             );
         }
-        // Only here: the file of a received snapshot may never get a record, and must not displace one that has.
+        // Only here: the file of a received snapshot may never get a record, and must not displace
+        // one that has.
         let settings = &self.shared.settings;
         let snap_dir = settings.member_dir.join("snap");
         if let Err(error) =

@@ -1,4 +1,5 @@
-//! Detects that a leader sends its heartbeats late, which may cause its followers to start an election.
+//! Detects that a leader sends its heartbeats late, which may cause its followers to start an
+//! election.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,7 +9,8 @@ use etcd_base::types::MemberId;
 use etcd_platform::logging::{GoDuration, RateLimit};
 use etcd_platform::metrics;
 
-/// Number of heartbeat intervals between two heartbeats to the same member from which the second one is late.
+/// Number of heartbeat intervals between two heartbeats to the same member from which the second
+/// one is late.
 const INTERVALS_MAX: u32 = 2;
 
 /// When each member was last sent a heartbeat.

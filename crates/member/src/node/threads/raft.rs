@@ -1,5 +1,5 @@
-//! The `raft` stage: adds a clock and queues to `raft::Driver`. It does no I/O and only waits for its inbox and the
-//! next tick.
+//! The `raft` stage: adds a clock and queues to `raft::Driver`. It does no I/O and only waits for
+//! its inbox and the next tick.
 
 mod held_writes;
 mod slow_reads;
@@ -76,10 +76,12 @@ impl PipelineStage for RaftStage {
                 Next::Retry
             });
         }
-        // Detect a pause of the process before taking inputs, so that the pause does not count against their deadlines.
+        // Detect a pause of the process before taking inputs, so that the pause does not count
+        // against their deadlines.
         self.notice_pause(self.shared.clock.now());
         if !self.drain()? {
-            // The backlogs can be dropped: their contents are either unacknowledged or already in the WAL.
+            // The backlogs can be dropped: their contents are either unacknowledged or already in
+            // the WAL.
             self.inputs.close();
             self.wal.finish(WalTask::Stop);
             self.apply.finish(ApplyInput::Stop);
@@ -144,7 +146,8 @@ impl RaftStage {
         this
     }
 
-    /// If the whole process was paused (a suspended machine), raft gets one tick rather than starting an election.
+    /// If the whole process was paused (a suspended machine), raft gets one tick rather than
+    /// starting an election.
     fn notice_pause(&mut self, now: Instant) {
         let tick = self.shared.limits.tick;
         if now > self.next_tick + 3 * tick {
@@ -309,7 +312,9 @@ impl RaftStage {
                 .leader_commit_index
                 .store(message.commit, Ordering::Relaxed);
         }
-        // A read replica that is cut off ignores read indexes. etcd answers any member with its cluster ID, even one that a restore has dropped, so only appends and heartbeats show that the index refers to this log.
+        // A read replica that is cut off ignores read indexes. etcd answers any member with its
+        // cluster ID, even one that a restore has dropped, so only appends and heartbeats show that
+        // the index refers to this log.
         if message.msg_type == MessageType::MsgReadIndexResp as i32 && self.is_cut_off() {
             return Ok(());
         }
@@ -339,13 +344,15 @@ impl RaftStage {
         }
     }
 
-    /// Passes on the progress of the other threads and performs raft's actions. Returns whether awaited progress has come meanwhile.
+    /// Passes on the progress of the other threads and performs raft's actions. Returns whether
+    /// awaited progress has come meanwhile.
     fn act(&mut self) -> Result<bool, Fatal> {
         let (persisted, applied) = self.poll_progress()?;
         while let Some(actions) = self.driver.take_actions() {
             self.perform(actions);
         }
-        // Being the sole leader also depends on the applied index, which can advance without any raft action.
+        // Being the sole leader also depends on the applied index, which can advance without any
+        // raft action.
         self.publish_sole_leader();
         self.publish_witness();
         let has_backlog = !(self.wal.flush() & self.fetches.flush() & self.apply.flush());
@@ -364,7 +371,8 @@ impl RaftStage {
         Ok(has_persisted || has_applied)
     }
 
-    /// Reads the progress of the `wal` and `apply` stages. Returns the number of the last durable write, and the applied index.
+    /// Reads the progress of the `wal` and `apply` stages. Returns the number of the last durable
+    /// write, and the applied index.
     fn poll_progress(&mut self) -> Result<(u64, u64), Fatal> {
         let state = self.shared.published.load();
         let applied = state.applied_index;
@@ -407,7 +415,8 @@ impl RaftStage {
             for permit in waiters.filter_map(|it| it.permit.as_ref()) {
                 permit.meter.enter(CallStage::Apply);
             }
-            // Queue committed entries before sending messages to peers, because clients are waiting for the entries.
+            // Queue committed entries before sending messages to peers, because clients are waiting
+            // for the entries.
             self.apply.send(ApplyInput::Entries(actions.committed));
             self.apply.reorder_if_planted();
         }
@@ -467,7 +476,8 @@ impl RaftStage {
         }
     }
 
-    /// Whether this is a read replica that has not heard from its leader for an election timeout. A learner never campaigns, so raft alone would never report the partition.
+    /// Whether this is a read replica that has not heard from its leader for an election timeout. A
+    /// learner never campaigns, so raft alone would never report the partition.
     fn is_cut_off(&self) -> bool {
         let settings = &self.shared.settings;
         settings.is_read_replica

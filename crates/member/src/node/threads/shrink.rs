@@ -25,9 +25,11 @@ pub(super) struct ShrinkPolicy {
     reserve_bytes: u64,
     wal_segment_bytes: u64,
     gain_bytes_min: u64,
-    /// Size of a fresh file per byte of content, as of the last copy. It depends on how records fit into pages.
+    /// Size of a fresh file per byte of content, as of the last copy. It depends on how records fit
+    /// into pages.
     overhead: f64,
-    /// The overhead of the beginning of the first copy since startup. It only decides whether a copy is worthwhile.
+    /// The overhead of the beginning of the first copy since startup. It only decides whether a
+    /// copy is worthwhile.
     sampled_overhead: Option<f64>,
     not_before: Instant,
 }
@@ -45,7 +47,8 @@ impl ShrinkPolicy {
         }
     }
 
-    /// On a nearly full disk with this much free space, the log needs little, and a copy is the only way to get more.
+    /// On a nearly full disk with this much free space, the log needs little, and a copy is the
+    /// only way to get more.
     pub(super) fn limit_reserve(&mut self, free_bytes: Option<u64>) {
         let limit = free_bytes.map_or(u64::MAX, |free_bytes| free_bytes / 2);
         self.reserve_bytes = limit.min(2 * self.wal_segment_bytes);
@@ -66,7 +69,8 @@ impl ShrinkPolicy {
             > 2 * (size.in_use_bytes as f64 * overhead) as u64 + self.gain_bytes_min
     }
 
-    /// Whether the first copy since startup, which has the size `sample` so far, turns out not to be worthwhile.
+    /// Whether the first copy since startup, which has the size `sample` so far, turns out not to
+    /// be worthwhile.
     pub(super) fn is_futile(&mut self, size: Size, sample: Size) -> bool {
         if self.sampled_overhead.is_some() || sample.in_use_bytes < SAMPLE_BYTES {
             return false;
@@ -153,7 +157,8 @@ mod tests {
         assert_eq!(policy.required_bytes(size), required_bytes);
     }
 
-    /// A member on a volume of any size, whose fresh file has any overhead, while the log allocates segments.
+    /// A member on a volume of any size, whose fresh file has any overhead, while the log allocates
+    /// segments.
     #[test]
     fn a_copy_never_takes_the_space_of_the_log_and_is_not_repeated_in_vain() {
         let (mut finished, mut abandoned) = (0, 0);

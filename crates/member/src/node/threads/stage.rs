@@ -1,7 +1,8 @@
 //! A stage of the pipeline is a value with a step function (ADR 48).
 //!
-//! A step never waits for another stage: what does not fit into the next queue stays in an `OrderedOutbox`. So the server can give each
-//! stage a thread, and the simulation can run the same steps on one thread, in any order.
+//! A step never waits for another stage: what does not fit into the next queue stays in an
+//! `OrderedOutbox`. So the server can give each stage a thread, and the simulation can run the same
+//! steps on one thread, in any order.
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,8 @@ pub(crate) enum Next {
 pub(crate) type Stepped = Result<Next, BoxError>;
 
 pub(crate) trait PipelineStage: Sized {
-    /// Does the stage's next piece of work and returns when to continue. It may be called earlier than requested.
+    /// Does the stage's next piece of work and returns when to continue. It may be called earlier
+    /// than requested.
     fn step(&mut self) -> Stepped;
 
     /// Blocks until there is input or the deadline has passed.

@@ -1,7 +1,9 @@
-//! The `wal` stage: appends to the log, with a single fsync for all writes queued during the previous one.
+//! The `wal` stage: appends to the log, with a single fsync for all writes queued during the
+//! previous one.
 //!
-//! Writes are appended in the order of their numbers. Only after the sync is a number published as persisted, and are the
-//! messages sent that depend on it. They do not pass through the `raft` stage again, which would cost a wake-up.
+//! Writes are appended in the order of their numbers. Only after the sync is a number published as
+//! persisted, and are the messages sent that depend on it. They do not pass through the `raft`
+//! stage again, which would cost a wake-up.
 
 pub(crate) mod status;
 pub(crate) mod syncs;
@@ -164,7 +166,8 @@ impl WalStage {
             status.persisted.store(write.number, Ordering::Release);
         }
         self.shared.host.synced(group);
-        // Send the messages directly: a detour through the raft stage would delay the leader's clients.
+        // Send the messages directly: a detour through the raft stage would delay the leader's
+        // clients.
         if !messages.is_empty() {
             failpoint::hit("raftBeforeFollowerSend");
             self.shared.host.send(messages);
@@ -175,7 +178,8 @@ impl WalStage {
         Ok(())
     }
 
-    /// Deletes surplus segments in the background, as writes would have to wait for a second if there are many.
+    /// Deletes surplus segments in the background, as writes would have to wait for a second if
+    /// there are many.
     fn purge(&mut self, segments_max: usize) -> Result<(), WalError> {
         if self.purge.strong_count() > 0 {
             return Ok(());
@@ -213,7 +217,8 @@ impl WalStage {
     }
 }
 
-/// Deletes the surplus segments, if there are any. On a tight disk, their space goes into the reserve.
+/// Deletes the surplus segments, if there are any. On a tight disk, their space goes into the
+/// reserve.
 fn purge_job(
     wal: &Wal,
     segments_max: usize,

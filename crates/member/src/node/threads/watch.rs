@@ -1,5 +1,6 @@
-//! The stage of the watch hub. It receives changes from `apply` and requests from streams, and puts deliveries into
-//! the streams' queues. While the database is cold, it leaves its reads to the read pool.
+//! The stage of the watch hub. It receives changes from `apply` and requests from streams, and puts
+//! deliveries into the streams' queues. While the database is cold, it leaves its reads to the read
+//! pool.
 
 mod outboxes;
 
@@ -24,7 +25,8 @@ const LAG_INTERVAL: Duration = Duration::from_millis(100);
 const TURN: Duration = Duration::from_millis(1);
 /// Maximum number of cold reads of history at a time.
 const HISTORY_READS_MAX: usize = 8;
-/// Previous pairs read in one step. If a delivery needs more, they are read in the turns of a client.
+/// Previous pairs read in one step. If a delivery needs more, they are read in the turns of a
+/// client.
 const STEP_READS_MAX: usize = 8;
 
 pub(crate) struct WatchStage {
@@ -37,7 +39,8 @@ pub(crate) struct WatchStage {
     /// Empty between steps; keeps its capacity.
     inputs: Vec<Input>,
     outboxes: Outboxes,
-    /// The number of history reads running in the read pool. Further reads queue in `waiting_reads`.
+    /// The number of history reads running in the read pool. Further reads queue in
+    /// `waiting_reads`.
     history_reads: usize,
     waiting_reads: VecDeque<HistoryRead>,
     lag_measured: Instant,
@@ -139,7 +142,8 @@ impl WatchStage {
         }
     }
 
-    /// Catches up for as long as inputs have been processed since `began`, and for at least one step. Returns the time then.
+    /// Catches up for as long as inputs have been processed since `began`, and for at least one
+    /// step. Returns the time then.
     fn catch_up_turn(&mut self, began: Instant) -> Result<Instant, MvccError> {
         let now = self.clock.now();
         let end = now + (now - began);

@@ -1,9 +1,10 @@
 //! The deliveries that wait for one watch stream, and their share of the memory budget.
 //!
-//! A live delivery never waits for memory: it exists once for all streams that get the same, and a queue holds a pointer to it. A stream
-//! has one share for all of them, which the budget retracts if the stream stalls while all live events exceed their limit. A delivery
-//! from history needs a share first; otherwise it is rejected, and read again. Both kinds have the queue's limits to themselves, so
-//! that neither starves the other.
+//! A live delivery never waits for memory: it exists once for all streams that get the same, and a
+//! queue holds a pointer to it. A stream has one share for all of them, which the budget retracts
+//! if the stream stalls while all live events exceed their limit. A delivery from history needs a
+//! share first; otherwise it is rejected, and read again. Both kinds have the queue's limits to
+//! themselves, so that neither starves the other.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,16 +20,20 @@ use etcd_base::footprint::{Footprint, FootprintPart};
 use etcd_core::watch::{Delivery, Events};
 use etcd_platform::metrics;
 
-/// A stream's queue takes this many deliveries of any size, as etcd's does: a compaction ends a watcher whose events are not queued.
+/// A stream's queue takes this many deliveries of any size, as etcd's does: a compaction ends a
+/// watcher whose events are not queued.
 const DELIVERIES_MIN: usize = 128;
 /// It takes more of them up to this size.
 const BYTES_QUEUED_MAX: usize = 4 << 20;
-/// While this many previous pairs are being read for a stream, it takes no history that needs more: they would delay its first delivery.
+/// While this many previous pairs are being read for a stream, it takes no history that needs more:
+/// they would delay its first delivery.
 const UNREAD_MAX: usize = 1024;
 
-/// What a stream may buffer without the memory budget, so that one that keeps up takes no further lock.
+/// What a stream may buffer without the memory budget, so that one that keeps up takes no further
+/// lock.
 const BYTES_UNCOUNTED_MAX: usize = 16 << 10;
-/// A stream's only delivery from history needs no share up to this size, so that thousands of streams do not queue for one.
+/// A stream's only delivery from history needs no share up to this size, so that thousands of
+/// streams do not queue for one.
 const HISTORY_UNCOUNTED_MAX: usize = 64 << 10;
 /// The memory of a share itself.
 const SHARE_BYTES: usize = 512;
@@ -59,7 +64,8 @@ pub(crate) enum Taken {
 /// The result of queuing a delivery.
 pub(crate) enum Pushed {
     Rejected,
-    /// The caller wakes the stream, at once with [`Queue::wake`], or in its turn with this waker. `None`: it needs no further turn.
+    /// The caller wakes the stream, at once with [`Queue::wake`], or in its turn with this waker.
+    /// `None`: it needs no further turn.
     Queued(Option<Waker>),
 }
 
@@ -129,7 +135,8 @@ impl Queued {
 struct LiveShare {
     reservation: Reservation,
     bytes: usize,
-    /// Of the deliveries that were queued when it began. It is renewed after them, so it is no older than the oldest delivery.
+    /// Of the deliveries that were queued when it began. It is renewed after them, so it is no
+    /// older than the oldest delivery.
     deliveries_left: usize,
     /// The queue's buffer and this share.
     _footprint: FootprintPart,
@@ -217,7 +224,8 @@ impl Queue {
         Poll::Pending
     }
 
-    /// Keeps the live share within an eighth of the backlog, which takes the budget's lock only for few deliveries.
+    /// Keeps the live share within an eighth of the backlog, which takes the budget's lock only for
+    /// few deliveries.
     fn update_share(&self, state: &mut QueueState) {
         let Backlog { count, bytes } = state.live;
         let own_bytes = SHARE_BYTES + state.deliveries.capacity() * size_of::<Arc<Queued>>();
@@ -259,10 +267,12 @@ impl Queue {
         }
     }
 
-    /// Removes the deliveries that can be retracted. Returns them among copies of the others, unless there were none.
+    /// Removes the deliveries that can be retracted. Returns them among copies of the others,
+    /// unless there were none.
     pub(crate) fn take_back(&self) -> Vec<Delivery> {
         let mut state = self.state.lock();
-        // An idle stream waits for the disk, and would never get an event if that read were started again.
+        // An idle stream waits for the disk, and would never get an event if that read were started
+        // again.
         let awaited = usize::from(state.is_idle).min(state.deliveries.len());
         if !(state.deliveries.range(awaited..)).any(|it| it.delivery.is_retractable()) {
             return Vec::new();
@@ -290,7 +300,8 @@ impl Queue {
         all
     }
 
-    /// The stream has ended. Its own task frees the deliveries, because writes would wait for the hub to do so.
+    /// The stream has ended. Its own task frees the deliveries, because writes would wait for the
+    /// hub to do so.
     pub(crate) fn abandon(&self) {
         let closed = QueueState {
             closed: true,
@@ -309,7 +320,8 @@ impl Queue {
         self.id.store(id, Ordering::Relaxed);
     }
 
-    /// Adds a delivery if there is room. If it has a completion, it and later ones wait for that, and then for [`Queue::wake`].
+    /// Adds a delivery if there is room. If it has a completion, it and later ones wait for that,
+    /// and then for [`Queue::wake`].
     pub(crate) fn try_push(&self, queued: Arc<Queued>) -> Pushed {
         let mut state = self.state.lock();
         if state.closed || self.is_full(state.live, queued.bytes) {

@@ -1,7 +1,8 @@
 //! The inbox of the watch hub.
 //!
-//! It holds both changes and requests, so a request made after the response to a write is processed after that write. While there
-//! are watchers it drops no change: `apply` waits if it [is congested](Inbox::is_congested).
+//! It holds both changes and requests, so a request made after the response to a write is processed
+//! after that write. While there are watchers it drops no change: `apply` waits if it [is
+//! congested](Inbox::is_congested).
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -143,8 +144,9 @@ impl Inbox {
         });
     }
 
-    /// Publishes the state at `revision` and queues the changes that lead to it, as one step: a watch that starts after a
-    /// read must not see an earlier revision. After a snapshot there are none, and watchers read them from history.
+    /// Publishes the state at `revision` and queues the changes that lead to it, as one step: a
+    /// watch that starts after a read must not see an earlier revision. After a snapshot there are
+    /// none, and watchers read them from history.
     pub(crate) fn advance(
         &self,
         (revision, now): (i64, Instant),

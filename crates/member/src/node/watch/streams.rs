@@ -1,4 +1,5 @@
-//! Watch streams, as services use them: they send requests to the hub, and receive deliveries from a bounded queue.
+//! Watch streams, as services use them: they send requests to the hub, and receive deliveries from
+//! a bounded queue.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,7 +35,8 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    /// Requests a watcher. The response is queued even if the queue is full, so limit the number of open requests.
+    /// Requests a watcher. The response is queued even if the queue is full, so limit the number of
+    /// open requests.
     pub fn create(&self, request: WatchCreateRequest) {
         self.inbox.request(&self.queue, Request::Create(request));
     }

@@ -19,7 +19,8 @@ use etcd_base::types::{BoxError, MemberId};
 use etcd_core::membership::{ChangeRejected, ConfigurationChange, Member};
 use etcd_witness::{StoreRequest, VoteRejected, witness_id};
 
-/// Where the peer port accepts a [`WitnessCommand`]. The response is its result, or the text of an error.
+/// Where the peer port accepts a [`WitnessCommand`]. The response is its result, or the text of an
+/// error.
 pub const WITNESS_PATH: &str = "/members/witness";
 /// For the tests of a store, which race writes for several seconds.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,14 +31,16 @@ const RELEASE_POLL: Duration = Duration::from_millis(5);
 pub enum WitnessCommand {
     /// At this location. If it exists there, only tests it.
     Add(String),
-    /// Like `Add`, but changes nothing unless the tests pass within this time, so that it does not outlast its caller.
+    /// Like `Add`, but changes nothing unless the tests pass within this time, so that it does not
+    /// outlast its caller.
     AddWithin(String, Duration),
     Remove,
     /// Between members: tests the store, and reads this witness if there is one.
     Test(String, Option<u64>),
     /// Between members: fails if the settings would add the witness again.
     MayRemove,
-    /// Between members: fails at 0.2.0+d6e76ab, whose tests pass on stores with which it cannot fail over.
+    /// Between members: fails at 0.2.0+d6e76ab, whose tests pass on stores with which it cannot
+    /// fail over.
     MayAdd,
     /// Fails unless this member can read and write the witness now.
     Probe,
@@ -96,7 +99,8 @@ impl NodeHandle {
         Ok(String::new())
     }
 
-    /// The last step before this member stops. Lets the other one start without it, if that has every committed entry.
+    /// The last step before this member stops. Lets the other one start without it, if that has
+    /// every committed entry.
     pub async fn release_witness(&self) {
         let blocks = || (self.shared.raft_status.witness()).is_some_and(|it| it.blocks_partner);
         if self.witness().is_none() || self.proposals.send(RaftInput::ReleaseWitness).is_err() {
@@ -116,7 +120,8 @@ impl NodeHandle {
         }
     }
 
-    /// Without the other voter, the remaining one needs the witness for a quorum. Without the witness, each needs the other.
+    /// Without the other voter, the remaining one needs the witness for a quorum. Without the
+    /// witness, each needs the other.
     pub(crate) async fn check_witness_before_removal(
         &self,
         leaving: MemberId,
@@ -148,7 +153,8 @@ impl NodeHandle {
         Ok(())
     }
 
-    /// Has a member make a linearizable read. It may be connected although its disk hangs, or it is far behind.
+    /// Has a member make a linearizable read. It may be connected although its disk hangs, or it is
+    /// far behind.
     async fn require_caught_up(&self, member: &Member) -> Result<(), NodeError> {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = Uri::from_static("/downgrade/enabled");

@@ -1,5 +1,5 @@
-//! The file and the object of a member's claim, whose rules are [`Tokens`]. A token also has the record's serial number, which shows
-//! the other member if the record has been rolled back.
+//! The file and the object of a member's claim, whose rules are [`Tokens`]. A token also has the
+//! record's serial number, which shows the other member if the record has been rolled back.
 
 use std::io;
 use std::path::PathBuf;
@@ -91,7 +91,8 @@ impl Claim {
         Ok(Verified(tokens, version))
     }
 
-    /// Verifies it beside the task that renews it, which may do so between the reads of the file and of the store.
+    /// Verifies it beside the task that renews it, which may do so between the reads of the file
+    /// and of the store.
     pub(super) async fn check(&self) -> Result<(), String> {
         let verified = match self.verify().await {
             Err(ClaimError::Lost(ClaimLost::Superseded, _)) => self.verify().await,
@@ -122,7 +123,8 @@ impl Claim {
         }
         let (name, token) = (&self.name, tokens.next);
         let written = self.location.put(name, token.clone(), version).await?;
-        // The conflict may be with an earlier attempt. Otherwise the next verification shows whose write it was.
+        // The conflict may be with an earlier attempt. Otherwise the next verification shows whose
+        // write it was.
         if written.is_none() && self.token().await? != token {
             let url = &self.location.url;
             return Err(format!(

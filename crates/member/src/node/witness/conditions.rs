@@ -9,11 +9,13 @@ use super::location::Location;
 use super::store::ObjectVersion;
 
 const CONCURRENT_WRITES: usize = 4;
-/// A store that is not atomic passes single rounds by chance, above all while connections are still being opened.
+/// A store that is not atomic passes single rounds by chance, above all while connections are still
+/// being opened.
 const ROUNDS_MAX: usize = 30;
 /// No further round begins after this time, because a store may allow one write per second.
 const RACE_DURATION_MAX: Duration = Duration::from_secs(8);
-/// Part of the error, and the content of the test object, once two writes have replaced one version.
+/// Part of the error, and the content of the test object, once two writes have replaced one
+/// version.
 pub(crate) const NOT_ATOMIC: &str = "its conditional writes are not atomic";
 
 /// Overwrites the object of [`verify`], as a failover would the `record`.

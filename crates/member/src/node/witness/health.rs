@@ -52,7 +52,8 @@ impl WitnessHealth {
         failure.or_else(|| outcomes.into_iter().collect())
     }
 
-    /// Whether the witness is usable, and how the claim was lost: unlike an outage before it, that needs an operator.
+    /// Whether the witness is usable, and how the claim was lost: unlike an outage before it, that
+    /// needs an operator.
     pub(in crate::node) fn condition(&self) -> (Option<bool>, Option<ClaimLost>) {
         let is_usable = self.of(self.id).map(|it| it.is_ok());
         (is_usable, self.lost_claim().map(|(lost, _)| lost))

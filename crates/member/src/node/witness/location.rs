@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use super::store::{ObjectVersion, WitnessStore};
 
-/// What a request may take beyond the store's own timeout: name resolution, connecting, credentials and a rate limit.
+/// What a request may take beyond the store's own timeout: name resolution, connecting, credentials
+/// and a rate limit.
 const OVERHEAD_MAX: Duration = Duration::from_secs(15);
 
 /// One location in the store.

@@ -1,4 +1,5 @@
-//! The witness's object: its format, and the checks that it is the right one and has not been rolled back.
+//! The witness's object: its format, and the checks that it is the right one and has not been
+//! rolled back.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,8 @@ use etcd_base::types::{ClusterId, MemberId};
 use etcd_witness::{EntryId, Record, StoreRequest};
 
 const FORMAT: u32 = 1;
-/// After this time, a swap reads first: some stores ignore the condition if the object has been deleted.
+/// After this time, a swap reads first: some stores ignore the condition if the object has been
+/// deleted.
 const VERSION_AGE_MAX: Duration = Duration::from_millis(500);
 pub(super) const REPLACE: &str =
     "with both members up, run etcd cluster witness remove, then add it again";
@@ -119,7 +121,8 @@ impl WitnessObject {
         Ok(written.map(|version| self.remember(record, version)))
     }
 
-    /// Ends the witness, so that no member can engage it any more. `claim`: the name of one that exists.
+    /// Ends the witness, so that no member can engage it any more. `claim`: the name of one that
+    /// exists.
     pub(super) async fn revoke(&mut self, claim: &str) -> Result<(), String> {
         for _ in 0..REVOCATIONS_MAX {
             let found = self.location.get_beside(&self.name, claim).await?;

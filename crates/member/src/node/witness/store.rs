@@ -23,7 +23,8 @@ pub trait WitnessStore: Send + Sync {
         location: &str,
         name: &str,
     ) -> Result<Option<(Bytes, ObjectVersion)>, String>;
-    /// Like `get`, in a store that may deny access to a missing object. `sibling` exists, and needs the same permission.
+    /// Like `get`, in a store that may deny access to a missing object. `sibling` exists, and needs
+    /// the same permission.
     async fn get_beside(
         &self,
         location: &str,
@@ -32,7 +33,8 @@ pub trait WitnessStore: Send + Sync {
     ) -> Result<Option<(Bytes, ObjectVersion)>, String> {
         self.get(location, name).await
     }
-    /// Replaces this version, or else creates the object. `None`: the condition does not hold, perhaps because of an earlier attempt.
+    /// Replaces this version, or else creates the object. `None`: the condition does not hold,
+    /// perhaps because of an earlier attempt.
     async fn put(
         &self,
         location: &str,

@@ -1,11 +1,13 @@
-//! Executes raft's requests to the witness, and keeps this member's claim. Idle while the cluster has no witness.
+//! Executes raft's requests to the witness, and keeps this member's claim. Idle while the cluster
+//! has no witness.
 //!
 //! Requests run one at a time, beside the renewal of the claim.
 //!
 //! Invariants:
-//! - No request reaches the store unless this member's claim has been verified, and has not been found lost since.
-//! - Every failure is reported to raft as an unknown outcome, because a swap may still take effect. A claim that was
-//!   superseded or revoked fences this member.
+//! - No request reaches the store unless this member's claim has been verified, and has not been
+//!   found lost since.
+//! - Every failure is reported to raft as an unknown outcome, because a swap may still take effect.
+//!   A claim that was superseded or revoked fences this member.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -149,7 +151,8 @@ async fn keep_claim(
                     let was_failing = is_failing(&health.borrow());
                     sleep(CLAIM_RETRY).await;
                     let mut changes = health.subscribe();
-                    // After a rollback of the bucket, a fenced member waits until this one finds its own claim lost too.
+                    // After a rollback of the bucket, a fenced member waits until this one finds
+                    // its own claim lost too.
                     let is_due =
                         |it: &WitnessHealth| it.serial > serial || is_failing(it) && !was_failing;
                     let _ = timeout(CLAIM_INTERVAL - CLAIM_RETRY, changes.wait_for(is_due)).await;

@@ -1,7 +1,8 @@
 //! Admission control for writes (ADR 35).
 //!
-//! Entries are applied in log order, so every request waits for all that were proposed before it. Writes therefore wait here, where
-//! clients take turns, and only a bounded amount of them is in the log at a time. Cheap ones pass without a lock until there are many.
+//! Entries are applied in log order, so every request waits for all that were proposed before it.
+//! Writes therefore wait here, where clients take turns, and only a bounded amount of them is in
+//! the log at a time. Cheap ones pass without a lock until there are many.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,13 +21,15 @@ pub const CHEAP_WORK_MAX: u64 = 64;
 pub(crate) const SLOW_WORK_MIN: u64 = 10_000;
 /// What any entry costs in addition to its work.
 const ENTRY_COST: u64 = 15;
-/// Limits on the total cost of cheap writes in flight: 1,024 small puts that bypassed the queue, and 512 that went through it.
+/// Limits on the total cost of cheap writes in flight: 1,024 small puts that bypassed the queue,
+/// and 512 that went through it.
 const UNQUEUED_BUDGET: u64 = 1024 * (ENTRY_COST + 1);
 const CHEAP_BUDGET: u64 = 512 * (ENTRY_COST + 1);
 /// The cost in flight of expensive writes: 8,192 keys or 4 MiB, which take tens of milliseconds.
 const EXPENSIVE_BUDGET: u64 = 8192;
 
-/// Above this cost in flight, writes are congested. Long-running work then pauses after each step, for `CONGESTION_RESTS` times the step's duration.
+/// Above this cost in flight, writes are congested. Long-running work then pauses after each step,
+/// for `CONGESTION_RESTS` times the step's duration.
 const CONGESTION_COST: u64 = UNQUEUED_BUDGET / 4;
 const CONGESTION_RESTS: u32 = 2;
 
@@ -56,20 +59,22 @@ impl Queue {
 
 pub(crate) struct Admission {
     unqueued_cost: AtomicU64,
-    /// Cheap and expensive writes. They are separate so that a cheap one never waits for room for an expensive one.
+    /// Cheap and expensive writes. They are separate so that a cheap one never waits for room for
+    /// an expensive one.
     queues: [Queue; 2],
     pub(crate) ledger: Mutex<Ledger>,
 }
 
-/// A request's share of the budget, or its place in a queue. It travels with the proposal, so that a client cannot release it
-/// by cancelling a request that will still be applied.
+/// A request's share of the budget, or its place in a queue. It travels with the proposal, so that
+/// a client cannot release it by cancelling a request that will still be applied.
 pub struct Permit {
     admission: Arc<Admission>,
     share: Share,
     pub(crate) meter: Meter,
     /// What the write has reserved against prefix quotas.
     pub(crate) charges: Option<Box<Charges>>,
-    /// A forwarded write's place in its connection's order. Later writes wait until this one is applied, because they could overtake it on the way to the leader.
+    /// A forwarded write's place in its connection's order. Later writes wait until this one is
+    /// applied, because they could overtake it on the way to the leader.
     pub(crate) ordered: Option<Box<OrderedWrite>>,
 }
 
@@ -89,7 +94,8 @@ impl Default for Admission {
 }
 
 impl Admission {
-    /// How long work such as a snapshot should rest after a step. A lower thread priority could starve it instead.
+    /// How long work such as a snapshot should rest after a step. A lower thread priority could
+    /// starve it instead.
     pub(crate) fn rest_after(&self, step: Duration) -> Duration {
         let is_congested = self.unqueued_cost.load(Ordering::Relaxed) > CONGESTION_COST;
         step * CONGESTION_RESTS * u32::from(is_congested)
@@ -107,7 +113,8 @@ impl Admission {
         Some(self.permit(meter, Share::Unqueued(ENTRY_COST + work)))
     }
 
-    /// Waits for the client's turn. Returns `None` if the client has not been served for `timeout`, or may have given up meanwhile.
+    /// Waits for the client's turn. Returns `None` if the client has not been served for `timeout`,
+    /// or may have given up meanwhile.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         meter: &Meter,

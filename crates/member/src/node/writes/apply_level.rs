@@ -1,4 +1,5 @@
-//! Keeps entries out of the log that a member of an earlier release would apply differently (ADR 47).
+//! Keeps entries out of the log that a member of an earlier release would apply differently (ADR
+//! 47).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +23,8 @@ pub const APPLY_LEVEL_PATH: &str = "/members/apply-level";
 /// Interval at which new peer connections are noticed.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// Asks each member for its level once per connection, so that it is known while that member is down. Never ends.
+/// Asks each member for its level once per connection, so that it is known while that member is
+/// down. Never ends.
 pub(crate) async fn learn(node: NodeHandle) {
     let mut asked = BTreeMap::new();
     loop {
@@ -38,7 +40,8 @@ pub(crate) async fn learn(node: NodeHandle) {
             if let Some(since) = node.peers().connected_since(MemberId(member.id))
                 && asked.insert(member.id, since) != Some(since)
             {
-                // It may have restarted with another release. After an error, its level stays unknown.
+                // It may have restarted with another release. After an error, its level stays
+                // unknown.
                 node.shared.apply_levels.lock().remove(&member.id);
                 if let Ok(level) = node.apply_level_of(member).await {
                     node.shared.apply_levels.lock().insert(member.id, level);
@@ -82,13 +85,15 @@ impl NodeHandle {
                     .or_else(|error| last.ok_or(error)),
             };
             if let Ok(found) = found {
-                // Remember the level, because the entry's header gets the lowest known level of all members.
+                // Remember the level, because the entry's header gets the lowest known level of all
+                // members.
                 self.shared.apply_levels.lock().insert(member.id, found);
             }
             let reason = match found {
                 Ok(found) if found >= level => return Ok(()),
                 Ok(_) => "runs one: upgrade it".to_owned(),
-                // A member without a name has never started, so it is treated like one that is added later.
+                // A member without a name has never started, so it is treated like one that is
+                // added later.
                 Err(_) if member.name.is_empty() => return Ok(()),
                 Err(error) => {
                     format!("is unreachable ({error}): start it, or remove it from the cluster")
@@ -102,7 +107,8 @@ impl NodeHandle {
         try_join_all(checks).await.map(drop)
     }
 
-    /// Asks a member for its apply level. Upstream etcd defines the correct behaviour, so it counts as `u32::MAX`.
+    /// Asks a member for its apply level. Upstream etcd defines the correct behaviour, so it counts
+    /// as `u32::MAX`.
     async fn apply_level_of(&self, member: &Member) -> io::Result<u32> {
         let get = |path| {
             let mut request = Request::new(Bytes::new());
@@ -111,7 +117,8 @@ impl NodeHandle {
         };
         let mut response = self.shared.ask(member, &get(APPLY_LEVEL_PATH)).await?;
         if response.status() == StatusCode::NOT_FOUND {
-            // Tell an earlier release from upstream etcd: only the former has this POST route, and answers a GET with 405.
+            // Tell an earlier release from upstream etcd: only the former has this POST route, and
+            // answers a GET with 405.
             response = self.shared.ask(member, &get(Renewals::PATH)).await?;
         }
         match response.status() {

@@ -23,7 +23,8 @@ use etcd_storage::store::StoreError;
 
 /// Checking the permission for this many keys takes about as long as visiting one in the index.
 const CHECKS_PER_KEY: u64 = 16;
-/// The most bytes to prefetch for one write, and the minimum that each record counts towards that limit.
+/// The most bytes to prefetch for one write, and the minimum that each record counts towards that
+/// limit.
 const PREFETCHED_BYTES_MAX: u64 = 4 << 20;
 const PREFETCH_BYTES_MIN: u64 = 4 << 10;
 
@@ -34,7 +35,8 @@ impl NodeHandle {
         view.work(command) + self.lease_work(&view, caller, command)
     }
 
-    /// A put with a lease needs the permission for all keys of that lease, which are checked one by one.
+    /// A put with a lease needs the permission for all keys of that lease, which are checked one by
+    /// one.
     fn lease_work(&self, view: &Published, caller: &Caller, command: &Command) -> u64 {
         let is_cheap = matches!(command, Command::Put(put) if put.lease == 0);
         if is_cheap || !view.auth.is_enabled() || view.auth.check_right(caller, Right::Root).is_ok()
@@ -52,7 +54,9 @@ impl NodeHandle {
         keys / CHECKS_PER_KEY
     }
 
-    /// Returns the records of single keys that applying a command may have to read from disk. They are prefetched before the proposal, so that the apply thread does not stall other writes. Range reads are deferred instead.
+    /// Returns the records of single keys that applying a command may have to read from disk. They
+    /// are prefetched before the proposal, so that the apply thread does not stall other writes.
+    /// Range reads are deferred instead.
     fn cold_records(&self, caller: &Caller, command: &Command) -> Vec<Revision> {
         let (values, mut needed) = (&self.shared.values, Vec::new());
         match command {
@@ -102,7 +106,8 @@ impl NodeHandle {
         self.shared.admission.try_acquire(meter, work)
     }
 
-    /// Waits for the connection's earlier writes of the same keys, and for the client's turn. Later writes wait for the returned `OrderedWrite`, so drop it only after proposing.
+    /// Waits for the connection's earlier writes of the same keys, and for the client's turn. Later
+    /// writes wait for the returned `OrderedWrite`, so drop it only after proposing.
     pub async fn admit(
         &self,
         meter: &Meter,
@@ -122,7 +127,8 @@ impl NodeHandle {
         let cold = self.cold_records(caller, command);
         if !cold.is_empty() {
             let values = self.shared.values.clone();
-            // Errors of the prefetch are ignored: the apply thread repeats the read and handles them.
+            // Errors of the prefetch are ignored: the apply thread repeats the read and handles
+            // them.
             let read = move |_: &dyn Fn() -> bool| drop(values.records(&cold, true));
             self.begin_range(meter).step(read).await?;
         }
@@ -155,7 +161,8 @@ impl NodeHandle {
         let permit = permit
             .await
             .ok_or_else(|| match shared.raft_status.leader() {
-                // Without a leader the queue stalls whatever the client's load, so report a timeout.
+                // Without a leader the queue stalls whatever the client's load, so report a
+                // timeout.
                 0 => shared.timeout(),
                 _ => meter.rejected(Limit::Writes).into(),
             })?;
@@ -166,7 +173,8 @@ impl NodeHandle {
         Ok((permit, ordered))
     }
 
-    /// Like [`NodeHandle::propose`], for a client's write, which is first checked against the quotas of prefixes.
+    /// Like [`NodeHandle::propose`], for a client's write, which is first checked against the
+    /// quotas of prefixes.
     pub fn propose_admitted(
         &self,
         mut permit: Box<Permit>,
@@ -193,7 +201,8 @@ impl NodeHandle {
         }))
     }
 
-    /// Keeps a write that depends on a corrupt value out of a single member's log, where it would stop the member (ADR 17).
+    /// Keeps a write that depends on a corrupt value out of a single member's log, where it would
+    /// stop the member (ADR 17).
     fn check_values(&self, caller: &Caller, command: &Command) -> Result<(), NodeError> {
         let mut needed = Vec::new();
         match command {
@@ -208,12 +217,14 @@ impl NodeHandle {
         if view.membership.members().count() > 1 {
             return Ok(());
         }
-        // Check permissions before reading a range, which may be slow, and before returning the error, which reveals a key. A denied write reads no values when it is applied.
+        // Check permissions before reading a range, which may be slow, and before returning the
+        // error, which reveals a key. A denied write reads no values when it is applied.
         let check_keys = || check_keys(&view.auth, caller, command).map_err(ApplyError::Auth);
         if !needed.iter().all(KeyRange::is_point) && check_keys().is_err() {
             needed.retain(KeyRange::is_point);
         }
-        // Verify every value that may be needed, because concurrent writes can change which comparisons are evaluated.
+        // Verify every value that may be needed, because concurrent writes can change which
+        // comparisons are evaluated.
         let Err(MvccError::Store(error @ StoreError::DamagedRecord { .. })) =
             view.mvcc.verify_values(needed)
         else {
@@ -223,7 +234,8 @@ impl NodeHandle {
         Err(ApplyError::Damaged(error.to_string()).into())
     }
 
-    /// Reserves the write's growth against prefix quotas. If a branch of a transaction was replaced by one that fails, returns the quota that the branch would exceed ([`Charges::guarded`]).
+    /// Reserves the write's growth against prefix quotas. If a branch of a transaction was replaced
+    /// by one that fails, returns the quota that the branch would exceed ([`Charges::guarded`]).
     fn check_quotas(
         &self,
         permit: &mut Permit,
@@ -240,7 +252,9 @@ impl NodeHandle {
             Command::Txn(txn) => auth.check_txn(caller, txn, any_lease),
             _ => return Ok(None),
         };
-        // A write that every member will deny must not reserve quota. Pinning the caller's auth revision keeps a later grant from permitting the write. Only a token with a newer revision than this member's may still be permitted.
+        // A write that every member will deny must not reserve quota. Pinning the caller's auth
+        // revision keeps a later grant from permitting the write. Only a token with a newer
+        // revision than this member's may still be permitted.
         if permitted.is_err() {
             let revision = match caller {
                 Caller::User { revision, .. } => *revision.get_or_insert(auth.revision()),
@@ -252,7 +266,8 @@ impl NodeHandle {
         }
         let reserved = {
             let mut ledger = self.shared.admission.ledger.lock();
-            // Loaded with the lock held, so that it includes every write whose charges were released.
+            // Loaded with the lock held, so that it includes every write whose charges were
+            // released.
             let view = published.load();
             let quotas = view.quotas.as_ref();
             quotas.map_or(Ok(Charges::default()), |quotas| {
@@ -264,7 +279,8 @@ impl NodeHandle {
             permit.charges = Some(Box::new(charges));
             guarded.map(Box::new)
         });
-        // Report missing permissions first: the quota error reveals a prefix, and a replaced branch is not checked when the entry is applied.
+        // Report missing permissions first: the quota error reveals a prefix, and a replaced branch
+        // is not checked when the entry is applied.
         if !matches!(guarded, Ok(None)) {
             permitted.map_err(ApplyError::Auth)?;
         }
@@ -286,7 +302,8 @@ fn reads_previous(put: &PutRequest) -> bool {
     put.prev_kv || put.ignore_value
 }
 
-/// Adds to `needed` the keys whose values a transaction compares, and the keys of the puts that `selects` accepts.
+/// Adds to `needed` the keys whose values a transaction compares, and the keys of the puts that
+/// `selects` accepts.
 fn needed_values<'a>(
     txn: &'a TxnRequest,
     selects: fn(&PutRequest) -> bool,

@@ -5,8 +5,8 @@ use std::time::Instant;
 use crate::node::error::NodeError;
 use etcd_platform::metrics::{self, Request};
 
-/// Counts a proposal as pending until it is dropped, then records its duration and outcome. If it is dropped without an
-/// outcome, its client has gone, which counts as a failure.
+/// Counts a proposal as pending until it is dropped, then records its duration and outcome. If it
+/// is dropped without an outcome, its client has gone, which counts as a failure.
 pub(crate) struct ProposalMeter {
     request: Request,
     began: Instant,

@@ -1,7 +1,8 @@
-//! The spans of a sampled proposal: `queue` until the raft thread takes it, `raft` until it is committed and its turn to be
-//! applied comes, this member's `fsync` within that, and `apply`.
+//! The spans of a sampled proposal: `queue` until the raft thread takes it, `raft` until it is
+//! committed and its turn to be applied comes, this member's `fsync` within that, and `apply`.
 //!
-//! The threads only record timestamps. The caller's task creates the spans when it has its result or is cancelled.
+//! The threads only record timestamps. The caller's task creates the spans when it has its result
+//! or is cancelled.
 
 use std::ops::Range;
 use std::sync::Arc;

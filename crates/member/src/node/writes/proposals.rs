@@ -27,7 +27,8 @@ pub(crate) struct Proposals {
 }
 
 impl Proposals {
-    /// Proposes a command as the member itself, without admission control. If `term` is given, the member must be the leader of that term.
+    /// Proposes a command as the member itself, without admission control. If `term` is given, the
+    /// member must be the leader of that term.
     pub(crate) fn propose(
         &self,
         term: Option<u64>,
@@ -44,7 +45,8 @@ impl Proposals {
         command: Command,
     ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
         let meter = ProposalMeter::begin((&command).into(), Instant::now());
-        // Sent before waiting. Otherwise the command would be kept in memory as long as the caller waits.
+        // Sent before waiting. Otherwise the command would be kept in memory as long as the caller
+        // waits.
         let trace = ProposalTrace::begin();
         let stages = trace.as_ref().map(|trace| trace.stages.clone());
         let sent = self.send_proposal(term, caller, command, stages, permit);
@@ -113,7 +115,8 @@ impl Proposals {
         }
     }
 
-    /// Like [`Self::read_index`], but always goes through the raft thread, which proves that it is alive.
+    /// Like [`Self::read_index`], but always goes through the raft thread, which proves that it is
+    /// alive.
     pub(crate) async fn read_index_from_raft(&self) -> Result<(), NodeError> {
         let _span = Waiting::begin("read index");
         let (responder, response) = oneshot::channel();
@@ -135,7 +138,8 @@ impl Proposals {
         response.await.unwrap_or(Err(NodeError::Stopped))
     }
 
-    /// Raises a NOSPACE alarm for this member. A learner keeps applying instead: it must not stop the voters.
+    /// Raises a NOSPACE alarm for this member. A learner keeps applying instead: it must not stop
+    /// the voters.
     pub(crate) async fn raise_no_space(&self) {
         if !self.shared.is_voter() {
             return;
@@ -151,10 +155,12 @@ impl Proposals {
         self.activate_no_space().await;
     }
 
-    /// Activates NOSPACE and records that the member, not an operator, raised it, so that the alarm can be cleared when space is available again.
+    /// Activates NOSPACE and records that the member, not an operator, raised it, so that the alarm
+    /// can be cleared when space is available again.
     pub(crate) async fn activate_no_space(&self) {
         let (own, repairs) = (self.shared.identity.member_id, &self.shared.repairs);
-        // Hold the lock until the entry is applied, so that an alarm that is not active yet is not mistaken for a cleared one.
+        // Hold the lock until the entry is applied, so that an alarm that is not active yet is not
+        // mistaken for a cleared one.
         let _raising = repairs.raising_alarm.read().await;
         repairs.update(|state| state.has_raised_no_alarm = false);
         if repairs.needs_saving() {

@@ -4,11 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use etcd_base::types::MemberId;
 
-/// Number of bits below the member ID: 40 for the start time in milliseconds, and 8 more for the counter.
+/// Number of bits below the member ID: 40 for the start time in milliseconds, and 8 more for the
+/// counter.
 const SUFFIX_BITS: u32 = 48;
 
-/// Generates IDs from the member's low 16 bits, the start time and a counter. This is etcd's layout, so IDs from both
-/// implementations never collide in a cluster.
+/// Generates IDs from the member's low 16 bits, the start time and a counter. This is etcd's
+/// layout, so IDs from both implementations never collide in a cluster.
 #[derive(Debug)]
 pub(crate) struct RequestIds {
     prefix: u64,

@@ -4,9 +4,9 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::node::messages::Responses;
 
-/// Delivers responses to their callers until the sender is gone. A single task that wakes all others from within the
-/// runtime is cheaper than waking each from the apply thread, and all callers become ready before the connections they
-/// belong to.
+/// Delivers responses to their callers until the sender is gone. A single task that wakes all
+/// others from within the runtime is cheaper than waking each from the apply thread, and all
+/// callers become ready before the connections they belong to.
 pub(crate) async fn deliver(mut batches: UnboundedReceiver<Responses>) {
     while let Some(batch) = batches.recv().await {
         respond(batch);

@@ -68,7 +68,8 @@ fn a_certificate_with_any_bit_flipped_is_rejected() {
     }
 }
 
-/// A malicious set of certificates from a client or server is rejected after a limited number of signature checks.
+/// A malicious set of certificates from a client or server is rejected after a limited number of
+/// signature checks.
 #[test]
 fn chain_building_stops_at_the_signature_check_limit() {
     let key = KeyPair::generate().unwrap();
@@ -98,7 +99,8 @@ fn chain_building_stops_at_the_signature_check_limit() {
     );
 }
 
-/// Certificates rejected by webpki and keys rejected by aws-lc-rs work on both sides of a handshake.
+/// Certificates rejected by webpki and keys rejected by aws-lc-rs work on both sides of a
+/// handshake.
 #[tokio::test]
 async fn legacy_certificates_complete_a_handshake() {
     let files = Files::new();

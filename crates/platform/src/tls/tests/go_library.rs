@@ -1,4 +1,5 @@
-//! Generated chains get the verdicts of Go's library, from the verifiers and in handshakes; see `tests/x509`.
+//! Generated chains get the verdicts of Go's library, from the verifiers and in handshakes; see
+//! `tests/x509`.
 //!
 //! `X509_SEEDS=FROM..TO` selects the chains.
 

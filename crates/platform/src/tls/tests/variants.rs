@@ -1,5 +1,5 @@
-//! Certificates and keys in the forms that users save them: what is read, what is rejected with which error, and that no error
-//! ever contains a key.
+//! Certificates and keys in the forms that users save them: what is read, what is rejected with
+//! which error, and that no error ever contains a key.
 
 use proptest::prelude::*;
 
@@ -23,8 +23,8 @@ impl Clean {
     }
 }
 
-/// What a server makes of these files: the subjects of all certificates in use, or the error without the names of the
-/// files' directory.
+/// What a server makes of these files: the subjects of all certificates in use, or the error
+/// without the names of the files' directory.
 fn serve(cert: &[u8], key: &[u8], authorities: &[u8]) -> Result<Vec<String>, String> {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, bytes: &[u8]| {

@@ -73,7 +73,8 @@ impl Batch {
     }
 }
 
-/// A watcher's position in a batch. A large response is written in pieces, so that a stalled stream holds no copy of it.
+/// A watcher's position in a batch. A large response is written in pieces, so that a stalled stream
+/// holds no copy of it.
 pub(super) struct Writing {
     batch: Arc<Batch>,
     filter: EventFilter,

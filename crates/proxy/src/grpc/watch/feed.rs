@@ -1,7 +1,8 @@
 //! One upstream watch, and its recent events.
 //!
-//! `recent` holds every event of the topic from `floor` up to `next`, in order, and no revision is split between batches. So a
-//! watcher whose next revision is at least `floor` can join without a gap. Dropping a batch raises `floor`.
+//! `recent` holds every event of the topic from `floor` up to `next`, in order, and no revision is
+//! split between batches. So a watcher whose next revision is at least `floor` can join without a
+//! gap. Dropping a batch raises `floor`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -81,7 +82,8 @@ pub(super) struct Created {
 pub(super) struct Feed {
     pub(super) topic: Topic,
     pub(super) watchers: HashSet<WatcherId>,
-    /// All events from this revision on are in `recent` or still to come; 0 until the member has named the first one.
+    /// All events from this revision on are in `recent` or still to come; 0 until the member has
+    /// named the first one.
     pub(super) floor: i64,
     /// All events before this revision have arrived.
     pub(super) next: i64,
@@ -120,7 +122,8 @@ impl Feed {
         self.next = self.next.max(revision.saturating_add(1));
     }
 
-    /// Adds a response with events; `None` if further fragments follow. Keys lose the first `prefix_bytes`.
+    /// Adds a response with events; `None` if further fragments follow. Keys lose the first
+    /// `prefix_bytes`.
     pub(super) fn push(
         &mut self,
         mut response: WatchResponse,

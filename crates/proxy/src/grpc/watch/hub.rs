@@ -1,4 +1,5 @@
-//! The upstream stream of shared watches: open while there are watchers, and reopened when it breaks.
+//! The upstream stream of shared watches: open while there are watchers, and reopened when it
+//! breaks.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -29,8 +30,9 @@ const TICK: Duration = Duration::from_millis(50);
 /// Interval of [`Sharing::request_own_progress`].
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After attempts at all members for this long, the cluster counts as having no leader. A member without one may be partitioned
-/// from the others, and would stall every watcher, so it gets the stream only then, and only for a while.
+/// After attempts at all members for this long, the cluster counts as having no leader. A member
+/// without one may be partitioned from the others, and would stall every watcher, so it gets the
+/// stream only then, and only for a while.
 const LEADER_SEARCH: Duration = Duration::from_millis(250);
 const LEADERLESS_DURATION: Duration = Duration::from_secs(5);
 
@@ -63,7 +65,8 @@ impl Hubs {
         }))
     }
 
-    /// The hub for a stream; `None` if it has to be forwarded. A token may expire before a shared watch is created again.
+    /// The hub for a stream; `None` if it has to be forwarded. A token may expire before a shared
+    /// watch is created again.
     pub fn of(&self, headers: &HeaderMap) -> Option<Arc<Hub>> {
         let requires_leader = headers.get("hasleader").is_some_and(|it| it == "true");
         let hub = &self.0[usize::from(requires_leader)];
@@ -101,7 +104,8 @@ impl Hub {
                 Code::Unavailable | Code::Internal | Code::Cancelled => {}
                 // An ingress that is being reloaded responds with 404.
                 Code::Unimplemented if status.message().starts_with(UNEXPECTED_STATUS) => {}
-                // One client's large events, or the kind of endpoint, would end all clients' watches again and again.
+                // One client's large events, or the kind of endpoint, would end all clients'
+                // watches again and again.
                 Code::ResourceExhausted | Code::Unimplemented => {
                     tracing::warn!(
                         error = status.message(),
@@ -160,7 +164,8 @@ impl Hub {
         }
     }
 
-    /// The header of a linearizable read, once there is a quorum; `None` if it is rejected, as the watchers then are.
+    /// The header of a linearizable read, once there is a quorum; `None` if it is rejected, as the
+    /// watchers then are.
     async fn latest(&self, headers: &HeaderMap) -> Option<ResponseHeader> {
         loop {
             match self.upstream.latest(headers, vec![0].into()).await {

@@ -1,4 +1,5 @@
-//! Shared watches: clients without a token that watch the same keys share one watch of the cluster (ADR 29).
+//! Shared watches: clients without a token that watch the same keys share one watch of the cluster
+//! (ADR 29).
 //!
 //! ```text
 //! cluster ◄──► hub (I/O) ◄──► sharing (all state) ──► outbox of each stream ──► stream (I/O) ──► client

@@ -1,7 +1,8 @@
 //! The queue of a client's stream.
 //!
-//! Sending never blocks or fails, since it happens under the lock that all clients share. The sender keeps the limit instead: it
-//! pauses the watchers of a full queue, and adds [`Delivery::Resume`] behind what the client has yet to read.
+//! Sending never blocks or fails, since it happens under the lock that all clients share. The
+//! sender keeps the limit instead: it pauses the watchers of a full queue, and adds
+//! [`Delivery::Resume`] behind what the client has yet to read.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -18,7 +19,8 @@ use etcd_base::pb::etcdserverpb::WatchResponse;
 pub(super) const WAITING_BYTES_MAX: usize = 8 << 20;
 /// Counted for each delivery in addition to its events.
 const DELIVERY_BYTES: usize = 256;
-/// A queue has an entry for each batch, so the streams divide this many, down to a minimum for each.
+/// A queue has an entry for each batch, so the streams divide this many, down to a minimum for
+/// each.
 const ALL_BATCHES_MAX: usize = 4_000_000;
 const BATCHES_MIN: usize = 1024;
 
@@ -79,7 +81,8 @@ impl Outbox {
         queue.waker.take().into_iter().for_each(Waker::wake);
     }
 
-    /// Adds a batch of a feed with this many watchers, in a proxy with this many streams; false if the queue is full.
+    /// Adds a batch of a feed with this many watchers, in a proxy with this many streams; false if
+    /// the queue is full.
     pub(super) fn try_send(
         &mut self,
         batch: &Arc<Batch>,

@@ -1,17 +1,18 @@
 //! Assigns watchers to upstream watches. Uses no clock and does no I/O.
 //!
-//! A topic has one live feed, which starts at the member's current revision. Watchers that start before its latest event are
-//! served by a catch-up feed until they have caught up. A watcher whose client does not read is paused, and resumes in the
-//! same way.
+//! A topic has one live feed, which starts at the member's current revision. Watchers that start
+//! before its latest event are served by a catch-up feed until they have caught up. A watcher whose
+//! client does not read is paused, and resumes in the same way.
 //!
-//! The member validates every new watcher: a create request on the shared stream, the probe, is accepted or rejected as the
-//! client's would be, and returns the watcher's start revision. The probe for a topic's first watcher becomes the live feed.
-//! No feed outlives the stream, since the next stream may connect to a restored cluster.
+//! The member validates every new watcher: a create request on the shared stream, the probe, is
+//! accepted or rejected as the client's would be, and returns the watcher's start revision. The
+//! probe for a topic's first watcher becomes the live feed. No feed outlives the stream, since the
+//! next stream may connect to a restored cluster.
 //!
 //! Invariants:
 //!
-//! * A watcher has one [`Source`]. It joins only a feed that covers its next revision, and leaves with the first revision that it
-//!   lacks, so it gets every event once and in order.
+//! * A watcher has one [`Source`]. It joins only a feed that covers its next revision, and leaves
+//!   with the first revision that it lacks, so it gets every event once and in order.
 //! * `pending` has the order of the create requests on the stream, in which the member responds.
 //! * A topic exists as long as it has watchers, and no feed outlives its topic.
 
@@ -39,11 +40,13 @@ use etcd_platform::metrics;
 
 /// The ID in responses that concern no watcher, or all of them.
 const NO_WATCH_ID: i64 = -1;
-/// How many responses a create response can overtake: the capacity of a watch stream's channel in etcd.
+/// How many responses a create response can overtake: the capacity of a watch stream's channel in
+/// etcd.
 const OVERTAKEN_MAX: u64 = 128;
 /// Recent events that a feed keeps for watchers that join it from a catch-up feed or after a pause.
 const RECENT_BYTES_MAX: usize = 256 << 10;
-/// Feeds keep an event only until this much has arrived after it, so that memory does not grow with their number.
+/// Feeds keep an event only until this much has arrived after it, so that memory does not grow with
+/// their number.
 const RETAINED_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Default)]
@@ -94,8 +97,9 @@ struct SharedWatcher {
     /// Its `next` is where the watcher was when it joined its feed.
     filter: EventFilter,
     wants_progress: bool,
-    /// According to a progress response on an earlier stream, it has all events before this revision. Only used to get past a
-    /// compaction after a reconnect: old releases of etcd also report progress for watches that are behind.
+    /// According to a progress response on an earlier stream, it has all events before this
+    /// revision. Only used to get past a compaction after a reconnect: old releases of etcd also
+    /// report progress for watches that are behind.
     confirmed_next: i64,
     /// Whether the client has been told that it exists.
     is_created: bool,
@@ -269,8 +273,8 @@ impl Sharing {
         }
     }
 
-    /// Ends the streams that have outlived a restore, given the header of a linearizable read. They would otherwise wait in
-    /// silence for revisions of a history that is gone.
+    /// Ends the streams that have outlived a restore, given the header of a linearizable read. They
+    /// would otherwise wait in silence for revisions of a history that is gone.
     pub(super) fn detect_rollback(&mut self, latest: ResponseHeader) {
         for id in self.stream_ids() {
             let before = self
@@ -414,7 +418,8 @@ impl Sharing {
         }
     }
 
-    /// Ends the watchers that needed what a feed could not deliver. Those that start later continue.
+    /// Ends the watchers that needed what a feed could not deliver. Those that start later
+    /// continue.
     fn ended_by_member(&mut self, response: &WatchResponse) {
         let Some(feed) = self.feeds.get(&response.watch_id) else {
             return;
@@ -547,7 +552,8 @@ impl Sharing {
         }
     }
 
-    /// A live feed stays as long as its topic has watchers, a catch-up feed as long as it has any itself.
+    /// A live feed stays as long as its topic has watchers, a catch-up feed as long as it has any
+    /// itself.
     fn leave(&mut self, feed_id: i64, watcher: WatcherId) {
         let Some(feed) = self.feeds.get_mut(&feed_id) else {
             return;

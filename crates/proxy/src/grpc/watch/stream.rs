@@ -1,7 +1,7 @@
 //! A client's stream of shared watches: forwards its requests and writes its responses.
 //!
-//! All work happens while the response is polled, so the stream needs no task, and the requests of a client that does not
-//! read wait as well.
+//! All work happens while the response is polled, so the stream needs no task, and the requests of
+//! a client that does not read wait as well.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The Go bbolt library checks files written here, and deletes from them; see `tests/bbolt`.
 //!
-//! Each seed draws key and value sizes, and searches for the row counts at which a level of the tree gains a page.
-//! `BBOLT_SEEDS=FROM..TO` selects the long run, with larger files.
+//! Each seed draws key and value sizes, and searches for the row counts at which a level of the
+//! tree gains a page. `BBOLT_SEEDS=FROM..TO` selects the long run, with larger files.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -62,7 +62,8 @@ fn exactly(bytes: usize) -> RangeInclusive<usize> {
     bytes..=bytes
 }
 
-/// Key and value sizes. Any 25 consecutive seeds combine every kind of key with every kind of value.
+/// Key and value sizes. Any 25 consecutive seeds combine every kind of key with every kind of
+/// value.
 fn draw_sizes(seed: u64, rng: &mut SmallRng, total_bytes: usize) -> Vec<(usize, usize)> {
     let keys = match seed % 5 {
         0 => exactly(REVISION_BYTES),

@@ -10,8 +10,10 @@ use crate::bbolt::rows::Root;
 /// Panics unless:
 ///
 /// - the meta pages agree, and every other page is referenced exactly once;
-/// - keys ascend, a branch has the first key of each child, and all leaves of a tree are at the same depth;
-/// - a branch has two children or more, and every page but a root has [`ELEMENTS_MIN`] elements or more;
+/// - keys ascend, a branch has the first key of each child, and all leaves of a tree are at the
+///   same depth;
+/// - a branch has two children or more, and every page but a root has [`ELEMENTS_MIN`] elements or
+///   more;
 /// - only the last page of a level has more padding than [`PADDING_DIVISOR`] allows.
 ///
 /// Returns the number of levels of each bucket; 0 if it is inline.

@@ -1,4 +1,5 @@
-//! Copies of a database that were made while it was written to, or whose writes the disk has dropped.
+//! Copies of a database that were made while it was written to, or whose writes the disk has
+//! dropped.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -22,7 +23,8 @@ fn a_copy_is_the_state_of_one_checkpoint_or_is_rejected() {
         let mut random = SmallRng::seed_from_u64(seed);
         store.write(&model.next_checkpoint()).unwrap();
         let expected = model.state.clone();
-        // After the first block, the copy has the checksums of blocks from the same moment as the blocks.
+        // After the first block, the copy has the checksums of blocks from the same moment as the
+        // blocks.
         let pause = [1, random.random_range(1..40)][seed as usize % 2] * BLOCK_BYTES;
         let mut copy = vec![0; pause];
         let read = source.read_at(&mut copy, 0).unwrap();

@@ -46,7 +46,8 @@ struct Outcomes {
 }
 
 impl Outcomes {
-    /// Opens `content` and reads everything in it: it must be correct, or rejected with a message that names the file.
+    /// Opens `content` and reads everything in it: it must be correct, or rejected with a message
+    /// that names the file.
     fn count(&mut self, content: &[u8], model: &Model, what: &str) {
         let disk = SimulatedDisk::new();
         disk.put(Path::new(FILE), content).unwrap();
@@ -83,7 +84,8 @@ impl Outcomes {
     }
 }
 
-/// Every record is correct or known to be corrupt, and the store works until compaction has removed all of them.
+/// Every record is correct or known to be corrupt, and the store works until compaction has removed
+/// all of them.
 fn check_others(mut store: Store, model: &Model, what: &str) {
     let reader = store.reader();
     let mut corrupt = Vec::new();
@@ -163,8 +165,8 @@ fn pair(main: i64, value_bytes: usize) -> KeyValueFields {
     }
 }
 
-/// A store with a flipped bit in the values of some revisions between 2 and 60; `value_bytes` gives the size of each
-/// value.
+/// A store with a flipped bit in the values of some revisions between 2 and 60; `value_bytes` gives
+/// the size of each value.
 fn with_corrupt_values(value_bytes: fn(i64) -> usize, corrupt: &[i64]) -> (SimulatedDisk, Store) {
     let disk = SimulatedDisk::new();
     let member = Path::new("/member");

@@ -1,5 +1,5 @@
-//! Power failures and disk errors: a restart always finds the last checkpoint or the one being written, complete and
-//! with its applied index.
+//! Power failures and disk errors: a restart always finds the last checkpoint or the one being
+//! written, complete and with its applied index.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -69,7 +69,8 @@ impl Life {
         }
     }
 
-    /// Opens or creates the store and checks its contents. `None` if the power failed in the meantime.
+    /// Opens or creates the store and checks its contents. `None` if the power failed in the
+    /// meantime.
     fn start(&mut self) -> Result<Store, StoreError> {
         let disk = Arc::new(self.disk.clone());
         let opened = small_steps::open(disk.clone(), Path::new(DIRECTORY), CACHE_BYTES);
@@ -201,8 +202,8 @@ fn no_power_cut_loses_a_checkpoint_or_leaves_half_of_one() {
     assert!(cuts.start > seeds() && cuts.work > seeds());
 }
 
-/// Tries each of the first calls and ever fewer of the later ones, which do the same again; all of them if
-/// `POWER_CUTS` is set.
+/// Tries each of the first calls and ever fewer of the later ones, which do the same again; all of
+/// them if `POWER_CUTS` is set.
 #[test]
 fn a_failing_call_stops_the_store_and_loses_nothing() {
     let skips = std::env::var_os("POWER_CUTS").is_none();

@@ -35,7 +35,8 @@ struct Sample {
     states: Vec<State>,
 }
 
-/// A file with stale pages, pages that readers retain, and a branch in each of the large tables. `user_bytes` is the size of a row.
+/// A file with stale pages, pages that readers retain, and a branch in each of the large tables.
+/// `user_bytes` is the size of a row.
 fn sample(seed: u64, checkpoints: usize, user_bytes: usize) -> Sample {
     let (disk, member) = (SimulatedDisk::new(), Path::new("/member"));
     disk.create_dir_all(member).unwrap();
@@ -118,7 +119,8 @@ impl Sample {
         windows.any(|it| it[0] == bytes[0] && it == bytes)
     }
 
-    /// Requires that `remains` is the last checkpoint, but for what it names, which must have been in one of the blocks.
+    /// Requires that `remains` is the last checkpoint, but for what it names, which must have been
+    /// in one of the blocks.
     fn check(&self, remains: &Remains, blocks: &[usize], what: &str) {
         let mut expected = self.states.last().unwrap().clone();
         let was_there = |bytes: &[u8]| blocks.iter().any(|it| self.is_near(*it, bytes));

@@ -1,5 +1,5 @@
-//! Interrupted writes are dropped, and flipped bits are rejected with file and offset; the log never returns anything that
-//! was not written.
+//! Interrupted writes are dropped, and flipped bits are rejected with file and offset; the log
+//! never returns anything that was not written.
 
 use crate::wal::record::{FRAME_BYTES, Length};
 use crate::wal::tests::*;
@@ -97,14 +97,15 @@ fn sectors_missing_from_the_last_record_lose_just_that() {
     }
 }
 
-/// Adds a write, whose marker proves that all before it was synced. In the last write, a flipped bit beside a sector of zeros
-/// looks like a tear.
+/// Adds a write, whose marker proves that all before it was synced. In the last write, a flipped
+/// bit beside a sector of zeros looks like a tear.
 fn seal(mut wal: Wal) {
     wal.append(Some(&state(9, 1)), &[]).unwrap();
     wal.sync().unwrap();
 }
 
-/// Opens a log with a flipped bit: it must either be rejected with file and offset, or read correctly.
+/// Opens a log with a flipped bit: it must either be rejected with file and offset, or read
+/// correctly.
 fn check_flip(disk: &SimulatedDisk, path: &Path, corrupt: &[u8], expected: &Recovered) -> bool {
     let disk = disk.fork();
     disk.put(path, corrupt).unwrap();
@@ -188,7 +189,8 @@ fn corruption_before_an_intact_record_is_not_mistaken_for_the_end() {
         let mut wal = create(&disk);
         wal.append(None, &[entry(1, 1, vec![8; 600 + lead])])
             .unwrap();
-        // Records of 64 bytes, whose length becomes zero with one flipped bit, and of 600 bytes, which span sectors.
+        // Records of 64 bytes, whose length becomes zero with one flipped bit, and of 600 bytes,
+        // which span sectors.
         wal.append(None, &[entry(1, 2, vec![8; 43]), entry(1, 3, vec![0; 580])])
             .unwrap();
         wal.sync().unwrap();

@@ -1,4 +1,5 @@
-//! After a failed call the log stops immediately, keeps reporting the error, and has lost nothing that was synced.
+//! After a failed call the log stops immediately, keeps reporting the error, and has lost nothing
+//! that was synced.
 
 use crate::wal::tests::*;
 use etcd_base::disk::Fault;
@@ -69,7 +70,8 @@ fn a_failing_call_stops_the_log_and_loses_nothing() {
                 fault == Fault::NoSpace,
                 "{text}"
             );
-            // The process restarts, either with the contents of the page cache or after a power failure.
+            // The process restarts, either with the contents of the page cache or after a power
+            // failure.
             for crash in [None, Some(call), Some(call + 1000)] {
                 let disk = disk.fork();
                 if let Some(seed) = crash {

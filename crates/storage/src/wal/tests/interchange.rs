@@ -1,5 +1,6 @@
-//! Reads a log written by etcd 3.7.1 (`testdata/etcd-3.7.1.wal`: one member, snapshot count 10, without the zeros after
-//! the last record) like etcd does, and writes it again with identical bytes.
+//! Reads a log written by etcd 3.7.1 (`testdata/etcd-3.7.1.wal`: one member, snapshot count 10,
+//! without the zeros after the last record) like etcd does, and writes it again with identical
+//! bytes.
 
 use bytes::Bytes;
 

@@ -93,8 +93,8 @@ fn last_segment(disk: &SimulatedDisk) -> PathBuf {
     segments(disk).pop().unwrap()
 }
 
-/// A log with three segments that covers all cases: entries of every type, replaced entries, a payload of zeros longer
-/// than a sector, snapshot records, and a last segment that is not full.
+/// A log with three segments that covers all cases: entries of every type, replaced entries, a
+/// payload of zeros longer than a sector, snapshot records, and a last segment that is not full.
 fn rich(disk: &SimulatedDisk) -> Wal {
     let mut wal = create(disk);
     let change = Entry {

@@ -1,5 +1,6 @@
-//! Power failures at any call: while a log is created, written, purged or continued in a new segment, and during
-//! recovery from the previous failure. Everything synced must be there, and anything else must have been written.
+//! Power failures at any call: while a log is created, written, purged or continued in a new
+//! segment, and during recovery from the previous failure. Everything synced must be there, and
+//! anything else must have been written.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

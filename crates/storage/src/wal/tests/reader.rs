@@ -1,4 +1,5 @@
-//! Old entries can be read while the log is being written: complete, in order, and without replaced ones.
+//! Old entries can be read while the log is being written: complete, in order, and without replaced
+//! ones.
 
 use super::*;
 

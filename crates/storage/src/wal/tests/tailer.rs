@@ -17,7 +17,8 @@ enum Step {
     Read(usize),
     /// A checkpoint is recorded.
     Mark,
-    /// etcd's `--force-new-cluster`: replaces the uncommitted entries with this many of the same term.
+    /// etcd's `--force-new-cluster`: replaces the uncommitted entries with this many of the same
+    /// term.
     Force(usize),
 }
 

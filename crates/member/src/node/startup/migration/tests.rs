@@ -1,7 +1,9 @@
-//! Data directories of upstream etcd, in the states that they were left in, together with their last responses.
+//! Data directories of upstream etcd, in the states that they were left in, together with their
+//! last responses.
 //!
-//! `tests/data/upstream-data` has a few of each kind. `ETCD_DIRECTORIES=path cargo test -p etcd-member migration` also runs all
-//! below `path`: directories with an `expected.json` and the data of members `m1`, `m2`, ….
+//! `tests/data/upstream-data` has a few of each kind.
+//! `ETCD_DIRECTORIES=path cargo test -p etcd-member migration` also runs all below `path`:
+//! directories with an `expected.json` and the data of members `m1`, `m2`, ….
 
 mod downgrade;
 mod earlier_releases;
@@ -29,7 +31,8 @@ use etcd_base::pb::etcdserverpb::RangeRequest;
 use etcd_core::machine::Request;
 use etcd_datadir::migration::{self, Found};
 
-/// The length without trailing zeros. Compares whole pages first, because files have megabytes of them.
+/// The length without trailing zeros. Compares whole pages first, because files have megabytes of
+/// them.
 fn used_bytes(content: &[u8]) -> usize {
     let is_used = |page: &[u8]| *page != [0; 4096][..page.len()];
     let pages = content
@@ -82,7 +85,8 @@ fn member_settings(directory: &Path, name: &str) -> Settings {
 fn start(settings: &Settings) -> Result<Opened, StartError> {
     loop {
         match start_on(Arc::new(RealDisk), settings) {
-            // Processes that other tests start have copies of all locks until they run their program.
+            // Processes that other tests start have copies of all locks until they run their
+            // program.
             Err(error)
                 if ["in use by another", "another etcd is running"]
                     .iter()
@@ -215,7 +219,8 @@ fn members(opened: &Opened) -> Value {
     membership.members().map(member).collect()
 }
 
-/// The recorded members, except for those that were removed and not deleted. What a new one publishes may have come later.
+/// The recorded members, except for those that were removed and not deleted. What a new one
+/// publishes may have come later.
 fn recorded_members(said: &Value, note: &str) -> Value {
     let members = said["members"]["members"].as_array().unwrap().iter();
     let mut members: Vec<_> = members
@@ -437,7 +442,8 @@ fn listing(directory: &Path) -> String {
     lines.join("\n")
 }
 
-/// Corrupts one file in a way that disks, people and half-finished copies do; returns what was done.
+/// Corrupts one file in a way that disks, people and half-finished copies do; returns what was
+/// done.
 fn corruption(directory: &Path, random: &mut SmallRng) -> String {
     let files = Command::new("find")
         .arg(directory.join("m1"))

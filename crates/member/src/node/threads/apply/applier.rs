@@ -1,7 +1,7 @@
 //! The state machine with everything that a member derives from it.
 //!
-//! [`Applier::new`] is the only place that builds derived state. Startup calls it, and so does a snapshot, which replaces the
-//! whole value.
+//! [`Applier::new`] is the only place that builds derived state. Startup calls it, and so does a
+//! snapshot, which replaces the whole value.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,7 +39,8 @@ use etcd_storage::store::Change;
 
 /// Number of changes that makes a checkpoint due.
 const CHECKPOINT_CHANGES_MAX: usize = 5_000;
-/// Size of changes that makes a checkpoint due. Expensive writes then wait for it, so that the apply thread does not have to.
+/// Size of changes that makes a checkpoint due. Expensive writes then wait for it, so that the
+/// apply thread does not have to.
 const CHECKPOINT_BYTES_MAX: usize = 4 << 20;
 /// Maximum time until applied entries are checkpointed.
 const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(5);
@@ -103,7 +104,8 @@ impl CheckpointDue {
 }
 
 impl Applier {
-    /// Derives everything from a state, and publishes it. `snapshot_index`: the WAL's last snapshot record.
+    /// Derives everything from a state, and publishes it. `snapshot_index`: the WAL's last snapshot
+    /// record.
     pub(super) fn new(
         state: State,
         snapshot_index: u64,
@@ -144,7 +146,8 @@ impl Applier {
                 "resume scheduled compaction"
             );
             this.compactions.schedule(revision, None, &mut this.machine);
-            // Prune before publishing: clients may already have reused the quota that the compaction freed, so its history must not count again.
+            // Prune before publishing: clients may already have reused the quota that the
+            // compaction freed, so its history must not count again.
             while !this.compactions.prune(&mut this.machine) {}
             this.machine.refresh_size();
         }
@@ -152,7 +155,8 @@ impl Applier {
         Ok(this)
     }
 
-    /// Gives up this state because a snapshot replaces it. Returns the actions that wait for a checkpoint, which the snapshot satisfies too.
+    /// Gives up this state because a snapshot replaces it. Returns the actions that wait for a
+    /// checkpoint, which the snapshot satisfies too.
     pub(super) fn abandon(&mut self) -> Vec<AfterCheckpoint> {
         metrics::global()
             .checkpoint_lag_bytes
@@ -173,7 +177,8 @@ impl Applier {
         let defers_cold_reads = self.shared.defers_cold_reads();
         batch.responses.reserve(entries.len());
         for (entry, waiter) in entries {
-            // Even the proposer decodes the request from the entry, so that all members apply the same request.
+            // Even the proposer decodes the request from the entry, so that all members apply the
+            // same request.
             let request = Request::of_entry(&entry);
             let is_expensive = request
                 .as_ref()
@@ -197,7 +202,8 @@ impl Applier {
                     .published
                     .is_at_expensive_entry
                     .store(false, Ordering::Relaxed);
-                // Report progress now, because a batch of expensive entries may outlast the watchdog's timeout.
+                // Report progress now, because a batch of expensive entries may outlast the
+                // watchdog's timeout.
                 self.shared.published.rounds.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -255,7 +261,8 @@ impl Applier {
         if let Some(mut permit) = permit {
             permit.meter.used(took.unwrap_or_default());
             if is_physical {
-                // Detach the meter, so that the call is reported as applying until the compaction has removed the history.
+                // Detach the meter, so that the call is reported as applying until the compaction
+                // has removed the history.
                 permit.meter = Meter::default();
             }
             batch.permits.push(permit);
@@ -293,7 +300,8 @@ impl Applier {
         failpoint::hit("beforeWritebackBuf");
         self.publish(batch.changes)?;
         failpoint::hit("afterWritebackBuf");
-        // Release quota reservations after publishing, so that no quota check misses a write, and before responding, so that the caller's next write does not count it twice.
+        // Release quota reservations after publishing, so that no quota check misses a write, and
+        // before responding, so that the caller's next write does not count it twice.
         let is_behind = self.checkpoint.bytes >= CHECKPOINT_BYTES_MAX * self.scale();
         for mut permit in batch.permits {
             permit.settle();
@@ -338,7 +346,8 @@ impl Applier {
             }
             Effect::ConfigurationDecided(_) => {
                 failpoint::hit("beforeApplyOneConfChange");
-                // Before raft sees the change, so that its messages to a new member can be delivered.
+                // Before raft sees the change, so that its messages to a new member can be
+                // delivered.
                 self.shared
                     .host
                     .set_members(&self.machine.publish().membership);
@@ -352,7 +361,8 @@ impl Applier {
         self.unpublished_effects.push(effect.clone());
     }
 
-    /// Makes the applied state visible to readers and watchers. The invariants are checked here because every response, event and checkpoint comes after a publication.
+    /// Makes the applied state visible to readers and watchers. The invariants are checked here
+    /// because every response, event and checkpoint comes after a publication.
     fn publish(&mut self, changes: Vec<Arc<[Change]>>) -> Result<(), Fatal> {
         let published = self.machine.publish();
         let (applied_index, term) = (published.applied_index, published.applied_term);

@@ -1,5 +1,5 @@
-//! The first parts of a compaction: the index is pruned in steps between batches, and then history is hashed in the background. The
-//! `checkpoint` stage sweeps the database afterwards (ADR 54).
+//! The first parts of a compaction: the index is pruned in steps between batches, and then history
+//! is hashed in the background. The `checkpoint` stage sweeps the database afterwards (ADR 54).
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -32,8 +32,8 @@ pub(crate) struct Compactions {
 
 struct Job {
     revision: i64,
-    /// The previous compaction. `None` if this one was interrupted by a restart: some of the history covered by its
-    /// hash may be gone.
+    /// The previous compaction. `None` if this one was interrupted by a restart: some of the
+    /// history covered by its hash may be gone.
     previous: Option<i64>,
     is_merged: bool,
     /// What waits until its history has been removed.
@@ -94,7 +94,8 @@ impl Compactions {
         self.running = Some(Running { job, began, phase });
     }
 
-    /// Keeps `then` until the compactions accepted so far have their sweeps. Returns it if there are none.
+    /// Keeps `then` until the compactions accepted so far have their sweeps. Returns it if there
+    /// are none.
     pub(crate) fn hold(&mut self, then: AfterCheckpoint) -> Option<AfterCheckpoint> {
         let running = self.running.as_mut().map(|running| &mut running.job);
         match self.queued.as_mut().or(running) {
@@ -150,7 +151,8 @@ impl Compactions {
         true
     }
 
-    /// Once the hash is known, returns the sweep, followed by what waits for it, and starts the next compaction.
+    /// Once the hash is known, returns the sweep, followed by what waits for it, and starts the
+    /// next compaction.
     pub(crate) fn take_sweep(&mut self, machine: &mut Machine) -> Vec<AfterCheckpoint> {
         let Some(Running {
             job,
@@ -226,7 +228,8 @@ impl Hashing {
         result
     }
 
-    /// Drops the view before the caller reports the result, because the member may stop and release its database then.
+    /// Drops the view before the caller reports the result, because the member may stop and release
+    /// its database then.
     fn run(mut self, rest: &dyn Fn(), is_wanted: impl Fn() -> bool) -> (CompactionHasher, Sweep) {
         let mut removed = Vec::with_capacity(self.removed.iter().map(Vec::len).sum());
         removed.extend(self.removed.into_iter().flatten());

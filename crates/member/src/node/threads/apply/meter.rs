@@ -97,7 +97,8 @@ impl ApplyMeter {
     }
 }
 
-/// Whether it is a transaction that was meant to fail if it exceeds a quota; the member that proposed it reports that.
+/// Whether it is a transaction that was meant to fail if it exceeds a quota; the member that
+/// proposed it reports that.
 fn is_guarded(entry: &Entry) -> bool {
     let request = InternalRaftRequest::decode(entry.data.clone()).unwrap_or_default();
     matches!(&request.command, Some(Command::Txn(txn)) if quota::is_guarded(txn))

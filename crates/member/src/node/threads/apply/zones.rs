@@ -1,4 +1,5 @@
-//! Keeps the shared summary of leases' keys up to date. Only permissions need it, so it costs nothing without authentication.
+//! Keeps the shared summary of leases' keys up to date. Only permissions need it, so it costs
+//! nothing without authentication.
 
 use std::sync::Arc;
 
@@ -14,7 +15,8 @@ pub(super) fn lease_zones(machine: &Machine) -> Option<Zones> {
         .then(|| Zones::of(machine.leases(), auth.clone()))
 }
 
-/// Updates the lease zones for an applied entry before it is published. `known` holds the users and roles as of the previous entry.
+/// Updates the lease zones for an applied entry before it is published. `known` holds the users and
+/// roles as of the previous entry.
 pub(super) fn follow(
     shared: &RwLock<Option<Zones>>,
     known: &mut Arc<Auth>,

@@ -1,10 +1,11 @@
-//! Earlier states of the database that are kept for readers: the views of snapshots, and the records that long responses need after
-//! a compaction.
+//! Earlier states of the database that are kept for readers: the views of snapshots, and the
+//! records that long responses need after a compaction.
 //!
-//! No page is reused while an earlier state is pinned, so the file grows with every write, and a file that has been replaced stays on
-//! the disk. Space is the only reason to end a reader. A pin is released once it has wasted more than remains, unless there is still
-//! room for the copy that shrinks the file. Any client can cause a retention, so these must also leave that room, and stay within the
-//! quota. A scrub continues in a new view, so it loses its own much earlier.
+//! No page is reused while an earlier state is pinned, so the file grows with every write, and a
+//! file that has been replaced stays on the disk. Space is the only reason to end a reader. A pin
+//! is released once it has wasted more than remains, unless there is still room for the copy that
+//! shrinks the file. Any client can cause a retention, so these must also leave that room, and stay
+//! within the quota. A scrub continues in a new view, so it loses its own much earlier.
 
 use std::sync::{Arc, Weak};
 
@@ -30,7 +31,8 @@ pub(super) struct FileState {
 }
 
 impl FileState {
-    /// The growth since an earlier state that new content does not explain. Pages may be half empty.
+    /// The growth since an earlier state that new content does not explain. Pages may be half
+    /// empty.
     fn waste_since(self, earlier: Self) -> u64 {
         let new_bytes = self.content_bytes.saturating_sub(earlier.content_bytes);
         self.bytes.saturating_sub(earlier.bytes + 2 * new_bytes)
@@ -72,9 +74,11 @@ pub(super) struct Pins<Records = Arc<Retained>> {
     scrubs: Vec<(Weak<FrozenView<ScrubView>>, FileState)>,
     /// Oldest first.
     retentions: Vec<Retention<Records>>,
-    /// Reads of states before this main revision have lost records, so nothing is retained for them.
+    /// Reads of states before this main revision have lost records, so nothing is retained for
+    /// them.
     lost_below: i64,
-    /// The size that the file had before pins that had to be released. Otherwise each further one could halve the free space again.
+    /// The size that the file had before pins that had to be released. Otherwise each further one
+    /// could halve the free space again.
     overgrown: Option<FileState>,
 }
 
@@ -208,7 +212,8 @@ impl<Records> Pins<Records> {
     }
 }
 
-/// What the files have grown under retentions, and the sizes of replaced files but the last: one defragmentation ends no read.
+/// What the files have grown under retentions, and the sizes of replaced files but the last: one
+/// defragmentation ends no read.
 fn retained_bytes<Records>(retentions: &[Retention<Records>], file: FileState) -> u64 {
     let files = retentions.chunk_by(|a, b| a.since.file.generation == b.since.file.generation);
     let taken = files.map(|retentions| {
@@ -302,7 +307,8 @@ mod tests {
         }
     }
 
-    /// Reads begin, are planned and end, while compactions are swept from a database that lags behind.
+    /// Reads begin, are planned and end, while compactions are swept from a database that lags
+    /// behind.
     #[test]
     fn a_read_keeps_its_records_and_nothing_else_is_retained() {
         let mut needed_two = 0;
@@ -338,7 +344,8 @@ mod tests {
                 pins.release_unused(&needs);
                 let mut expected = Vec::new();
                 for (oldest, newest) in pins.spans(&needs) {
-                    // Each later sweep may remove some of its records, until a retention has all of them.
+                    // Each later sweep may remove some of its records, until a retention has all of
+                    // them.
                     let later = Vec::from_iter(sweeps.iter().filter(|it| it.0 > oldest));
                     let complete = later.iter().position(|it| it.1 >= newest);
                     let later = &later[..complete.map_or(later.len(), |at| at + 1)];

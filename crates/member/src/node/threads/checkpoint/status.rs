@@ -39,7 +39,8 @@ impl CheckpointStatus {
         self.generation.load(Ordering::Relaxed)
     }
 
-    /// The factor by which checkpoints are rarer than in a small database, so that their fixed cost keeps its share.
+    /// The factor by which checkpoints are rarer than in a small database, so that their fixed cost
+    /// keeps its share.
     pub(crate) fn scale(&self) -> usize {
         self.scale.load(Ordering::Relaxed).max(1)
     }
@@ -64,7 +65,8 @@ impl CheckpointStatus {
         self.over.fetch_add(took + 1, Ordering::AcqRel);
     }
 
-    /// A progress counter for database operations, whose duration is unknown: it advances whenever one is running.
+    /// A progress counter for database operations, whose duration is unknown: it advances whenever
+    /// one is running.
     pub(crate) fn moved(&self, now_milliseconds: u64) -> u64 {
         let under_way = match self.began.load(Ordering::Acquire) {
             0 => 0,

@@ -1,8 +1,8 @@
 //! The last part of a compaction: removes from the database what the index has lost.
 //!
-//! Revisions are removed in ascending order, in transactions of their own. The tables have that order, so each page is rewritten
-//! once. A key's tombstone is removed after its older revisions, so a restart can resume after any transaction, and no deleted key
-//! returns.
+//! Revisions are removed in ascending order, in transactions of their own. The tables have that
+//! order, so each page is rewritten once. A key's tombstone is removed after its older revisions,
+//! so a restart can resume after any transaction, and no deleted key returns.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -17,13 +17,15 @@ use etcd_storage::store::{Remover, StoreError};
 
 /// Number of revisions removed between two looks at the clock.
 const BATCH_REVISIONS: usize = 256;
-/// Age of a compaction after which its sweep no longer rests, so that it ends before the next: Kubernetes compacts every five minutes.
+/// Age of a compaction after which its sweep no longer rests, so that it ends before the next:
+/// Kubernetes compacts every five minutes.
 const RESTING_MAX: Duration = Duration::from_secs(30);
 
 /// Sweeps in the order of their compactions.
 #[derive(Default)]
 pub(super) struct Sweeps {
-    /// The configured pause, and the number of revisions between two of them. etcd pauses at least as often.
+    /// The configured pause, and the number of revisions between two of them. etcd pauses at least
+    /// as often.
     pacing: Option<(Duration, usize)>,
     /// Revisions that the first sweep has removed since its last pause.
     batch_revisions: usize,
@@ -106,7 +108,8 @@ impl Sweeps {
         let Some(took) = took else {
             return Some(ended);
         };
-        // Without pacing, half of the time is left to clients, unless somebody waits, sweeps accumulate or this one is late.
+        // Without pacing, half of the time is left to clients, unless somebody waits, sweeps
+        // accumulate or this one is late.
         let is_late = ended - self.queue.front()?.sweep.began > RESTING_MAX;
         let is_urgent = is_late || self.queue.len() > 1 || self.waiting().next().is_some();
         Some(match self.pacing() {
@@ -126,7 +129,8 @@ impl Sweeps {
         revisions.take_while(|it| !is_held(*it)).last()
     }
 
-    /// Fills a transaction from the sweeps up to a compaction, with at most `count_max` revisions and until `is_late`.
+    /// Fills a transaction from the sweeps up to a compaction, with at most `count_max` revisions
+    /// and until `is_late`.
     pub(super) fn fill(
         &mut self,
         remover: &mut Remover<'_, '_>,
@@ -158,7 +162,8 @@ impl Sweeps {
         Ok(swept)
     }
 
-    /// Records a step, whose transaction is durable. Returns what waited for the sweeps that it has completed.
+    /// Records a step, whose transaction is durable. Returns what waited for the sweeps that it has
+    /// completed.
     pub(super) fn stepped(
         &mut self,
         swept: &Swept,

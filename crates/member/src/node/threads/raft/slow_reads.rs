@@ -1,4 +1,5 @@
-//! etcd's warnings about linearizable reads that wait for a read index. Support tools count these lines.
+//! etcd's warnings about linearizable reads that wait for a read index. Support tools count these
+//! lines.
 
 use std::time::{Duration, Instant};
 

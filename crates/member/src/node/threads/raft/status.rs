@@ -1,4 +1,5 @@
-//! The status that the `raft` thread publishes. It is the only writer, except that other threads take its requests for a wake-up.
+//! The status that the `raft` thread publishes. It is the only writer, except that other threads
+//! take its requests for a wake-up.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
@@ -69,7 +70,8 @@ impl RaftStatus {
         self.led_term.load(Ordering::Acquire)
     }
 
-    /// What this member adds to every lease when its term starts (ADR 41). Valid for the [`RaftStatus::led_term`] read before.
+    /// What this member adds to every lease when its term starts (ADR 41). Valid for the
+    /// [`RaftStatus::led_term`] read before.
     pub(crate) fn lease_extension_milliseconds(&self) -> u64 {
         self.lease_extension_milliseconds.load(Ordering::Acquire)
     }
@@ -94,8 +96,9 @@ impl RaftStatus {
         self.snapshot_index.load(Ordering::Acquire)
     }
 
-    /// Whether this member is the only one and has applied an entry of the term it leads. Every acknowledged write is
-    /// then published before its response is sent, so reads need no read-index round.
+    /// Whether this member is the only one and has applied an entry of the term it leads. Every
+    /// acknowledged write is then published before its response is sent, so reads need no
+    /// read-index round.
     pub(crate) fn is_sole_leader(&self) -> bool {
         self.sole_leader.load(Ordering::Acquire)
     }

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
-/// `raft` requests a wake-up and then reads the progress. The stage publishes its progress and then takes the request. The fences
-/// ensure that at least one sees what the other wrote.
+/// `raft` requests a wake-up and then reads the progress. The stage publishes its progress and then
+/// takes the request. The fences ensure that at least one sees what the other wrote.
 #[derive(Default)]
 pub(crate) struct Wakeup(AtomicBool);
 

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The number of syncs remembered. This is ample, because an entry is applied soon after it is synced.
+/// The number of syncs remembered. This is ample, because an entry is applied soon after it is
+/// synced.
 const SYNCS_MAX: usize = 1024;
 
 /// Newest first.
@@ -35,7 +36,9 @@ impl RecentSyncs {
             .map(|it| it.time.clone())
     }
 
-    /// Returns how much of `wait` is due to the disk. An entry waits for the sync in progress and then its own, so this is the largest overlap of two consecutive syncs with `wait`. Summing all syncs would blame a busy disk for a slow peer.
+    /// Returns how much of `wait` is due to the disk. An entry waits for the sync in progress and
+    /// then its own, so this is the largest overlap of two consecutive syncs with `wait`. Summing
+    /// all syncs would blame a busy disk for a slow peer.
     pub(crate) fn share_of(&self, wait: &Range<Instant>, running: Range<Instant>) -> Duration {
         let overlap = |time: &Range<Instant>| {
             (time.end.min(wait.end)).saturating_duration_since(time.start.max(wait.start))

@@ -1,4 +1,5 @@
-//! Puts the hub's deliveries into the streams' queues, shares equal ones between them, and decides when the streams are woken.
+//! Puts the hub's deliveries into the streams' queues, shares equal ones between them, and decides
+//! when the streams are woken.
 
 use std::sync::{Arc, Weak};
 use std::task::Waker;
@@ -17,7 +18,8 @@ pub(super) struct Outboxes {
     pub(super) queues: Vec<Option<Arc<Queue>>>,
     pub(super) incomplete: Vec<Incomplete>,
     footprint: Footprint,
-    /// Since the last [`Self::wake`]: the live deliveries by their first watch ID and event, their streams, and those that need a turn.
+    /// Since the last [`Self::wake`]: the live deliveries by their first watch ID and event, their
+    /// streams, and those that need a turn.
     shared: HashMap<(i64, usize), Weak<Queued>>,
     recipients: Vec<StreamId>,
     wakers: Vec<Waker>,

@@ -1,4 +1,5 @@
-//! The hub's stage with its inbox, queues and memory budget under overload: the rule in `etcd_core::watch`.
+//! The hub's stage with its inbox, queues and memory budget under overload: the rule in
+//! `etcd_core::watch`.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,21 +1,24 @@
 //! Progress notifications, periodic and requested.
 //!
-//! A member ignores a progress request while any watch of the stream is behind. On the shared stream that may be another
-//! client's, so requests are repeated until they get a response. Responses do not identify their request, so after a repetition a
-//! client may get one that predates its own. All events up to that revision have been delivered, and a client that needs a later
-//! one asks again, as it must on a member.
+//! A member ignores a progress request while any watch of the stream is behind. On the shared
+//! stream that may be another client's, so requests are repeated until they get a response.
+//! Responses do not identify their request, so after a repetition a client may get one that
+//! predates its own. All events up to that revision have been delivered, and a client that needs a
+//! later one asks again, as it must on a member.
 //!
-//! A response says nothing about watches that were created after its request, and etcd may send it after their create responses.
-//! Passing it on would make a client skip their past events.
+//! A response says nothing about watches that were created after its request, and etcd may send it
+//! after their create responses. Passing it on would make a client skip their past events.
 //!
-//! The proxy also asks for itself. It reopens its stream where a client's would have stayed open, and the watchers of a quiet
-//! key must then not be cancelled for the compaction of revisions in which they had no events.
+//! The proxy also asks for itself. It reopens its stream where a client's would have stayed open,
+//! and the watchers of a quiet key must then not be cancelled for the compaction of revisions in
+//! which they had no events.
 
 use super::{NO_WATCH_ID, SharedWatcher, Sharing, Source};
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::{ResponseHeader, WatchProgressRequest, WatchResponse};
 
-/// Stands for the proxy among the streams that ask. Their IDs start at 1, so its response goes nowhere.
+/// Stands for the proxy among the streams that ask. Their IDs start at 1, so its response goes
+/// nowhere.
 const PROXY: u64 = 0;
 
 impl Sharing {
@@ -76,8 +79,8 @@ impl Sharing {
         }
     }
 
-    /// Notes which feeds have delivered everything up to the latest response's revision. Returns whether the response may be too
-    /// old for one that the member has created.
+    /// Notes which feeds have delivered everything up to the latest response's revision. Returns
+    /// whether the response may be too old for one that the member has created.
     fn confirm(&mut self, revision: i64) -> bool {
         let mut may_be_stale = false;
         for feed in self.feeds.values_mut() {
@@ -117,7 +120,8 @@ impl Sharing {
     }
 }
 
-/// A client resumes after the revision of a notification, so that must not be before the watcher's start.
+/// A client resumes after the revision of a notification, so that must not be before the watcher's
+/// start.
 fn has_started(watcher: &SharedWatcher, header: ResponseHeader) -> bool {
     watcher.filter.next - 1 <= header.revision
 }

@@ -1,4 +1,5 @@
-//! Random clients against a model of a member, which delays responses, compacts, and loses its connection.
+//! Random clients against a model of a member, which delays responses, compacts, and loses its
+//! connection.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;

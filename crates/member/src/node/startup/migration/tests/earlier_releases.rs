@@ -1,5 +1,6 @@
-//! Data directories of b865dbd, whose database is `member/state.redb`. `tests/data/datadir` has one that was stopped and one that was
-//! killed with changes only in its log, each with the hash that it reported last.
+//! Data directories of b865dbd, whose database is `member/state.redb`. `tests/data/datadir` has one
+//! that was stopped and one that was killed with changes only in its log, each with the hash that
+//! it reported last.
 
 use super::*;
 use etcd_storage::store;
