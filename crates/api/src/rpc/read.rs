@@ -335,9 +335,7 @@ impl Server {
             )
             .await
         };
-        response
-            .await
-            .map_err(|error| status::applied_without_response(self.unless_repairable(error)))
+        response.await.map_err(status::applied_without_response)
     }
 
     /// Builds the whole response of an internal transaction that returns few key-value pairs.

@@ -60,8 +60,8 @@ pub enum StoreError {
     /// A record is missing, or its checksum does not match. Everything else can still be read and
     /// written.
     #[error(
-        "the value of key {:?} at revision {} is damaged on disk: delete the key or put it again, then compact the \
-         history up to that revision", shown_key(key), revision.main
+        "the value of key {:?} at revision {} is damaged on disk: if no other member can \
+         read it, delete the key or put it again, then compact the history up to that revision", shown_key(key), revision.main
     )]
     DamagedRecord { revision: Revision, key: Bytes },
     /// The file was written by a newer version.

@@ -102,6 +102,8 @@ impl CorruptionHandler for ValueFetcher {
             Err(_) => (2, TIMEOUT),
         };
         let is_backing_off = self.backoff.lock()[class].is_some_and(|it| Instant::now() < it);
+        let has_silent_peer = &self.repairs.has_silent_peer;
+        has_silent_peer.fetch_and(!others.is_empty(), Ordering::Relaxed);
         if !self.is_enabled || others.is_empty() || is_backing_off {
             return None;
         }
@@ -125,7 +127,6 @@ impl CorruptionHandler for ValueFetcher {
         if missing != Missing::Lost {
             self.backoff.lock()[class] = Some(Instant::now() + BACKOFF);
         }
-        let has_silent_peer = &self.repairs.has_silent_peer;
         has_silent_peer.store(missing == Missing::Unreachable, Ordering::Relaxed);
         None
     }

@@ -15,8 +15,12 @@
     group: "{{ omit if ansible_check_mode else 'etcd' }}"
     mode: "0640"
     # Until such a host has joined, its old membership fails the check of the whole unit.
-    validate: "{{ '/usr/bin/etcd config check --env-file=%s' if etcd_state in ['data-lost', 'joining'] else etcd_check }}"
+    validate: "{{ etcd_check_alone if etcd_state in ['data-lost', 'joining'] else etcd_check }}"
   vars:
+    # The usual ports may be in use by a member that is joining.
+    etcd_check_alone: >-
+      sh -c 'for name in LISTEN_CLIENT LISTEN_PEER LISTEN_METRICS ADVERTISE_CLIENT; do echo ETCD_$name"_URLS=http://127.0.0.1:0"; done |
+      /usr/bin/etcd config check --env-file="$0" --env-file=/dev/stdin' %s
     # The first two files undo the role's previous settings, so that the check also sees a removal.
     etcd_check: >-
       sh -c 'sed -n "s/=.*/=/p" {{ etcd_settings_file }} 2>/dev/null |
