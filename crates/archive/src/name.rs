@@ -162,6 +162,14 @@ pub struct LogProof {
 }
 
 impl LogName {
+    /// Whether this file ends at a snapshot, and is recent enough to have that snapshot's hash.
+    pub(crate) fn may_have_hash_of(&self, snapshot: &SnapshotName) -> bool {
+        /// By how much the file's time may be earlier than the snapshot's.
+        const EARLIER_SECONDS_MAX: i64 = 3600;
+        self.last_index == snapshot.index
+            && self.time.as_second() >= snapshot.time.as_second() - EARLIER_SECONDS_MAX
+    }
+
     pub fn is_idle(&self) -> bool {
         self.first_index > self.last_index
     }

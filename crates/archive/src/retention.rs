@@ -169,9 +169,12 @@ impl Retention {
                 needed.clear();
             }
             let proofs = fork_proofs(catalog, timeline);
+            // A verification fails without the hash of this snapshot.
+            let verified = timeline.snapshots.last().filter(|_| timeline.id == own);
             let is_needed = |name: &Name| match name {
                 _ if proofs.contains(name) => true,
                 Name::Snapshot(snapshot) => snapshot.is_kept || needed.contains(&snapshot),
+                Name::Log(log) if verified.is_some_and(|it| log.may_have_hash_of(it)) => true,
                 // A file that ends at the base shows for how long that was the state.
                 Name::Log(log) => base.is_some_and(|base| {
                     log.last_index > base || log.last_index == base && log.time >= window
@@ -362,6 +365,22 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn the_file_with_the_hash_of_the_latest_snapshot_stays() {
+        let files = [
+            "a-0/etcd-20261201T100000Z-entries1-5.log.gz",
+            "a-0/etcd-20261201T100001Z-rev5-entry5.db",
+            "a-0/etcd-20261201T100008Z-entries6-7.log.gz",
+        ];
+        let none = Retention {
+            hours: 0,
+            days: 0,
+            weeks: 0,
+        };
+        let rest = left(&files.map(|path| (path.to_owned(), 9)), none);
+        assert_eq!(rest.timelines[0].logs.len(), 2);
+    }
+
+    #[test]
     fn time_alone_deletes_nothing_and_the_last_good_snapshot_stays() {
         let files = archive(0..2);
         let none = Retention {
@@ -376,7 +395,8 @@ pub(super) mod tests {
                 rest.timelines[0].snapshots.len(),
                 rest.timelines[0].logs.len()
             ),
-            (1, 1)
+            (1, 2),
+            "one log file may have the snapshot's hash, and one follows it"
         );
         // Three hours, two days and two weeks that have one. Each of these hours begins after a
         // gap.

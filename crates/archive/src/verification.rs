@@ -19,8 +19,6 @@ use etcd_base::types::BoxError;
 
 /// Files fetched at once.
 const REQUESTS_MAX: usize = 8;
-/// By how much the name of the file with a snapshot's hash may be earlier than the snapshot's own.
-const HASH_SECONDS_MAX: i64 = 3600;
 
 /// The latest state, which has passed verification.
 pub struct Verified {
@@ -203,10 +201,9 @@ async fn hashes_beside_path(
     after: &SnapshotName,
 ) -> Result<Vec<KnownHash>, BoxError> {
     let path = timeline.path_after(after.index);
-    let since = after.time.as_second() - HASH_SECONDS_MAX;
     let logs = timeline.logs.iter().filter(|log| {
         let is_later = log.last_index > after.index;
-        let is_at = log.last_index == after.index && log.time.as_second() >= since;
+        let is_at = log.may_have_hash_of(after);
         (is_later || is_at) && archive.keyring.can_read(log.keys) && !path.contains(log)
     });
     let fetched =
