@@ -200,6 +200,14 @@ impl Trial {
             ));
         }
         let leasing = self.leases.work(clients);
+        // On a busy machine, the time for work could pass before the first write.
+        let (began, busy) = (
+            Instant::now(),
+            self.history.lock().revision() + 3 * writers as i64,
+        );
+        while self.history.lock().revision() < busy && began.elapsed() < CATCH_UP_MAX {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         let work = Duration::from_millis(self.random.random_range(WORK_MS));
         tokio::time::sleep(work).await;
         self.member.kill();

@@ -17,10 +17,18 @@ pub fn exchange_until(
     request: &str,
     is_enough: impl Fn(&str) -> bool,
 ) -> (Vec<String>, String) {
+    exchange_within(RESPONSE_MAX, address, request, is_enough)
+}
+
+/// Like [`exchange_until`], for a request that takes long by design.
+pub fn exchange_within(
+    timeout: Duration,
+    address: &str,
+    request: &str,
+    is_enough: impl Fn(&str) -> bool,
+) -> (Vec<String>, String) {
     let mut stream = TcpStream::connect(address).expect("connect");
-    stream
-        .set_read_timeout(Some(RESPONSE_MAX))
-        .expect("timeout");
+    stream.set_read_timeout(Some(timeout)).expect("timeout");
     stream.write_all(request.as_bytes()).expect("send");
     let (mut response, mut buffer) = (Vec::new(), [0; 16 << 10]);
     loop {

@@ -83,7 +83,14 @@ impl Pair {
             "POST /members/witness HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         );
-        http::exchange(&self.members[at].peer_endpoint, &request).1
+        // The test of a store alone takes up to 8 s, and its last round may be slow.
+        http::exchange_within(
+            etcd_harness::TIMEOUT,
+            &self.members[at].peer_endpoint,
+            &request,
+            |_| false,
+        )
+        .1
     }
 
     /// Returns the leader and the follower.

@@ -206,17 +206,17 @@ fn a_standby_and_a_drill_of_0_5_0_are_recognized() {
     assert_eq!(drill.etcdctl(&get), "/k\ndrill\n");
     assert!(std::net::TcpStream::connect(("127.0.0.1", drill.peer_port)).is_err());
 
-    let aside = drill
-        .data_directories()
-        .into_iter()
-        .find(|name| name.contains("before-recover"))
-        .unwrap();
-    let [aside, copy] =
-        [&*aside, "member.before-recover-copy"].map(|name| drill.path("var/lib/etcd").join(name));
-    crate::restore::run(
-        "cp",
-        &["-a", aside.to_str().unwrap(), copy.to_str().unwrap()],
-    );
+    // The recording of the drill lacks the standby's data, which the drill had set aside.
+    drill.rejects("cluster end-drill", "put it back there");
+    let data = standby.path("var/lib/etcd/member");
+    let [_, copy] = ["20270102T000000Z", "copy"].map(|suffix| {
+        let aside = drill.path(&format!("var/lib/etcd/member.before-recover-{suffix}"));
+        crate::restore::run(
+            "cp",
+            &["-a", data.to_str().unwrap(), aside.to_str().unwrap()],
+        );
+        aside
+    });
     drill.rejects("cluster end-drill", "several directories");
     fs::remove_dir_all(copy).unwrap();
     drill.etcd("cluster end-drill --timeout 4s");
