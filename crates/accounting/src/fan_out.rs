@@ -9,12 +9,13 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use nix::time::ClockId;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::task::coop;
 
 /// A revision for up to this many streams wakes them at once, ahead of any larger fan-out.
 pub const IMMEDIATE_STREAMS_MAX: usize = 32;
@@ -26,12 +27,18 @@ const NANOS_PER_STREAM: u64 = 10_000;
 /// Shorter work earns no credit, or the keep-alives of a large fleet would enlarge every batch.
 const LONG_WORK: Duration = Duration::from_micros(100);
 
+/// About what it takes to encode and send a byte of a response. Pieces of responses are too short
+/// to be timed.
+const NANOS_PER_BYTE: u64 = 2;
+/// A task yields after 128 units of the runtime's budget, which are then 64 KiB of a response.
+const BYTES_PER_BUDGET_UNIT: usize = 512;
+
 /// The number of fan-outs in progress, and how long other calls have run during any.
 static FAN_OUTS: AtomicUsize = AtomicUsize::new(0);
 static COMPETING_NANOS: AtomicU64 = AtomicU64::new(0);
 
 /// Does work that is no delivery of events, and credits its time to the fan-outs that wait for it.
-pub fn competing<T>(work: impl FnOnce() -> T) -> T {
+fn competing<T>(work: impl FnOnce() -> T) -> T {
     if FAN_OUTS.load(Relaxed) == 0 {
         return work();
     }
@@ -50,9 +57,33 @@ pub fn competing<T>(work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Like [`competing`], for each poll of a future.
+/// Credits the long polls of a future that delivers no events to the fan-outs that wait for them.
 pub fn competing_polls<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
     poll_fn(move |context| competing(|| future.as_mut().poll(context)))
+}
+
+/// Polls for a piece of a response that delivers no events. During a fan-out, its `length` is
+/// credited to the streams, and the task yields after a large piece. The runtime gives each task
+/// one poll in turn, so a response that is sent in one poll would delay the streams for that long.
+pub fn competing_piece<T>(
+    context: &mut Context<'_>,
+    poll: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+    length: impl FnOnce(&T) -> usize,
+) -> Poll<T> {
+    if FAN_OUTS.load(Relaxed) == 0 {
+        return poll(context);
+    }
+    drop(ready!(coop::poll_proceed(context)));
+    let piece = ready!(poll(context));
+    let bytes = length(&piece);
+    COMPETING_NANOS.fetch_add(bytes as u64 * NANOS_PER_BYTE, Relaxed);
+    for _ in 0..bytes / BYTES_PER_BUDGET_UNIT {
+        match coop::poll_proceed(context) {
+            Poll::Ready(unit) => unit.made_progress(),
+            Poll::Pending => break,
+        }
+    }
+    Poll::Ready(piece)
 }
 
 #[derive(Default)]
@@ -160,6 +191,19 @@ mod tests {
                 tokio::spawn(tokio::task::yield_now()).await.unwrap();
             }
             assert_eq!(fan_out.waiting.lock().is_none(), is_finished);
+        }
+
+        // A response whose pieces are always ready, and take no time, still takes turns.
+        const PIECE_BYTES: usize = 64 << 10;
+        let streams_per_piece = PIECE_BYTES * NANOS_PER_BYTE as usize / NANOS_PER_STREAM as usize;
+        let waiting = || fan_out.waiting.lock().as_ref().map_or(0, VecDeque::len);
+        fan_out.wake_in_turn(vec![Waker::noop().clone(); STREAMS]);
+        tokio::spawn(tokio::task::yield_now()).await.unwrap();
+        let mut pieces = 0;
+        while waiting() > 0 {
+            poll_fn(|cx| competing_piece(cx, |_| Poll::Ready(()), |()| PIECE_BYTES)).await;
+            pieces += 1;
+            assert!(pieces <= STREAMS / streams_per_piece, "{} wait", waiting());
         }
     }
 }

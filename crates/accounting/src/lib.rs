@@ -27,7 +27,7 @@ pub use accounts::Tenant;
 pub use backlog::BacklogShare;
 pub use connection::Connection;
 pub use error::Overloaded;
-pub use fan_out::{FanOut, IMMEDIATE_STREAMS_MAX, competing, competing_polls};
+pub use fan_out::{FanOut, IMMEDIATE_STREAMS_MAX, competing_piece, competing_polls};
 pub use memory::Reclaimer;
 pub use memory::Reservation;
 pub use meter::Limit;

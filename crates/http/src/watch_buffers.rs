@@ -164,8 +164,16 @@ impl<B: Body<Data = Bytes>> Body for LimitedBody<B> {
                     .get_or_insert_with(|| this.connection.large_responses.clone());
                 Bytes::from_owner(Piece(data, guard.clone()))
             };
-            return etcd_accounting::competing(|| this.body.poll_frame(context))
-                .map_ok(|frame| frame.map_data(mark));
+            let length = |frame: &Option<Result<Frame<Bytes>, _>>| match frame {
+                Some(Ok(frame)) => frame.data_ref().map_or(0, Bytes::len),
+                _ => 0,
+            };
+            return etcd_accounting::competing_piece(
+                context,
+                |cx| this.body.poll_frame(cx),
+                length,
+            )
+            .map_ok(|frame| frame.map_data(mark));
         };
         let bytes_max = this.connection.bytes_per_stream();
         let is_full = || unsent.bytes.load(Ordering::Acquire) >= bytes_max;
