@@ -257,7 +257,7 @@ fn an_archiver_survives_a_store_outage_before_its_first_upload() {
 
 #[test]
 fn every_moment_is_restored_as_it_was_acknowledged() {
-    let mut members = Member::start_cluster(&[env!("CARGO_BIN_EXE_etcd").as_ref(); 3], &[]);
+    let mut members = Member::cluster(3, &[]);
     let endpoints: Vec<_> = members
         .iter()
         .map(|member| member.endpoint.clone())

@@ -2,7 +2,6 @@
 //! the console.
 
 use std::fs;
-use std::path::Path;
 
 use etcd_harness::{Member, until};
 use serde_json::{Value, json};
@@ -38,8 +37,7 @@ fn metric(member: &Member, series: &str) -> Option<f64> {
 
 #[test]
 fn a_dead_archiver_shows_on_every_member_until_it_is_forgotten() {
-    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    let mut members = Member::start_cluster(&[binary; 3], &[]);
+    let mut members = Member::cluster(3, &[]);
     assert_eq!(metric(&members[0], CONTINUOUS), None);
     assert!(members[0].ctl("doctor").text().contains("[backup-none]"));
 

@@ -1,6 +1,5 @@
 //! Three processes as one cluster. Most cases share one start and follow each other.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -30,7 +29,6 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Self {
-        let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
         let flags = [
             "--feature-gates=CompactHashCheck=true",
             "--compact-hash-check-time=500ms",
@@ -38,7 +36,7 @@ impl Cluster {
             "--strict-reconfig-check=false",
         ];
         Self {
-            members: Member::start_cluster(&[binary; 3], &flags),
+            members: Member::cluster(3, &flags),
         }
     }
 

@@ -23,13 +23,6 @@ fn ok(program: &str, arguments: &[&str]) -> String {
     text
 }
 
-pub fn etcdctl(member: &Member, arguments: &[&str]) -> String {
-    ok(
-        ETCDCTL,
-        &[&["--endpoints", &member.endpoint], arguments].concat(),
-    )
-}
-
 #[test]
 fn a_copied_database_and_a_dead_members_directory_are_backups() {
     let mut member = Member::start(&[]);
@@ -37,14 +30,14 @@ fn a_copied_database_and_a_dead_members_directory_are_backups() {
     let path = |name: &str| directory.path().join(name).display().to_string();
     let data_dir = member.data_dir().display().to_string();
     let save = ["snapshot", "save", &path("saved"), "--data-dir", &data_dir];
-    etcdctl(&member, &["put", "early", "1"]);
+    member.ctl_ok(&["put", "early", "1"]);
     let (is_success, text) = run(ETCDUTL, &save);
     assert!(!is_success && text.contains("in use"), "{text}");
     member.terminate();
     let database = member.data_dir().join("member/snap/db");
     fs::copy(&database, path("copy")).expect("copy");
     member.restart();
-    etcdctl(&member, &["put", "late", "2"]);
+    member.ctl_ok(&["put", "late", "2"]);
     member.kill();
 
     let before = fs::read(&database).expect("database");
@@ -88,14 +81,14 @@ fn a_copied_database_and_a_dead_members_directory_are_backups() {
     );
     assert!(text.contains(r#"{"revision": 2}"#), "{text}");
     member.restart();
-    assert_eq!(etcdctl(&member, &["get", "", "--prefix"]), "early\n1\n");
+    assert_eq!(member.ctl_ok(&["get", "", "--prefix"]), "early\n1\n");
     member.kill();
 
     fs::remove_dir_all(&data_dir).expect("remove");
     ok(ETCDUTL, &[&restore[..], &[&path("saved")]].concat());
     member.restart();
     assert_eq!(
-        etcdctl(&member, &["get", "", "--prefix"]),
+        member.ctl_ok(&["get", "", "--prefix"]),
         "early\n1\nlate\n2\n"
     );
 }

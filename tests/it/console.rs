@@ -485,8 +485,7 @@ fn a_user_with_a_certificate_can_switch_users_but_not_log_out() {
 
 #[test]
 fn a_lost_member_is_shown_as_down() {
-    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    let mut members = Member::start_cluster(&[binary; 3], &[]);
+    let mut members = Member::cluster(3, &[]);
     let Some(mut browser) = Browser::start() else {
         return;
     };
@@ -519,8 +518,7 @@ fn age_in(selector: &str) -> String {
 
 #[test]
 fn an_outage_is_dated_from_its_start_not_from_the_first_visit() {
-    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    let mut members = Member::start_cluster(&[binary; 3], &[]);
+    let mut members = Member::cluster(3, &[]);
     let Some(mut browser) = Browser::start() else {
         return;
     };

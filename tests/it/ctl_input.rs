@@ -2,19 +2,16 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
 use std::process::Command;
 
 use etcd_harness::Member;
 
 /// Expects the error, or success if that is empty.
 fn etcdctl(member: &Member, line: &[u8], input: &[u8], error: &str) {
-    let stdin = tempfile::tempfile().expect("file");
-    stdin.write_all_at(input, 0).expect("input");
     let output = member
         .etcdctl()
         .args(line.split(|byte| *byte == b' ').map(OsStr::from_bytes))
-        .stdin(stdin)
+        .stdin(etcd_harness::input(input))
         .output()
         .expect("etcdctl");
     let text = String::from_utf8_lossy(&output.stderr);

@@ -15,7 +15,6 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use prost::encoding::{WireType, decode_key, decode_varint};
 use tonic::{Request, Response, Status};
 
-use crate::compatibility::etcdctl;
 use crate::http;
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
@@ -197,5 +196,9 @@ fn a_cpu_profile_names_the_functions_that_ran() {
         strings.iter().any(|name| name.starts_with("etcd_")),
         "{strings:?}"
     );
-    assert!(etcdctl(&member, &["endpoint", "health"]).contains("is healthy"));
+    assert!(
+        member
+            .ctl_ok(&["endpoint", "health"])
+            .contains("is healthy")
+    );
 }

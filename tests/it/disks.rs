@@ -7,16 +7,16 @@ use std::fs;
 use std::io::Write;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use etcd_base::disk::RealDisk;
 use etcd_datadir::migration::summarize;
-use etcd_harness::{Member, wait_for};
+use etcd_harness::{Capture, Member, input, wait_for};
 use etcd_member::node::RepairRequest;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::failover::{leads, start};
+use crate::failover::leads;
 use crate::restore::run;
 use crate::skip::skip;
 
@@ -59,25 +59,24 @@ fn database(member: &Member) -> PathBuf {
 }
 
 /// Standard output, or all output if the program fails.
-pub fn attempt(program: &str, arguments: &str, input: &[u8]) -> Result<String, String> {
-    let mut command = Command::new(program);
-    command.args(arguments.split(' ')).stdin(Stdio::piped());
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = child.spawn().unwrap();
-    child.stdin.take().unwrap().write_all(input).unwrap();
-    let output = child.wait_with_output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if output.status.success() {
-        Ok(text)
+fn outcome(command: &mut Command, arguments: &str, content: &[u8]) -> Result<String, String> {
+    let output = command
+        .args(arguments.split(' '))
+        .stdin(input(content))
+        .capture();
+    if output.is_success {
+        Ok(output.stdout)
     } else {
-        Err(text + &String::from_utf8_lossy(&output.stderr))
+        Err(output.text())
     }
 }
 
+pub fn attempt(program: &str, arguments: &str, input: &[u8]) -> Result<String, String> {
+    outcome(&mut Command::new(program), arguments, input)
+}
+
 fn ctl_with(member: &Member, arguments: &str, input: &[u8]) -> Result<String, String> {
-    let endpoint = &member.endpoint;
-    let arguments = format!("--endpoints={endpoint} --command-timeout=60s {arguments}");
-    attempt(env!("CARGO_BIN_EXE_etcdctl"), &arguments, input)
+    outcome(&mut member.etcdctl(), arguments, input)
 }
 
 fn ctl(member: &Member, arguments: &str) -> Result<String, String> {
@@ -128,7 +127,7 @@ fn fails_to_start(member: &mut Member) -> (Option<i32>, String) {
 
 /// Three members with the keys of [`fill`]. The first is a follower.
 fn filled_cluster(flags: &[&str]) -> Vec<Member> {
-    let mut members = start(flags);
+    let mut members = Member::cluster(3, flags);
     members.sort_by_key(leads);
     fill(&members[0]);
     members

@@ -1,7 +1,6 @@
 //! What survives stops, a full database and a leader that hangs; exclusive access to the data
 //! directory.
 
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -114,8 +113,7 @@ fn a_full_database_accepts_writes_after_compaction_defrag_and_disarm() {
         "--compaction-sleep-interval=60s",
         "--compaction-batch-limit=1",
     ];
-    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    let members = Member::start_cluster(&[binary; 3], &flags);
+    let members = Member::cluster(3, &flags);
     let value = "x".repeat(50_000);
     let revision = fill(&members, &value);
     for arguments in [
@@ -133,9 +131,8 @@ fn a_full_database_accepts_writes_after_compaction_defrag_and_disarm() {
 
 #[test]
 fn a_physical_compaction_waits_for_all_endpoints() {
-    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    let members = Member::start_cluster(
-        &[binary; 3],
+    let members = Member::cluster(
+        3,
         &[
             "--compaction-sleep-interval=1s",
             "--compaction-batch-limit=10",
@@ -193,8 +190,7 @@ fn renewal() -> impl Stream<Item = pb::LeaseKeepAliveRequest> {
 
 #[test]
 fn a_follower_renews_leases_at_the_next_leader_when_one_hangs() {
-    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    let members = Member::start_cluster(&[binary; 3], &[]);
+    let members = Member::cluster(3, &[]);
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     runtime.block_on(async {
         let members = leader_first(members).await;
@@ -208,8 +204,7 @@ fn a_follower_renews_leases_at_the_next_leader_when_one_hangs() {
 
 #[test]
 fn a_partitioned_leader_ends_keep_alives_with_leader_changed() {
-    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    let members = Member::start_cluster(&[binary; 3], &[]);
+    let members = Member::cluster(3, &[]);
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     runtime.block_on(async {
         let members = leader_first(members).await;
@@ -242,8 +237,7 @@ fn requiring_leader() -> Request<impl Stream<Item = pb::LeaseKeepAliveRequest>> 
 
 #[test]
 fn a_keep_alive_that_requires_no_leader_waits_for_the_next_one() {
-    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    let members = Member::start_cluster(&[binary; 3], &[]);
+    let members = Member::cluster(3, &[]);
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     runtime.block_on(async {
         let members = leader_first(members).await;
@@ -264,8 +258,7 @@ fn a_keep_alive_that_requires_no_leader_waits_for_the_next_one() {
 
 /// Asks for the TTL of a lease at a leader that is paused while its successor renews the lease.
 fn check_ttl_at_a_deposed_leader(is_confirmation_in_flight: bool) {
-    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    let members = Member::start_cluster(&[binary; 3], &[]);
+    let members = Member::cluster(3, &[]);
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     runtime.block_on(async {
         let members = leader_first(members).await;

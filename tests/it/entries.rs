@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
@@ -44,10 +43,9 @@ async fn nested_put(member: &Member, depth: usize) -> Result<i64, String> {
 
 #[tokio::test]
 async fn requests_are_proposed_only_if_every_member_applies_them_alike() {
-    let binaries = [Path::new(env!("CARGO_BIN_EXE_etcd")); 3];
     // Also formats each request.
     let flags = ["--max-txn-ops=1000", "--warning-apply-duration=1ns"];
-    let mut members = Member::start_cluster(&binaries, &flags);
+    let mut members = Member::cluster(3, &flags);
     for (number, depth) in [50, 128, TXN_DEPTH_MAX, 1, 1].into_iter().enumerate() {
         assert_eq!(
             nested_put(&members[number % 3], depth).await,

@@ -3,16 +3,11 @@
 use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::time::Duration;
 
 use etcd_harness::{Member, wait_for};
 
 use crate::http;
-
-pub fn start(flags: &[&str]) -> Vec<Member> {
-    Member::start_cluster(&[Path::new(env!("CARGO_BIN_EXE_etcd")); 3], flags)
-}
 
 pub fn leads(member: &Member) -> bool {
     let metrics = http::get(&member.endpoint, "/metrics");
@@ -21,7 +16,7 @@ pub fn leads(member: &Member) -> bool {
 
 #[test]
 fn a_killed_leader_is_noticed_by_its_connections() {
-    let mut members = start(&["--election-timeout=2000"]);
+    let mut members = Member::cluster(3, &["--election-timeout=2000"]);
     let leader = wait_for("leader", || members.iter().position(leads));
     // Members refused connections while they started, and that is remembered for an election
     // timeout.
@@ -41,11 +36,14 @@ fn a_killed_leader_is_noticed_by_its_connections() {
 
 #[test]
 fn the_member_with_the_highest_priority_becomes_the_leader() {
-    let mut members = start(&[
-        "--heartbeat-interval=50",
-        "--election-timeout=500",
-        "--leader-priority=-1",
-    ]);
+    let mut members = Member::cluster(
+        3,
+        &[
+            "--heartbeat-interval=50",
+            "--election-timeout=500",
+            "--leader-priority=-1",
+        ],
+    );
     let follower = wait_for("follower", || {
         members.iter().position(|member| !leads(member))
     });
@@ -58,7 +56,7 @@ fn the_member_with_the_highest_priority_becomes_the_leader() {
 /// The usual alert fires at four changes.
 #[test]
 fn losing_the_leader_is_not_counted_as_a_leader_change() {
-    let mut members = start(&["--heartbeat-interval=50", "--election-timeout=500"]);
+    let mut members = Member::cluster(3, &["--heartbeat-interval=50", "--election-timeout=500"]);
     let leader = wait_for("leader", || members.iter().position(leads));
     let survivor = members.remove((leader + 1) % 3);
     let metric = |name: &str| {
@@ -113,7 +111,7 @@ fn etcdctl_renews_a_lease_while_its_output_is_blocked() {
 /// Support tools count these lines of etcd.
 #[test]
 fn unresponsive_peers_are_logged_with_upstream_messages() {
-    let mut members = start(&["--heartbeat-interval=10", "--election-timeout=200"]);
+    let mut members = Member::cluster(3, &["--heartbeat-interval=10", "--election-timeout=200"]);
     let survivor = members.remove(0);
     // Ports that accept connections, and never respond.
     let silence = |mut member: Member| {

@@ -1,15 +1,14 @@
 //! Migrates directories of upstream etcd, and rolls them back. `tests/data/upstream-data` has the
 //! directories.
 
-use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::path::Path;
+use std::process::{Command, Output};
 
-use etcd_harness::{
-    Capture, KEEP_NOSPACE, Member, Running, etcdctl_at, free_port, silent_listener, until,
-};
+use etcd_harness::{Capture, KEEP_NOSPACE, Member, silent_listener, until};
 use tempfile::TempDir;
+
+const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
 
 fn unpack(state: &str) -> TempDir {
     unpack_file(&format!("etcd-{state}"))
@@ -29,68 +28,29 @@ fn unpack_file(name: &str) -> TempDir {
     directory
 }
 
-/// A server on the data of `m1`.
-struct Server {
-    child: Running,
-    log: PathBuf,
-    endpoint: String,
+/// Starts this build on the data of `m1`, without waiting for it.
+fn spawn(directory: &Path, flags: &[&str]) -> Member {
+    Member::on_data(ETCD.as_ref(), "m1", &directory.join("m1"), flags)
 }
 
-impl Server {
-    fn spawn(binary: &Path, directory: &Path, flags: &[&str]) -> Self {
-        let (client, peer) = (free_port(), free_port());
-        let log = directory.join(format!("log.{client}"));
-        let output = File::create(&log).expect("log file");
-        let child = Command::new(binary)
-            .arg("--name=m1")
-            .arg(format!("--data-dir={}", directory.join("m1").display()))
-            .arg(format!("--listen-client-urls=http://127.0.0.1:{client}"))
-            .arg(format!("--advertise-client-urls=http://127.0.0.1:{client}"))
-            .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
-            .args(flags)
-            .env_clear()
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(output)
-            .spawn()
-            .expect("etcd starts");
-        Self {
-            child: Running(child),
-            log,
-            endpoint: format!("127.0.0.1:{client}"),
-        }
-    }
+fn serve(binary: impl AsRef<Path>, directory: &Path) -> Member {
+    let data_dir = directory.join("m1");
+    let mut server = Member::on_data(binary.as_ref(), "m1", &data_dir, &[KEEP_NOSPACE]);
+    server.wait_ready();
+    server
+}
 
-    fn start(binary: &Path, directory: &Path) -> Self {
-        let mut server = Self::spawn(binary, directory, &[KEEP_NOSPACE]);
-        until("a server that is ready", || {
-            let ended = server.child.0.try_wait().expect("wait");
-            assert!(ended.is_none(), "{}", server.log());
-            server.log().contains("serving client traffic")
-        });
-        server
-    }
+fn ask(server: &Member, command: &str) -> String {
+    server.ctl(&format!("--user=root:pw {command}")).text()
+}
 
-    fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
-    }
-
-    fn ask(&self, command: &str) -> String {
-        etcdctl_at(&self.endpoint)
-            .arg("--user=root:pw")
-            .args(command.split(' '))
-            .capture()
-            .combined()
-            .1
-    }
-
-    fn stop(mut self) {
-        self.child.signal(nix::sys::signal::Signal::SIGTERM);
-        let status = self.child.0.wait().expect("wait");
-        // Upstream etcd ends with the signal itself.
-        let is_orderly = status.success() || status.signal() == Some(libc::SIGTERM);
-        assert!(is_orderly, "{status}: {}", self.log());
-    }
+/// Returns the log.
+fn stop(mut server: Member) -> String {
+    let status = server.terminate();
+    // Upstream etcd ends with the signal itself.
+    let is_orderly = status.success() || status.signal() == Some(libc::SIGTERM);
+    assert!(is_orderly, "{status}: {}", server.log());
+    server.log()
 }
 
 fn migrate(directory: &Path, flags: &[&str]) -> Output {
@@ -112,20 +72,19 @@ fn text(output: &Output) -> String {
 #[test]
 fn upstream_data_is_migrated_served_and_rolled_back() {
     let directory = unpack("3.5.36-plain");
-    let own = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let member = directory.path().join("m1/member");
-    let serves_all = |server: &Server| {
-        let members = server.ask("member list");
+    let serves_all = |server: &Member| {
+        let members = ask(server, "member list");
         assert!(
             members.starts_with("b5eff649824935d4, started, m1,"),
             "{members}"
         );
-        let hash = server.ask("endpoint hashkv --rev=49");
+        let hash = ask(server, "endpoint hashkv --rev=49");
         assert!(hash.contains("344836743"), "{hash}");
-        let alarms = server.ask("alarm list");
+        let alarms = ask(server, "alarm list");
         assert!(alarms.contains("NOSPACE"), "{alarms}");
     };
-    let server = Server::start(own, directory.path());
+    let server = serve(ETCD, directory.path());
     serves_all(&server);
     let log = server.log();
     assert_eq!(
@@ -134,7 +93,7 @@ fn upstream_data_is_migrated_served_and_rolled_back() {
         "{log}"
     );
     assert!(member.join("snap.before-take-over/db").exists());
-    server.stop();
+    stop(server);
 
     let output = migrate(directory.path(), &["--to=3.5"]);
     assert!(output.status.success(), "{}", text(&output));
@@ -149,13 +108,13 @@ fn upstream_data_is_migrated_served_and_rolled_back() {
     };
     assert_eq!(last_index("wal", ".wal"), last_index("snap", ".snap"));
     if let Some(other) = std::env::var_os("ETCD") {
-        let server = Server::start(Path::new(&other), directory.path());
+        let server = serve(&other, directory.path());
         serves_all(&server);
-        server.stop();
+        stop(server);
     }
-    let server = Server::start(own, directory.path());
+    let server = serve(ETCD, directory.path());
     serves_all(&server);
-    server.stop();
+    stop(server);
 }
 
 #[test]
@@ -177,9 +136,9 @@ fn the_database_stays_on_the_volume_of_the_snap_directory() {
         std::fs::create_dir(path).expect("directory");
     }
     for _ in 0..2 {
-        let server = Server::start(Path::new(env!("CARGO_BIN_EXE_etcd")), directory.path());
-        assert!(server.ask("endpoint hashkv --rev=49").contains("344836743"));
-        server.stop();
+        let server = serve(ETCD, directory.path());
+        assert!(ask(&server, "endpoint hashkv --rev=49").contains("344836743"));
+        stop(server);
         let database = snap.join("db").symlink_metadata();
         assert!(database.expect("database").is_file() && member.join("snap").is_symlink());
         let output = migrate(directory.path(), &["--to=3.5"]);
@@ -199,9 +158,9 @@ fn during_a_downgrade_a_member_that_stops_leaves_data_for_the_older_version() {
     let directory = unpack("3.7.1-downgrade");
     let member = directory.path().join("m1/member");
     for _ in 0..2 {
-        let server = Server::start(Path::new(env!("CARGO_BIN_EXE_etcd")), directory.path());
+        let server = serve(ETCD, directory.path());
         assert!(member.join("state.redb").exists());
-        server.stop();
+        stop(server);
         assert!(member.join("snap/db").exists() && !member.join("state.redb").exists());
     }
     let said = text(&migrate(directory.path(), &["--dry-run"]));
@@ -211,13 +170,9 @@ fn during_a_downgrade_a_member_that_stops_leaves_data_for_the_older_version() {
 #[test]
 fn during_a_downgrade_a_stop_during_startup_leaves_data_for_the_older_version() {
     let directory = unpack("3.7.1-downgrade");
-    let server = Server::spawn(Path::new(env!("CARGO_BIN_EXE_etcd")), directory.path(), &[]);
-    until("the migration", || {
-        server.log().contains("migrating the data")
-    });
-    let log = server.log.clone();
-    server.stop();
-    let log = std::fs::read_to_string(log).expect("log");
+    let server = spawn(directory.path(), &[]);
+    server.wait_for_line("migrating the data");
+    let log = stop(server);
     assert!(
         log.contains("converted the data for the downgrade"),
         "{log}"
@@ -227,22 +182,19 @@ fn during_a_downgrade_a_stop_during_startup_leaves_data_for_the_older_version() 
 
 #[test]
 fn during_a_downgrade_a_stop_during_crash_recovery_leaves_data_for_the_older_version() {
-    let own = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let directory = unpack("3.7.1-downgrade");
     let database = directory.path().join("m1/member/state.redb");
-    drop(Server::start(own, directory.path()));
+    drop(serve(ETCD, directory.path()));
     assert!(database.exists());
-    let server = Server::spawn(own, directory.path(), &[]);
-    until("the startup", || {
-        server.log().contains("starting an etcd server")
-    });
-    server.stop();
+    let server = spawn(directory.path(), &[]);
+    server.wait_for_line("starting an etcd server");
+    stop(server);
     assert!(!database.exists());
 }
 
 #[test]
 fn a_member_that_was_ready_to_downgrade_converts_its_data_after_a_crash_without_a_quorum() {
-    let mut members = Member::start_cluster(&[Path::new(env!("CARGO_BIN_EXE_etcd")); 3], &[]);
+    let mut members = Member::cluster(3, &[]);
     until("the cluster version", || {
         let mut enable = members[0].etcdctl();
         let (is_enabled, _) = enable
@@ -252,16 +204,12 @@ fn a_member_that_was_ready_to_downgrade_converts_its_data_after_a_crash_without_
         is_enabled
     });
     for member in &members {
-        until("readiness to downgrade", || {
-            member.log().contains("The server is ready to downgrade")
-        });
+        member.wait_for_line("The server is ready to downgrade");
     }
     members.iter_mut().for_each(Member::kill);
     for member in &mut members {
         member.start_again();
-        until("the startup", || {
-            member.log().contains("starting an etcd server")
-        });
+        member.wait_for_line("starting an etcd server");
         assert!(member.terminate().success(), "{}", member.log());
         let database = member.data_dir().join("member/state.redb");
         assert!(!database.exists(), "{}", member.log());
@@ -270,9 +218,8 @@ fn a_member_that_was_ready_to_downgrade_converts_its_data_after_a_crash_without_
 
 #[test]
 fn during_a_downgrade_a_stop_during_a_repair_is_an_error() {
-    let own = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let directory = unpack("3.7.1-downgrade");
-    drop(Server::start(own, directory.path()));
+    drop(serve(ETCD, directory.path()));
     // An interrupted replacement resumes, and waits for this peer, which never responds.
     let (peer, port) = silent_listener();
     peer.set_nonblocking(true).expect("non-blocking");
@@ -282,14 +229,12 @@ fn during_a_downgrade_a_stop_during_a_repair_is_an_error() {
     }});
     let path = directory.path().join("m1/member/repair-request.json");
     std::fs::write(path, request.to_string()).expect("write");
-    let mut server = Server::spawn(own, directory.path(), &[]);
+    let mut server = spawn(directory.path(), &[]);
     until("the repair", || {
-        let ended = server.child.0.try_wait().expect("wait");
-        assert!(ended.is_none(), "{}", server.log());
+        server.assert_running();
         peer.accept().is_ok()
     });
-    server.child.signal(nix::sys::signal::Signal::SIGTERM);
-    let status = server.child.0.wait().expect("wait");
+    let status = server.terminate();
     let log = server.log();
     assert_eq!(status.code(), Some(1), "{log}");
     assert!(log.contains("the data was not converted"), "{log}");
@@ -297,13 +242,12 @@ fn during_a_downgrade_a_stop_during_a_repair_is_an_error() {
 
 #[test]
 fn the_database_of_an_interrupted_rollback_does_not_replace_a_newer_one() {
-    let own = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let directory = unpack("3.7.1-compacting");
     let member = directory.path().join("m1/member");
     let roll_back_after = |command| {
-        let server = Server::start(own, directory.path());
-        server.ask(command);
-        server.stop();
+        let server = serve(ETCD, directory.path());
+        ask(&server, command);
+        stop(server);
         assert!(migrate(directory.path(), &["--to=3.7"]).status.success());
         std::fs::read(member.join("state.redb.before-migrate")).expect("file")
     };
@@ -325,16 +269,16 @@ fn the_database_of_an_interrupted_rollback_does_not_replace_a_newer_one() {
     segments
         .iter()
         .for_each(|it| std::fs::remove_file(it).expect("file"));
-    let server = Server::start(own, directory.path());
-    let response = server.ask("get k");
+    let server = serve(ETCD, directory.path());
+    let response = ask(&server, "get k");
     assert!(response.contains("k\nnew\n"), "{response}{}", server.log());
 }
 
 #[test]
 fn without_its_log_a_database_starts_no_new_cluster() {
     let directory = unpack("3.6.17-waldir");
-    let mut server = Server::spawn(Path::new(env!("CARGO_BIN_EXE_etcd")), directory.path(), &[]);
-    let status = server.child.0.wait().expect("wait");
+    let mut server = spawn(directory.path(), &[]);
+    let status = server.wait();
     let log = server.log();
     // The WAL may not be mounted yet.
     assert_eq!(status.code(), Some(1), "{log}");
@@ -368,28 +312,23 @@ fn a_dry_run_names_members_that_only_the_database_lists() {
 /// etcd 3.4.23 with `--enable-v2`, after one write through that API.
 #[test]
 fn v2_keys_beside_an_unused_database_need_consent() {
-    let (directory, own) = (
-        unpack_file("3.4/only-v2"),
-        Path::new(env!("CARGO_BIN_EXE_etcd")),
-    );
+    let directory = unpack_file("3.4/only-v2");
     let output = migrate(directory.path(), &["--dry-run"]);
     assert!(
         !output.status.success() && text(&output).contains("/service"),
         "{output:?}"
     );
-    let mut server = Server::spawn(own, directory.path(), &[]);
-    until("the rejection", || server.log().contains("--drop-v2-keys"));
-    assert_eq!(server.child.0.wait().expect("wait").code(), Some(78));
+    let mut server = spawn(directory.path(), &[]);
+    server.wait_for_line("--drop-v2-keys");
+    assert_eq!(server.wait().code(), Some(78));
 
     let output = migrate(directory.path(), &["--dry-run", "--drop-v2-keys"]);
     assert!(
         output.status.success() && text(&output).contains("dropping"),
         "{output:?}"
     );
-    let server = Server::spawn(own, directory.path(), &["--drop-v2-keys"]);
-    until("the start", || {
-        server.log().contains("serving client traffic")
-    });
+    let server = spawn(directory.path(), &["--drop-v2-keys"]);
+    server.wait_for_line("serving client traffic");
     assert!(server.log().contains("dropping the keys"));
 }
 
@@ -414,8 +353,8 @@ fn a_restore_by_etcd_3_4_has_the_members_of_the_new_cluster() {
         members.sort();
         assert_eq!(members, expected, "{state}: {said}");
         if members.len() == 1 {
-            let server = Server::start(Path::new(env!("CARGO_BIN_EXE_etcd")), &directory);
-            assert!(server.ask("get k").contains("k\nv\n"));
+            let server = serve(ETCD, &directory);
+            assert!(ask(&server, "get k").contains("k\nv\n"));
         }
     }
 }

@@ -7,65 +7,18 @@ mod history;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use etcd_base::pb::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
 };
-use etcd_harness::{Member, free_port, wait_for};
+use etcd_harness::{Member, Proxy, free_port, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use self::connection::Connection;
 use super::http::{exchange, get};
-
-pub struct Proxy {
-    child: Child,
-    pub address: String,
-}
-
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Starts one of the commands, with its endpoint in a variable, and waits until it is ready.
-pub fn start(command: &str, endpoints: &str, flags: &[&str]) -> Proxy {
-    start_program(
-        Path::new(env!("CARGO_BIN_EXE_etcd")),
-        command,
-        endpoints,
-        flags,
-    )
-}
-
-pub fn start_program(program: &Path, command: &str, endpoints: &str, flags: &[&str]) -> Proxy {
-    let address = format!("127.0.0.1:{}", free_port());
-    let variable = format!(
-        "ETCD_{}_ENDPOINTS",
-        command.to_uppercase().replace('-', "_")
-    );
-    let mut child = Command::new(program)
-        .args([command, "start", "--listen-addr", &address])
-        .args(flags)
-        .envs((!flags.contains(&"--endpoints")).then_some((variable, endpoints)))
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("etcd starts");
-    let mut lines = BufReader::new(child.stderr.take().expect("piped")).lines();
-    let is_ready = |line: &String| {
-        line.contains("ready to proxy client requests") || line.contains("started gRPC proxy")
-    };
-    let ready = lines.by_ref().map_while(Result::ok).find(is_ready);
-    assert!(ready.is_some(), "{command} has ended");
-    // Its log must not fill up the pipe.
-    std::thread::spawn(move || lines.map_while(Result::ok).for_each(drop));
-    Proxy { child, address }
-}
 
 /// A call of the JSON API: status line and response.
 fn call(address: &str, path: &str, headers: &str, body: &str) -> (String, String) {
@@ -108,7 +61,7 @@ fn the_list_of_proxies_is_complete_and_has_the_clusters_header_even_while_it_is_
     let proxies = ["a:1", "b:1"].map(|url| {
         let url = format!("--advertise-client-url={url}");
         let flags = ["--resolver-prefix=r", "--resolver-ttl=600", url.as_str()];
-        start("grpc-proxy", &member.endpoint, &flags)
+        Proxy::start("grpc-proxy", &member.endpoint, &flags)
     });
     let list = |address: &str| {
         let (_, body) = call(address, "cluster/member/list", "", "{}");
@@ -128,8 +81,8 @@ fn the_list_of_proxies_is_complete_and_has_the_clusters_header_even_while_it_is_
 
 #[test]
 fn gateway_threads_use_batch_scheduling() {
-    let gateway = start("gateway", "127.0.0.1:1", &[]);
-    let threads = format!("/proc/{}/task", gateway.child.id());
+    let gateway = Proxy::start("gateway", "127.0.0.1:1", &[]);
+    let threads = format!("/proc/{}/task", gateway.process.0.id());
     for thread in std::fs::read_dir(threads).expect("threads") {
         let path = thread.expect("thread").path().join("stat");
         let stat = std::fs::read_to_string(path).expect("stat");
@@ -146,7 +99,7 @@ fn a_gateway_forwards_to_a_reachable_member() {
     let mut member = Member::start(&[]);
     let nobody = format!("127.0.0.1:{}", free_port());
     let endpoints = format!("http://{nobody},{}", member.endpoint);
-    let gateway = start("gateway", &endpoints, &[]);
+    let gateway = Proxy::start("gateway", &endpoints, &[]);
     for _ in 0..4 {
         assert!(get(&gateway.address, "/version").contains("etcdserver"));
     }
@@ -161,7 +114,7 @@ fn a_gateway_forwards_to_a_reachable_member() {
 #[test]
 fn watchers_behind_a_proxy_share_a_watch_and_miss_nothing() {
     let mut member = Member::start(&[]);
-    let proxy = start("grpc-proxy", &member.endpoint, &[]);
+    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &[]);
     let address = proxy.address.as_str();
     let put = |value: &str| {
         let (status, body) = call(
@@ -218,7 +171,7 @@ fn watchers_behind_a_proxy_share_a_watch_and_miss_nothing() {
 #[test]
 fn users_and_codes_pass_through_a_proxy() {
     let member = Member::start(&[]);
-    let proxy = start("grpc-proxy", &member.endpoint, &["--namespace=team/"]);
+    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &["--namespace=team/"]);
     let address = proxy.address.as_str();
     for (path, body) in [
         ("kv/put", r#"{"key":"YQ==","value":"MQ=="}"#),
@@ -255,7 +208,7 @@ fn limits_of_zero_and_an_empty_metrics_host_work_as_in_etcd() {
     let port = free_port();
     let metrics = format!("--metrics-addr=http://:{port}");
     let flags = ["--max-send-bytes=0", "--max-recv-bytes=0", metrics.as_str()];
-    let proxy = start("grpc-proxy", &member.endpoint, &flags);
+    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &flags);
     let (status, body) = call(&proxy.address, "kv/put", "", r#"{"key":"YQ=="}"#);
     assert_eq!(status, "HTTP/1.1 200 OK", "{body}");
     assert!(get(&format!("127.0.0.1:{port}"), "/version").contains("etcdserver"));
@@ -268,7 +221,7 @@ fn a_namespace_hides_the_inspection_service() {
         (&[][..], "200 OK"),
         (&["--namespace=team/"], "501 Not Implemented"),
     ] {
-        let proxy = start("grpc-proxy", &member.endpoint, flags);
+        let proxy = Proxy::start("grpc-proxy", &member.endpoint, flags);
         let response = call(
             &proxy.address,
             "inspection/history",
@@ -283,14 +236,14 @@ fn a_namespace_hides_the_inspection_service() {
 fn a_write_waits_until_the_owner_of_its_key_has_given_it_up() {
     let member = Member::start(&[]);
     let flags = ["--namespace=t", "--experimental-leasing-prefix=n"];
-    let proxy = start("grpc-proxy", &member.endpoint, &flags);
+    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &flags);
     let direct = |path: &str, body: &str| call(&member.endpoint, path, "", body).1;
     // The key `ta`, and the note `tna` on it.
     let (key, note) = (r#"{"key":"dGE="}"#, r#"{"key":"dG5h"}"#);
     direct("kv/put", key);
     direct("kv/put", note);
     let mut owner = watch(&member.endpoint, r#"{"key":"dG5h","start_revision":"4"}"#);
-    let address = proxy.address.clone();
+    let address = proxy.address;
     let from_a = r#"{"key":"YQ==","range_end":"AA=="}"#;
     let writer = std::thread::spawn(move || call(&address, "kv/deleterange", "", from_a));
     assert!(
@@ -305,7 +258,7 @@ fn a_write_waits_until_the_owner_of_its_key_has_given_it_up() {
 #[test]
 fn a_write_whose_client_has_gone_does_not_wait_for_the_cluster() {
     let mut member = Member::start(&[]);
-    let proxy = start("grpc-proxy", &member.endpoint, &[]);
+    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &[]);
     let half_closed_put = |key: &str| {
         let body = format!(r#"{{"key":"{key}"}}"#);
         let request = format!(
@@ -353,7 +306,7 @@ fn calls_pass_over_a_learner_among_the_endpoints() {
             .contains("ready to serve client requests")
             .then_some(())
     });
-    let proxy = start(
+    let proxy = Proxy::start(
         "grpc-proxy",
         &format!("{},{}", learner.endpoint, voter.endpoint),
         &[],
@@ -375,16 +328,12 @@ fn calls_pass_over_a_learner_among_the_endpoints() {
 
 #[test]
 fn shared_watches_prefer_a_member_with_a_leader_but_need_none() {
-    let program = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    let mut minority = Member::start_cluster(
-        &[program; 2],
-        &["--heartbeat-interval=50", "--election-timeout=500"],
-    );
+    let mut minority = Member::cluster(2, &["--heartbeat-interval=50", "--election-timeout=500"]);
     minority.truncate(1);
     wait_for("loss of the leader", || {
         (metric(&minority[0].endpoint, "etcd_server_has_leader ") == "0").then_some(())
     });
-    let alone = start("grpc-proxy", &minority[0].endpoint, &[]);
+    let alone = Proxy::start("grpc-proxy", &minority[0].endpoint, &[]);
     assert!(watch(&alone.address, r#"{"key":"YQ=="}"#).any(|line| line.contains("created")));
 
     // It stands for the majority, since a proxy does not compare its endpoints.
@@ -392,7 +341,7 @@ fn shared_watches_prefer_a_member_with_a_leader_but_need_none() {
     let endpoints = format!("{},{}", minority[0].endpoint, majority.endpoint);
     call(&majority.endpoint, "kv/put", "", r#"{"key":"YQ=="}"#);
     for _ in 0..4 {
-        let proxy = start("grpc-proxy", &endpoints, &[]);
+        let proxy = Proxy::start("grpc-proxy", &endpoints, &[]);
         // The proxy can only prefer a member to which it is connected.
         wait_for("connection to the majority", || {
             let read = r#"{"key":"YQ==","serializable":true}"#;
@@ -406,14 +355,10 @@ fn shared_watches_prefer_a_member_with_a_leader_but_need_none() {
 
 #[test]
 fn a_watch_that_requires_a_leader_does_not_wait_for_a_frozen_member() {
-    let program = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    let mut members = Member::start_cluster(
-        &[program; 2],
-        &["--heartbeat-interval=50", "--election-timeout=500"],
-    );
+    let mut members = Member::cluster(2, &["--heartbeat-interval=50", "--election-timeout=500"]);
     let endpoints = format!("{},{}", members[0].endpoint, members[1].endpoint);
     // Without pings, nothing else ends the wait.
-    let proxy = start("grpc-proxy", &endpoints, &["--dial-keepalive-time=1h"]);
+    let proxy = Proxy::start("grpc-proxy", &endpoints, &["--dial-keepalive-time=1h"]);
     let mut responders = std::collections::BTreeSet::new();
     wait_for("connections to both members", || {
         let (_, status) = call(&proxy.address, "maintenance/status", "", "{}");
@@ -442,7 +387,7 @@ fn a_watch_that_requires_a_leader_does_not_wait_for_a_frozen_member() {
 #[tokio::test]
 async fn unread_streams_of_one_client_do_not_delay_another() {
     let member = Member::start(&[]);
-    let proxy = start("grpc-proxy", &member.endpoint, &[]);
+    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &[]);
     let (stuck, other) = (
         Connection::to(&proxy.address),
         Connection::to(&proxy.address),
@@ -474,7 +419,7 @@ async fn unread_streams_of_one_client_do_not_delay_another() {
 fn a_proxy_enforces_cors_and_the_host_whitelist() {
     let member = Member::start(&[]);
     let flags = ["--cors=http://a.example", "--host-whitelist=localhost"];
-    let proxy = start("grpc-proxy", &member.endpoint, &flags);
+    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &flags);
     let ask = |host: &str, origin: &str| {
         let request = format!(
             "POST /v3/kv/range HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{{}}"

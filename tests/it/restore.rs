@@ -49,7 +49,7 @@ fn is_rejected(member: &mut Member, code: i32) -> String {
 
 #[test]
 fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
-    let mut members = Member::start_cluster(&[env!("CARGO_BIN_EXE_etcd").as_ref(); 3], &[]);
+    let mut members = Member::cluster(3, &[]);
     let directory = tempfile::tempdir().expect("temporary directory");
     let snapshot = directory.path().join("snapshot");
     let snapshot = snapshot.to_str().expect("path");
@@ -105,7 +105,7 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
 /// continue without the third.
 #[test]
 fn a_member_that_lost_its_data_cannot_vote_even_if_it_starts_first() {
-    let mut members = Member::start_cluster(&[env!("CARGO_BIN_EXE_etcd").as_ref(); 3], &[]);
+    let mut members = Member::cluster(3, &[]);
     members[1].ctl_ok(&["put", "k", "old"]);
     members[1].terminate();
     members[0].ctl_ok(&["put", "k", "new"]);

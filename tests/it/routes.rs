@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use etcd_harness::free_port;
+use etcd_harness::{Proxy, free_port};
 use futures_util::{SinkExt, StreamExt};
 use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -31,7 +31,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_util::either::Either;
 
-use crate::{proxy, rpc};
+use crate::rpc;
 use etcd_api::endpoints::{client, peer};
 use etcd_base::disk::RealDisk;
 use etcd_base::types::MemberId;
@@ -669,8 +669,8 @@ fn every_route_admits_only_its_callers() {
         "--enable-pprof",
         &format!("--metrics-addr=http://{proxy_metrics}"),
     ];
-    let grpc_proxy = proxy::start("grpc-proxy", &plain, &proxy_flags);
-    let gateway = proxy::start("gateway", &plain, &[]);
+    let grpc_proxy = Proxy::start("grpc-proxy", &plain, &proxy_flags);
+    let gateway = Proxy::start("gateway", &plain, &[]);
     let mut wrong = check(
         &mut world,
         &[

@@ -1,6 +1,5 @@
 //! Prefix quotas, `top --clients` and the audit log, with the programs.
 
-use std::path::Path;
 use std::process::Command;
 
 use etcd_base::pb::etcdserverpb::AuthenticateRequest;
@@ -33,7 +32,7 @@ fn words(text: &str) -> String {
 
 #[test]
 fn a_quota_holds_at_every_member_and_after_a_restore() {
-    let mut members = Member::start_cluster(&[Path::new(ETCD); 3], &[]);
+    let mut members = Member::cluster(3, &[]);
     let first = |line: &str| members[0].ctl(line).into_result();
     for (line, problem) in [
         ("quota set /a/", "requires --bytes or --keys"),

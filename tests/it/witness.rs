@@ -43,7 +43,7 @@ impl Pair {
             flags,
         ]
         .concat();
-        let members = Member::start_cluster(&[Path::new(env!("CARGO_BIN_EXE_etcd")); 2], &flags);
+        let members = Member::cluster(2, &flags);
         Self {
             members,
             store,

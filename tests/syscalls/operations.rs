@@ -6,11 +6,12 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use etcd_base::disk::RealDisk;
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_harness::free_port;
 use etcd_pki::{Authority, HostDetails, PkiStore, names};
 
 use crate::injector::Fault;
 use crate::program::{ETCD, ETCDCTL, ETCDUTL, Run};
-use crate::server::{Acknowledged, Client, Server, new_url};
+use crate::server::{Acknowledged, Client, Server, url};
 
 type Step<T> = fn(&Run, &mut Acknowledged) -> Result<T>;
 
@@ -239,9 +240,9 @@ fn snapshot_from_leader(run: &Run, keys: &mut Acknowledged) -> Result<bool> {
     let mut leader = Server::sound(run, "--snapshot-count=5 --snapshot-catchup-entries=1")?;
     ensure!(leader.client.add(keys, 12, 2_000) && leader.client.checkpoint());
     ensure!(leader.program.until_logged("saved snapshot to disk")?);
-    let url = new_url();
+    let port = free_port();
     let add = pb::MemberAddRequest {
-        peer_ur_ls: vec![url.clone()],
+        peer_ur_ls: vec![url(port)],
         is_learner: true,
         ..Default::default()
     };
@@ -252,8 +253,9 @@ fn snapshot_from_leader(run: &Run, keys: &mut Acknowledged) -> Result<bool> {
     };
     ensure!(leader.client.call(add).is_some());
     let cluster = format!(
-        "--initial-cluster-state=existing --initial-cluster=m={},learner={url}",
-        leader.peer_url
+        "--initial-cluster-state=existing --initial-cluster=m={},learner={}",
+        url(run.peer_port),
+        url(port)
     );
     let catches_up = |learner: &mut Server<'_>| -> Result<bool> {
         let is_ready = learner.is_ready()?;
@@ -267,12 +269,12 @@ fn snapshot_from_leader(run: &Run, keys: &mut Acknowledged) -> Result<bool> {
         Ok(missing.is_some())
     };
     run.injector.lock().armed_by = Some("received");
-    let mut learner = Server::spawn(run, "learner", url.clone(), |own| {
+    let mut learner = Server::spawn(run, "learner", port, |own| {
         run.faulty(ETCD, &format!("{own} {cluster}"))
     });
     let has_succeeded = catches_up(&mut learner)?;
     learner.program.crash()?;
-    let mut learner = Server::spawn(run, "learner", url, |own| {
+    let mut learner = Server::spawn(run, "learner", port, |own| {
         run.sound(ETCD, &format!("{own} {cluster}"))
     });
     ensure!(
@@ -385,8 +387,8 @@ fn old_certificates(run: &Run, _: &mut Acknowledged) -> Result<()> {
     let issued_at = etcd_pki::now() - 300 * 86_400;
     let details = HostDetails {
         name: "m".to_owned(),
-        peer_address: new_url().replace("http://", ""),
-        client_url: new_url().replace("http", "https"),
+        peer_address: format!("127.0.0.1:{}", free_port()),
+        client_url: format!("https://127.0.0.1:{}", free_port()),
         names: ["127.0.0.1".to_owned()].into(),
         prepared: true,
     };

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use etcd_harness::{Running, TIMEOUT, isolated_command};
+use etcd_harness::{Running, TIMEOUT, free_port, isolated_command};
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -29,7 +29,7 @@ pub struct Run {
     pub fault: Option<Fault>,
     pub injector: Arc<Mutex<Injector>>,
     /// That of the member `m`, which an unfinished bootstrap must keep.
-    pub peer_url: String,
+    pub peer_port: u16,
     programs: AtomicU64,
 }
 
@@ -56,7 +56,7 @@ impl Run {
             directory,
             injector: Arc::new(Injector::new(&root, fault.clone()).into()),
             fault,
-            peer_url: crate::server::new_url(),
+            peer_port: free_port(),
             programs: AtomicU64::new(0),
         }
     }

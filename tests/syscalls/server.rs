@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use etcd_base::pb::etcdserverpb as pb;
-use etcd_harness::{TIMEOUT, free_port};
+use etcd_harness::{Bootstrap, TIMEOUT};
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
 use tonic::transport::Channel;
@@ -20,7 +20,6 @@ pub type Acknowledged = BTreeMap<Bytes, (Bytes, i64)>;
 pub struct Server<'a> {
     pub program: Program<'a>,
     pub client: Client<'a>,
-    pub peer_url: String,
 }
 
 pub struct Client<'a> {
@@ -29,8 +28,8 @@ pub struct Client<'a> {
     pub url: String,
 }
 
-pub fn new_url() -> String {
-    format!("http://127.0.0.1:{}", free_port())
+pub fn url(port: u16) -> String {
+    format!("http://127.0.0.1:{port}")
 }
 
 impl<'a> Server<'a> {
@@ -38,26 +37,23 @@ impl<'a> Server<'a> {
     pub fn spawn(
         run: &'a Run,
         name: &str,
-        peer_url: String,
+        peer_port: u16,
         spawn: impl FnOnce(&str) -> Program<'a>,
     ) -> Self {
-        let client = Client::new(run, new_url());
-        let url = &client.url;
+        let bootstrap = Bootstrap::alone(name, peer_port);
+        let flags = bootstrap.flags(name.as_ref()).join(" ");
         let program = spawn(&format!(
-            "--name={name} --data-dir={name} --listen-client-urls={url} --advertise-client-urls={url} \
-             --listen-peer-urls={peer_url} --initial-advertise-peer-urls={peer_url} --heartbeat-interval=20 \
-             --election-timeout=200"
+            "{flags} --heartbeat-interval=20 --election-timeout=200"
         ));
         Self {
             program,
-            client,
-            peer_url,
+            client: Client::new(run, url(bootstrap.client_port)),
         }
     }
 
     /// The single member, with the fault.
     pub fn faulty(run: &'a Run, flags: &str) -> Self {
-        Self::spawn(run, "m", run.peer_url.clone(), |own| {
+        Self::spawn(run, "m", run.peer_port, |own| {
             run.faulty(ETCD, &format!("{own} {flags}"))
         })
     }
@@ -68,7 +64,7 @@ impl<'a> Server<'a> {
     }
 
     pub fn of_program(run: &'a Run, program: &Path, flags: &str) -> Result<Self> {
-        let mut server = Self::spawn(run, "m", run.peer_url.clone(), |own| {
+        let mut server = Self::spawn(run, "m", run.peer_port, |own| {
             run.sound(program, &format!("{own} {flags}"))
         });
         ensure!(

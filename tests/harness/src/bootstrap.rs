@@ -26,6 +26,12 @@ impl Bootstrap {
             .collect()
     }
 
+    /// The only member of a cluster.
+    pub fn alone(name: &str, peer_port: u16) -> Self {
+        let cluster = format!("{name}=http://127.0.0.1:{peer_port}");
+        Self::new(name, peer_port, &cluster)
+    }
+
     pub(crate) fn new(name: &str, peer_port: u16, initial_cluster: &str) -> Self {
         Self {
             name: name.to_owned(),

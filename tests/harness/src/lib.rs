@@ -7,6 +7,7 @@ mod bootstrap;
 mod member;
 mod ports;
 mod process;
+mod proxy;
 mod tool;
 mod wait;
 
@@ -14,7 +15,8 @@ pub use bootstrap::Bootstrap;
 pub use member::{KEEP_NOSPACE, Member, flag_for_alarms};
 pub use ports::free_port;
 pub use process::{Process, Running, SYSTEM_CAS, TIMEOUT, isolated_command, silent_listener};
-pub use tool::{Capture, Captured, etcdctl_at};
+pub use proxy::Proxy;
+pub use tool::{Capture, Captured, etcdctl_at, input};
 pub use wait::{until, wait_for};
 
 use std::path::PathBuf;

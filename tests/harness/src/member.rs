@@ -1,15 +1,17 @@
-//! A member for a test, with a new data directory and free ports; killed on drop.
+//! A member for a test, with free ports and a directory of its own; killed on drop.
 
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::{Bootstrap, Capture, Captured, TIMEOUT, etcdctl_at, free_port, program};
+use crate::{
+    Bootstrap, Capture, Captured, TIMEOUT, etcdctl_at, free_port, isolated_command, program,
+};
 
 /// Maximum time for a start on a busy machine.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -23,6 +25,9 @@ pub struct Member {
     pub endpoint: String,
     /// `host:port` of the peer listener.
     pub peer_endpoint: String,
+    data_dir: PathBuf,
+    /// Whether this start creates the data, and so sets the storage version.
+    is_new: bool,
     binary: PathBuf,
     arguments: Vec<String>,
     starts: usize,
@@ -37,9 +42,7 @@ impl Member {
 
     /// Starts a member with the given `etcd` binary, and waits until it is ready.
     pub fn start_binary(binary: &Path, flags: &[&str]) -> Self {
-        let peer = free_port();
-        let cluster = format!("default=http://127.0.0.1:{peer}");
-        let mut member = Self::begin(binary, &Bootstrap::new("default", peer, &cluster), flags);
+        let mut member = Self::begin(binary, &Bootstrap::alone("default", free_port()), flags);
         member.wait_ready();
         member
     }
@@ -51,6 +54,17 @@ impl Member {
             Some(etcd) => Self::start_binary(Path::new(&etcd), flags),
             None => Self::start(flags),
         }
+    }
+
+    /// Starts a member on data that already exists, without waiting for it.
+    pub fn on_data(binary: &Path, name: &str, data_dir: &Path, flags: &[&str]) -> Self {
+        let bootstrap = Bootstrap::alone(name, free_port());
+        Self::launch(binary, &bootstrap, Some(data_dir), flags)
+    }
+
+    /// Bootstraps a cluster of this build. All members serve.
+    pub fn cluster(size: usize, flags: &[&str]) -> Vec<Self> {
+        Self::start_cluster(&vec![&*program("etcd"); size], flags)
     }
 
     /// Bootstraps a cluster with one member per binary. All of them serve.
@@ -74,19 +88,25 @@ impl Member {
     }
 
     fn begin(binary: &Path, bootstrap: &Bootstrap, flags: &[&str]) -> Self {
+        Self::launch(binary, bootstrap, None, flags)
+    }
+
+    fn launch(binary: &Path, bootstrap: &Bootstrap, data: Option<&Path>, flags: &[&str]) -> Self {
         let directory = tempfile::tempdir().expect("temporary directory");
-        let mut arguments = bootstrap.flags(&directory.path().join("data"));
+        let data_dir = data.map_or_else(|| directory.path().join("data"), Path::to_owned);
+        let mut arguments = bootstrap.flags(&data_dir);
         arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
-        let child = spawn(binary, &arguments, &log_path(directory.path(), 0));
+        let child = spawn(binary, &arguments, directory.path(), 0);
         let endpoint = format!("127.0.0.1:{}", bootstrap.client_port);
         let peer_endpoint = format!("127.0.0.1:{}", bootstrap.peer_port);
-        let binary = binary.to_owned();
         Self {
             child,
             directory,
             endpoint,
             peer_endpoint,
-            binary,
+            data_dir,
+            is_new: data.is_none(),
+            binary: binary.to_owned(),
             arguments,
             starts: 1,
         }
@@ -145,7 +165,7 @@ impl Member {
     }
 
     pub fn data_dir(&self) -> PathBuf {
-        self.directory.path().join("data")
+        self.data_dir.clone()
     }
 
     /// Kills it with SIGKILL.
@@ -183,23 +203,32 @@ impl Member {
         self.child = spawn(
             &self.binary,
             &self.arguments,
-            &log_path(self.directory.path(), self.starts),
+            self.directory.path(),
+            self.starts,
         );
         self.starts += 1;
+        self.is_new = false;
     }
 
-    fn wait_ready(&mut self) {
+    /// Panics with the log if the member has ended.
+    #[track_caller]
+    pub fn assert_running(&mut self) {
+        if let Some(status) = self.child.try_wait().expect("wait") {
+            panic!("member ended with {status}:\n{}", self.log());
+        }
+    }
+
+    /// Waits until it serves clients.
+    pub fn wait_ready(&mut self) {
         let deadline = Instant::now() + START_MAX;
         loop {
             let log = self.log();
-            if log.contains("serving client traffic") && log.contains("updated storage version")
-                || self.starts > 1 && log.contains("serving client traffic")
+            if log.contains("serving client traffic")
+                && (!self.is_new || log.contains("updated storage version"))
             {
                 return;
             }
-            if let Some(status) = self.child.try_wait().expect("wait") {
-                panic!("member ended with {status}:\n{log}");
-            }
+            self.assert_running();
             assert!(Instant::now() < deadline, "member is not ready:\n{log}");
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -212,14 +241,11 @@ impl Drop for Member {
     }
 }
 
-fn spawn(binary: &Path, arguments: &[String], log: &Path) -> Child {
-    let log = File::create(log).expect("log file");
-    Command::new(binary)
+fn spawn(binary: &Path, arguments: &[String], directory: &Path, start: usize) -> Child {
+    let log = File::create(log_path(directory, start)).expect("log file");
+    isolated_command(binary, directory)
         .args(arguments)
-        .env_clear()
-        .envs(crate::SYSTEM_CAS)
         .env("PATH", std::env::var_os("PATH").unwrap_or_default())
-        .stdin(Stdio::null())
         .stdout(log.try_clone().expect("log file"))
         .stderr(log)
         .spawn()

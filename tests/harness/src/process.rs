@@ -35,7 +35,10 @@ pub const SYSTEM_CAS: [(&str, &str); 2] = [
 
 /// A program in a directory of its own, without the caller's environment.
 pub fn isolated_command(program: &Path, directory: &Path) -> Command {
-    let mut command = Command::new(program);
+    // A relative path would depend on that directory.
+    let is_relative_path = program.is_relative() && program.components().count() > 1;
+    let absolute = is_relative_path.then(|| std::path::absolute(program).unwrap());
+    let mut command = Command::new(absolute.as_deref().unwrap_or(program));
     command.current_dir(directory).stdin(Stdio::null());
     // `ETCDROOT` hides the files of an etcd that is installed on this machine.
     command.env_clear().env("ETCDROOT", directory);

@@ -1,5 +1,6 @@
 //! Runs `etcdctl` and other programs to their end.
 
+use std::io::{Seek, Write};
 use std::process::{Command, Stdio};
 
 use crate::program;
@@ -14,6 +15,14 @@ pub fn etcdctl_at(endpoints: &str) -> Command {
     command.arg(format!("--endpoints={endpoints}"));
     command.args(["--dial-timeout=60s", "--command-timeout=60s"]);
     command
+}
+
+/// Standard input with this content, for a command.
+pub fn input(content: &[u8]) -> Stdio {
+    let mut file = tempfile::tempfile().expect("temporary file");
+    file.write_all(content).expect("input");
+    file.rewind().expect("input");
+    file.into()
 }
 
 pub trait Capture {

@@ -59,8 +59,9 @@ impl Fixture {
     }
 
     fn etcdctl(&self, variables: &Variables<'_>, arguments: &[&str]) -> Result<String, String> {
-        let arguments = [&["--endpoints", &self.member.endpoint], arguments].concat();
-        run(env!("CARGO_BIN_EXE_etcdctl"), variables, &arguments)
+        let mut etcdctl = self.member.etcdctl();
+        etcdctl.envs(variables.iter().copied());
+        etcdctl.args(arguments).capture().into_result()
     }
 
     fn put(&self, key: &str) {

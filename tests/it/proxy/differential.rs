@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_base::pb::etcdserverpb::*;
-use etcd_harness::Member;
+use etcd_harness::{Member, Proxy};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -22,7 +22,7 @@ use tonic::Status;
 use super::clients::{Caller, Run, Situation, Watcher};
 use super::connection::{Connection, TIMEOUT, range};
 use super::history::{Change, History, Phase};
-use super::{metric, start_program};
+use super::metric;
 use crate::restore::{restore, run};
 
 const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
@@ -332,12 +332,12 @@ fn simulate(seed: u64) -> (Vec<String>, usize) {
     // Coprime cycles, so that few seeds cover the combinations.
     let users_from_step = [None, Some(0), Some(3)][seed as usize % 3];
     let size = if seed % 8 == 7 { 3 } else { 1 };
-    let members = Member::start_cluster(&vec![Path::new(ETCD); size], &MEMBER_FLAGS);
+    let members = Member::cluster(size, &MEMBER_FLAGS);
     let endpoints: Vec<_> = members.iter().map(|it| it.endpoint.as_str()).collect();
     let program = PathBuf::from(std::env::var_os("PROXY").unwrap_or(ETCD.into()));
-    let proxy = start_program(&program, command, &endpoints.join(","), flags);
+    let proxy = Proxy::start_binary(&program, command, &endpoints.join(","), flags);
     let run = Arc::new(Run {
-        address: proxy.address.clone(),
+        address: proxy.address,
         is_ordered: flags.contains(&ORDERING),
         is_single_member: size == 1,
         padding_bytes: if seed % 23 == 1 { 300 << 10 } else { 0 },

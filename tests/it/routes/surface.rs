@@ -219,14 +219,14 @@ fn surface(
     let proxy_flags = proxy_tls
         .split(' ')
         .filter(|_| deployment.client != Transport::Plain);
-    let grpc_proxy = proxy::start_program(
+    let grpc_proxy = Proxy::start_binary(
         program,
         "grpc-proxy",
         &client_url,
         &Vec::from_iter(proxy_flags.chain([&*data_dir])),
     );
     // etcd's gateway reads no variable.
-    let gateway = proxy::start_program(program, "gateway", &client, &["--endpoints", &client]);
+    let gateway = Proxy::start_binary(program, "gateway", &client, &["--endpoints", &client]);
     let listener = |name, address: &str, transport, pages, rpcs| Listener {
         name,
         address: address.to_owned(),
