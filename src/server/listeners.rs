@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use parking_lot::Mutex;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::browsers::BrowserCertificates;
@@ -54,6 +55,8 @@ pub(super) struct Serving {
     peers: listener::Serving,
     /// Ends watches and other long-lived streams.
     streams_end: CancellationToken,
+    /// The console's sampler, which ends with the streams.
+    sampler: Mutex<Option<JoinHandle<()>>>,
     client: Mutex<Vec<Port>>,
     peer_addresses: Vec<String>,
     client_tls: Option<Arc<tls::Server>>,
@@ -180,6 +183,7 @@ impl Listeners {
             serving,
             peers,
             streams_end: CancellationToken::new(),
+            sampler: Mutex::default(),
             client: Mutex::new(self.client),
             peer_addresses,
             client_tls: self.client_tls,
@@ -217,7 +221,8 @@ impl Serving {
         }
         if config.http.console {
             services.set_diagnose(overview::judge(node.clone()));
-            tokio::spawn(services.clone().run_sampler(config.member.member_dir()));
+            let sampler = services.clone().run_sampler(config.member.member_dir());
+            *self.sampler.lock() = Some(tokio::spawn(sampler));
         }
         // Certificates only identify users if they are mandatory.
         let names_users = config.client_tls.client_cert_auth;
@@ -312,6 +317,16 @@ impl Serving {
         }
         // What ends with the streams does so even if there are none.
         self.streams_end.cancel();
+    }
+
+    /// Waits until the sampler has stored the time of the last change. It begins to do so in
+    /// [`Self::finish_clients`].
+    pub(super) async fn finish_sampler(&self) {
+        let sampler = self.sampler.lock().take();
+        if let Some(sampler) = sampler {
+            // The sampler logs its own errors.
+            let _ = sampler.await;
+        }
     }
 
     /// Closes the connections of other members.

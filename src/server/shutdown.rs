@@ -76,6 +76,7 @@ pub(super) async fn stop(
     leave_service(&node, serving).await;
     let stopped = tokio::task::spawn_blocking(move || running.try_stop()).await;
     serving.finish_peers().await;
+    serving.finish_sampler().await;
     let stopped = stopped.map_err(|error| Stop::Failure(error.to_string()));
     let stopped = stopped.and_then(|stopped| Ok(stopped?));
     if stopped.is_ok() {

@@ -59,6 +59,7 @@ impl Sampler {
             }
         };
         let mut note = self.0.lock().times.note(before.1);
+        let mut is_final = false;
         loop {
             if let (Some(open), Some(note)) = (&file, note) {
                 let open = open.clone();
@@ -68,11 +69,13 @@ impl Sampler {
                     file = None;
                 }
             }
-            if end.is_cancelled() {
+            if is_final {
                 return;
             }
             // Take a final sample at shutdown.
-            let _ = tokio::time::timeout(INTERVAL, end.cancelled()).await;
+            is_final = tokio::time::timeout(INTERVAL, end.cancelled())
+                .await
+                .is_ok();
             let mut now = counted();
             if now.1.time == 0 && now.1.revision > before.1.revision {
                 // Proposed by a member of upstream etcd, which records no time.
