@@ -81,13 +81,15 @@ pub(super) async fn verify(location: &Location, name: &str) -> Result<(), String
             .get(name)
             .await?
             .ok_or_else(|| unfit("loses objects"))?;
-        // The later rounds may run into a rate limit, which says nothing about the conditions.
+        // A write may fail because of the others, which says nothing about the conditions: Ceph 16
+        // answers the loser of a race with status 500, and later rounds may run into a rate limit.
         if round == 0 {
-            results
-                .into_iter()
-                .try_for_each(|result| result.map(drop))?;
+            let single_write = results.pop();
+            single_write.transpose()?;
             if winners.is_empty() {
-                return Err(unfit("accepts 0 writes that replace the same version"));
+                let error = results.into_iter().find_map(Result::err);
+                let unfit = || unfit("accepts 0 writes that replace the same version");
+                return Err(error.unwrap_or_else(unfit));
             }
         }
         if winners.iter().any(|winner| content != winner) {
@@ -134,9 +136,20 @@ mod tests {
     use crate::node::WitnessStore;
 
     /// Has one object, and accepts a second write that replaces the version `lapse`.
+    #[derive(Default)]
     struct RacyStore {
         versions: Mutex<Vec<Bytes>>,
-        lapse: usize,
+        lapse: Option<usize>,
+        /// This many of the writes that name an outdated version get an error.
+        errors: Mutex<usize>,
+    }
+
+    fn location(store: RacyStore) -> Location {
+        Location {
+            store: Some(Arc::new(store)),
+            url: String::new(),
+            timeout: Duration::ZERO,
+        }
     }
 
     #[async_trait::async_trait]
@@ -158,7 +171,12 @@ mod tests {
             let mut versions = self.versions.lock();
             let replaced = replaced.map_or(0, |[version, _]| version.unwrap().parse().unwrap());
             let is_accepted = replaced == versions.len()
-                || replaced == self.lapse && replaced + 1 == versions.len();
+                || Some(replaced) == self.lapse && replaced + 1 == versions.len();
+            let mut errors = self.errors.lock();
+            if !is_accepted && replaced > 0 && *errors > 0 {
+                *errors -= 1;
+                return Err("status 500".to_owned());
+            }
             versions.extend(is_accepted.then_some(content));
             Ok(is_accepted.then(|| [Some(versions.len().to_string()), None]))
         }
@@ -167,15 +185,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn one_lapse_in_any_round_fails_this_test_and_the_next() {
         for lapse in (1..=ROUNDS_MAX).chain([usize::MAX]) {
-            let store = RacyStore {
-                versions: Mutex::default(),
-                lapse,
-            };
-            let location = Location {
-                store: Some(Arc::new(store)),
-                url: String::new(),
-                timeout: Duration::ZERO,
-            };
+            let location = location(RacyStore {
+                lapse: Some(lapse),
+                ..RacyStore::default()
+            });
             for _ in 0..2 {
                 let error = verify(&location, "test").await.err();
                 overwrite(&location, "test", "").await.unwrap();
@@ -184,6 +197,18 @@ mod tests {
                     (lapse <= ROUNDS_MAX).then_some(true)
                 );
             }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_losers_of_a_race_may_get_an_error() {
+        for (errors, is_fit) in [(CONCURRENT_WRITES - 1, true), (CONCURRENT_WRITES, false)] {
+            let location = location(RacyStore {
+                errors: errors.into(),
+                ..RacyStore::default()
+            });
+            let error = verify(&location, "test").await.err();
+            assert_eq!(error.as_deref(), (!is_fit).then_some("status 500"));
         }
     }
 }
