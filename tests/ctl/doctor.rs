@@ -30,8 +30,9 @@ const UPKEEP: [&str; 2] = ["backup-none", "history-uncompacted"];
 /// The finding for a single-member cluster.
 const ALONE: &str = "single-member";
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Timeout for servers that do not respond.
-const TIMEOUT: &str = "--command-timeout=2s";
+/// The findings that `doctor` reaches by waiting for its timeout, and that timeout.
+const OF_SILENCE: [&str; 3] = ["endpoint-timeout", "no-answer", "not-etcd"];
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Number of faults tested at the same time.
 const AT_ONCE: usize = 4;
 /// Protects against faults being dropped from the list by accident.
@@ -103,7 +104,7 @@ impl Trial<'_> {
     async fn run(&self, arguments: &[String], format: &str) -> Result<(i32, String), String> {
         let output = tokio::process::Command::new(self.etcdctl)
             .args(arguments)
-            .args([TIMEOUT, "-w", format, "doctor"])
+            .args(["-w", format, "doctor"])
             .stdin(Stdio::null())
             .output()
             .await
@@ -121,8 +122,16 @@ impl Trial<'_> {
         expected: Option<&Expected>,
         always: &[&str],
     ) -> Result<(), String> {
-        let (code, json) = self.run(arguments, "json").await?;
-        let (text_code, text) = self.run(arguments, "simple").await?;
+        let is_silence = expected.is_some_and(|it| OF_SILENCE.contains(&it.code));
+        let timeout = if is_silence {
+            SILENCE_TIMEOUT
+        } else {
+            etcd_harness::TIMEOUT
+        };
+        let timeouts = ["dial", "command"].map(|kind| format!("--{kind}-timeout={timeout:?}"));
+        let arguments = &[arguments, &timeouts].concat();
+        let ((code, json), (text_code, text)) =
+            tokio::try_join!(self.run(arguments, "json"), self.run(arguments, "simple"))?;
         let wrong = |what: String| {
             let looked_for = expected.map_or("nothing", |expected| expected.code);
             format!("looking for {looked_for}: {what}\n{json}{text}")

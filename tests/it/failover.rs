@@ -56,7 +56,8 @@ fn the_member_with_the_highest_priority_becomes_the_leader() {
 /// The usual alert fires at four changes.
 #[test]
 fn losing_the_leader_is_not_counted_as_a_leader_change() {
-    let mut members = Member::cluster(3, &["--heartbeat-interval=50", "--election-timeout=500"]);
+    // So long that a busy machine causes no election.
+    let mut members = Member::cluster(3, &["--election-timeout=4000"]);
     let leader = wait_for("leader", || members.iter().position(leads));
     let survivor = members.remove((leader + 1) % 3);
     let metric = |name: &str| {

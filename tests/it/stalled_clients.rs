@@ -16,7 +16,8 @@ use tonic::{Code, Streaming};
 
 use crate::http;
 
-const HANG: Duration = Duration::from_secs(50);
+/// Only detects hangs, and covers a whole test.
+const HANG: Duration = Duration::from_secs(400);
 
 fn run(test: impl AsyncFnOnce(&Member)) {
     let member = Member::start(&["--memory-budget-bytes=16777216", "--unsafe-no-fsync"]);

@@ -541,14 +541,17 @@ fn a_member_that_runs_alone_steps_down_after_a_revocation() {
 
 #[test]
 fn after_a_clean_shutdown_the_member_that_stopped_first_starts_alone() {
-    let Some(mut pair) = Pair::with_witness() else {
+    // An election after the first stop would commit an entry that the stopped member lacks.
+    let Some(mut pair) = Pair::start(&["--election-timeout=5000"]) else {
         return;
     };
+    assert_eq!(pair.add(0), "");
     let (leader, follower) = pair.await_redundancy();
     put(&pair.members[follower], "kept");
     pair.members[follower].terminate();
     await_log(&pair.members[leader], "has engaged the witness");
     pair.members[leader].terminate();
+    pair.members[follower].add_flag("--election-timeout=500");
     pair.members[follower].restart();
     assert_eq!(pair.members[follower].ctl("get kept").text(), "kept\n1\n");
 }

@@ -250,25 +250,19 @@ fn leases_expire_and_rejections_reach_the_caller() {
             .await;
         let not_found = ApplyError::from(KeySpaceError::LeaseNotFound);
         assert!(matches!(rejected, Err(NodeError::Apply(error)) if error == not_found));
-        let grant = Command::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 9 });
-        running
-            .handle
-            .propose(Caller::Anonymous, grant)
-            .await
-            .unwrap();
-        running
-            .handle
-            .propose(Caller::Anonymous, lost)
-            .await
-            .unwrap();
-        assert_eq!(value(&running, "leased").await.as_deref(), Some("x"));
-        let renewal = running.handle.leases.keep_alive(&[LeaseId(9)]);
+        let propose = |command| running.handle.propose(Caller::Anonymous, command);
+        let grant = |ttl, id| propose(Command::LeaseGrant(LeaseGrantRequest { ttl, id }));
+        // Both enter the log before the lease can expire, however slow the disk is.
+        let (granted, attached) = tokio::join!(biased; grant(2, 9), propose(lost));
+        granted.and(attached).unwrap();
+        grant(600, 10).await.unwrap();
+        let renewal = running.handle.leases.keep_alive(&[LeaseId(10)]);
         assert!(
             size_of_val(&renewal) <= 256,
             "each keep-alive moves so many bytes: {}",
             size_of_val(&renewal)
         );
-        assert_eq!(renewal.await.unwrap(), [2]);
+        assert_eq!(renewal.await.unwrap(), [600]);
         while value(&running, "leased").await.is_some() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
