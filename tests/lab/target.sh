@@ -7,7 +7,7 @@ cache=${LAB_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/etcd-lab}
 architecture=$(dpkg --print-architecture 2>/dev/null) || architecture=unknown
 network=10.77.83 release=bookworm former='' bench='' work='' verdict=''
 
-for file in steps machines member; do
+for file in steps machines member images; do
     # shellcheck source=/dev/null
     . "$repo/tests/lab/lib/$file.sh"
 done
@@ -16,17 +16,6 @@ die() {
     echo "tests/lab/${0##*/}: $*" >&2
     exit 1
 }
-
-# Provides $work/image.tar: the image of a release, or else one with the programs of the packages.
-provide_image() {
-    local image=("$packages"/etcd-v*-linux-"$architecture".oci.tar) package
-    [[ ! -f ${image[0]} ]] || cp "${image[0]}" "$work/image.tar"
-    [[ ! -f $work/image.tar ]] || return 0
-    for package in "$packages"/etcd-{server,client}_*_"$architecture".deb; do dpkg-deb --extract "$package" "$work/programs"; done
-    "$repo/packaging/image" "$architecture" "$work/programs/usr/bin" "$work/image" "$work/image.tar"
-}
-
-image_name() { tar -xOf "$work/image.tar" manifest.json | jq -er '.[0].RepoTags[0]'; }
 
 all_names() { compgen -A function scenario_ | sed s/^scenario_//; }
 

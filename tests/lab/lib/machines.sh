@@ -3,6 +3,8 @@
 # the machines of a scenario that has failed.
 
 root_packages=systemd,systemd-sysv,dbus,iproute2,procps,rpm,adduser,libnss-systemd,libnss-myhostname,make,openssl,strace
+# A scenario may add options for the machines that it boots.
+nspawn_options=()
 
 # copy_packages FROM TO: those for this host; a release also has another architecture.
 copy_packages() {
@@ -69,18 +71,25 @@ install_from_debian() {
         apt-get install -y --no-install-recommends /tmp/debian/*.deb </dev/null'
 }
 
-# Installs programs of Kubernetes on m1. They come from conda-forge, because Debian does not have them.
-install_kubernetes() {
-    local cached=$cache/kubernetes
+# Prints the cached directory with the programs of Kubernetes. They come from conda-forge, because Debian does not have them.
+kubernetes_programs() {
+    local cached=$cache/kubernetes-1.34
     if [[ ! -d $cached ]]; then
         command -v micromamba >/dev/null || fail "micromamba is missing, which fetches Kubernetes from conda-forge"
-        micromamba create -y -q -p "$work/kubernetes" -c conda-forge kubernetes-server kubernetes-client >&2
+        micromamba create -y -q -p "$work/kubernetes" -c conda-forge kubernetes-{server,client}=1.34 >&2
         mkdir -p "$cached.part"
-        cp "$work"/kubernetes/bin/{kubeadm,kube-apiserver,kubectl} "$cached.part/"
+        cp "$work"/kubernetes/bin/kube{adm,ctl,let,-apiserver,-controller-manager,-scheduler} "$cached.part/"
         mv "$cached.part" "$cached"
         rm -rf "$work/kubernetes"
     fi
-    tar -C "$cached" -c . | run m1 tar -x --no-same-owner -C /usr/bin
+    echo "$cached"
+}
+
+# Installs kubeadm, kubectl and the API server on m1.
+install_kubernetes() {
+    local programs
+    programs=$(kubernetes_programs)
+    tar -C "$programs" -c kube{adm,ctl,-apiserver} | run m1 tar -x --no-same-owner -C /usr/bin
 }
 
 network_up() {
@@ -110,7 +119,7 @@ boot() {
         exec setsid systemd-nspawn --quiet -D "$root" --machine="$name" --register=no --keep-unit \
             --volatile=$volatile --network-bridge="$bridge" --hostname="$name" --setenv=ADDRESS="$network.$((10 + $2))/24" \
             --capability=CAP_BPF,CAP_PERFMON,CAP_IPC_LOCK --system-call-filter=bpf \
-            --system-call-filter=@memlock -b </dev/zero >"$work/$name.log" 2>&1
+            --system-call-filter=@memlock "${nspawn_options[@]}" -b </dev/zero >"$work/$name.log" 2>&1
     ) &
     local nspawn=$! tries
     disown

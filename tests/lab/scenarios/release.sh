@@ -2,13 +2,6 @@
 # docs/install.md: the repositories, the tarball and the image. These are the files of `make dist`; with the output of
 # `make packages`, they are derived from the packages.
 
-# Prints a directory with the programs of the packages.
-packaged_programs() {
-    local package
-    for package in "$packages"/etcd-{server,client}_*_"$architecture".deb; do dpkg-deb --extract "$package" "$work/programs"; done
-    echo "$work/programs/usr/bin"
-}
-
 # build_repository DIRECTORY: signed with a temporary key.
 build_repository() {
     local status=0
@@ -106,15 +99,11 @@ scenario_tarball() {
 
 # Unpacks the image into /image on m1, and leaves its configuration in $work/image.json.
 unpack_image() {
-    local image=("$packages"/etcd-v*-linux-"$architecture".oci.tar) scratch=$work/image programs
+    local scratch=$work/unpacked-image
+    provide_image
     rm -rf "$scratch"
     mkdir -p "$scratch/layout"
-    if [[ ! -f ${image[0]} ]]; then
-        image=("$scratch/image.tar")
-        programs=$(packaged_programs)
-        "$repo/packaging/image" "$architecture" "$programs" "$scratch/root" "${image[0]}"
-    fi
-    tar -xf "${image[0]}" -C "$scratch/layout"
+    tar -xf "$work/image.tar" -C "$scratch/layout"
     umoci unpack --image "$scratch/layout:$(umoci list --layout "$scratch/layout")" "$scratch/bundle"
     cp "$scratch/layout/$(jq -r '.[0].Config' "$scratch/layout/manifest.json")" "$work/image.json"
     tar -C "$scratch/bundle/rootfs" -c . | sh_in m1 'mkdir /image; tar -xp -C /image'
