@@ -22,6 +22,8 @@ const CLIENT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Interval for checking for calls and writes during a drain.
 const SILENCE_POLL: Duration = Duration::from_millis(10);
+/// Time for a removed member to send the responses to the last entries that it has applied.
+const LAST_RESPONSES_GRACE: Duration = Duration::from_millis(200);
 /// Timeout for draining the calls of a member that is about to be removed.
 const REMOVAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Before a removal, calls count as drained after this time without any.
@@ -73,7 +75,8 @@ pub(super) async fn stop(
     let _ = tokio::time::timeout(REPLAY_TIMEOUT, replayed).await;
     notifier.stopping("stopping");
     announce::closing(config, "closing etcd server");
-    leave_service(&node, serving).await;
+    let is_removed = *running.removed.borrow();
+    leave_service(&node, serving, is_removed).await;
     let stopped = tokio::task::spawn_blocking(move || running.try_stop()).await;
     serving.finish_peers().await;
     serving.finish_sampler().await;
@@ -87,7 +90,7 @@ pub(super) async fn stop(
     Ok(is_downgrading())
 }
 
-async fn leave_service(node: &NodeHandle, serving: &Serving) {
+async fn leave_service(node: &NodeHandle, serving: &Serving, is_removed: bool) {
     // Must come first: requests that arrive in the meantime wait for the next leader.
     let grace = if transfer_leadership(node).await {
         LEADERSHIP_TRANSFER_GRACE
@@ -99,6 +102,7 @@ async fn leave_service(node: &NodeHandle, serving: &Serving) {
         tokio::select! {
             () = serving.finish_clients(CLIENT_DRAIN_TIMEOUT) => {}
             () = silence(SILENCE_MAX) => serving.finish_clients(Duration::ZERO).await,
+            () = last_responses(node), if is_removed => serving.finish_clients(Duration::ZERO).await,
         }
     };
     tokio::join!(drained, tokio::time::sleep(grace));
@@ -113,6 +117,16 @@ pub(super) async fn drain(clients: Shutdown, done: oneshot::Sender<()>) {
     let _ = done.send(());
     tokio::time::sleep(REMOVAL_MAX).await;
     clients.end_drain();
+}
+
+/// Resolves when a removed member has answered the writes that it knows to be committed. It never
+/// learns the outcome of the others, so their clients should try another member at once.
+async fn last_responses(node: &NodeHandle) {
+    let committed = node.status().commit_index;
+    while node.status().applied_index < committed {
+        tokio::time::sleep(SILENCE_POLL).await;
+    }
+    tokio::time::sleep(LAST_RESPONSES_GRACE).await;
 }
 
 /// Resolves after this time without new calls and pending writes.

@@ -1,11 +1,13 @@
 //! Death notices and leader priority, with real processes.
 
-use std::io::Write;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use etcd_harness::{Member, wait_for};
+use nix::sys::signal::Signal;
 
 use crate::http;
 
@@ -51,6 +53,31 @@ fn the_member_with_the_highest_priority_becomes_the_leader() {
     members[follower].add_flag("--leader-priority=7");
     members[follower].restart();
     wait_for("transfer", || leads(&members[follower]).then_some(()));
+}
+
+/// Only the drain's timeout of 5 s tells right from wrong, and a wrong server fails every attempt.
+#[test]
+fn a_removed_member_does_not_hold_writes_that_it_cannot_answer() {
+    let attempt = || {
+        let members = Member::cluster(3, &["--strict-reconfig-check=false"]);
+        let leader = wait_for("leader", || members.iter().find(|it| leads(it)));
+        let removed = members.iter().find(|it| it.pid() != leader.pid()).unwrap();
+        let list = leader.ctl_ok(&["member", "list"]);
+        let line = list.lines().find(|it| it.contains(&removed.endpoint));
+        let id = line.and_then(|it| it.split(',').next()).expect("an ID");
+        let mut client = TcpStream::connect(&removed.endpoint).unwrap();
+        removed.signal(Signal::SIGSTOP);
+        leader.ctl_ok(&["member", "remove", id]);
+        let put = "POST /v3/kv/put HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
+        client.write_all(put.as_bytes()).unwrap();
+        removed.signal(Signal::SIGCONT);
+        removed.wait_for_line("closing etcd server");
+        let stopping = Instant::now();
+        // The connection may also be reset.
+        let _ = client.read_to_end(&mut Vec::new());
+        stopping.elapsed() < Duration::from_secs(3)
+    };
+    assert!((0..3).any(|_| attempt()));
 }
 
 /// The usual alert fires at four changes.
