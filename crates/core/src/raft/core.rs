@@ -382,10 +382,15 @@ impl Core {
         if !conf_change::concerns_raft(change) {
             return Ok(self.conf_state());
         }
+        let leader = self.node.leader();
+        let has_known_leader = self.node.is_member(leader);
         let conf_state = self
             .node
             .apply_conf_change(change)
             .map_err(|error| ConfChangeRejected::Contradiction(error.to_string()))?;
+        if has_known_leader && !self.node.is_member(leader) {
+            self.suspect_removed_leader();
+        }
         self.lines.configuration(&conf_state);
         self.find_witness();
         self.expire_witness_additions();

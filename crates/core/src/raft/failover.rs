@@ -20,12 +20,15 @@ pub(super) struct Failover {
     pub(super) suspicion: Option<Suspicion>,
 }
 
-/// A leader that was reported dead or has missed heartbeats, and has sent nothing since.
+/// A leader that was removed, or one that was reported dead or has missed heartbeats and has sent
+/// nothing since.
 #[derive(Default)]
 pub(super) struct Suspicion {
     pub(super) term: u64,
     pub(super) leader: u64,
     pub(super) is_dead: bool,
+    /// The leader has been removed, so its last messages do not end the suspicion.
+    pub(super) is_removed: bool,
     pub(super) has_polled: bool,
     /// Whether the poll has been sent since the last tick.
     pub(super) is_poll_current: bool,

@@ -33,6 +33,15 @@ impl Core {
         }
     }
 
+    /// Holds this follower's proposals, which the removed leader would lose. The election still
+    /// waits for its timeout: until a leader of etcd notices that it was removed from a pair, it
+    /// answers linearizable reads without a quorum.
+    pub(super) fn suspect_removed_leader(&mut self) {
+        if let Some(suspicion) = self.suspect() {
+            suspicion.is_removed = true;
+        }
+    }
+
     /// Whether the leader of this state seemed to have failed when it was last known.
     #[must_use]
     pub fn suspects(&self, state: SoftState) -> bool {
@@ -157,7 +166,8 @@ impl Core {
         let is_of_next_term = message.term == suspicion.term + 1;
         match message.get_msg_type() {
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
-                if (message.term, message.from) == (suspicion.term, suspicion.leader) =>
+                if (message.term, message.from) == (suspicion.term, suspicion.leader)
+                    && !suspicion.is_removed =>
             {
                 self.failover.suspicion = None;
                 true
