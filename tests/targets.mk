@@ -89,8 +89,8 @@ x509: deps
 ## stores     test the archive and the witness with Azurite and with Ceph's gateway; needs root and npm
 stores: deps
 	@packaging/deps stores
-	$(CARGO) test --test it --no-run
-	tests/stores $(CARGO) test --offline --test it --
+	$(TEST) --test it --no-run
+	tests/stores env $(TEST) --offline --test it --
 
 ## crash      kill a member $(KILLS) times under load from 64 writers; nothing may be lost
 crash: deps

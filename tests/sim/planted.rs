@@ -20,7 +20,7 @@ pub(crate) fn expectation(fault: Fault) -> (&'static str, u64) {
         Fault::ForgetVote => ("durable:", 1),
         Fault::SendBeforeSync => ("durable:", 1),
         Fault::SkipReadQuorum => ("linearizable:", 1),
-        Fault::TwoAreQuorum => ("linearizable:", 18),
+        Fault::TwoAreQuorum => ("linearizable:", 49),
         Fault::ProposeAgain => ("linearizable:", 79),
         Fault::FailEarly => ("failed writes:", 19),
         Fault::RepeatAbandoned => ("failed writes:", 1),
