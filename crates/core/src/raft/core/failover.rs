@@ -33,9 +33,7 @@ impl Core {
         }
     }
 
-    /// Holds this follower's proposals, which the removed leader would lose. The election still
-    /// waits for its timeout: until a leader of etcd notices that it was removed from a pair, it
-    /// answers linearizable reads without a quorum.
+    /// Holds this follower's proposals, which the removed leader would lose.
     pub(super) fn suspect_removed_leader(&mut self) {
         if let Some(suspicion) = self.suspect() {
             suspicion.is_removed = true;
@@ -90,6 +88,11 @@ impl Core {
             return false;
         };
         if !self.config.pre_vote || !self.suspects(self.soft_state()) {
+            return false;
+        }
+        // A leader of etcd that was removed from a pair answers linearizable reads without a quorum
+        // for another second, so the last voter waits for raft's longer timeout.
+        if suspicion.is_removed && node.has_single_voter() {
             return false;
         }
         // If the others seemed dead as well, the fault is more likely in a proxy or firewall that

@@ -96,6 +96,26 @@ fn configure_makes_a_removed_leader_announce_the_commit_and_step_down() {
     assert_eq!(sync(&mut core)[0].commit, 1);
 }
 
+/// A leader of etcd that was removed from a pair answers reads for another second.
+#[test]
+fn the_last_voter_waits_longer_than_an_election_timeout_for_its_removed_leader() {
+    let config = Config::new(1, 1);
+    let election_ticks = config.election_ticks;
+    let mut core = start(members(&[1, 2], &[]), config);
+    exchange(&mut core, message(MsgHeartbeat, 1));
+    assert_eq!(core.configure(0, &members(&[1], &[])), Ok(()));
+    for (ticks, role) in [
+        (election_ticks + 1, Role::Follower),
+        (election_ticks, Role::Leader),
+    ] {
+        for _ in 0..ticks {
+            core.tick();
+            sync(&mut core);
+        }
+        assert_eq!(core.soft_state().role, role);
+    }
+}
+
 /// Steps a message while the disk is stalled.
 fn step(core: &mut Core, message: Message) -> Output {
     core.step(message).expect("a sound message");
