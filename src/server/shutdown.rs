@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::announce;
 use super::exit::Stop;
@@ -75,8 +75,7 @@ pub(super) async fn stop(
     let _ = tokio::time::timeout(REPLAY_TIMEOUT, replayed).await;
     notifier.stopping("stopping");
     announce::closing(config, "closing etcd server");
-    let is_removed = *running.removed.borrow();
-    leave_service(&node, serving, is_removed).await;
+    leave_service(&node, serving, running.removed.clone()).await;
     let stopped = tokio::task::spawn_blocking(move || running.try_stop()).await;
     serving.finish_peers().await;
     serving.finish_sampler().await;
@@ -90,7 +89,7 @@ pub(super) async fn stop(
     Ok(is_downgrading())
 }
 
-async fn leave_service(node: &NodeHandle, serving: &Serving, is_removed: bool) {
+async fn leave_service(node: &NodeHandle, serving: &Serving, removed: watch::Receiver<bool>) {
     // Must come first: requests that arrive in the meantime wait for the next leader.
     let grace = if transfer_leadership(node).await {
         LEADERSHIP_TRANSFER_GRACE
@@ -102,7 +101,7 @@ async fn leave_service(node: &NodeHandle, serving: &Serving, is_removed: bool) {
         tokio::select! {
             () = serving.finish_clients(CLIENT_DRAIN_TIMEOUT) => {}
             () = silence(SILENCE_MAX) => serving.finish_clients(Duration::ZERO).await,
-            () = last_responses(node), if is_removed => serving.finish_clients(Duration::ZERO).await,
+            Ok(()) = last_responses(node, removed) => serving.finish_clients(Duration::ZERO).await,
         }
     };
     tokio::join!(drained, tokio::time::sleep(grace));
@@ -119,14 +118,20 @@ pub(super) async fn drain(clients: Shutdown, done: oneshot::Sender<()>) {
     clients.end_drain();
 }
 
-/// Resolves when a removed member has answered the writes that it knows to be committed. It never
-/// learns the outcome of the others, so their clients should try another member at once.
-async fn last_responses(node: &NodeHandle) {
+/// Resolves when this member has been removed, and has answered the writes that it knows to be
+/// committed. It never learns the outcome of the others, so their clients should try another member
+/// at once.
+async fn last_responses(
+    node: &NodeHandle,
+    mut removed: watch::Receiver<bool>,
+) -> Result<(), watch::error::RecvError> {
+    removed.wait_for(|removed| *removed).await?;
     let committed = node.status().commit_index;
     while node.status().applied_index < committed {
         tokio::time::sleep(SILENCE_POLL).await;
     }
     tokio::time::sleep(LAST_RESPONSES_GRACE).await;
+    Ok(())
 }
 
 /// Resolves after this time without new calls and pending writes.
