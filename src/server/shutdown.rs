@@ -100,7 +100,7 @@ async fn leave_service(node: &NodeHandle, serving: &Serving, removed: watch::Rec
         serving.drain_clients();
         tokio::select! {
             () = serving.finish_clients(CLIENT_DRAIN_TIMEOUT) => {}
-            () = silence(SILENCE_MAX) => serving.finish_clients(Duration::ZERO).await,
+            () = idle(node) => serving.finish_clients(Duration::ZERO).await,
             Ok(()) = last_responses(node, removed) => serving.finish_clients(Duration::ZERO).await,
         }
     };
@@ -132,6 +132,18 @@ async fn last_responses(
     }
     tokio::time::sleep(LAST_RESPONSES_GRACE).await;
     Ok(())
+}
+
+/// Resolves when the remaining clients are silent, and no response is being prepared or sent. A
+/// response holds its share of the memory budget until then.
+async fn idle(node: &NodeHandle) {
+    loop {
+        silence(SILENCE_MAX).await;
+        let memory = node.clients().memory_usage();
+        if memory.used_bytes + memory.overflow_bytes == 0 {
+            return;
+        }
+    }
 }
 
 /// Resolves after this time without new calls and pending writes.

@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use etcd_harness::{Member, wait_for};
+use etcd_harness::{Capture, Member, input, wait_for};
 use nix::sys::signal::Signal;
 
 use crate::http;
@@ -83,6 +83,39 @@ fn a_removed_member_does_not_hold_writes_that_it_cannot_answer() {
     for is_stopped_first in [false, true] {
         assert!((0..3).any(|_| attempt(is_stopped_first)));
     }
+}
+
+/// The response exceeds the socket's buffers. On a busy host, the drain's timeout of 5 s can end an
+/// attempt, but a server that takes the pause for silence fails every one.
+#[test]
+fn a_stopping_member_finishes_the_response_to_a_slow_client() {
+    let attempt = || {
+        let member = Member::start(&[]);
+        for number in 0..8 {
+            let (key, value) = (format!("a{number}"), input(&[b'x'; 1 << 20]));
+            let mut put = member.etcdctl();
+            put.args(["put", &key])
+                .stdin(value)
+                .capture()
+                .expect_success();
+        }
+        let keys = r#"{"key":"YQ==","range_end":"Yg=="}"#;
+        let mut client = TcpStream::connect(&member.endpoint).unwrap();
+        let length = keys.len();
+        write!(
+            client,
+            "POST /v3/kv/range HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{keys}"
+        )
+        .unwrap();
+        let mut response = vec![0];
+        client.read_exact(&mut response).unwrap();
+        member.signal(Signal::SIGTERM);
+        std::thread::sleep(Duration::from_secs(2));
+        // The connection may also be reset.
+        let _ = client.read_to_end(&mut response);
+        response.trim_ascii_end().ends_with(br#""count":"8"}"#)
+    };
+    assert!((0..3).any(|_| attempt()));
 }
 
 /// The usual alert fires at four changes.
