@@ -48,7 +48,9 @@ OPTIMISED = $(foreach crate,base storage core member archive,--config profile.de
 
 ## samples    run the full versions of the sampled tests that have no target of their own
 samples: deps
-	ALL_ROUTES=1 MOMENTS=50 PROXY_SEEDS=0..100 $(TEST) --test it -- every_route every_moment proxy::differential
+	@packaging/deps minio
+	LONG_RUN=1 MOMENTS=50 PROXY_SEEDS=0..100 $(TEST) --test it -- every_route every_moment proxy::differential \
+		a_bucket_behaves an_unreadable_value
 	ALL_CALLS=1 $(TEST) --lib a_single_member_migrates
 	PKI_SEEDS=20 $(CARGO) test --quiet --package etcd-pki
 

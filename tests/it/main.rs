@@ -46,3 +46,9 @@ mod tenants;
 mod unit_check;
 mod websocket;
 mod witness;
+
+/// Whether `make samples` runs the tests. They then include the costly parts whose code a cheaper
+/// test covers in `make test`.
+fn is_long_run() -> bool {
+    std::env::var_os("LONG_RUN").is_some()
+}

@@ -492,10 +492,7 @@ impl World {
         decisions: &Decisions,
     ) -> Vec<String> {
         let mut wrong = Vec::new();
-        // These serve the routes of the listener "client", which is always tried whole.
-        let is_sampled = ["gateway", "gRPC only", "HTTP only"].contains(&listener.name)
-            && std::env::var_os("ALL_ROUTES").is_none();
-        for probe in probes.iter().step_by(if is_sampled { 7 } else { 1 }) {
+        for (number, probe) in probes.iter().enumerate() {
             let section = match probe.protocol {
                 Protocol::Page => listener.pages,
                 protocol if listener.rpcs.contains(&protocol) => "rpc",
@@ -503,6 +500,9 @@ impl World {
             };
             let decision = decisions.get(&(section, probe.route));
             for caller in CALLERS {
+                if number % 7 != 0 && is_sampled(listener, caller) {
+                    continue;
+                }
                 let certificate = match (caller, listener.transport) {
                     // A route that is absent for root and for members is absent for all.
                     (other, _) if decision.is_none() && ![Root, Member].contains(&other) => {
@@ -557,6 +557,20 @@ impl World {
         }
         wrong
     }
+}
+
+/// Whether a sample of the routes suffices, because the listener "client" tries all of them with
+/// the same handlers and the same caller.
+fn is_sampled(listener: &Listener, caller: Caller) -> bool {
+    let is_repeated = match listener.name {
+        "gateway" | "gRPC only" | "HTTP only" => true,
+        // Only here can a certificate identify the caller.
+        "client with TLS" => {
+            [InvalidToken, Stranger, Permitted, Root, ForeignPage].contains(&caller)
+        }
+        _ => false,
+    };
+    is_repeated && !crate::is_long_run()
 }
 
 /// The status, the error of gRPC, and the first frame: streams have no end.

@@ -16,7 +16,7 @@ pub(crate) fn faults() -> impl Iterator<Item = Fault> {
 /// order of random draws only makes the search longer; `--planted` prints the new seeds.
 pub(crate) fn expectation(fault: Fault) -> (&'static str, u64) {
     match fault {
-        Fault::SkipFsync => ("durable:", 72),
+        Fault::SkipFsync => ("durable:", 96),
         Fault::ForgetVote => ("durable:", 1),
         Fault::SendBeforeSync => ("durable:", 1),
         Fault::SkipReadQuorum => ("linearizable:", 1),
@@ -26,14 +26,14 @@ pub(crate) fn expectation(fault: Fault) -> (&'static str, u64) {
         Fault::RepeatAbandoned => ("failed writes:", 1),
         Fault::RepeatOutOfContact => ("was out of contact", 1),
         Fault::ShortLeaseExtension => ("leases:", 55),
-        Fault::KeepLeaseCheckpoint => ("leases:", 113),
+        Fault::KeepLeaseCheckpoint => ("leases:", 114),
         Fault::ReadTooEarly => ("linearizable:", 1),
         Fault::StaleReplicaRead => ("linearizable:", 1),
         Fault::ApplyTwice => ("invariant violated: entry", 1),
         Fault::KeepConflicts => ("committed:", 4),
         Fault::StaleCheckpoint => ("linearizable:", 3),
         Fault::StaleMembers => ("stored configuration differs", 5),
-        Fault::LoseSnapshotReport => ("no recovery:", 31),
+        Fault::LoseSnapshotReport => ("no recovery:", 41),
         Fault::LocalLeaseClock => ("leases:", 19),
         Fault::SkipRevision => ("watch:", 1),
         Fault::DropCompacted => ("watch:", 6),

@@ -82,8 +82,12 @@ fn a_bucket_behaves_like_a_directory() {
             .capture()
             .expect_success();
     };
-    // A snapshot of more than one part.
-    let large = "x".repeat(1_000_000);
+    // In a long run, the snapshot has more than one part. `providers.rs` uploads parts to a mock.
+    let large = "x".repeat(if crate::is_long_run() {
+        1_000_000
+    } else {
+        1_000
+    });
     (0..17).for_each(|number| put(&format!("large{number}"), &large));
 
     let place = "s3://bucket/some/where";

@@ -136,7 +136,13 @@ fn an_unreadable_value_is_repaired_after_a_read_or_a_scrub() {
     let mut members = Member::start_cluster(&[&etcd, &etcd, &etcd], &["--snapshot-count=2"]);
     members.sort_by_key(leads);
     fill(&members[0]);
-    for (member, command) in members.iter_mut().zip(["get k", "scrub"]) {
+    // Each takes the minute in which a member confirms the error, and the scrub ends with a read.
+    let commands: &[&str] = if crate::is_long_run() {
+        &["get k", "scrub"]
+    } else {
+        &["scrub"]
+    };
+    for (member, &command) in members.iter_mut().zip(commands) {
         assert_intact(member);
         member.terminate();
         let path = database(member);
