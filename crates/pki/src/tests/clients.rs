@@ -43,12 +43,25 @@ fn openssl(directory: &Path, arguments: &str) -> Result<String, String> {
         .args(arguments.split_whitespace()))
 }
 
+fn skip(what: &str, remedy: &str) {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/skip");
+    run(Command::new(script).args([what, remedy])).unwrap();
+}
+
+/// Reports the test as skipped if OpenSSL is missing.
+fn has_openssl() -> bool {
+    let is_installed = openssl(Path::new("/"), "version").is_ok();
+    if !is_installed {
+        skip("certificates with OpenSSL", "apt-get install openssl");
+    }
+    is_installed
+}
+
 /// `None` without Go, which is reported.
 static GO_CLIENT: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR"));
     if run(&mut Command::new(directory.join("../../tests/has-go"))).is_err() {
-        let mut skip = Command::new(directory.join("../../tests/skip"));
-        run(skip.args(["certificates with Go's client", "install Go"])).unwrap();
+        skip("certificates with Go's client", "install Go");
         return None;
     }
     let program = std::env::current_exe()
@@ -387,6 +400,9 @@ async fn simulate(seed: u64) -> usize {
 
 #[tokio::test]
 async fn every_library_connects_with_every_valid_credential() {
+    if !has_openssl() {
+        return;
+    }
     let mut accepted = 0;
     for seed in seeds(SEEDS) {
         accepted += simulate(seed).await;
@@ -399,6 +415,9 @@ async fn every_library_connects_with_every_valid_credential() {
 
 #[tokio::test]
 async fn a_browser_trusts_the_ca_only_for_the_cluster() {
+    if !has_openssl() {
+        return;
+    }
     let host = TestHost::initial_member(&generated(now()), now()).await;
     let (state, directory) = (host.store.state().unwrap(), host.directory.path());
     let authority = state.client_authority().unwrap();
