@@ -17,8 +17,8 @@ use etcd_platform::systemd::Notifier;
 
 /// Timeout for draining clients when the process stops. Most take milliseconds.
 const CLIENT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The drain ends after this time without calls and writes. Long enough for a busy client that has
-/// not yet read the request to leave and sends its next call here.
+/// Clients count as silent after this time without calls and writes. Long enough for a busy client
+/// that has not yet read the request to leave and sends its next call here.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Interval for checking for calls and writes during a drain.
 const SILENCE_POLL: Duration = Duration::from_millis(10);
@@ -134,8 +134,9 @@ async fn last_responses(
     Ok(())
 }
 
-/// Resolves when the remaining clients are silent, and no response is being prepared or sent. A
-/// response holds its share of the memory budget until then.
+/// Resolves when the remaining clients are silent, and no call holds memory of the budget, as a
+/// large response does until it is sent. Snapshots, small responses and reads that wait for a
+/// quorum hold none, so they are not awaited.
 async fn idle(node: &NodeHandle) {
     loop {
         silence(SILENCE_MAX).await;

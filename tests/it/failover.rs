@@ -58,7 +58,7 @@ fn the_member_with_the_highest_priority_becomes_the_leader() {
 /// Only the drain's timeout of 5 s tells right from wrong, and a wrong server fails every attempt.
 #[test]
 fn a_removed_member_does_not_hold_writes_that_it_cannot_answer() {
-    let attempt = |is_stopped_first: bool| {
+    let attempt = |is_terminated_first: bool| {
         let members = Member::cluster(3, &["--strict-reconfig-check=false"]);
         let leader = wait_for("leader", || members.iter().find(|it| leads(it)));
         let removed = members.iter().find(|it| it.pid() != leader.pid()).unwrap();
@@ -70,7 +70,7 @@ fn a_removed_member_does_not_hold_writes_that_it_cannot_answer() {
         leader.ctl_ok(&["member", "remove", id]);
         let put = "POST /v3/kv/put HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
         client.write_all(put.as_bytes()).unwrap();
-        if is_stopped_first {
+        if is_terminated_first {
             removed.signal(Signal::SIGTERM);
         }
         removed.signal(Signal::SIGCONT);
@@ -80,8 +80,8 @@ fn a_removed_member_does_not_hold_writes_that_it_cannot_answer() {
         let _ = client.read_to_end(&mut Vec::new());
         stopping.elapsed() < Duration::from_secs(3)
     };
-    for is_stopped_first in [false, true] {
-        assert!((0..3).any(|_| attempt(is_stopped_first)));
+    for is_terminated_first in [false, true] {
+        assert!((0..3).any(|_| attempt(is_terminated_first)));
     }
 }
 

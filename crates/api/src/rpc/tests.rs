@@ -776,8 +776,6 @@ fn a_long_response_is_compressed_if_its_request_is() {
 
 #[test]
 fn unread_snapshots_block_no_other_long_read() {
-    // Detects a hang. On a busy host, the 600 snapshots take more than a minute to begin.
-    const TIMEOUT: Duration = Duration::from_secs(400);
     run(async |world| {
         world.fill().await;
         let snapshots = (0..600).map(|port| {
@@ -793,11 +791,12 @@ fn unread_snapshots_block_no_other_long_read() {
         let begun = unread
             .iter_mut()
             .map(|response| response.body_mut().frame());
-        let begun = tokio::time::timeout(TIMEOUT, join_all(begun)).await;
+        // Only detects a hang: beginning 600 snapshots takes seconds of CPU time.
+        let begun = tokio::time::timeout(Duration::from_secs(400), join_all(begun)).await;
         assert_eq!(begun.expect("all begin").len(), 600);
         let range = prefix("s", "t");
         let range = world.call::<_, RangeResponse>("/etcdserverpb.KV/Range", &range);
-        let range = tokio::time::timeout(TIMEOUT, range).await;
+        let range = tokio::time::timeout(Duration::from_secs(60), range).await;
         assert_eq!(range.expect("answered").count, 2_000);
     });
 }
