@@ -15,7 +15,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
@@ -501,8 +501,17 @@ async fn malformed_input_closes_the_connection() {
     };
     one.peers.set_members(&membership(&[liar], &[]));
     let remote = one.peers.member(MemberId(0xbad)).unwrap();
+    // A probe can arrive between the two streams.
+    let next_stream = async || loop {
+        let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+        let mut request = String::new();
+        stream.read_line(&mut request).await.unwrap();
+        if request.starts_with("GET /raft/stream/") {
+            return stream;
+        }
+    };
     for _ in 0..2 {
-        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut stream = next_stream().await;
         let head =
             b"HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: c1\r\nTransfer-Encoding: chunked\r\n\r\n9\r\n";
         let response = [&head[..], &[0xff; 9], b"\r\n"].concat();
