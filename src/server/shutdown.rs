@@ -15,11 +15,9 @@ use etcd_platform::logging;
 use etcd_platform::metrics;
 use etcd_platform::systemd::Notifier;
 
-/// Timeout for draining clients when the process stops. Most take milliseconds.
-const CLIENT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Clients count as silent after this time without calls and writes. Long enough for a busy client
-/// that has not yet read the request to leave and sends its next call here.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// As in etcd, clients have the request timeout to finish their calls when the process stops. This
+/// limit keeps the stop within the unit's `TimeoutStopSec=` if the election timeout is long.
+const CLIENT_DRAIN_MAX: Duration = Duration::from_secs(15);
 /// Interval for checking for calls and writes during a drain.
 const SILENCE_POLL: Duration = Duration::from_millis(10);
 /// Time for a removed member to send the responses to the last entries that it has applied.
@@ -96,11 +94,11 @@ async fn leave_service(node: &NodeHandle, serving: &Serving, removed: watch::Rec
     } else {
         Duration::ZERO
     };
+    let timeout = node.request_timeout().min(CLIENT_DRAIN_MAX);
     let drained = async {
         serving.drain_clients();
         tokio::select! {
-            () = serving.finish_clients(CLIENT_DRAIN_TIMEOUT) => {}
-            () = idle(node) => serving.finish_clients(Duration::ZERO).await,
+            () = serving.finish_clients(timeout) => {}
             Ok(()) = last_responses(node, removed) => serving.finish_clients(Duration::ZERO).await,
         }
     };
@@ -132,19 +130,6 @@ async fn last_responses(
     }
     tokio::time::sleep(LAST_RESPONSES_GRACE).await;
     Ok(())
-}
-
-/// Resolves when the remaining clients are silent, and no call holds memory of the budget, as a
-/// large response does until it is sent. Snapshots, small responses and reads that wait for a
-/// quorum hold none, so they are not awaited.
-async fn idle(node: &NodeHandle) {
-    loop {
-        silence(SILENCE_MAX).await;
-        let memory = node.clients().memory_usage();
-        if memory.used_bytes + memory.overflow_bytes == 0 {
-            return;
-        }
-    }
 }
 
 /// Resolves after this time without new calls and pending writes.

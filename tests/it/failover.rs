@@ -1,13 +1,11 @@
 //! Death notices and leader priority, with real processes.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use etcd_harness::{Capture, Member, input, wait_for};
-use nix::sys::signal::Signal;
+use etcd_harness::{Member, wait_for};
 
 use crate::http;
 
@@ -53,69 +51,6 @@ fn the_member_with_the_highest_priority_becomes_the_leader() {
     members[follower].add_flag("--leader-priority=7");
     members[follower].restart();
     wait_for("transfer", || leads(&members[follower]).then_some(()));
-}
-
-/// Only the drain's timeout of 5 s tells right from wrong, and a wrong server fails every attempt.
-#[test]
-fn a_removed_member_does_not_hold_writes_that_it_cannot_answer() {
-    let attempt = |is_terminated_first: bool| {
-        let members = Member::cluster(3, &["--strict-reconfig-check=false"]);
-        let leader = wait_for("leader", || members.iter().find(|it| leads(it)));
-        let removed = members.iter().find(|it| it.pid() != leader.pid()).unwrap();
-        let list = leader.ctl_ok(&["member", "list"]);
-        let line = list.lines().find(|it| it.contains(&removed.endpoint));
-        let id = line.and_then(|it| it.split(',').next()).expect("an ID");
-        let mut client = TcpStream::connect(&removed.endpoint).unwrap();
-        removed.signal(Signal::SIGSTOP);
-        leader.ctl_ok(&["member", "remove", id]);
-        let put = "POST /v3/kv/put HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
-        client.write_all(put.as_bytes()).unwrap();
-        if is_terminated_first {
-            removed.signal(Signal::SIGTERM);
-        }
-        removed.signal(Signal::SIGCONT);
-        removed.wait_for_line("closing etcd server");
-        let stopping = Instant::now();
-        // The connection may also be reset.
-        let _ = client.read_to_end(&mut Vec::new());
-        stopping.elapsed() < Duration::from_secs(3)
-    };
-    for is_terminated_first in [false, true] {
-        assert!((0..3).any(|_| attempt(is_terminated_first)));
-    }
-}
-
-/// The response exceeds the socket's buffers. On a busy host, the drain's timeout of 5 s can end an
-/// attempt, but a server that takes the pause for silence fails every one.
-#[test]
-fn a_stopping_member_finishes_the_response_to_a_slow_client() {
-    let attempt = || {
-        let member = Member::start(&[]);
-        for number in 0..8 {
-            let (key, value) = (format!("a{number}"), input(&[b'x'; 1 << 20]));
-            let mut put = member.etcdctl();
-            put.args(["put", &key])
-                .stdin(value)
-                .capture()
-                .expect_success();
-        }
-        let keys = r#"{"key":"YQ==","range_end":"Yg=="}"#;
-        let mut client = TcpStream::connect(&member.endpoint).unwrap();
-        let length = keys.len();
-        write!(
-            client,
-            "POST /v3/kv/range HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{keys}"
-        )
-        .unwrap();
-        let mut response = vec![0];
-        client.read_exact(&mut response).unwrap();
-        member.signal(Signal::SIGTERM);
-        std::thread::sleep(Duration::from_secs(2));
-        // The connection may also be reset.
-        let _ = client.read_to_end(&mut response);
-        response.trim_ascii_end().ends_with(br#""count":"8"}"#)
-    };
-    assert!((0..3).any(|_| attempt()));
 }
 
 /// The usual alert fires at four changes.

@@ -41,6 +41,7 @@ mod secrets;
 mod setup;
 mod skip;
 mod stalled_clients;
+mod stopping;
 mod store;
 mod tenants;
 mod unit_check;
