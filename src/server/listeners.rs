@@ -53,6 +53,9 @@ pub(super) struct Serving {
     serving: listener::Serving,
     /// Listeners for other members, which stay open until the node has stopped.
     peers: listener::Serving,
+    /// Listeners for probes and scrapes. As in etcd, they stay open during the drain, but do not
+    /// prolong it.
+    metrics: listener::Serving,
     /// Ends watches and other long-lived streams.
     streams_end: CancellationToken,
     /// The console's sampler, which ends with the streams.
@@ -160,9 +163,10 @@ impl Listeners {
             let tls = self.peer_tls.clone().filter(|_| secure);
             serve_peers(bound, &peers, tls, endpoints.clone());
         }
+        let metrics = serving.apart();
         for (bound, secure) in self.metrics {
             let tls = self.client_tls.clone().filter(|_| secure);
-            serve_metrics(bound, &serving, tls, node.clone());
+            serve_metrics(bound, &metrics, tls, node.clone());
         }
         let tls = [self.client_tls.clone(), self.peer_tls];
         let tls: Vec<_> = tls.into_iter().flatten().collect();
@@ -182,6 +186,7 @@ impl Listeners {
         Serving {
             serving,
             peers,
+            metrics,
             streams_end: CancellationToken::new(),
             sampler: Mutex::default(),
             client: Mutex::new(self.client),
@@ -317,6 +322,11 @@ impl Serving {
         }
         // What ends with the streams does so even if there are none.
         self.streams_end.cancel();
+    }
+
+    /// Closes the metrics ports and their connections.
+    pub(super) async fn finish_metrics(&self) {
+        self.metrics.shutdown.finish(Duration::ZERO).await;
     }
 
     /// Waits until the sampler has stored the time of the last change. It begins to do so in

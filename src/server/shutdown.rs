@@ -88,6 +88,8 @@ pub(super) async fn stop(
 }
 
 async fn leave_service(node: &NodeHandle, serving: &Serving, removed: watch::Receiver<bool>) {
+    let is_leader = || node.status().leader == node.identity().member_id.0;
+    let was_leader = is_leader();
     // Must come first: requests that arrive in the meantime wait for the next leader.
     let grace = if transfer_leadership(node).await {
         LEADERSHIP_TRANSFER_GRACE
@@ -103,6 +105,11 @@ async fn leave_service(node: &NodeHandle, serving: &Serving, removed: watch::Rec
         }
     };
     tokio::join!(drained, tokio::time::sleep(grace));
+    // A follower can be elected during its drain.
+    if !was_leader && is_leader() && transfer_leadership(node).await {
+        tokio::time::sleep(LEADERSHIP_TRANSFER_GRACE).await;
+    }
+    serving.finish_metrics().await;
     node.release_witness().await;
 }
 

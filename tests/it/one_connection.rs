@@ -9,6 +9,8 @@ use etcd_harness::Member;
 use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
 use http::Request;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use pb::kv_client::KvClient;
 use prost::Message;
 use serde_json::{Value, json};
@@ -188,17 +190,38 @@ async fn revision(member: &Member) -> i64 {
     response.header.expect("header").revision
 }
 
+/// A stopping member waits 7 s for clients that still send requests, but disconnects silent ones
+/// after 1 s. A write between the two shows which applied. A stalled member can accept it once; one
+/// that waits for silent clients always does.
 #[tokio::test]
-async fn a_client_that_reads_nothing_does_not_prevent_a_stop() {
+async fn a_stopping_member_does_not_wait_for_a_silent_client() {
+    for _ in 0..5 {
+        if !accepts_a_write_after_silence(Duration::from_secs(3)).await {
+            return;
+        }
+    }
+    panic!("the member keeps serving a client that neither reads nor sends");
+}
+
+/// Stops a member whose client reads nothing, and sends a write after this time.
+async fn accepts_a_write_after_silence(silence: Duration) -> bool {
     let mut member = Member::start(&["--unsafe-no-fsync"]);
     let (mut client, _watch) = watch_late(&member, Duration::from_secs(3600)).await;
     let put = [json!({ "key": "bbbb", "value": "bbbb" })];
-    let _put = call(&mut client, "KV/Put", &put);
+    // Proves that writes on this connection arrive.
+    let _first = call(&mut client, "KV/Put", &put);
     let deadline = Instant::now() + RESPONSES_MAX;
     while revision(&member).await < 2 {
-        assert!(Instant::now() < deadline, "the write is not applied");
+        assert!(Instant::now() < deadline, "the first write is not applied");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let stopped = tokio::task::spawn_blocking(move || member.terminate());
-    assert_eq!(stopped.await.expect("stop").code(), Some(0));
+
+    kill(Pid::from_raw(member.pid() as i32), Signal::SIGTERM).expect("signal");
+    tokio::time::sleep(silence).await;
+    let _second = call(&mut client, "KV/Put", &put);
+    let stopped = tokio::task::spawn_blocking(move || (member.wait(), member));
+    let (status, mut member) = stopped.await.expect("stop");
+    assert_eq!(status.code(), Some(0));
+    member.restart();
+    revision(&member).await > 2
 }

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use etcd_harness::{Capture, Member, input, wait_for};
+use etcd_harness::{Capture, Member, free_port, input, wait_for};
 use nix::sys::signal::Signal;
 
 use crate::failover::leads;
@@ -16,8 +16,8 @@ const LONG_DRAIN: &str = "--election-timeout=5000";
 const RANGE: &str = r#"{"key":"YQ==","range_end":"Yg=="}"#;
 
 /// The values exceed the buffers of a socket.
-fn start_with_large_values() -> Member {
-    let member = Member::start(&[LONG_DRAIN]);
+fn start_with_large_values(flags: &[&str]) -> Member {
+    let member = Member::start(&[&[LONG_DRAIN], flags].concat());
     for number in 0..8 {
         let (key, value) = (format!("a{number}"), input(&[b'x'; 1 << 20]));
         let mut put = member.etcdctl();
@@ -68,16 +68,16 @@ fn roles(members: &[Member]) -> (&Member, &Member) {
     (leader, follower.unwrap())
 }
 
-fn remove(leader: &Member, member: &Member) {
+fn id(leader: &Member, member: &Member) -> String {
     let list = leader.ctl_ok(&["member", "list"]);
     let line = list.lines().find(|it| it.contains(&member.endpoint));
     let id = line.and_then(|it| it.split(',').next()).expect("an ID");
-    leader.ctl_ok(&["member", "remove", id]);
+    id.to_owned()
 }
 
 #[test]
 fn a_slow_client_gets_its_range() {
-    let member = start_with_large_values();
+    let member = start_with_large_values(&[]);
     let client = begin(&member, "kv/range", RANGE);
     terminate(&member);
     assert!(response(client).trim_end().ends_with(r#""count":"8"}"#));
@@ -85,7 +85,7 @@ fn a_slow_client_gets_its_range() {
 
 #[test]
 fn a_slow_client_gets_its_snapshot() {
-    let member = start_with_large_values();
+    let member = start_with_large_values(&[]);
     let whole = response(send(&member, "maintenance/snapshot", "{}"));
     let client = begin(&member, "maintenance/snapshot", "{}");
     terminate(&member);
@@ -117,6 +117,31 @@ fn a_read_that_waits_for_its_quorum_is_answered() {
     assert!(response.contains(r#""count":"1""#), "{response}");
 }
 
+#[test]
+fn the_metrics_port_answers_during_the_drain() {
+    let address = format!("127.0.0.1:{}", free_port());
+    let member = start_with_large_values(&[&format!("--listen-metrics-urls=http://{address}")]);
+    let _client = begin(&member, "kv/range", RANGE);
+    terminate(&member);
+    assert!(http::get(&address, "/metrics").contains("etcd_server_has_leader 1"));
+}
+
+#[test]
+fn a_member_that_is_elected_during_its_drain_transfers_leadership() {
+    let members = Member::cluster(2, &[LONG_DRAIN]);
+    let (leader, follower) = roles(&members);
+    // The request stays incomplete, so the drain lasts until the client closes.
+    let mut client = TcpStream::connect(&follower.endpoint).unwrap();
+    let head = "POST /v3/kv/range HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 9\r\n\r\n";
+    client.write_all(head.as_bytes()).unwrap();
+    assert_eq!(client.peek(&mut [0]).unwrap(), 1);
+    let id = id(leader, follower);
+    terminate(follower);
+    leader.ctl_ok(&["move-leader", &id]);
+    drop(client);
+    follower.wait_for_line("leadership transfer finished");
+}
+
 /// Only the timeouts of 15 s tell right from wrong.
 #[test]
 fn a_removed_member_does_not_hold_writes_that_it_cannot_answer() {
@@ -125,7 +150,7 @@ fn a_removed_member_does_not_hold_writes_that_it_cannot_answer() {
         let (leader, removed) = roles(&members);
         let mut client = TcpStream::connect(&removed.endpoint).unwrap();
         removed.signal(Signal::SIGSTOP);
-        remove(leader, removed);
+        leader.ctl_ok(&["member", "remove", &id(leader, removed)]);
         write_request(&mut client, "kv/put", r#"{"key":"YQ=="}"#);
         if is_terminated_first {
             removed.signal(Signal::SIGTERM);

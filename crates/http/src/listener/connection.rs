@@ -28,7 +28,7 @@ use super::rejections::{Resets, log_http2_error, reset_logger};
 use super::request_body::IncomingBody;
 use super::sanitize::Sanitized;
 use super::shutdown::Shutdown;
-use super::socket::writes_to;
+use super::socket::{linger, writes_to};
 use crate::watch_buffers::{ConnectionBuffers, LimitedBody, is_watch};
 use etcd_accounting::{Connection, cancellable, competing_polls};
 use etcd_base::types::BoxError;
@@ -102,6 +102,14 @@ const HEADER_NAMES_MAX: usize = 4096;
 /// How long a connection must be without calls before it gives way. gRPC clients reconnect at once,
 /// even if they are idle.
 const EVICTION_IDLE_MIN: Duration = Duration::from_secs(10);
+/// After GOAWAY, a connection without calls waits this long for the client's acknowledgement. A
+/// client that has not read GOAWAY yet may send another call in that time.
+const GO_AWAY_IDLE_MAX: Duration = Duration::from_secs(1);
+/// As in grpc-go, a connection that has ended gracefully stays open until the client closes it, or
+/// pauses this long. A client that is still receiving sends WINDOW_UPDATE and PING frames.
+const LINGER: Duration = Duration::from_secs(1);
+/// Interval for checking whether a connection has become idle.
+const IDLE_POLL: Duration = Duration::from_millis(100);
 
 impl Http2Settings {
     fn keepalive(&self) -> Option<Keepalive> {
@@ -165,17 +173,17 @@ impl CallExecutor {
         }))
     }
 
-    fn is_idle(&self) -> bool {
+    fn is_idle_for(&self, time: Duration) -> bool {
         let last_end = || Duration::from_millis(self.0.last_end.load(Ordering::Relaxed));
         self.0.open_calls.load(Ordering::Acquire) == 0
-            && self.0.opened_at.elapsed() >= last_end() + EVICTION_IDLE_MIN
+            && self.0.opened_at.elapsed() >= last_end() + time
     }
 
     /// Resolves when the connection has to give way, after a time without calls.
     async fn evicted(&self, eviction: &Eviction) {
         loop {
             eviction.clone().requested().await;
-            if self.is_idle() {
+            if self.is_idle_for(EVICTION_IDLE_MIN) {
                 return;
             }
             eviction.request();
@@ -224,6 +232,7 @@ pub async fn run_http2<S, H, F, B>(
     let (io, cork) = Corked::pair(io);
     let io = KeepaliveIo::new(io, settings.keepalive());
     let io = Sanitized::new(YieldingIo { io, read_bytes: 0 });
+    let shutdown_ack = io.shutdown_ack.clone();
     let io = Resets::new(io, reset_logger(address));
     let io = TokioIo::new(io);
     let executor = CallExecutor::new();
@@ -242,8 +251,23 @@ pub async fn run_http2<S, H, F, B>(
             connection.as_mut().graceful_shutdown();
             // The last response may still be under way.
             executor.0.note_use();
+            let stop_waiting_for_ack = async {
+                while !executor.is_idle_for(GO_AWAY_IDLE_MAX) {
+                    tokio::time::sleep(IDLE_POLL).await;
+                }
+                shutdown_ack.insert();
+                std::future::pending().await
+            };
+            let finish = async {
+                after_others(cork.flushing(connection), &calls).await?;
+                linger(cork, LINGER).await;
+                Ok(())
+            };
             tokio::select! {
-                end = after_others(cork.flushing(connection), &calls) => end,
+                // The connection must be polled after the insertion.
+                biased;
+                never = stop_waiting_for_ack => never,
+                end = finish => end,
                 () = executor.evicted(&remote.eviction) => Ok(()),
             }
         }
@@ -331,7 +355,7 @@ mod tests {
     use std::cell::Cell;
     use std::task::Waker;
 
-    use http_body_util::Empty;
+    use http_body_util::{Empty, Full};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
@@ -573,6 +597,42 @@ mod tests {
             ]
         });
         assert_eq!(call_behind(calls).await, Ok(()));
+    }
+
+    /// The client never acknowledges the PING. With a small window, `h2` holds the response. The
+    /// last second is [`LINGER`].
+    #[tokio::test(start_paused = true)]
+    async fn a_stop_waits_for_a_silent_client_only_until_its_responses_are_sent() {
+        const WINDOW_UPDATE: u8 = 8;
+        const BODY: &[u8] = b"the whole response";
+        for (window, seconds) in [(100, 2), (1, 6)] {
+            let (mut near, far) = tokio::io::duplex(1 << 20);
+            let shutdown = Shutdown::default();
+            let stopping = shutdown.clone();
+            let server = tokio::spawn(async move {
+                let response = |_| async { Response::new(Full::new(Bytes::from_static(BODY))) };
+                let settings = Http2Settings::default();
+                run_http2(far, &settings, &stopping, &RemoteEnd::default(), response).await;
+                Instant::now()
+            });
+            let settings = frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, window]);
+            let call = frame(HEADERS, END_HEADERS | END_STREAM, 1, CALL);
+            let request = [PREFACE, &settings, &call].concat();
+            near.write_all(&request).await.unwrap();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let began = Instant::now();
+            shutdown.begin();
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            let update = frame(WINDOW_UPDATE, 0, 1, &100_u32.to_be_bytes());
+            // Fails if the connection has ended.
+            let _ = near.write_all(&update).await;
+            let ended = tokio::time::timeout(Duration::from_secs(60), server).await;
+            assert_eq!((ended.unwrap().unwrap() - began).as_secs(), seconds);
+            let mut output = Vec::new();
+            near.read_to_end(&mut output).await.unwrap();
+            let rest = &BODY[1..];
+            assert!(output.windows(rest.len()).any(|bytes| bytes == rest));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,10 +3,13 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::time::timeout;
 
+use super::request_body::DRAIN_TIME_MAX;
 use etcd_accounting::Connection;
 use etcd_platform::net::Stream;
 
@@ -41,6 +44,15 @@ impl AsyncRead for Socket {
         }
         Poll::Ready(Ok(()))
     }
+}
+
+/// Discards input after the last response, until it ends or pauses for `pause_max`. Input for a
+/// closed socket resets the connection, and the client may then lose the end of that response.
+pub(super) async fn linger(mut io: impl AsyncRead + Unpin, pause_max: Duration) {
+    let mut buffer = vec![0; 8 << 10];
+    let discard =
+        async { while let Ok(Ok(1..)) = timeout(pause_max, io.read(&mut buffer)).await {} };
+    let _ = timeout(DRAIN_TIME_MAX, discard).await;
 }
 
 /// The methods of `AsyncWrite` for a type that writes to one of its fields.

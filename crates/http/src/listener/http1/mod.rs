@@ -26,8 +26,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::connection::RemoteEnd;
 use super::rejections::log_http1_error;
-use super::request_body::{DRAIN_TIME_MAX, IncomingBody};
+use super::request_body::IncomingBody;
 use super::shutdown::Shutdown;
+use super::socket::linger;
 use crate::watch_buffers::{ConnectionBuffers, LimitedBody, is_watch};
 use etcd_accounting::competing_polls;
 use etcd_base::types::BoxError;
@@ -40,8 +41,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(300);
 const HEAD_BYTES_MAX: usize = (1 << 20) + 4096;
 /// Go has no limit, but hyper allocates room for this many with every request.
 const HEADERS_MAX: usize = 1024;
-/// After the last response, input is discarded until it pauses this long. Closing a socket with
-/// unread input resets the connection, and the client may then lose that response.
+/// After the last response, input is discarded until it pauses this long.
 const LINGER: Duration = Duration::from_millis(500);
 
 /// What happens to a connection between requests.
@@ -192,7 +192,7 @@ pub async fn run_http1<S, H, F, B>(
         session.await;
     } else if is_complete {
         tokio::select! {
-            _ = tokio::time::timeout(DRAIN_TIME_MAX, io.discard_input(LINGER)) => {}
+            () = linger(io, LINGER) => {}
             () = shutdown.stopping() => {}
         }
     }

@@ -5,10 +5,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// All clones are used by one task, so the lock is never contended and there is one waker.
 pub(super) struct SharedIo<S>(Arc<Mutex<ReadState<S>>>);
@@ -57,12 +56,6 @@ impl<S: AsyncRead + Unpin> SharedIo<S> {
         // hyper may be waiting for this byte.
         context.waker().wake_by_ref();
         Poll::Pending
-    }
-
-    /// Until the input ends, or pauses for that long.
-    pub(super) async fn discard_input(mut self, pause_max: Duration) {
-        let mut buffer = vec![0; 8 << 10];
-        while let Ok(Ok(1..)) = tokio::time::timeout(pause_max, self.read(&mut buffer)).await {}
     }
 }
 

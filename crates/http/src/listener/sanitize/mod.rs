@@ -8,6 +8,9 @@
 //! call. They are dropped while they are in proportion to the other frames; a flood still reaches
 //! `h2`.
 //!
+//! `h2` ends a graceful shutdown only when the client has acknowledged a PING, and has no timeout
+//! for that. [`ShutdownAck`] inserts the acknowledgement for a client that stays silent.
+//!
 //! Bytes are inspected in the reader's buffer. They are only copied if a header block arrives in
 //! pieces or has to change. After a framing error everything passes unchanged, and `h2` closes the
 //! connection.
@@ -19,6 +22,8 @@ mod tests;
 use std::borrow::Cow;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
@@ -36,6 +41,24 @@ const BLOCK_FRAMES_MAX: usize = 128;
 /// Empty DATA frames that are dropped for each header block or DATA frame with a payload.
 const EMPTY_FRAMES_PER_FRAME: u64 = 16;
 const PRIORITY_BYTES: usize = 5;
+/// A PING frame with the flag ACK, and with the fixed payload of `h2`'s graceful shutdown.
+const SHUTDOWN_ACK: &[u8] = b"\0\0\x08\x06\x01\0\0\0\0\x0b\x7b\xa2\xf0\x8b\x9b\xfe\x54";
+
+/// Acknowledges the PING of a graceful shutdown in the client's place. `h2` then accepts no more
+/// calls, and closes the connection once it has sent all responses.
+#[derive(Clone, Default)]
+pub(super) struct ShutdownAck(Arc<AtomicBool>);
+
+impl ShutdownAck {
+    /// Takes effect when the connection is next polled.
+    pub(super) fn insert(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
 
 /// The server's end of an HTTP/2 connection.
 pub(super) struct Sanitized<S> {
@@ -45,6 +68,7 @@ pub(super) struct Sanitized<S> {
     ready: Bytes,
     /// The beginning of a frame header or of a header block.
     incomplete: Vec<u8>,
+    pub(super) shutdown_ack: ShutdownAck,
 }
 
 impl<S> Sanitized<S> {
@@ -58,6 +82,7 @@ impl<S> Sanitized<S> {
             },
             ready: Bytes::new(),
             incomplete: Vec::new(),
+            shutdown_ack: ShutdownAck::default(),
         }
     }
 
@@ -99,6 +124,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for Sanitized<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
+        let is_between_frames = self.ready.is_empty() && self.scanner.opaque_bytes == 0;
+        if is_between_frames && self.shutdown_ack.take() {
+            self.ready = Bytes::from_static(SHUTDOWN_ACK);
+        }
         while self.ready.is_empty() {
             ready!(Pin::new(&mut self.io).poll_read(context, buffer))?;
             let arrived = &buffer.filled()[before..];
