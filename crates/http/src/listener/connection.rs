@@ -105,7 +105,7 @@ const EVICTION_IDLE_MIN: Duration = Duration::from_secs(10);
 /// After GOAWAY, a connection without calls waits this long for the client's acknowledgement. A
 /// client that has not read GOAWAY yet may send another call in that time.
 const GO_AWAY_IDLE_MAX: Duration = Duration::from_secs(1);
-/// As in grpc-go, a connection that has ended gracefully stays open until the client closes it, or
+/// A connection that has ended gracefully stays open until the client closes it, or its input
 /// pauses this long. A client that is still receiving sends WINDOW_UPDATE and PING frames.
 const LINGER: Duration = Duration::from_secs(1);
 /// Interval for checking whether a connection has become idle.
