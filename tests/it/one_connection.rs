@@ -190,7 +190,7 @@ async fn revision(member: &Member) -> i64 {
     response.header.expect("header").revision
 }
 
-/// A stopping member waits 7 s for clients that still send requests, but disconnects silent ones
+/// A stopping member waits 7 s for clients that still send requests, but stops serving silent ones
 /// after 1 s. A write between the two shows which applied. A stalled member can accept it once; one
 /// that waits for silent clients always does.
 #[tokio::test]
