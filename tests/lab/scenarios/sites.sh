@@ -147,6 +147,7 @@ scenario_drills() {
     quietly m2 'systemctl stop etcd; rm -r /var/lib/etcd/member; chown etcd: /wal; echo ETCD_WAL_DIR=/wal >>/etc/etcd/config/etcd.conf'
     follow m1 "cluster init"
     follow m1 "sites limit"
+    run m1 etcd cluster invite >"$work/guide.log" 2>&1
     follow m2 "sites join" "$(with_token)"
     assert_sample "sites join"
     quietly m1 'etcd cert issue web --prefix /web/'
