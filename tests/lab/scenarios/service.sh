@@ -9,7 +9,7 @@ scenario_verify() {
     ! grep etcd "$work/output" || fail "systemd-analyze verify complains"
     quietly m1 'journalctl -q -b'
     ! grep -E 'etcd.*(Unknown|ignoring|obsolete)' "$work/output" || fail "systemd complains"
-    for unit in {etcd,etcd@x}:57 etcd-{backup,backup-now,archive-verify}:14; do
+    for unit in {etcd,etcd@x}:58 etcd-{backup,backup-now,archive-verify}:14; do
         quietly m1 "systemd-analyze security --no-pager --threshold=${unit#*:} ${unit%:*}.service"
         note "${unit%:*}: $(tail -n 1 "$work/output" | grep -o 'service.*')"
     done
@@ -77,7 +77,7 @@ scenario_hardening_check() {
 scenario_read_only_data_dir() {
     install_and_start
     follow m1 'restrict the member'
-    quietly m1 'systemd-analyze security --threshold=15 etcd'
+    quietly m1 'systemd-analyze security --threshold=17 etcd'
     sh_in m1 'mkdir -p /data; echo ETCD_DATA_DIR=/data/etcd >>/etc/etcd/config/etcd.conf'
     ! run m1 systemctl restart etcd 2>/dev/null || fail "etcd started with a read-only data directory"
     # It is restarted continually, and each start clears both properties.

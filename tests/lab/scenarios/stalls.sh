@@ -98,7 +98,8 @@ scenario_start_timeout() {
     [[ $took -gt 35000 ]] || fail "the start was not slow enough to show anything"
     [[ $extensions -ge 4 ]] || fail "only $extensions extensions"
     assert_eq "$(property NRestarts)" 0 "restarts"
-    assert_value a 1
+    # The reads of this request are delayed as well.
+    assert_eq "$(run m1 etcdctl --command-timeout=60s get a --print-value-only 2>&1)" 1 "value of a"
 
     # SIGTERM in the middle of the replay.
     sh_in m1 'systemctl stop etcd; systemctl start --no-block etcd'
