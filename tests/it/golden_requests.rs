@@ -7,7 +7,8 @@
 //!
 //! The times in a recording are those of the machine that made it, so a replay does not take them
 //! as limits: it waits for expected messages, repeats reads of asynchronous results, and renews
-//! short leases until the scenario lets them expire.
+//! short leases until the scenario lets them expire. A step with `after_next_entry` begins when the
+//! member has applied an entry of its own, so the next steps have a whole period of its timer.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -195,6 +196,9 @@ impl Runner {
             // The scenario waits for time to pass, and with it for leases to expire.
             self.short_leases.clear();
         }
+        if step.contains_key("after_next_entry") {
+            self.wait_for_next_entry().await;
+        }
         self.renew_short_leases().await;
         let mut outcome = Outcome::default();
         if let Some(milliseconds) = number(step, "sleep_ms") {
@@ -215,6 +219,21 @@ impl Runner {
             self.short_leases.push(json!(id));
         }
         outcome
+    }
+
+    async fn wait_for_next_entry(&mut self) {
+        let (before, deadline) = (self.applied_index().await, Instant::now() + TIMEOUT);
+        while self.applied_index().await == before {
+            assert!(Instant::now() < deadline, "no entry follows {before}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    async fn applied_index(&mut self) -> Value {
+        let step = Map::from_iter([("rpc".to_owned(), json!("Maintenance/Status"))]);
+        let mut outcome = Outcome::default();
+        self.call_step(&step, &mut outcome).await;
+        outcome.response.expect("status")["raftAppliedIndex"].take()
     }
 
     /// One at a time, because `LeaseLeases` sorts by expiry.
