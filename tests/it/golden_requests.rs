@@ -8,7 +8,7 @@
 //! The times in a recording are those of the machine that made it, so a replay does not take them
 //! as limits: it waits for expected messages, repeats reads of asynchronous results, and renews
 //! short leases until the scenario lets them expire. A step with `after_next_entry` begins when the
-//! member has applied an entry of its own, so the next steps have a whole period of its timer.
+//! member has applied an entry of its own, so the next steps have most of its timer's period.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -64,16 +64,6 @@ struct Runner {
 }
 
 fn replay(name: &str) {
-    // As in etcd, a timer lowers the cluster version after a downgrade is enabled. It may fire
-    // between two steps, but not every time.
-    let retries = if name == "errors/03-maintenance" {
-        2
-    } else {
-        0
-    };
-    if (0..retries).any(|_| differences(name).is_empty()) {
-        return;
-    }
     let wrong = differences(name);
     assert!(wrong.is_empty(), "{name}:\n{}", wrong.join("\n"));
 }
@@ -236,13 +226,18 @@ impl Runner {
         outcome.response.expect("status")["raftAppliedIndex"].take()
     }
 
-    /// One at a time, because `LeaseLeases` sorts by expiry.
+    /// On one stream, because `LeaseLeases` sorts by expiry.
     async fn renew_short_leases(&self) {
+        if self.short_leases.is_empty() {
+            return;
+        }
+        let mut stream = self.open(&Map::new(), "Lease/LeaseKeepAlive");
+        let requests = stream.requests.take().expect("open");
         for id in &self.short_leases {
-            let mut stream = self.open(&Map::new(), "Lease/LeaseKeepAlive");
             let request = rpc::build(stream.method.input(), &json!({ "ID": id }));
-            let requests = stream.requests.take().expect("open");
             requests.send(request).await.expect("keep-alive");
+        }
+        for id in &self.short_leases {
             let response = tokio::time::timeout(TIMEOUT, stream.responses.recv()).await;
             assert!(matches!(response, Ok(Some(Received::Message(_)))), "{id}");
         }
