@@ -144,10 +144,14 @@ fn a_physical_compaction_waits_for_all_endpoints() {
         assert!(stored, "{text}");
     }
     let compacted = etcdctl(&members, &["compaction", "--physical", "21"]);
+    let returned = jiff::Timestamp::now();
     assert_eq!(compacted, (true, "compacted revision 21\n".to_owned()));
     for member in &members {
-        let log = member.log();
-        assert!(log.contains("finished scheduled compaction"), "{log}");
+        // The log is written asynchronously.
+        let line = member.wait_for_line("finished scheduled compaction");
+        let fields: serde_json::Value = serde_json::from_str(&line).expect("JSON");
+        let finished: jiff::Timestamp = fields["ts"].as_str().expect("ts").parse().expect("time");
+        assert!(finished <= returned, "returned at {returned}: {line}");
     }
 }
 

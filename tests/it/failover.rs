@@ -1,6 +1,7 @@
 //! Death notices and leader priority, with real processes.
 
 use std::io::Write;
+use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -121,7 +122,13 @@ fn unresponsive_peers_are_logged_with_upstream_messages() {
     };
     let _silent: Vec<_> = members.into_iter().map(silence).collect();
     let read = "POST /v3/kv/range HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
-    http::exchange(&survivor.endpoint, read);
+    // A read whose timeout falls into a pause of the process fails without a line in the log.
+    let _readers = [(); 5].map(|()| {
+        let mut reader = TcpStream::connect(&survivor.endpoint).expect("connect");
+        reader.write_all(read.as_bytes()).expect("request");
+        std::thread::sleep(Duration::from_millis(500));
+        reader
+    });
     for text in [
         "waiting for ReadIndex response took too long",
         "local node might have slow network",
