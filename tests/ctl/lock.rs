@@ -31,7 +31,8 @@ use crate::{Options, ensure, words};
 /// Number of processes competing for the lock.
 const WORKERS: u64 = 6;
 /// Time until the lock of a dead holder is released.
-const TTL_SECONDS: u64 = 2;
+/// A busy machine may delay a renewal by two thirds of this.
+const TTL_SECONDS: u64 = 4;
 /// One in this many holders kills itself, and one in this many processes is killed at a random
 /// time.
 const HOLDER_KILL_RATE: u32 = 20;

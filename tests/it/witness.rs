@@ -38,11 +38,8 @@ impl Pair {
             "--witness-credentials-file={}",
             credentials.path().display()
         );
-        let flags = [
-            &[&*file, "--heartbeat-interval=50", "--election-timeout=500"],
-            flags,
-        ]
-        .concat();
+        // A leader engages the witness if the follower stalls for half of the election timeout.
+        let flags = [&[&*file, "--election-timeout=3000"], flags].concat();
         let members = Member::cluster(2, &flags);
         Self {
             members,
@@ -444,7 +441,8 @@ fn the_data_and_the_witness_of_d6e76ab_are_continued() {
 #[test]
 fn a_failover_works_with_each_providers_minimal_policy_and_slow_writes() {
     Store::each("witness", |store| {
-        let mut pair = Pair::beside(store, &[]);
+        let flags = ["--heartbeat-interval=50", "--election-timeout=500"];
+        let mut pair = Pair::beside(store, &flags);
         assert_eq!(pair.add(0), "");
         for _ in 0..3 {
             let (leader, follower) = pair.await_redundancy();

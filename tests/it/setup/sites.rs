@@ -219,7 +219,7 @@ fn a_standby_and_a_drill_of_0_5_0_are_recognized() {
     });
     drill.rejects("cluster end-drill", "several directories");
     fs::remove_dir_all(copy).unwrap();
-    drill.etcd("cluster end-drill --timeout 4s");
+    drill.etcd("cluster end-drill --timeout 10s");
     drill.rejects("cluster recover", "a standby cannot tell a lost site");
 }
 

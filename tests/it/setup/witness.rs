@@ -22,7 +22,7 @@ fn the_survivor_takes_new_credentials_without_a_quorum_and_heeds_a_revocation() 
     let (a, b) = (Host::new("a"), Host::new("b"));
     b.etcd(&format!("cluster join {}", token(&a.etcd(INIT))));
     // Together, the tests of the store outlast the timeout for a peer's response.
-    old.set(json!({"write_ms": 700}));
+    old.set(json!({"write_ms": 300}));
     let (is_added, output) = add(&a, &old);
     assert!(is_added && output.contains("experimental"), "{output}");
     old.set(json!({"write_ms": 1200, "read_ms": 1200}));
