@@ -156,13 +156,6 @@ fn archiver_with(
 }
 
 fn stop(mut archiver: Child) {
-    // Until the program has installed its handler, the signal would kill it.
-    until("a handler for SIGTERM", || {
-        let status = fs::read_to_string(format!("/proc/{}/status", archiver.id())).expect("status");
-        let caught = status.lines().find_map(|it| it.strip_prefix("SigCgt:\t"));
-        let caught = u64::from_str_radix(caught.expect("mask"), 16).expect("mask");
-        caught & (1 << (Signal::SIGTERM as u32 - 1)) != 0 || status.contains("(zombie)")
-    });
     kill(Pid::from_raw(archiver.id() as i32), Signal::SIGTERM).expect("signal");
     assert!(archiver.wait().expect("wait").success());
 }

@@ -53,6 +53,14 @@ impl ObjectStore {
     }
 }
 
+/// Until a program has installed its handler, the signal kills it.
+fn catches_sigterm(pid: u32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("status");
+    let caught = status.lines().find_map(|it| it.strip_prefix("SigCgt:\t"));
+    let caught = u64::from_str_radix(caught.expect("mask"), 16).expect("mask");
+    caught & (1 << (libc::SIGTERM - 1)) != 0
+}
+
 #[test]
 fn a_bucket_behaves_like_a_directory() {
     let program = std::env::var("MINIO").unwrap_or_default();
@@ -103,6 +111,7 @@ fn a_bucket_behaves_like_a_directory() {
         // Each resumes where the one before stopped, and saves what has arrived before it ends.
         until("the change", || {
             let running = archiver(&variables, &endpoints, place, &scratch);
+            until("a handler", || catches_sigterm(running.id()));
             std::thread::sleep(Duration::from_millis(500));
             stop(running);
             changes().lines().count() == count
