@@ -32,6 +32,10 @@ const KEYS: usize = 20;
 const WRITES: usize = 150;
 /// Moments that are restored; `MOMENTS` sets another number.
 const MOMENTS: usize = 3;
+/// The archive trusts the timestamp of a change that commits faster than this.
+const SLOW_COMMIT_MILLISECONDS: i64 = 250;
+/// A restore to a time may lack uncertain changes that were made this shortly before it.
+const TOLERANCE_MILLISECONDS: i64 = 1000;
 
 /// An acknowledged change.
 #[derive(Clone, Debug)]
@@ -373,7 +377,17 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
         let time = Timestamp::from_millisecond(change.done).expect("time");
         let expected = model(&changes[..at]);
         let found = restored(&[], &archive, &[&format!("--at={time}")]).expect("restored");
-        assert_eq!(found, expected, "at {time}, after {change:?}");
+        // The timestamp of a change that commits slowly is implausible. Its interval may then end
+        // after the target, and the restore stops before it.
+        let is_uncertain = |it: &Change| {
+            it.done - it.begun >= SLOW_COMMIT_MILLISECONDS
+                && change.done - it.done <= TOLERANCE_MILLISECONDS
+        };
+        let mut ends = (0..at).filter(|end| is_uncertain(&changes[*end]));
+        if !ends.any(|end| found == model(&changes[..end])) {
+            let recent = &changes[at.saturating_sub(5)..at];
+            assert_eq!(found, expected, "at {time}, after {recent:?}");
+        }
         let found = restored(&[], &archive, &[&format!("--revision={}", change.revision)]);
         assert_eq!(found.expect("restored"), expected, "after {change:?}");
     }
