@@ -30,8 +30,8 @@ use crate::{Options, ensure, words};
 
 /// Number of processes competing for the lock.
 const WORKERS: u64 = 6;
-/// Time until the lock of a dead holder is released.
-/// A busy machine may delay a renewal by two thirds of this.
+/// Time until the lock of a dead holder is released. A living holder loses the lock if a busy
+/// machine delays a renewal by two thirds of this time.
 const TTL_SECONDS: u64 = 4;
 /// One in this many holders kills itself, and one in this many processes is killed at a random
 /// time.

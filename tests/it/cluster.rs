@@ -28,9 +28,9 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(election_timeout: &str) -> Self {
+    fn start(election_timeout_ms: u32) -> Self {
         let flags = [
-            &format!("--election-timeout={election_timeout}"),
+            &format!("--election-timeout={election_timeout_ms}"),
             "--feature-gates=CompactHashCheck=true",
             "--compact-hash-check-time=500ms",
             // Otherwise only members that ran for 5 s may be removed.
@@ -120,7 +120,7 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
 #[test]
 fn three_members_are_one_cluster() {
     // So long that a busy machine causes no election.
-    let mut cluster = Cluster::start("4000");
+    let mut cluster = Cluster::start(4000);
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     runtime.block_on(async {
         every_member_takes_writes_and_sees_those_of_the_others(&cluster).await;
@@ -275,7 +275,7 @@ async fn a_leader_that_is_killed_is_replaced(cluster: &mut Cluster) {
 #[test]
 fn a_leader_that_hangs_can_be_removed_through_any_member() {
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
-    let mut attempts = (0..5).map(|_| Cluster::start("1000"));
+    let mut attempts = (0..5).map(|_| Cluster::start(1000));
     let is_prompt = attempts.any(|cluster| runtime.block_on(remove_frozen_leader(&cluster)));
     assert!(is_prompt, "every removal ran into the request timeout");
 }

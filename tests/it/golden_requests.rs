@@ -63,13 +63,8 @@ struct Runner {
     short_leases: Vec<Value>,
 }
 
-fn replay(name: &str) {
-    let wrong = differences(name);
-    assert!(wrong.is_empty(), "{name}:\n{}", wrong.join("\n"));
-}
-
 /// Replays `tests/golden/<name>.jsonl` and compares every step.
-fn differences(name: &str) -> Vec<String> {
+fn replay(name: &str) {
     let path = format!("{}/tests/golden/{name}.jsonl", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).expect("recording");
     let steps: Vec<Map<String, Value>> = text
@@ -127,8 +122,8 @@ fn differences(name: &str) -> Vec<String> {
             }
         }
         assert!(compared > 0, "{name} has no steps");
-        wrong
-    })
+        assert!(wrong.is_empty(), "{name}:\n{}", wrong.join("\n"));
+    });
 }
 
 /// Whether an unexpected outcome may only mean that the member is not that far yet. Such steps
