@@ -114,14 +114,14 @@ pub struct Caller {
 impl Caller {
     pub async fn run(run: Arc<Run>, user: &'static str, seed: u64) {
         let mut this = Self {
-            connection: Connection::to(&run.address),
+            connection: Connection::to_proxy(&run),
             random: StdRng::seed_from_u64(seed),
             run,
             user,
         };
         while !this.run.now().is_stopping {
             match this.random.random_range(0..40) {
-                0 => this.connection = Connection::to(&this.run.address),
+                0 => this.connection = Connection::to_proxy(&this.run),
                 1..3 => this.lease().await,
                 3..8 => this.delete().await,
                 8..20 => this.read().await,
@@ -378,8 +378,7 @@ impl Watcher {
     }
 
     async fn open(run: &Arc<Run>, user: &'static str, seed: u64) -> Result<Self, Status> {
-        let (mut connection, mut random) =
-            (Connection::to(&run.address), StdRng::seed_from_u64(seed));
+        let (mut connection, mut random) = (Connection::to_proxy(run), StdRng::seed_from_u64(seed));
         let opened = run.now();
         if opened.has_users && random.random_ratio(9, 10) {
             connection.log_in(user).await?;

@@ -1,5 +1,7 @@
 //! A gRPC client without retries, so that every response of the proxy is seen.
 
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_base::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
@@ -11,6 +13,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use super::clients::Run;
+use super::history::Phase;
+
 /// Timeout for anything that has to happen, on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -18,6 +23,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Connection {
     channel: Channel,
     pub token: Option<String>,
+    /// The run whose proxy this connection leads to.
+    run: Option<Arc<Run>>,
 }
 
 impl Connection {
@@ -27,6 +34,29 @@ impl Connection {
             // A small window, so that a client that does not read is noticed early.
             channel: endpoint.initial_stream_window_size(64 << 10).connect_lazy(),
             token: None,
+            run: None,
+        }
+    }
+
+    pub fn to_proxy(run: &Arc<Run>) -> Self {
+        Self {
+            run: Some(run.clone()),
+            ..Self::to(&run.address)
+        }
+    }
+
+    /// Waits for at most [`TIMEOUT`]. A period that overlaps a restore does not count, because no
+    /// member runs during a restore, and the proxy holds calls until one is back.
+    async fn with_timeout<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        let mut future = pin!(future);
+        let phase = || self.run.as_ref().map(|run| run.now().phase);
+        loop {
+            let before = phase();
+            let result = tokio::time::timeout(TIMEOUT, &mut future).await;
+            let overlaps_restore = before == Some(Phase::Restoring) || before != phase();
+            if result.is_ok() || !overlaps_restore {
+                return result.ok();
+            }
         }
     }
 
@@ -49,9 +79,9 @@ impl Connection {
     ) -> Result<R, Status> {
         let (requests, mut responses) = self.stream(method, request).await?;
         drop(requests);
-        let response = tokio::time::timeout(TIMEOUT, responses.message()).await;
+        let response = self.with_timeout(responses.message()).await;
         let response =
-            response.map_err(|_| Status::aborted(format!("no response to {method}")))??;
+            response.ok_or_else(|| Status::aborted(format!("no response to {method}")))??;
         response.ok_or_else(|| Status::unavailable("no message"))
     }
 
@@ -73,15 +103,12 @@ impl Connection {
         let ready = grpc.ready().await;
         ready.map_err(|error| Status::unavailable(error.to_string()))?;
         let path = format!("/etcdserverpb.{method}").parse().unwrap();
-        let opened = tokio::time::timeout(
-            TIMEOUT,
-            grpc.streaming(request, path, ProstCodec::default()),
-        )
-        .await;
+        let opening = grpc.streaming(request, path, ProstCodec::default());
+        let opened = self.with_timeout(opening).await;
         Ok((
             sender,
             opened
-                .map_err(|_| Status::aborted(format!("no headers for {method}")))??
+                .ok_or_else(|| Status::aborted(format!("no headers for {method}")))??
                 .into_inner(),
         ))
     }
