@@ -197,7 +197,8 @@ impl Caller {
         let time_limit = if self.random.random_ratio(1, 15) {
             Duration::from_millis(self.random.random_range(0..3))
         } else {
-            3 * TIMEOUT
+            // The connection's timeout reports a hang, which this one would hide.
+            Duration::MAX
         };
         let before = self.run.now();
         let writing = async {

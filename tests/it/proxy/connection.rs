@@ -45,8 +45,8 @@ impl Connection {
         }
     }
 
-    /// Waits for at most [`TIMEOUT`]. A period that overlaps a restore does not count, because no
-    /// member runs during a restore, and the proxy holds calls until one is back.
+    /// Returns `None` after [`TIMEOUT`]. The timeout starts again if it overlapped a restore,
+    /// because no member runs during a restore, and the proxy holds calls until one is back.
     async fn with_timeout<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         let mut future = pin!(future);
         let phase = || self.run.as_ref().map(|run| run.now().phase);
