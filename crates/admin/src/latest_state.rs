@@ -99,8 +99,12 @@ pub async fn reachable_members(defaults: &[(String, String)]) -> Vec<MemberRevis
     join_all(queries).await.into_iter().flatten().collect()
 }
 
-async fn query(endpoint: &str, variables: &[(String, String)]) -> Result<MemberRevision, BoxError> {
-    let text = |name| variable(name, variables).unwrap_or_default();
+/// Connects to one member. `setting` returns the value of an `ETCDCTL_*` variable.
+pub async fn connect(
+    endpoint: &str,
+    setting: &dyn Fn(&str) -> Option<String>,
+) -> Result<Client, BoxError> {
+    let text = |name| setting(name).unwrap_or_default();
     let tls = TlsOptions {
         cacert: text("ETCDCTL_CACERT"),
         cert: text("ETCDCTL_CERT"),
@@ -132,7 +136,12 @@ async fn query(endpoint: &str, variables: &[(String, String)]) -> Result<MemberR
         }),
         logger: Logger::silent(),
     });
-    let (client, deadline) = (client.await?, Some(Instant::now() + MEMBER_TIMEOUT));
+    Ok(client.await?)
+}
+
+async fn query(endpoint: &str, variables: &[(String, String)]) -> Result<MemberRevision, BoxError> {
+    let client = connect(endpoint, &|name| variable(name, variables)).await?;
+    let deadline = Some(Instant::now() + MEMBER_TIMEOUT);
     let header = client.status(StatusRequest {}, deadline).await?.header;
     let header = header.ok_or("the response has no header")?;
     // No entry is stored.

@@ -4,6 +4,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use super::archive_keys::variable;
+use super::backup_details::WAL_VARIABLE;
 use etcd_base::disk::{DiskCapacity, capacity, unreserved_capacity};
 use etcd_config::{ServiceConfig, host_root};
 
@@ -13,6 +15,10 @@ const SAME_POOL_BYTES_MAX: u64 = 16 << 20;
 /// The directories of the data and the WAL, or the closest that this user can see. `None`: they are
 /// unknown.
 static DIRECTORIES: LazyLock<Option<[PathBuf; 2]>> = LazyLock::new(|| {
+    // An upstream member's data may be anywhere, whatever etcd.service says.
+    if variable(WAL_VARIABLE, &[]).is_some() {
+        return None;
+    }
     let member = ServiceConfig::read(&host_root(), None).ok()?.config.member;
     let visible = |path: PathBuf| {
         let is_missing = matches!(path.try_exists(), Ok(false));

@@ -1,4 +1,5 @@
-//! Archives: snapshots and the log after them, for point-in-time recovery (ADR 27, 32, 45, 53).
+//! Archives: snapshots and the log after them, for point-in-time recovery (ADR 27, 32, 45, 53,
+//! 65).
 //!
 //! ```text
 //!   member ──► archiver ──► storage: a directory or a bucket, with a subdirectory for each timeline
@@ -26,6 +27,7 @@ mod encryption;
 mod fork;
 mod headroom;
 mod key_id;
+mod known_revision;
 mod local_file;
 mod log_file;
 mod name;
@@ -48,6 +50,7 @@ mod verification;
 
 pub use archiver::{
     Archiver, ArchiverEvent, Downloaded, Entries, Environment, FollowError, Source, Spool,
+    UpstreamMember, check_wal,
 };
 pub use catalog::Catalog;
 pub use clock::{TimeBounds, at_millisecond, local};

@@ -11,6 +11,7 @@ use prost::Message;
 
 use super::clock::{Observed, TimeBounds};
 use super::encryption::Encryption;
+use super::known_revision::{KnownRevision, LogFileRevisions};
 use super::name::LogName;
 use super::position::{Digest, DigestKey, LogPosition, is_anchor};
 use super::storage::{Storage, StorageError};
@@ -48,14 +49,20 @@ impl ArchivedEntry {
         stamp(self.request.as_ref())
     }
 
+    /// Whether this release cannot replay it.
+    pub(super) fn is_unknown(&self) -> bool {
+        self.request.is_none() && Request::is_unknown(&self.entry)
+    }
+
     /// Whether it may change what a restore keeps. The time of other entries does not matter.
     pub fn is_change(&self) -> bool {
-        self.request.as_ref().is_some_and(|request| {
-            !matches!(
-                request.command,
-                Command::ClusterMemberAttrSet(_) | Command::Authenticate(_) | Command::Range(_)
-            )
-        })
+        match self.request.as_ref().map(|request| &request.command) {
+            Some(
+                Command::ClusterMemberAttrSet(_) | Command::Authenticate(_) | Command::Range(_),
+            ) => false,
+            Some(_) => true,
+            None => self.is_unknown(),
+        }
     }
 }
 
@@ -104,9 +111,17 @@ impl FileError {
 }
 
 /// The content of an unencrypted file.
+#[cfg(any(test, feature = "test-support"))]
 pub fn pack(file: &LogFile) -> std::io::Result<Bytes> {
+    pack_with(file, &[])
+}
+
+fn pack_with(file: &LogFile, revisions: &[KnownRevision]) -> std::io::Result<Bytes> {
+    let revisions = revisions.to_vec();
     let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
+    // Two encoded messages in a row are one, with the fields of both.
     packed.write_all(&file.encode_to_vec())?;
+    packed.write_all(&LogFileRevisions { revisions }.encode_to_vec())?;
     Ok(packed.finish()?.into())
 }
 
@@ -114,9 +129,10 @@ pub fn pack(file: &LogFile) -> std::io::Result<Bytes> {
 pub(super) fn seal(
     name: LogName,
     file: &LogFile,
+    revisions: &[KnownRevision],
     encryption: Option<&Encryption>,
 ) -> std::io::Result<(LogName, Bytes)> {
-    let mut content = pack(file)?;
+    let mut content = pack_with(file, revisions)?;
     if let Some(encryption) = encryption {
         content = encryption.encrypt(&content[..], Vec::new())?.into();
     }
@@ -134,6 +150,8 @@ pub struct DecodedLog {
     pub hashes: Vec<KnownHash>,
     /// No change before then comes after its last entry; milliseconds since 1970.
     pub covered: i64,
+    /// Empty unless the file was read from an upstream member's WAL.
+    pub(super) revisions: Vec<KnownRevision>,
     pub(super) digest_key: DigestKey,
     /// The digest of the entry before it, not keyed.
     previous: Digest,
@@ -153,7 +171,11 @@ impl DecodedLog {
         decoded.map_err(|why| FileError::Lost(format!("{name} {why}")))
     }
 
-    fn of(name: LogName, file: LogFile, floor: i64) -> Result<Self, String> {
+    fn of(
+        name: LogName,
+        (file, known): (LogFile, LogFileRevisions),
+        floor: i64,
+    ) -> Result<Self, String> {
         let previous = Digest(file.previous_digest);
         let named = name.proof.map_or(Digest(0), |proof| proof.previous);
         let digest_key = DigestKey::from_bytes(&file.digest_key, name.keys.is_some());
@@ -180,6 +202,7 @@ impl DecodedLog {
             name,
             entries,
             hashes: file.hashes,
+            revisions: known.revisions,
             covered,
             digest_key,
             previous,
@@ -240,7 +263,7 @@ fn last_anchor(entries: &[ArchivedEntry]) -> Option<usize> {
     entries.rposition(|archived| is_anchor(archived.request.as_ref()))
 }
 
-fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
+fn unpack(name: &LogName, content: &[u8]) -> Result<(LogFile, LogFileRevisions), String> {
     if content.is_empty() {
         return Err("is empty".to_owned());
     }
@@ -250,6 +273,7 @@ fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
         .read_to_end(&mut unpacked);
     read.map_err(|error| format!("is truncated or damaged ({error})"))?;
     let foreign = "is not a log file of this archive";
+    let known = LogFileRevisions::decode(&unpacked[..]).map_err(|_| foreign)?;
     let file = LogFile::decode(Bytes::from(unpacked)).map_err(|_| foreign)?;
     let entries: usize = file.batches.iter().map(|batch| batch.entries.len()).sum();
     let timeline = name.timeline;
@@ -258,7 +282,7 @@ fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
         && file.first_index == name.first_index
         && name.first_index + entries as u64 == name.last_index + 1;
     if is_named {
-        Ok(file)
+        Ok((file, known))
     } else {
         Err(MISMATCH.to_owned())
     }

@@ -16,6 +16,7 @@ use super::clock::{TOLERANCE_MILLISECONDS, TimeBounds, at_millisecond, local};
 use super::clock::{second_after, second_before};
 use super::compression::{DecompressionError, decompress_file, is_compressed};
 use super::encryption::{Decrypting, Keyring};
+use super::known_revision::RevisionCheck;
 use super::log_file::{ArchivedEntry, DecodedLog, FileError};
 use super::name::SnapshotName;
 use super::reader::{LogReadResult, read};
@@ -303,6 +304,7 @@ impl Archive {
                     is_unproved: false,
                 },
                 deferred: Vec::new(),
+                revisions: RevisionCheck::new(name.revision),
                 read_index: name.index,
                 covered: 0,
                 lost: None,
@@ -342,6 +344,7 @@ struct Replaying<'a, S> {
     /// Entries that change nothing. They are applied only before a change, so the result does not
     /// depend on how many follow it.
     deferred: Vec<ArchivedEntry>,
+    revisions: RevisionCheck,
     /// The last entry that was applied or deferred.
     read_index: u64,
     /// No change before then comes after it.
@@ -413,19 +416,35 @@ impl<S: Replayed> Replaying<'_, S> {
                 LogReadResult::End => return Ok(None),
             };
             self.lost = None;
+            self.revisions.add(log.revisions);
+            self.check_revision()?;
             for archived in log.entries {
                 if archived.is_change() && self.excludes(&archived) {
                     return Ok(Some(archived));
                 }
                 self.found.is_unproved |= log.name.proof.is_none();
                 self.apply(archived)?;
+                self.check_revision()?;
             }
             self.covered = self.covered.max(log.covered);
         }
     }
 
+    fn check_revision(&mut self) -> Result<(), RecoveryError> {
+        let (_, revision) = self.found.state.position();
+        let compared = self.revisions.compare(self.read_index, revision);
+        compared.map_err(RecoveryError::Failed)
+    }
+
     fn apply(&mut self, archived: ArchivedEntry) -> Result<(), RecoveryError> {
         self.read_index = archived.entry.index;
+        if archived.is_unknown() {
+            let (index, (_, revision)) = (self.read_index, self.found.state.position());
+            return Err(RecoveryError::Failed(format!(
+                "this release cannot replay entry {index}: use a newer release, restore the state before it with \
+                 --revision={revision}, or choose a target after the next snapshot"
+            )));
+        }
         let (is_change, time) = (archived.is_change(), archived.time);
         self.deferred.push(archived);
         if is_change {

@@ -67,6 +67,7 @@ impl Catalog {
             .retain(|timeline| wanted.selector.is_some() || !timeline.id.cluster_id.is_drill());
         self.require_one_cluster(&timelines)?;
         let mut candidates = candidates(&timelines, wanted.target);
+        drop_snapshot_only(&mut candidates, wanted.target);
         if candidates.is_empty() || wanted.accepts_earlier && !has_base(&candidates, wanted.target)
         {
             let earlier = last_before(&timelines, wanted.target);
@@ -202,6 +203,25 @@ fn candidates<'a>(timelines: &[&'a Timeline], target: Target) -> Vec<&'a Timelin
             all.iter().copied().filter(|it| !is_inherited(it)).collect()
         }
         Target::Index(index) => those(&|it| has_base(&[it], target) && index <= it.last_index()),
+    }
+}
+
+/// Nothing proves that a timeline with only snapshots is the same history as another. So that a host
+/// with an unusable WAL does not make every target ambiguous, its timeline remains only if it comes
+/// closest.
+fn drop_snapshot_only(candidates: &mut Vec<&Timeline>, target: Target) {
+    let closest = candidates.iter().copied().max_by_key(|it| {
+        let has_log = !it.is_snapshot_only();
+        let mut snapshots = it.snapshots.iter();
+        let base = snapshots.rfind(|snapshot| target.is_after(snapshot));
+        match target {
+            Target::Latest => (base.is_some(), it.followed_until(), has_log),
+            _ => (has_log && base.is_some(), base.map(|it| it.time), has_log),
+        }
+    });
+    match closest {
+        Some(closest) if closest.is_snapshot_only() => *candidates = vec![closest],
+        _ => candidates.retain(|it| !it.is_snapshot_only()),
     }
 }
 

@@ -122,6 +122,12 @@ impl Timeline {
         self.logs.iter().chain(unusable)
     }
 
+    /// Whether its archiver has never read an entry, as when an upstream member's WAL is unusable.
+    pub(super) fn is_snapshot_only(&self) -> bool {
+        let is_bare = |log: &LogName| log.is_idle() && log.proof.is_some_and(|it| it.anchor == 0);
+        !self.logs.is_empty() && self.logs.iter().all(is_bare)
+    }
+
     pub(super) fn is_encrypted(&self) -> bool {
         self.logs.iter().any(|log| log.keys.is_some())
     }

@@ -1,5 +1,5 @@
 //! Restores the latest state of an archive, and compares it with the cluster hashes recorded with
-//! the snapshots.
+//! the snapshots, or with the revisions recorded from an upstream member.
 
 use std::path::Path;
 
@@ -7,6 +7,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
 use super::key_id::KeySet;
+use super::known_revision::{KnownRevision, RevisionCheck};
 use super::log_file::DecodedLog;
 use super::name::SnapshotName;
 use super::reader::{LogReadResult, read};
@@ -25,7 +26,8 @@ pub struct Verified {
     pub revision: i64,
     /// Until when the cluster had it.
     pub time: Timestamp,
-    /// How many hashes were compared; never 0.
+    /// How many hashes were compared. It is 0 only for an upstream member, whose revisions and
+    /// snapshots were compared instead.
     pub hashes: usize,
     /// The keys of the latest snapshot.
     pub keys: Option<KeySet>,
@@ -141,7 +143,11 @@ async fn verify_timeline(
         }
     };
     check_latest(&replay)?;
-    let mut unknown = hashes_beside_path(archive, timeline, first).await?;
+    let (mut unknown, known) = checks_beside_path(archive, timeline, first).await?;
+    let (mut has_revisions, mut revisions) =
+        (!known.is_empty(), RevisionCheck::new(first.revision));
+    revisions.add(known);
+    revisions.compare(first.index, first.revision)?;
     let mut hashes = compare(&replay, &mut unknown)?;
     let pieces = read(archive.storage.clone(), timeline.clone(), first)?;
     loop {
@@ -151,11 +157,16 @@ async fn verify_timeline(
             LogReadResult::End => break,
         };
         unknown.extend(log.hashes);
+        has_revisions |= !log.revisions.is_empty();
+        revisions.add(log.revisions);
+        let (index, revision) = replay.position();
+        revisions.compare(index, revision)?;
         hashes += compare(&replay, &mut unknown)?;
         for archived in log.entries {
             replay.advance(archived)?;
             hashes += compare(&replay, &mut unknown)?;
             let (index, revision) = replay.position();
+            revisions.compare(index, revision)?;
             if let Some(other) = snapshots
                 .iter()
                 .find(|it| it.index == index && it.revision != revision)
@@ -172,7 +183,7 @@ async fn verify_timeline(
     if index < window.last_index {
         return Err(missing(index));
     }
-    if hashes == 0 {
+    if hashes == 0 && !has_revisions {
         return Err(format!(
             "revision {revision} was restored, but the archive has no cluster hash to compare it with. The archiver records one \
              with each snapshot: reload it, and verify again"
@@ -193,13 +204,13 @@ fn missing(after: u64) -> BoxError {
     format!("entry {} is missing, but there are later ones", after + 1).into()
 }
 
-/// Reads the files after a snapshot that a restore does not need: those of idle times and of other
-/// archivers, which may still have used other keys.
-async fn hashes_beside_path(
+/// Reads the hashes and revisions in the files after a snapshot that a restore does not need: those
+/// of idle times and of other archivers, which may still have used other keys.
+async fn checks_beside_path(
     archive: &Archive,
     timeline: &Timeline,
     after: &SnapshotName,
-) -> Result<Vec<KnownHash>, BoxError> {
+) -> Result<(Vec<KnownHash>, Vec<KnownRevision>), BoxError> {
     let path = timeline.path_after(after.index);
     let logs = timeline.logs.iter().filter(|log| {
         let is_later = log.last_index > after.index;
@@ -208,8 +219,13 @@ async fn hashes_beside_path(
     });
     let fetched =
         futures_util::stream::iter(logs).map(|log| DecodedLog::fetch(&*archive.storage, *log));
-    let hashes = fetched.buffered(REQUESTS_MAX).map_ok(|log| log.hashes);
-    Ok(hashes.try_concat().await?)
+    let mut fetched = fetched.buffered(REQUESTS_MAX);
+    let (mut hashes, mut revisions) = (Vec::new(), Vec::new());
+    while let Some(log) = fetched.try_next().await? {
+        hashes.extend(log.hashes);
+        revisions.extend(log.revisions);
+    }
+    Ok((hashes, revisions))
 }
 
 /// Compares the state with the hashes for which it has come far enough, and removes these. Returns

@@ -1,9 +1,9 @@
-//! The command lines of `etcd cluster` and `etcd cert`.
+//! The command lines of `etcd cluster`, `etcd cert` and `etcd archiver`.
 //!
 //! clap waives a `requires` if the required flag conflicts with another that is given. So a flag
 //! must repeat the conflicts of those that it requires; a test checks that.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -27,6 +27,13 @@ pub(super) enum Command {
         common: Common,
         #[command(subcommand)]
         command: CertCommand,
+    },
+    /// Archive an upstream etcd member continuously, without changing it (experimental)
+    Archiver {
+        #[command(flatten)]
+        common: Common,
+        #[command(subcommand)]
+        command: ArchiverCommand,
     },
     /// For the scripts of the packages
     #[command(hide = true)]
@@ -54,7 +61,7 @@ impl Command {
                 command,
                 Status { .. } | OkToStop | Repair(_) | Leave { force: true }
             ),
-            Self::Package { .. } => false,
+            Self::Archiver { .. } | Self::Package { .. } => false,
             Self::Cert { command, .. } => {
                 !matches!(command, CertCommand::List | CertCommand::Agent)
             }
@@ -111,6 +118,60 @@ pub(super) enum PackageCommand {
     },
     /// Print those of the units that the package may stop or restart
     Owned { units: Vec<String> },
+}
+
+#[derive(Subcommand)]
+pub(super) enum ArchiverCommand {
+    /// Start etcd-archiver.service for the member on this host, and verify its first snapshot.
+    /// Repeat it to change the settings
+    Setup(Box<ArchiverSetup>),
+    /// Stop and disable etcd-archiver.service. The archive and its keys remain
+    Remove,
+}
+
+#[derive(Args)]
+pub(super) struct ArchiverSetup {
+    /// A directory or an s3://, gs:// or az:// URL; credentials are taken from the environment
+    #[arg(long, value_name = "LOCATION")]
+    pub(super) backup_to: String,
+    /// Encrypt the archive, with this public age key as a recovery key; can be repeated
+    #[arg(long, value_name = "KEY")]
+    pub(super) backup_recipient: Vec<String>,
+    /// Serve the archiver's /metrics at a port or ADDRESS:PORT, in plaintext
+    #[arg(long, value_name = "ADDRESS", value_parser = etcd_ctl::metrics_address)]
+    pub(super) metrics: Option<SocketAddr>,
+    #[command(flatten)]
+    pub(super) member: MemberLayout,
+}
+
+/// Where an upstream member is configured, and what overrides that.
+#[derive(Args)]
+pub(super) struct MemberLayout {
+    /// The member's static pod [default: /etc/kubernetes/manifests/etcd.yaml, if it exists]
+    #[arg(long, value_name = "FILE")]
+    pub(super) manifest: Option<PathBuf>,
+    /// The member's unit [default: etcd.service]
+    #[arg(long, value_name = "NAME", conflicts_with = "manifest")]
+    pub(super) unit: Option<String>,
+    /// The member's data directory on this host. Together with --endpoint, no manifest or unit is
+    /// read
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(super) data_dir: Option<PathBuf>,
+    /// Its WAL directory instead, if that is not in the data directory
+    #[arg(long, value_name = "DIRECTORY", conflicts_with = "data_dir")]
+    pub(super) wal_dir: Option<PathBuf>,
+    /// A client URL of that member
+    #[arg(long, value_name = "URL")]
+    pub(super) endpoint: Option<String>,
+    /// Certificate of the CA that has signed the member's certificate
+    #[arg(long, value_name = "FILE")]
+    pub(super) cacert: Option<PathBuf>,
+    /// Client certificate for the archiver
+    #[arg(long, value_name = "FILE", requires = "key")]
+    pub(super) cert: Option<PathBuf>,
+    /// Its private key
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub(super) key: Option<PathBuf>,
 }
 
 #[derive(Subcommand)]

@@ -1,5 +1,5 @@
 //! `etcd cluster …` and `etcd cert …`: set up, change and recover a cluster from the hosts of its
-//! members (ADR 34).
+//! members (ADR 34). `etcd archiver …` sets up backups of an upstream member (ADR 65).
 //!
 //! The commands write `ETCD_*` lines and PEM files, and call `systemctl`. Each `etcd cluster`
 //! command builds a [`plan::Plan`] with the steps that the host still lacks, so that repeating a
@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod api;
+mod archiver;
 mod arguments;
 mod backup;
 mod cert;
@@ -31,7 +32,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 
-use arguments::{CertCommand, ClusterCommand, Command, Common};
+use arguments::{ArchiverCommand, CertCommand, ClusterCommand, Command, Common};
 use backup::archive_key;
 use cert::{agent, certificates, issue, rotate, secure};
 use host::{Host, Outcome};
@@ -41,7 +42,7 @@ use plan::execute;
 use restore::{drill, recover};
 
 pub fn is_command(word: &str) -> bool {
-    matches!(word, "cluster" | "cert" | "package")
+    matches!(word, "cluster" | "cert" | "archiver" | "package")
 }
 
 /// The command definitions, for completions and the man page.
@@ -68,6 +69,7 @@ pub fn main() -> ExitCode {
     };
     let (Command::Cluster { common, .. }
     | Command::Cert { common, .. }
+    | Command::Archiver { common, .. }
     | Command::Package { common, .. }) = &command;
     let Common {
         dry_run,
@@ -107,6 +109,10 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
             }
             ClusterCommand::Witness(action) => execute(host, witness::plan(host, action)),
             ClusterCommand::Secure(options) => execute(host, secure::plan(host, options)),
+        },
+        Command::Archiver { command, .. } => match command {
+            ArchiverCommand::Setup(options) => execute(host, archiver::plan_setup(host, *options)),
+            ArchiverCommand::Remove => execute(host, archiver::plan_removal(host)),
         },
         Command::Package { command, .. } => Box::pin(package::run(host, command)),
         Command::Cert { command, .. } => match command {

@@ -51,7 +51,7 @@ pub(super) fn check_drill(host: &Host, command: &Command) -> Outcome {
                 | ClusterCommand::Recover(Recover { drill: true, .. })
         ),
         Command::Cert { command, .. } => matches!(command, CertCommand::List),
-        Command::Package { .. } => true,
+        Command::Archiver { .. } | Command::Package { .. } => true,
     };
     // An unreadable journal is ignored here, because each command explains missing privileges
     // itself.

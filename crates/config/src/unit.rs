@@ -212,6 +212,11 @@ impl Unit {
         Ok(unit)
     }
 
+    /// Whether the host has no file for the unit, so that the packaged one stands in for it.
+    pub fn is_absent(&self) -> bool {
+        self.paths.is_empty()
+    }
+
     /// The packaged unit as it will be once the files of `replaced` have left
     /// `/etc/systemd/system`.
     pub(super) fn load_replacement(replaced: &str, sources: &Sources<'_>) -> Result<Self, String> {

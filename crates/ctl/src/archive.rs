@@ -2,6 +2,8 @@
 
 mod connection;
 mod host;
+mod metrics;
+mod upstream;
 
 use std::cell::Cell;
 use std::io::ErrorKind;
@@ -11,15 +13,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_base::disk::capacity;
+use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
 
 use self::host::ArchiverHost;
+pub use self::metrics::metrics_address;
+use self::upstream::WalDirectory;
+pub use self::upstream::check_upstream;
 use etcd_admin::GlobalFlags;
 use etcd_admin::archive_keys::{
     self, IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, given, given_list, variable,
 };
-use etcd_admin::backup_details::ArchiveDescription;
+use etcd_admin::backup_details::{ArchiveDescription, METRICS_VARIABLE, WAL_VARIABLE};
 use etcd_admin::print::eprint;
 use etcd_admin::signals;
 use etcd_archive::{Archiver, Encryption, RetentionSettings, Spool, storage};
@@ -79,6 +85,15 @@ pub(super) static COMMAND: Command = Command {
             "identity-source",
             "file that the identity file is a copy of: exit with status 75 once their modification times differ",
         ),
+        Flag::text(
+            "wal-dir",
+            "if the member is upstream etcd on this host, read its WAL in this directory (default: $ETCD_BACKUP_WAL_DIR)",
+        ),
+        Flag::text(
+            "metrics",
+            "serve /metrics at this port or ADDRESS:PORT (default: $ETCD_BACKUP_METRICS)",
+        )
+        .excluding(&["once"]),
     ],
     beyond: true,
     run: Some(|invocation| Box::pin(run(invocation))),
@@ -122,6 +137,26 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let (spec, _) = invocation.spec().await?;
     // Unreadable TLS files are a mistake in the settings.
     spec.config()?;
+    let wal = given(&invocation, "wal-dir")?.or_else(|| variable(WAL_VARIABLE, &[]));
+    let wal = wal.map(|path| WalDirectory {
+        path: path.into(),
+        has_seen_role: encryption.is_none().then(Rc::default),
+    });
+    if wal.is_some() && spec.client.endpoints.len() != 1 {
+        return Err(Failure::args(format!(
+            "a WAL directory belongs to one member: specify only the endpoint of that member, or unset {WAL_VARIABLE}"
+        )));
+    }
+    let metrics = given(&invocation, "metrics")?.or_else(|| variable(METRICS_VARIABLE, &[]));
+    let listener = match metrics.filter(|_| !is_once) {
+        Some(text) => {
+            let address = metrics_address(&text).map_err(Failure::args)?;
+            let failed = |error| format!("cannot serve metrics at {address}: {error}");
+            let bound = TcpListener::bind(address).await.map_err(failed);
+            Some(bound.map_err(Failure::error)?)
+        }
+        None => None,
+    };
     // What it writes is as secret as the database.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
     let (retried, retries) = watch::channel(String::new());
@@ -152,6 +187,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let host = Rc::new(ArchiverHost::new(
         spec,
         archive,
+        wal,
         is_once.then(|| stop.clone()),
     ));
     let archiver = Archiver {
@@ -185,7 +221,14 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         }
         std::future::pending().await
     };
+    let serving = async {
+        match listener {
+            Some(listener) => metrics::serve(listener, || host.current_report()).await,
+            None => std::future::pending().await,
+        }
+    };
     let is_complete = tokio::select! {
+        () = serving => true,
         () = key_changes => true,
         archived = Box::pin(archiver.run(stop.clone(), &keep)) => archived.map_err(Failure::error)?,
         () = reloads => true,

@@ -56,6 +56,7 @@ pub use etcd_admin::{
     member_disk, print, progress, recovery_flags, scratch, version,
 };
 
+pub use archive::{check_upstream, metrics_address};
 use etcd_cli::Program;
 
 /// `etcd-utl`, which is built on this crate, adds itself as the companion.

@@ -31,6 +31,10 @@ impl BackupLocation {
         if given.is_none() {
             invocation.takes(0..=0, "pass the location with --from")?;
         }
+        Self::at(given)
+    }
+
+    fn at(given: Option<String>) -> Result<Self, Failure> {
         let Some(location) = given.or_else(|| variable(LOCATION_VARIABLE, &[])) else {
             let missing =
                 |why| Failure::error(format!("required flag(s) \"from\" not set, and {why}"));
@@ -69,7 +73,7 @@ impl BackupLocation {
     /// other credentials or keys than those in this host's settings.
     pub(super) fn given_or_configured(invocation: &Invocation) -> Result<Self, String> {
         if !invocation.flags.is_given("from") {
-            return Self::of(invocation).map_err(|failure| failure.message.unwrap_or_default());
+            return Self::at(None).map_err(|failure| failure.message.unwrap_or_default());
         }
         Ok(Self {
             location: invocation.flags.text("from"),

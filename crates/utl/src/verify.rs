@@ -82,11 +82,14 @@ async fn verify(invocation: Invocation) -> Result<(), Failure> {
             GoDuration::from(Duration::from_secs(age.as_secs()))
         )));
     }
+    let compared = match verified.hashes {
+        0 => "the upstream member's revisions and snapshots".to_owned(),
+        hashes => format!("{hashes} of the cluster's hashes"),
+    };
     say(format!(
-        "restored revision {} of {}; {} of the cluster's hashes compared, all equal",
+        "restored revision {} of {}; {compared} compared, all equal",
         verified.revision,
         local(verified.time),
-        verified.hashes
     ))
 }
 

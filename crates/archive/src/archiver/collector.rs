@@ -13,10 +13,13 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::clock::{Observed, TOLERANCE_MILLISECONDS, TimeBounds, second_after, second_before};
-use crate::log_file::ArchivedEntry;
+use crate::encryption::Encryption;
+use crate::known_revision::KnownRevision;
+use crate::log_file::{ArchivedEntry, seal};
 use crate::name::{LogName, LogProof, TimelineId};
 use crate::position::{DigestKey, LogPosition, redaction_of};
 use etcd_base::pb::archivepb::{Batch, FollowResponse, KnownHash, LogFile, Redaction};
+use etcd_core::machine::V2Change;
 
 /// Size at which a file is closed early.
 const BYTES_MAX: usize = 16 << 20;
@@ -29,6 +32,8 @@ pub(super) struct Barrier {
     pub(super) index: u64,
     pub(super) revision: i64,
     pub(super) observed: Observed,
+    /// What a replay must yield at `index`, if the member is upstream etcd.
+    pub(super) known: Option<KnownRevision>,
     pub(super) sent: Instant,
     pub(super) responded: Instant,
 }
@@ -81,10 +86,20 @@ impl Tip {
 
 /// A file that is yet to be compressed. Its name lacks the size and the keys.
 pub(super) struct Closed {
-    pub(super) name: LogName,
+    name: LogName,
     pub(super) file: LogFile,
+    revisions: Vec<KnownRevision>,
     /// It completes the log up to this instant.
     pub(super) current_at: Option<Instant>,
+}
+
+impl Closed {
+    pub(super) fn seal(
+        &self,
+        encryption: Option<&Encryption>,
+    ) -> std::io::Result<(LogName, Bytes)> {
+        seal(self.name, &self.file, &self.revisions, encryption)
+    }
 }
 
 pub(super) struct Collector {
@@ -106,6 +121,11 @@ pub(super) struct Collector {
     uncertain: Option<TimeBounds>,
     repeated: Option<TimeBounds>,
     hashes: Vec<KnownHash>,
+    revisions: Vec<KnownRevision>,
+    /// The last entry that this release cannot replay.
+    pub(super) unknown_entry: Option<u64>,
+    /// Whether an entry has changed a key of etcd's v2 store.
+    pub(super) has_v2_change: bool,
 }
 
 impl Collector {
@@ -128,6 +148,9 @@ impl Collector {
             uncertain: None,
             repeated: None,
             hashes: Vec::new(),
+            revisions: Vec::new(),
+            unknown_entry: None,
+            has_v2_change: false,
         };
         this.add_barrier(barrier);
         this
@@ -161,11 +184,18 @@ impl Collector {
 
     /// Whether a new file would add anything to the archive.
     pub(super) fn has_unarchived_progress(&self) -> bool {
-        !self.batches.is_empty() || !self.hashes.is_empty() || self.current_at.is_some()
+        let has_checks = !self.hashes.is_empty() || !self.revisions.is_empty();
+        !self.batches.is_empty() || has_checks || self.current_at.is_some()
     }
 
     pub(super) fn add_hash(&mut self, hash: KnownHash) {
         self.hashes.push(hash);
+    }
+
+    pub(super) fn add_revision(&mut self, known: KnownRevision) {
+        if self.revisions.last() != Some(&known) {
+            self.revisions.push(known);
+        }
     }
 
     pub(super) fn add_barrier(&mut self, mut barrier: Barrier) {
@@ -210,6 +240,9 @@ impl Collector {
                 .revision
                 .saturating_add_unsigned(index - barrier.index);
             self.tip.revision = self.tip.revision.min(revision);
+            if let Some(known) = barrier.known {
+                self.add_revision(known);
+            }
         }
     }
 
@@ -261,6 +294,10 @@ impl Collector {
                 widen(&mut self.uncertain, earliest, latest);
             }
         }
+        if archived.is_unknown() {
+            self.unknown_entry = Some(index);
+        }
+        self.has_v2_change |= V2Change::of_entry(&archived.entry).is_some();
         self.floor = earliest;
         // The next entry may have the same millisecond.
         self.tip.covered = self.tip.covered.max(earliest - 1);
@@ -318,6 +355,7 @@ impl Collector {
         Closed {
             name,
             file,
+            revisions: std::mem::take(&mut self.revisions),
             current_at: self.current_at.take(),
         }
     }

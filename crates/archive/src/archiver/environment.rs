@@ -9,6 +9,7 @@ use futures_util::stream::LocalBoxStream;
 use jiff::Timestamp;
 use tokio::time::Instant;
 
+use super::upstream_wal::UpstreamMember;
 use crate::name::SnapshotName;
 use etcd_base::disk::DiskCapacity;
 use etcd_base::pb::archivepb::{BarrierResponse, FollowResponse, KnownHash, ReportRequest};
@@ -28,6 +29,8 @@ pub trait Environment {
     fn notify(&self, event: ArchiverEvent<'_>) {
         self.tell(event);
     }
+    /// Gets the archiver's health every few seconds, even while no member responds.
+    fn report(&self, _report: &ReportRequest) {}
     /// Implementations for 0.2.0 define this in place of [`Self::notify`].
     fn tell(&self, _event: ArchiverEvent<'_>) {}
 }
@@ -46,6 +49,11 @@ pub trait Source {
     async fn earlier_neighbours(&self) -> Result<Vec<String>, String>;
     /// A report that does not arrive shows as a stale backup, so its failure needs no handling.
     async fn report(&self, report: ReportRequest);
+    /// The member, if it is upstream etcd on this host. The archiver then reads its WAL, and asks
+    /// for no barrier, entry or hash.
+    fn upstream(&self) -> Option<Rc<dyn UpstreamMember>> {
+        None
+    }
 }
 
 pub type Entries = LocalBoxStream<'static, Result<FollowResponse, FollowError>>;

@@ -17,6 +17,8 @@ pub(super) enum Activity {
     Queueing,
     Sending,
     Following,
+    /// A replay from the latest snapshot would stop at an entry.
+    Replaying,
     Auditing,
     Snapshot,
     Clocks,
@@ -107,7 +109,12 @@ impl Health {
             return None;
         }
         let age = |past: PastInstant| u64::try_from(past.age().as_millis()).unwrap_or(u64::MAX);
-        let recovery_point = self.sent.get().filter(|_| is_restorable != Some(false));
+        let recovery_point = if self.is_failing(Activity::Replaying) {
+            self.snapshot.get()
+        } else {
+            self.sent.get()
+        };
+        let recovery_point = recovery_point.filter(|_| is_restorable != Some(false));
         Some(ReportRequest {
             recovery_point_age_milliseconds: recovery_point.map(age),
             snapshot_age_milliseconds: self.snapshot.get().map(age),

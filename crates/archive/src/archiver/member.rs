@@ -9,9 +9,11 @@ use tokio::time::{Instant, timeout};
 
 use super::collector::{Barrier, milliseconds};
 use super::environment::{Entries, Environment, FollowError, Source};
+use super::upstream_wal::{UpstreamWal, check_wal};
 use crate::clock::Observed;
 use crate::position::{Digest, DigestKey, LogPosition};
-use etcd_base::pb::archivepb::FollowResponse;
+use etcd_base::pb::archivepb::{BarrierResponse, FollowResponse};
+use etcd_base::pb::etcdserverpb::ResponseHeader;
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::{Request, redact};
 
@@ -33,19 +35,64 @@ pub(super) enum Overlap {
 #[derive(Clone)]
 pub(super) struct Upstream {
     pub(super) source: Rc<dyn Source>,
-    pub(super) environment: Rc<dyn Environment>,
+    /// Takes the place of the source's barriers and entries if the member is upstream etcd.
+    pub(super) wal: Option<Rc<UpstreamWal>>,
+    environment: Rc<dyn Environment>,
 }
 
 impl Upstream {
+    pub(super) async fn open(
+        source: Rc<dyn Source>,
+        environment: Rc<dyn Environment>,
+    ) -> Result<Self, String> {
+        let wal = match source.upstream() {
+            Some(member) => Some(Rc::new(UpstreamWal::open(member).await?)),
+            None => None,
+        };
+        Ok(Self {
+            source,
+            wal,
+            environment,
+        })
+    }
+
+    /// Why this connection yields only snapshots.
+    pub(super) fn wal_error(&self) -> Option<&String> {
+        self.wal.as_ref()?.metadata.as_ref().err()
+    }
+
+    /// Whether a new connection would yield entries.
+    pub(super) async fn is_wal_usable(&self) -> Result<bool, String> {
+        match &self.wal {
+            Some(wal) => Ok(check_wal(&*wal.member).await?.is_ok()),
+            None => Ok(true),
+        }
+    }
+
     pub(super) async fn barrier(&self) -> Result<Barrier, String> {
         let (time, sent) = (self.environment.now().as_millisecond(), Instant::now());
-        let response = self.source.barrier().await?;
+        let (response, known) = match &self.wal {
+            None => (self.source.barrier().await?, None),
+            Some(wal) => {
+                let known = wal.barrier().await?;
+                let response = BarrierResponse {
+                    header: Some(ResponseHeader {
+                        revision: known.max,
+                        ..ResponseHeader::default()
+                    }),
+                    index: known.index,
+                    ..BarrierResponse::default()
+                };
+                (response, Some(known))
+            }
+        };
         let responded = Instant::now();
         let readings = [time, self.environment.now().as_millisecond()];
         Ok(Barrier {
             index: response.index,
             revision: response.header.map_or(0, |header| header.revision),
             observed: Observed::of_barrier(readings, milliseconds(responded - sent), &response),
+            known,
             sent,
             responded,
         })
@@ -56,15 +103,15 @@ impl Upstream {
         &self,
         first_index: u64,
     ) -> Result<(FollowResponse, Entries), FollowError> {
-        // Members of earlier releases send secrets.
-        let redacted = self
-            .source
-            .follow(first_index)
-            .await?
-            .map_ok(|mut response| {
-                redact(&mut response);
-                response
-            });
+        let entries = match self.wal.clone() {
+            Some(wal) => wal.follow(first_index),
+            None => self.source.follow(first_index).await?,
+        };
+        // WAL files and members of earlier releases have secrets.
+        let redacted = entries.map_ok(|mut response| {
+            redact(&mut response);
+            response
+        });
         let mut entries = redacted.boxed_local();
         Ok((next(&mut entries).await?, entries))
     }
@@ -88,6 +135,16 @@ impl Upstream {
             }
         }
         Ok((position.anchor > 0).then_some([position, earlier]))
+    }
+
+    /// Whether the log has an entry that the member has applied. A WAL keeps the entries before a
+    /// snapshot from the leader, so having the previous entry is not enough.
+    pub(super) async fn has_entry(&self, index: u64) -> Result<bool, String> {
+        match self.read(index, index).await {
+            Ok(_) => Ok(true),
+            Err(FollowError::NotInLog) => Ok(false),
+            Err(FollowError::Failed(cause)) => Err(cause),
+        }
     }
 
     /// The position of an applied entry. If the log has no anchor, it gets a digest that matches

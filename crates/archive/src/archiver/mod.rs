@@ -15,6 +15,7 @@
 mod backoff;
 mod collector;
 mod context;
+mod download;
 mod environment;
 mod health;
 mod maintenance;
@@ -23,7 +24,9 @@ mod outbox;
 mod pruning;
 mod resume;
 mod session;
+mod snapshot_session;
 mod tailer;
+mod upstream_wal;
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -42,6 +45,7 @@ use self::maintenance::Maintenance;
 use self::outbox::Outbox;
 pub use self::outbox::Spool;
 use self::tailer::Tailer;
+pub use self::upstream_wal::{UpstreamMember, check_wal};
 use super::encryption::{Decrypting, Encryption};
 use super::policy::RetentionSettings;
 use super::storage::Storage;
@@ -120,8 +124,12 @@ impl Archiver {
 async fn keep_reporting(context: &ArchiverContext) {
     loop {
         sleep(REPORT_INTERVAL).await;
+        let Some(mut report) = context.health.report() else {
+            continue;
+        };
+        context.environment.report(&report);
         let source = context.connected.borrow().clone();
-        if let Some((source, mut report)) = source.zip(context.health.report()) {
+        if let Some(source) = source {
             let timeline = context.outbox.last_sent().map(|it| it.timeline.to_string());
             report.details.get_or_insert_default().timeline = timeline.unwrap_or_default();
             source.report(report).await;

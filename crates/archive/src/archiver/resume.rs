@@ -16,7 +16,7 @@ use super::environment::ArchiverEvent;
 use super::member::{Overlap, Upstream};
 use crate::catalog::Catalog;
 use crate::clock::second_after;
-use crate::log_file::{DecodedLog, FileError, seal};
+use crate::log_file::{DecodedLog, FileError};
 use crate::name::{LinkName, LogName, Name, TimelineId};
 use crate::position::DigestKey;
 use crate::storage::StorageError;
@@ -85,7 +85,14 @@ impl<'a> Resumption<'a> {
         }
         let barrier = self.upstream.barrier().await?;
         let end = (tip.position, tip.digest_key);
-        Ok(match self.upstream.overlap(end, &barrier).await? {
+        let overlap = self.upstream.overlap(end, &barrier).await?;
+        if matches!(overlap, Overlap::Proved(_))
+            && tip.position.index < barrier.index
+            && !self.upstream.has_entry(tip.position.index + 1).await?
+        {
+            return Ok(Err(Discontinuity::Gap));
+        }
+        Ok(match overlap {
             Overlap::Proved(position) => Ok(Collector::new(tip, position, barrier)),
             Overlap::Diverged if is_planted(Fault::AssumeContinuity) => {
                 Ok(Collector::new(tip, tip.position, barrier))
@@ -217,6 +224,9 @@ impl<'a> Resumption<'a> {
         let why = match reason {
             Discontinuity::NoTimeline => "the archive has no timeline for this cluster to continue",
             Discontinuity::Diverged => "the cluster was restored, rolled back or replaced",
+            Discontinuity::Gap if self.upstream.wal_error().is_some() => {
+                "it has only snapshots, because the member's WAL cannot be archived"
+            }
             Discontinuity::Gap => {
                 "no member's log reaches back to the end of the archive, so the time in between cannot be restored"
             }
@@ -238,7 +248,7 @@ impl<'a> Resumption<'a> {
         // A file without entries announces it. If it cannot be written, maintenance may have to
         // make room first.
         let closed = collector.close();
-        let sealed = seal(closed.name, &closed.file, encryption);
+        let sealed = closed.seal(encryption);
         let (name, content) = sealed.map_err(|error| error.to_string())?;
         let mut announced = vec![name.to_string()];
         let announce = async {

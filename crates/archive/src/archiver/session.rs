@@ -5,7 +5,6 @@
 //! with that of its index once the log has reached it. A session that ends closes its open file, so
 //! the next one continues from its tip.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -13,20 +12,16 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::collector::{Barrier, Collector, Tip};
-use super::context::{ArchiverContext, LocalSnapshot, SnapshotOrder};
-use super::environment::{Downloaded, Entries, FollowError};
+use super::collector::{Barrier, Closed, Collector, Tip};
+use super::context::{ArchiverContext, SnapshotOrder};
+use super::download::{Fetched, fetch};
+use super::environment::{Entries, FollowError};
 use super::health::Activity;
 use super::member::{SILENCE_MAX, Upstream};
-use crate::clock::{TOLERANCE_MILLISECONDS, second_after};
-use crate::compression::compress_file;
-use crate::encryption::Encryption;
-use crate::log_file::seal;
-use crate::name::{Name, SnapshotName};
+use crate::clock::TOLERANCE_MILLISECONDS;
+use crate::name::Name;
 use crate::position::Digest;
-use crate::storage::{ScratchDirectory, scratch_in};
-use etcd_base::go::path_error;
-use etcd_base::pb::archivepb::{FollowResponse, KnownHash};
+use etcd_base::pb::archivepb::FollowResponse;
 
 /// Time after which a change must be in the archive, less what it takes to get there.
 const FILE_INTERVAL: Duration = Duration::from_secs(8);
@@ -46,13 +41,6 @@ struct Binding {
     first_index: u64,
     digests: Vec<Digest>,
     fetched: Option<Fetched>,
-}
-
-struct Fetched {
-    directory: ScratchDirectory,
-    path: PathBuf,
-    downloaded: Downloaded,
-    hash: Result<KnownHash, String>,
 }
 
 pub(super) struct LogSession<'a> {
@@ -202,7 +190,7 @@ impl<'a> LogSession<'a> {
     ) -> Result<(), FollowError> {
         let response = response.ok_or_else(|| "the member ended the stream".to_owned())??;
         self.progressed = Instant::now();
-        let binding = &mut self.binding;
+        let (binding, had_v2_change) = (&mut self.binding, self.collector.has_v2_change);
         let now = self.context.environment.now().as_millisecond();
         self.collector
             .add(response, (self.progressed, now), |position| {
@@ -210,6 +198,18 @@ impl<'a> LogSession<'a> {
                     binding.digests.push(position.digest);
                 }
             })?;
+        if self.collector.unknown_entry.is_some() {
+            self.context.health.fails(
+                Activity::Replaying,
+                "the log has an entry that this release cannot replay, so later changes can be restored only from the next \
+                 snapshot on: upgrade the archiver and etcdutl",
+            );
+        }
+        if self.collector.has_v2_change && !had_v2_change {
+            self.context.notice(
+                "a client writes keys with etcd's v2 API, which no snapshot or restore includes: move that client to the v3 API",
+            );
+        }
         if self.collector.is_full() {
             self.closes_at = Instant::now();
         }
@@ -227,30 +227,8 @@ impl<'a> LogSession<'a> {
 
     async fn close_file(&mut self) {
         self.closes_at = Instant::now() + FILE_INTERVAL;
-        if !self.collector.has_unarchived_progress() {
-            return;
-        }
-        let closed = self.collector.close();
-        let is_small = prost::Message::encoded_len(&closed.file) <= INLINE_ENTRIES_BYTES_MAX;
-        let encryption = self.context.encryption.clone();
-        let sealing = move || seal(closed.name, &closed.file, encryption.as_ref());
-        let sealed = if is_small {
-            sealing()
-        } else {
-            let sealed = tokio::task::spawn_blocking(sealing).await;
-            sealed.unwrap_or_else(|error| Err(error.into()))
-        };
-        match sealed {
-            Ok((name, content)) => {
-                self.context
-                    .outbox
-                    .push(Name::Log(name), content, closed.current_at);
-            }
-            // The next audit finds the gap.
-            Err(error) => self
-                .context
-                .health
-                .fails(Activity::Queueing, &error.to_string()),
+        if self.collector.has_unarchived_progress() {
+            queue(self.context, self.collector.close()).await;
         }
     }
 
@@ -265,31 +243,7 @@ impl<'a> LogSession<'a> {
             digests: vec![position.digest],
             fetched: None,
         });
-        let (source, scratch) = (self.upstream.source.clone(), self.context.scratch.clone());
-        let encryption = self.context.encryption.clone();
-        let compresses = self.context.compresses_snapshots;
-        Box::pin(async move {
-            let directory = scratch_in(&scratch);
-            let directory = directory.map_err(|error| {
-                path_error("create a directory for the snapshot in", &scratch, &error)
-            })?;
-            let path = directory.path().join("snapshot.db");
-            let copies = 1 + u64::from(compresses || encryption.is_some());
-            let (downloaded, hash) = (source.snapshot(&path, copies).await?, source.hash().await);
-            if compresses {
-                compress(path.clone()).await?;
-            }
-            let path = match encryption {
-                Some(encryption) => encrypt(encryption, path).await?,
-                None => path,
-            };
-            Ok(Fetched {
-                downloaded,
-                hash,
-                directory,
-                path,
-            })
-        })
+        fetch(self.context, &self.upstream)
     }
 
     /// Returns why the download has failed.
@@ -322,56 +276,37 @@ impl<'a> LogSession<'a> {
         else {
             return;
         };
-        let tip = self.collector.tip();
-        let Downloaded {
-            index,
-            revision,
-            began,
-        } = fetched.downloaded;
+        let index = fetched.downloaded.index;
         let digest = index
             .checked_sub(first_index)
             .and_then(|at| digests.get(at as usize));
         let digest = digest.ok_or_else(|| "the snapshot is older than the member's log".to_owned());
-        let bytes = fetched.path.metadata().map_err(|error| error.to_string());
-        let time = second_after(self.collector.last_barrier().latest_at(began));
-        let snapshot = digest.and_then(|digest| {
-            Ok(LocalSnapshot {
-                name: SnapshotName {
-                    timeline: tip.timeline,
-                    time,
-                    revision,
-                    index,
-                    proof: Some((tip.digest_key.apply(*digest), bytes?.len())),
-                    is_kept: false,
-                    keys: self.context.encryption.as_ref().map(Encryption::keys),
-                },
-                path: fetched.path,
-                _directory: fetched.directory,
-            })
-        });
-        match fetched.hash {
-            Ok(hash) => self.collector.add_hash(hash),
-            Err(cause) => self.context.notice(&format!(
-                "no hash was recorded with this snapshot, so `etcdutl backup verify` has fewer hashes to compare: {cause}"
-            )),
+        let snapshot =
+            digest.and_then(|digest| fetched.bind(self.context, &mut self.collector, *digest));
+        self.collector.unknown_entry.take_if(|it| *it <= index);
+        if snapshot.is_ok() && self.collector.unknown_entry.is_none() {
+            let notice = "a snapshot follows the last unknown entry";
+            self.context.health.works(Activity::Replaying, notice);
         }
         self.closes_at = Instant::now();
         let _ = order.send(snapshot);
     }
 }
 
-async fn compress(path: PathBuf) -> Result<(), String> {
-    let compressing = tokio::task::spawn_blocking(move || compress_file(&path));
-    compressing.await.map_err(|error| error.to_string())?
-}
-
-/// Replaces a snapshot with an encrypted file, and returns its path.
-async fn encrypt(encryption: Encryption, path: PathBuf) -> Result<PathBuf, String> {
-    let encrypting = tokio::task::spawn_blocking(move || {
-        let encrypted = path.with_extension("age");
-        encryption.encrypt_file(&path, &encrypted)?;
-        std::fs::remove_file(&path).map_err(|error| path_error("remove", &path, &error))?;
-        Ok(encrypted)
-    });
-    encrypting.await.map_err(|error| error.to_string())?
+/// Compresses and encrypts a log file, and adds it to the upload queue.
+pub(super) async fn queue(context: &ArchiverContext, closed: Closed) {
+    let is_small = prost::Message::encoded_len(&closed.file) <= INLINE_ENTRIES_BYTES_MAX;
+    let (encryption, current_at) = (context.encryption.clone(), closed.current_at);
+    let sealing = move || closed.seal(encryption.as_ref());
+    let sealed = if is_small {
+        sealing()
+    } else {
+        let sealed = tokio::task::spawn_blocking(sealing).await;
+        sealed.unwrap_or_else(|error| Err(error.into()))
+    };
+    match sealed {
+        Ok((name, content)) => context.outbox.push(Name::Log(name), content, current_at),
+        // The next audit finds the gap.
+        Err(error) => context.health.fails(Activity::Queueing, &error.to_string()),
+    }
 }

@@ -14,6 +14,7 @@ use super::health::{Activity, PastInstant};
 use super::member::Upstream;
 use super::resume::{Discontinuity, Resumption};
 use super::session::LogSession;
+use super::snapshot_session;
 use crate::catalog::Catalog;
 use crate::name::TimelineId;
 use etcd_base::fault::{Fault, is_planted};
@@ -125,8 +126,12 @@ impl<'a> Tailer<'a> {
             }
         }
         context.wants_audit.set(true);
-        let session = LogSession::new(context, upstream, collector);
-        let (tip, result) = session.run(&mut self.orders).await;
+        let (tip, result) = if upstream.wal_error().is_some() {
+            snapshot_session::run(context, upstream, collector, &mut self.orders).await
+        } else {
+            let session = LogSession::new(context, upstream, collector);
+            Box::pin(session.run(&mut self.orders)).await
+        };
         (self.tip, self.has_followed) = (Some(tip), true);
         result
     }
@@ -134,11 +139,15 @@ impl<'a> Tailer<'a> {
     /// `None`: the next member is to be asked.
     async fn resume(&mut self, endpoint: usize) -> Result<Option<(Upstream, Collector)>, String> {
         let context = self.context;
-        let upstream = Upstream {
-            source: context.environment.connect(endpoint).await?,
-            environment: context.environment.clone(),
-        };
-        context.connected.replace(Some(upstream.source.clone()));
+        let source = context.environment.connect(endpoint).await?;
+        context.connected.replace(Some(source.clone()));
+        let upstream = Upstream::open(source, context.environment.clone()).await?;
+        if let Some(error) = upstream.wal_error() {
+            let cause = format!(
+                "{error}. Only hourly snapshots are saved until that is corrected: `etcd archiver setup` finds the directory again"
+            );
+            context.health.fails(Activity::Following, &cause);
+        }
         let resumption = Resumption::new(context, &upstream).await?;
         if self.has_followed && context.timeline.borrow().is_none() {
             // Maintenance has found another cluster in the timeline.

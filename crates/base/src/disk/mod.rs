@@ -194,4 +194,8 @@ pub trait DiskFile: Debug + Send + Sync {
     fn sync_data(&self) -> io::Result<()>;
     /// Takes the exclusive lock on the whole file; `false` if another open file holds it.
     fn try_lock(&self) -> io::Result<bool>;
+    /// Whether another open file holds that lock. Takes none.
+    fn is_locked(&self) -> io::Result<bool> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }

@@ -298,6 +298,12 @@ impl DiskFile for RealFile {
             Err(errno) => Err(errno.into()),
         }
     }
+
+    fn is_locked(&self) -> io::Result<bool> {
+        let mut lock = whole_file(libc::F_RDLCK);
+        fcntl(&self.file, FcntlArg::F_OFD_GETLK(&mut lock))?;
+        Ok(libc::c_int::from(lock.l_type) != libc::F_UNLCK)
+    }
 }
 
 /// Closing the file would not release its lock while a child process that has yet to `exec` shares
@@ -320,14 +326,17 @@ fn lacks_direct_io(error: &io::Error) -> bool {
 }
 
 fn set_lock(file: &File, kind: libc::c_int) -> nix::Result<libc::c_int> {
-    let whole_file = libc::flock {
+    fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file(kind)))
+}
+
+fn whole_file(kind: libc::c_int) -> libc::flock {
+    libc::flock {
         l_type: kind as libc::c_short,
         l_whence: libc::SEEK_SET as libc::c_short,
         l_start: 0,
         l_len: 0,
         l_pid: 0,
-    };
-    fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file))
+    }
 }
 
 fn off_t(offset: u64) -> io::Result<libc::off_t> {

@@ -86,12 +86,8 @@ impl Archiving {
         let contents = host.backup_settings(&location)?;
         let variables = config::variables(&contents)?;
         let current = files::read(&host.path(SETTINGS))?.unwrap_or_default();
-        let (mut creates_key, shown) = (false, without_secrets(&location));
-        let unusable = |error| {
-            format!(
-                "cannot archive to {shown}: {error}. Check the location, and the credentials in the environment"
-            )
-        };
+        let mut creates_key = false;
+        let unusable = |error| backup::unusable(&location, error);
         let catalog = backup::catalog(&location, &variables, host.timeout()).await;
         let catalog = catalog.map_err(unusable)?;
         if let ArchivingHost::Member {
@@ -111,13 +107,7 @@ impl Archiving {
             let written = backup::test_write(&location, &variables, host.timeout());
             written.await.map_err(unusable)?;
         }
-        let is_temporary =
-            |(name, value): &&(String, String)| TEMPORARY.contains(&&**name) && !value.is_empty();
-        if let Some((name, _)) = variables.iter().find(is_temporary) {
-            host.report.note(format!(
-                "{name} is a temporary credential, and archiving stops when it expires: put permanent credentials into {SETTINGS}"
-            ));
-        }
+        note_temporary_credentials(host, &variables);
         let started = service::started(&[TIMER, ARCHIVER]).await?;
         let running = (differs && !started.is_empty()).then_some(EarlierBackups {
             settings: current,
@@ -243,8 +233,18 @@ impl Plan for Archiving {
     }
 }
 
+pub(crate) fn note_temporary_credentials(host: &Host, variables: &[(String, String)]) {
+    let is_temporary =
+        |(name, value): &&(String, String)| TEMPORARY.contains(&&**name) && !value.is_empty();
+    if let Some((name, _)) = variables.iter().find(is_temporary) {
+        host.report.note(format!(
+                "{name} is a temporary credential, and archiving stops when it expires: put permanent credentials into {SETTINGS}"
+            ));
+    }
+}
+
 /// The newest timeline of a location that this cluster has never written to.
-fn foreign(catalog: &Catalog, own: Option<ClusterId>) -> Option<&Timeline> {
+pub(crate) fn foreign(catalog: &Catalog, own: Option<ClusterId>) -> Option<&Timeline> {
     let mut timelines = catalog.timelines.iter();
     let is_own = timelines
         .clone()

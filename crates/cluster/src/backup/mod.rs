@@ -18,6 +18,7 @@ use crate::host::service::MEMBER;
 use etcd_admin::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
 use etcd_archive::Catalog;
 use etcd_archive::storage::{self, Storage, StorageError};
+use etcd_base::secrets::without_secrets;
 use etcd_config as config;
 use etcd_pki::{files, names, random_hex};
 
@@ -102,6 +103,14 @@ pub(super) async fn test_write(
         Ok(())
     })
     .await
+}
+
+/// The message for an error of [`catalog`] or [`test_write`].
+pub(super) fn unusable(location: &str, error: String) -> String {
+    let location = without_secrets(location);
+    format!(
+        "cannot archive to {location}: {error}. Check the location, and the credentials in the environment"
+    )
 }
 
 async fn request<T>(

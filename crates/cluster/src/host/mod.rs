@@ -8,7 +8,7 @@ pub(crate) mod settings;
 
 use std::cell::OnceCell;
 use std::fs::{File, TryLockError};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::unistd::{AccessFlags, access};
@@ -87,7 +87,7 @@ impl Host {
                 directory.display()
             )
         };
-        let file = File::open(directory).map_err(missing)?;
+        directory.metadata().map_err(missing)?;
         if let Err(error) = access(directory, AccessFlags::W_OK) {
             return Err(format!(
                 "cannot write to {} ({error}): run this command as root",
@@ -95,6 +95,12 @@ impl Host {
             )
             .into());
         }
+        self.lock(directory)
+    }
+
+    /// Excludes the other commands that lock this directory until this one ends.
+    pub(super) fn lock(&self, directory: &Path) -> Outcome {
+        let file = File::open(directory).map_err(Error::file("open", directory))?;
         let began = std::time::Instant::now();
         while let Err(error) = file.try_lock() {
             match error {

@@ -48,6 +48,12 @@ impl Request {
         Self::decode(entry).ok().flatten()
     }
 
+    /// Whether this release cannot interpret an entry, which therefore stops a replay.
+    pub fn is_unknown(entry: &Entry) -> bool {
+        let types = [EntryType::EntryNormal, EntryType::EntryConfChange].map(i32::from);
+        !types.contains(&entry.entry_type) || Self::decode(entry).is_err()
+    }
+
     /// The error says why the entry cannot be interpreted.
     pub(super) fn decode(entry: &Entry) -> Result<Option<Self>, &'static str> {
         if entry.entry_type != EntryType::EntryNormal as i32 || entry.data.is_empty() {

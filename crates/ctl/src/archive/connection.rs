@@ -1,6 +1,7 @@
 //! The archiver's connection to one member.
 
 use std::path::Path;
+use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -8,12 +9,13 @@ use futures_util::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
+use super::upstream::{UpstreamConnection, WalDirectory, is_upstream};
 use crate::download::download_with;
 use etcd_admin::backup_details::ArchiveDescription;
 use etcd_admin::global::Spec;
 use etcd_admin::member_disk::shared_disk;
 use etcd_archive::{
-    Downloaded, Entries, FollowError, Source, index_and_revision, require_headroom,
+    Downloaded, Entries, FollowError, Source, UpstreamMember, index_and_revision, require_headroom,
 };
 use etcd_base::disk::parent_of;
 use etcd_base::pb::archivepb::{
@@ -34,6 +36,8 @@ pub(super) struct MemberConnection {
     /// The name under which it reports; `None`: it does not.
     archiver: Option<String>,
     archive: ArchiveDescription,
+    /// `None`: the member streams its log, or there is no WAL directory to read.
+    upstream: Option<Rc<UpstreamConnection>>,
 }
 
 impl MemberConnection {
@@ -43,6 +47,7 @@ impl MemberConnection {
         endpoint: &str,
         archiver: Option<String>,
         archive: ArchiveDescription,
+        wal: Option<WalDirectory>,
     ) -> Result<Self, String> {
         let config = spec.at(endpoint).config();
         let config = ClientConfig {
@@ -54,11 +59,22 @@ impl MemberConnection {
             ..config.map_err(|failure| failure.message.unwrap_or_default())?
         };
         let client = Client::connect_once(config).await;
+        let client = client.map_err(|error| format!("{endpoint}: {error}"))?;
+        let failed = |error| format!("{endpoint}: {error}");
+        let upstream = match wal {
+            Some(directory) if is_upstream(&client).await.map_err(failed)? => {
+                let client = client.clone();
+                Some(Rc::new(UpstreamConnection { client, directory }))
+            }
+            _ => None,
+        };
         Ok(Self {
-            client: client.map_err(|error| format!("{endpoint}: {error}"))?,
+            client,
             endpoint: endpoint.to_owned(),
-            archiver,
+            // Upstream etcd accepts no reports.
+            archiver: archiver.filter(|_| upstream.is_none()),
             archive,
+            upstream,
         })
     }
 
@@ -68,23 +84,26 @@ impl MemberConnection {
 
     /// A barrier at a member of an earlier release, which has no call for it.
     async fn barrier_by_reads(&self) -> Result<BarrierResponse, Error> {
-        let read = |serializable| RangeRequest {
-            key: "health".into(),
-            count_only: true,
-            serializable,
-            ..RangeRequest::default()
-        };
-        self.client.range(read(false), soon()).await?;
+        self.client.range(health_read(false), soon()).await?;
         let status = self.client.status(StatusRequest {}, soon()).await?;
         Ok(BarrierResponse {
             index: status.raft_applied_index,
-            header: self.client.range(read(true), soon()).await?.header,
+            header: self.client.range(health_read(true), soon()).await?.header,
             ..BarrierResponse::default()
         })
     }
 }
 
-fn soon() -> Deadline {
+pub(super) fn health_read(serializable: bool) -> RangeRequest {
+    RangeRequest {
+        key: "health".into(),
+        count_only: true,
+        serializable,
+        ..RangeRequest::default()
+    }
+}
+
+pub(super) fn soon() -> Deadline {
     Some(Instant::now() + CALL_MAX)
 }
 
@@ -93,7 +112,8 @@ fn follow_error(endpoint: &str, status: &Status) -> FollowError {
         Code::OutOfRange => return FollowError::NotInLog,
         Code::Unimplemented => {
             format!(
-                "{endpoint} runs upstream etcd, which does not support WAL streaming: use another endpoint"
+                "{endpoint} runs upstream etcd, which does not support WAL streaming: use another endpoint, or run \
+                 `etcd archiver setup` on its host"
             )
         }
         Code::PermissionDenied => format!(
@@ -150,6 +170,9 @@ impl Source for MemberConnection {
         let saved = download_with(&self.client, None, to, admit).await;
         let began = saved.map_err(|error| self.failed(error))?.began;
         let (index, revision) = index_and_revision(to).map_err(|error| self.failed(error))?;
+        if let Some(upstream) = &self.upstream {
+            upstream.admit_snapshot(to)?;
+        }
         Ok(Downloaded {
             index,
             revision,
@@ -198,5 +221,9 @@ impl Source for MemberConnection {
             };
             let _ = self.client.report_backup(report, soon()).await;
         }
+    }
+
+    fn upstream(&self) -> Option<Rc<dyn UpstreamMember>> {
+        Some(self.upstream.clone()?)
     }
 }

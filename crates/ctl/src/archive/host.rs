@@ -2,25 +2,35 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::connection::MemberConnection;
-use etcd_admin::backup_details::ArchiveDescription;
+use super::upstream::WalDirectory;
+use etcd_admin::backup_details::{ARCHIVED_STATUS, ArchiveDescription};
 use etcd_admin::global::Spec;
 use etcd_admin::member_disk::shared_disk;
 use etcd_admin::print::eprint;
 use etcd_archive::{ArchiverEvent, Environment, Source, local};
 use etcd_base::disk::DiskCapacity;
 use etcd_base::go::escape_controls;
+use etcd_base::pb::archivepb::ReportRequest;
 use etcd_platform::systemd::Notifier;
+
+/// For how long a gap in the archive of an upstream member counts as a failure.
+const LOSS_SHOWN: Duration = Duration::from_secs(3600);
 
 pub(super) struct ArchiverHost {
     spec: Spec,
     archive: ArchiveDescription,
+    wal: Option<WalDirectory>,
     notifier: Notifier,
+    /// The last report and the last loss, each with its time.
+    report: RefCell<(ReportRequest, Instant)>,
+    loss: RefCell<Option<(String, Instant)>>,
     /// Stops an archiver that saves a single snapshot.
     once: Option<CancellationToken>,
     /// The result of saving a single snapshot.
@@ -31,12 +41,16 @@ impl ArchiverHost {
     pub(super) fn new(
         spec: Spec,
         archive: ArchiveDescription,
+        wal: Option<WalDirectory>,
         once: Option<CancellationToken>,
     ) -> Self {
         Self {
             spec,
             archive,
+            wal,
             notifier: Notifier::default(),
+            report: RefCell::new((ReportRequest::default(), Instant::now())),
+            loss: RefCell::default(),
             once,
             outcome: RefCell::default(),
         }
@@ -46,6 +60,24 @@ impl ArchiverHost {
     pub(super) fn outcome(&self) -> Result<(), String> {
         let interrupted = || Err("interrupted before a snapshot was saved".to_owned());
         self.outcome.take().unwrap_or_else(interrupted)
+    }
+
+    /// The archiver's health now.
+    pub(super) fn current_report(&self) -> ReportRequest {
+        let (report, time) = self.report.borrow().clone();
+        let aged = |age: u64| age.saturating_add(time.elapsed().as_millis() as u64);
+        ReportRequest {
+            recovery_point_age_milliseconds: report.recovery_point_age_milliseconds.map(aged),
+            snapshot_age_milliseconds: report.snapshot_age_milliseconds.map(aged),
+            error: self.recent_loss().unwrap_or(report.error),
+            details: Some(self.archive.details()),
+            ..report
+        }
+    }
+
+    fn recent_loss(&self) -> Option<String> {
+        let (what, time) = self.loss.borrow().clone()?;
+        (self.wal.is_some() && time.elapsed() < LOSS_SHOWN).then_some(what)
     }
 
     fn end_once(&self, outcome: Result<(), String>) {
@@ -71,9 +103,9 @@ impl Environment for ArchiverHost {
             .once
             .is_none()
             .then(|| name.to_string_lossy().into_owned());
-        Ok(Rc::new(
-            MemberConnection::open(&self.spec, endpoint, name, self.archive.clone()).await?,
-        ))
+        let (archive, wal) = (self.archive.clone(), self.wal.clone());
+        let connection = MemberConnection::open(&self.spec, endpoint, name, archive, wal);
+        Ok(Rc::new(connection.await?))
     }
 
     async fn shared_disk(&self) -> Option<DiskCapacity> {
@@ -95,6 +127,10 @@ impl Environment for ArchiverHost {
         rand::random()
     }
 
+    fn report(&self, report: &ReportRequest) {
+        self.report.replace((report.clone(), Instant::now()));
+    }
+
     fn notify(&self, event: ArchiverEvent<'_>) {
         let text = |text: &str| escape_controls(text.as_bytes()).into_owned();
         match event {
@@ -106,7 +142,10 @@ impl Environment for ArchiverHost {
                 self.end_once(Ok(()));
             }
             ArchiverEvent::Archived(until) => {
-                let status = format!("every change until {} is archived", local(until));
+                let mut status = format!("{ARCHIVED_STATUS} {} is archived", local(until));
+                if let Some(what) = self.recent_loss() {
+                    status += &format!(", except for a gap: {what}");
+                }
                 self.notifier.status(&status);
             }
             ArchiverEvent::Failing(cause) => {
@@ -116,6 +155,7 @@ impl Environment for ArchiverHost {
             ArchiverEvent::AttemptFailed(cause) => self.end_once(Err(text(cause))),
             ArchiverEvent::Notice(notice) => eprint(format_args!("etcd-backup: {}", text(notice))),
             ArchiverEvent::Lost(what) => {
+                self.loss.replace(Some((text(what), Instant::now())));
                 eprint(format_args!("etcd-backup: gave up: {}", text(what)))
             }
         }

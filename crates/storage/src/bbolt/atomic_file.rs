@@ -35,7 +35,7 @@ pub fn write_offline_snapshot_beside<S: RowSource>(
     )
 }
 
-/// Writes a snapshot without the [`Offline`] mark, for callers of 0.2.0.
+/// Writes a snapshot without the [`Offline`] mark: it has only committed changes.
 pub fn write_snapshot_beside<S: RowSource>(
     source: &S,
     path: &Path,

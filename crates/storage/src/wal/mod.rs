@@ -56,7 +56,7 @@ pub use replay::{
 };
 pub use restore_marker::{require_restore_id, requires_restore_id};
 pub use scrub::{CorruptSegment, LogScrub};
-pub use segment::set_aside;
+pub use segment::{is_in_use, set_aside};
 pub use tailer::LogTailer;
 
 // Earlier releases exported these names.

@@ -54,6 +54,20 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<Name>, WalError> {
     Ok(segments)
 }
 
+/// Whether a running member has the log open. It locks the segments that it needs, but upstream etcd
+/// briefly unlocks a new one.
+pub fn is_in_use(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
+    for name in list(disk, dir)?.iter().rev().take(2) {
+        let path = name.path(dir);
+        let file = disk.open(&path, Access::Read);
+        let is_locked = file.and_then(|file| file.is_locked());
+        if is_locked.map_err(io_error("test the lock of", &path))? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Durably adds a suffix to the names of all segments, oldest first, so that what remains is never
 /// a complete log.
 pub fn set_aside(disk: &dyn Disk, dir: &Path, suffix: &str) -> Result<(), WalError> {

@@ -12,9 +12,9 @@ use etcd_base::go::quote;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 
-const FROM: Flag = Flag {
+pub(crate) const FROM: Flag = Flag {
     help: "archive location: a directory, s3://bucket/directory, gs://… or az://… (default with \
-           --at, --revision or --index: ETCD_BACKUP_TO, also in /etc/etcd/backup.conf)",
+           a recovery target: ETCD_BACKUP_TO, also in /etc/etcd/backup.conf)",
     ..recovery_flags::FROM
 };
 const TARGETS: &[&str] = &["at", "revision", "index"];

@@ -56,7 +56,8 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
         &options.name,
     )
     .map_err(Failure::error)?;
-    let source = RestoreSource::open(&options).await?;
+    let (point, variables) = (options.point.clone(), &options.variables);
+    let source = RestoreSource::open(point, variables, &options.keys, &options.members).await?;
     let (snapshot, is_archived) = (source.text(), options.point.is_archive());
     let say = |message: &'static str| {
         log(Line::info(message)

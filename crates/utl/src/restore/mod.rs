@@ -15,7 +15,7 @@ mod options;
 mod other_members;
 mod source;
 
-pub(crate) use command::COMMAND;
+pub(crate) use command::{COMMAND, FROM};
 pub use options::{DataFormat, RestoreOptions, RestorePoint, RestoreResult};
 
 pub use check::{cluster_id, snapshot_revision};
@@ -23,3 +23,4 @@ pub use create::restore;
 pub(crate) use create::{NewMember, as_snapshot};
 #[cfg(test)]
 pub(crate) use create::{check_sha256, remove_remains};
+pub(crate) use source::RestoreSource;

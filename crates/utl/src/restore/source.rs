@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
-use super::options::{RestoreOptions, RestorePoint};
+use super::options::RestorePoint;
 use crate::bump::{KnownRevisions, MARGIN};
 use etcd_admin::archive_keys::ReaderKeys;
 use etcd_admin::latest_state::{ARCHIVER_LAG_MAX, MemberRevision, reachable_members};
@@ -23,7 +23,7 @@ use etcd_platform::logging::Line;
 /// Interval between listings while an archiver may still be sending the latest changes.
 const LISTING_INTERVAL: Duration = Duration::from_secs(3);
 
-pub(super) enum RestoreSource {
+pub(crate) enum RestoreSource {
     File(PathBuf),
     Archive {
         location: String,
@@ -35,32 +35,36 @@ pub(super) enum RestoreSource {
 }
 
 /// What was found there.
-pub(super) struct Located {
+pub(crate) struct Located {
     /// `None`: the file is restored.
-    pub(super) replay: Option<Replay>,
-    pub(super) known: KnownRevisions,
-    pub(super) origin: Option<Origin>,
+    pub(crate) replay: Option<Replay>,
+    pub(crate) known: KnownRevisions,
+    pub(crate) origin: Option<Origin>,
     /// The recovery point with which other members restore the same state.
-    pub(super) point: RestorePoint,
-    pub(super) recovered: Option<(i64, Timestamp)>,
-    pub(super) shortfall: Option<String>,
+    pub(crate) point: RestorePoint,
+    pub(crate) recovered: Option<(i64, Timestamp)>,
+    pub(crate) shortfall: Option<String>,
 }
 
 impl RestoreSource {
-    pub(super) async fn open(options: &RestoreOptions) -> Result<Self, Failure> {
-        let (location, wanted) = match options.point.clone() {
+    pub(crate) async fn open(
+        point: RestorePoint,
+        variables: &[(String, String)],
+        keys: &ReaderKeys,
+        known_members: &[MemberRevision],
+    ) -> Result<Self, Failure> {
+        let (location, wanted) = match point {
             RestorePoint::File(path) => return Ok(Self::File(path)),
             RestorePoint::Archive { location, wanted } => (location, wanted),
         };
         let mut members = Vec::new();
         if wanted.target == Target::Latest {
-            members = reachable_members(&options.variables).await;
-            members.extend_from_slice(&options.members);
+            members = reachable_members(variables).await;
+            members.extend_from_slice(known_members);
         }
         let deadline = Instant::now() + ARCHIVER_LAG_MAX;
         let archive = loop {
-            let opened =
-                recovery_flags::open_location(&location, &options.variables, &options.keys);
+            let opened = recovery_flags::open_location(&location, variables, keys);
             let archive = opened.await?;
             members
                 .retain(|member| member.is_selected(&archive.catalog, wanted.selector.as_deref()));
@@ -79,7 +83,7 @@ impl RestoreSource {
     }
 
     /// A description for messages.
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         match self {
             Self::File(path) => path.to_string_lossy().into_owned(),
             Self::Archive { location, .. } => without_secrets(location).into_owned(),
@@ -87,7 +91,7 @@ impl RestoreSource {
     }
 
     /// Needs the directory for itself.
-    pub(super) async fn locate(&self, scratch: &Path) -> Result<Located, Failure> {
+    pub(crate) async fn locate(&self, scratch: &Path) -> Result<Located, Failure> {
         let (location, archive, wanted, members) = match self {
             Self::File(path) => return locate_file(path).await,
             Self::Archive {

@@ -124,6 +124,10 @@ impl Content {
         *self.locked_by.get_or_insert(handle) == handle
     }
 
+    pub(super) fn is_locked_by_other(&self, handle: u64) -> bool {
+        self.locked_by.is_some_and(|holder| holder != handle)
+    }
+
     pub(super) fn unlock(&mut self, handle: u64) {
         self.locked_by.take_if(|holder| *holder == handle);
     }

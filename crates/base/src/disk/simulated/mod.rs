@@ -342,6 +342,10 @@ impl DiskFile for SimulatedFile {
     fn try_lock(&self) -> io::Result<bool> {
         self.call(|tree| Ok(tree.file(self.inode)?.lock(self.handle)))
     }
+
+    fn is_locked(&self) -> io::Result<bool> {
+        self.call(|tree| Ok(tree.file(self.inode)?.is_locked_by_other(self.handle)))
+    }
 }
 
 impl Drop for SimulatedFile {

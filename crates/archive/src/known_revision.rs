@@ -1,0 +1,98 @@
+//! The revisions that an upstream member had at some of its entries, with which a replay is checked
+//! (ADR 65).
+//!
+//! Upstream etcd has bugs that make a member apply an entry differently from this server. One wrong
+//! revision can then change the outcome of every later conditional write.
+
+use std::cmp::Reverse;
+
+use prost::Message;
+
+/// After the entry `index`, the member's revision was between `min` and `max`. They differ if the
+/// member was applying entries while it was asked.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct KnownRevision {
+    #[prost(uint64, tag = "1")]
+    pub(super) index: u64,
+    #[prost(int64, tag = "2")]
+    pub(super) min: i64,
+    #[prost(int64, tag = "3")]
+    pub(super) max: i64,
+}
+
+/// A further field of the message `LogFile`, whose released Rust type cannot get one.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct LogFileRevisions {
+    #[prost(message, repeated, tag = "11")]
+    pub(super) revisions: Vec<KnownRevision>,
+}
+
+/// Compares a replay with the known revisions as it passes them.
+pub(super) struct RevisionCheck {
+    /// The next one is last.
+    pending: Vec<KnownRevision>,
+    /// The last revision that is known to be the member's, too.
+    agreed: i64,
+}
+
+impl RevisionCheck {
+    /// `revision`: that of the snapshot from which the replay starts.
+    pub(super) fn new(revision: i64) -> Self {
+        Self {
+            pending: Vec::new(),
+            agreed: revision,
+        }
+    }
+
+    pub(super) fn add(&mut self, revisions: Vec<KnownRevision>) {
+        self.pending.extend(revisions);
+        self.pending.sort_by_key(|known| Reverse(known.index));
+    }
+
+    /// Fails if the member had another revision after this entry.
+    pub(super) fn compare(&mut self, index: u64, revision: i64) -> Result<(), String> {
+        while let Some(known) = self.pending.pop_if(|known| known.index <= index) {
+            if known.index < index {
+                continue;
+            }
+            if !(known.min..=known.max).contains(&revision) {
+                let expected = match known.max - known.min {
+                    0 => known.min.to_string(),
+                    _ => format!("{} to {}", known.min, known.max),
+                };
+                let agreed = self.agreed;
+                return Err(format!(
+                    "the replay differs from the archived member: after entry {index}, the member had revision {expected}, and the \
+                     replay has {revision}. The last point that agrees is revision {agreed}: restore it with --revision={agreed}, or \
+                     choose a target after the next snapshot"
+                ));
+            }
+            if known.min == known.max {
+                self.agreed = revision;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_exact_revision_is_a_point_that_agrees() {
+        let mut check = RevisionCheck::new(3);
+        let known = [(30, 9, 10), (2, 1, 1), (10, 5, 5), (20, 6, 8)];
+        check.add(Vec::from(known.map(|(index, min, max)| KnownRevision {
+            index,
+            min,
+            max,
+        })));
+        for (index, revision) in [(9, 4), (10, 5), (20, 7), (29, 8)] {
+            assert_eq!(check.compare(index, revision), Ok(()));
+        }
+        let error = check.compare(30, 8).unwrap_err();
+        assert!(error.contains("had revision 9 to 10, and the replay has 8"));
+        assert!(error.contains("--revision=5,"), "{error}");
+    }
+}

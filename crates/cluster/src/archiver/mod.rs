@@ -1,0 +1,309 @@
+//! `etcd archiver`: sets up and removes continuous archiving beside an upstream etcd member
+//! (ADR 65). It changes only `backup.conf`, the archive key and its own units.
+
+mod layout;
+
+use std::collections::BTreeSet;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::time::Instant;
+
+use nix::unistd::{AccessFlags, access};
+
+use crate::arguments::ArchiverSetup;
+use crate::backup::archive_key::recovery_keys;
+use crate::backup::archiving::{foreign, note_temporary_credentials};
+use crate::backup::{self, SETTINGS};
+use crate::host::service::{self, StartWait, property, systemctl};
+use crate::host::{Host, Outcome};
+use crate::plan::{Plan, Steps};
+use etcd_admin::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
+use etcd_admin::backup_details::{ARCHIVED_STATUS, METRICS_VARIABLE};
+use etcd_archive::{Catalog, PrivateKey, PublicKey};
+use etcd_base::secrets::without_secrets;
+use etcd_base::types::ClusterId;
+use etcd_config as config;
+use etcd_pki::files::{self, FileAccess};
+
+const ARCHIVER: &str = "etcd-archiver.service";
+const VERIFICATION: &str = "etcd-archiver-verify.service";
+/// The unit has no `[Install]` section, so that no preset enables or disables it.
+const WANTS: &str = "/etc/systemd/system/multi-user.target.wants/etcd-archiver.service";
+const ARCHIVE_KEY: &str = "/etc/etcd/archive.key";
+
+pub(super) struct Setup {
+    location: String,
+    cluster_id: ClusterId,
+    /// The contents of [`SETTINGS`], now and afterwards.
+    current: Vec<u8>,
+    wanted: Vec<u8>,
+    /// What is new in them, except credentials.
+    summary: String,
+    new_key: Option<PrivateKey>,
+    was_started: bool,
+}
+
+pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<Setup> {
+    let recovery_keys = recovery_keys(&options.backup_recipient)?;
+    begin(host).await?;
+    let location = options.backup_to;
+    let login = layout::login(&host.backup_variables()?);
+    let member = Box::pin(layout::find(host, options.member, &login)).await?;
+    let (cluster_id, origin) = (member.metadata.cluster_id, member.metadata.origin);
+
+    let mut shown = member.variables;
+    shown.extend(
+        options
+            .metrics
+            .map(|it| (METRICS_VARIABLE.to_owned(), it.to_string())),
+    );
+    let identity = host.backup_setting(IDENTITY_VARIABLE)?;
+    if !recovery_keys.is_empty() {
+        let keys = Vec::from_iter(recovery_keys.iter().cloned()).join(",");
+        let identity = identity.unwrap_or_else(|| host.path(ARCHIVE_KEY).display().to_string());
+        shown.push((IDENTITY_VARIABLE.to_owned(), identity));
+        shown.push((RECIPIENTS_VARIABLE.to_owned(), keys));
+    }
+    let unused = layout::VARIABLES.into_iter();
+    let unused = unused.filter(|name| shown.iter().all(|it| it.0 != *name));
+    let changes = shown.iter().chain(&login);
+    let changes = changes.map(|(name, value)| (&**name, Some(&**value)));
+    let changes: Vec<_> = changes.chain(unused.map(|name| (name, None))).collect();
+    let wanted = edit(&host.backup_settings(&location)?, &changes)?;
+
+    let variables = config::variables(&wanted)?;
+    let unusable = |error| backup::unusable(&location, error);
+    let catalog = backup::catalog(&location, &variables, host.timeout()).await;
+    let catalog = catalog.map_err(unusable)?;
+    let new_key = check_keys(&variables, &recovery_keys, &catalog)?;
+    // After a restore, the same hosts have another cluster ID.
+    let is_known = host.backup_location()?.as_ref() == Some(&location);
+    if let Some(other) = foreign(&catalog, Some(cluster_id)).map(|it| it.id.cluster_id)
+        && !is_known
+        && origin.is_none_or(|origin| origin.cluster_id != other)
+    {
+        let location = without_secrets(&location);
+        return Err(format!(
+            "{location} holds the archive of another cluster, {other}: use another location"
+        )
+        .into());
+    }
+    let written = backup::test_write(&location, &variables, host.timeout());
+    written.await.map_err(unusable)?;
+    note_temporary_credentials(host, &variables);
+    let lines = shown
+        .iter()
+        .map(|(name, value)| format!("\n  {name}={value}"));
+    Ok(Setup {
+        summary: lines.collect(),
+        current: files::read(&host.path(SETTINGS))?.unwrap_or_default(),
+        was_started: service::is_started(ARCHIVER).await?,
+        location,
+        cluster_id,
+        wanted,
+        new_key,
+    })
+}
+
+/// Checks the caller's privileges and the units, and excludes other commands until this one ends.
+async fn begin(host: &Host) -> Outcome {
+    if access(&host.path("/etc"), AccessFlags::W_OK).is_err() {
+        return Err("run this command as root".into());
+    }
+    host.lock(&host.path("/etc/systemd/system"))?;
+    let loaded = service::require(&[ARCHIVER, VERIFICATION]).await;
+    Ok(loaded.map_err(|error| format!("{error}. The package etcd-tools has it"))?)
+}
+
+fn edit(file: &[u8], changes: &[(&str, Option<&str>)]) -> Outcome<Vec<u8>> {
+    Ok(
+        config::edit(file, changes)
+            .map_err(|reason| format!("cannot edit {SETTINGS}: {reason}"))?,
+    )
+}
+
+/// Fails unless the keys in these settings suit the archive. Returns the archive key to create.
+fn check_keys(
+    variables: &[(String, String)],
+    recovery_keys: &BTreeSet<String>,
+    catalog: &Catalog,
+) -> Outcome<Option<PrivateKey>> {
+    let setting = |name| {
+        let last = variables.iter().rfind(|it| it.0 == name);
+        last.map(|it| it.1.clone()).filter(|it| !it.is_empty())
+    };
+    let (identity, recipients) = (setting(IDENTITY_VARIABLE), setting(RECIPIENTS_VARIABLE));
+    let is_missing = identity
+        .as_ref()
+        .is_none_or(|it| !std::path::Path::new(it).exists());
+    if is_missing && catalog.find_data(true).is_some() {
+        return Err(format!(
+            "the archive at this location is encrypted: copy {} from a host that writes to it, and pass the same --backup-recipient",
+            identity.as_deref().unwrap_or(ARCHIVE_KEY)
+        )
+        .into());
+    }
+    catalog.check_writer(identity.is_some())?;
+    if is_missing && !recovery_keys.is_empty() {
+        let keys = PublicKey::parse_list(&recipients.unwrap_or_default())?;
+        return Ok(Some(PrivateKey::generate(&keys)));
+    }
+    encryption(identity, recipients)?;
+    Ok(None)
+}
+
+/// Replaces a file with one that only root can read.
+fn write_secret(host: &Host, path: &std::path::Path, contents: &[u8]) -> Outcome {
+    let mut directories = DirBuilder::new();
+    let parent = etcd_base::disk::parent_of(path);
+    directories.recursive(true).mode(0o755).create(parent)?;
+    let access = FileAccess::of(&host.path("/etc"))?.with_mode(0o600);
+    Ok(files::write(path, contents, access).map(drop)?)
+}
+
+fn write_settings<'a>(steps: &mut Steps<'a>, what: String, contents: &'a [u8]) {
+    let host = steps.host;
+    steps.change(what, async move {
+        write_secret(host, &host.path(SETTINGS), contents)
+    });
+}
+
+fn disable(steps: &mut Steps<'_>) {
+    let disabling = async { systemctl(&["disable", ARCHIVER]).await.map(drop) };
+    steps.change(format!("disable {ARCHIVER}"), disabling);
+}
+
+impl Plan for Setup {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        let (mut switch, mut rollback) = (Steps::new(host), Steps::new(host));
+        let variables = config::variables(&self.wanted)?;
+        let identity = variables.iter().rfind(|it| it.0 == IDENTITY_VARIABLE);
+        if let (Some(key), Some((_, path))) = (&self.new_key, identity.cloned()) {
+            // It stays after a failure, because the archive may already have files for it.
+            steps.change(format!("create the archive key {path}"), async move {
+                write_secret(
+                    host,
+                    path.as_ref(),
+                    format!("{}\n", key.expose()).as_bytes(),
+                )
+            });
+        }
+        if self.current != self.wanted || !self.was_started {
+            switch.stop(ARCHIVER);
+            rollback.stop(ARCHIVER);
+        }
+        if self.current != self.wanted {
+            let location = without_secrets(&self.location);
+            let what = format!(
+                "set the archive to {location} in {SETTINGS}, with{}",
+                self.summary
+            );
+            write_settings(&mut switch, what, &self.wanted);
+            write_settings(
+                &mut rollback,
+                format!("roll back {SETTINGS}"),
+                &self.current,
+            );
+        }
+        if !host.path(WANTS).is_symlink() {
+            let enabling = systemctl(&["add-wants", "multi-user.target", ARCHIVER]);
+            switch.change(format!("enable {ARCHIVER}"), async {
+                enabling.await.map(drop)
+            });
+            disable(&mut rollback);
+        }
+        switch.start(ARCHIVER);
+        switch.then(self.await_snapshot(host, variables));
+        switch.change("verify the archive", async {
+            match systemctl(&["start", VERIFICATION]).await {
+                Ok(_) => Ok(()),
+                Err(_) => Err(format!(
+                    "{VERIFICATION} has failed{}",
+                    service::journal(VERIFICATION).await
+                )
+                .into()),
+            }
+        });
+        if self.was_started {
+            rollback.start(ARCHIVER);
+        }
+        steps.attempt(
+            switch,
+            rollback,
+            "The archiver's settings and state are as before this command",
+        );
+        steps.confirm(format!(
+            "Cluster {} is archived to {}. systemctl status etcd-archiver shows how current the archive is.",
+            self.cluster_id,
+            without_secrets(&self.location)
+        ));
+        Ok(())
+    }
+}
+
+impl Setup {
+    /// Waits until the archiver has uploaded a file without any problem, and the cluster's newest
+    /// timeline has a snapshot.
+    async fn await_snapshot(&self, host: &Host, variables: Vec<(String, String)>) -> Outcome {
+        let (mut wait, mut healthy_at) = (StartWait::begin(), Instant::now());
+        loop {
+            host.check_start(ARCHIVER, &mut wait).await?;
+            let status = property(ARCHIVER, "StatusText").await?;
+            if status.starts_with(ARCHIVED_STATUS) {
+                let catalog = backup::catalog(&self.location, &variables, host.timeout()).await?;
+                let own = catalog.timelines.iter();
+                let own = own.filter(|it| it.id.cluster_id == self.cluster_id);
+                if own
+                    .max_by_key(|it| it.ends())
+                    .is_some_and(|it| !it.snapshots.is_empty())
+                {
+                    return Ok(());
+                }
+                tokio::time::sleep(wait.began.elapsed() / 10).await;
+            }
+            if status.is_empty() || status.starts_with(ARCHIVED_STATUS) {
+                healthy_at = Instant::now();
+            } else if healthy_at.elapsed() > host.timeout() {
+                return Err(format!("{ARCHIVER} keeps failing: {status}").into());
+            }
+        }
+    }
+}
+
+pub(super) struct Removal {
+    /// The contents of [`SETTINGS`] without the member, if they have it.
+    settings: Option<Vec<u8>>,
+}
+
+pub(super) async fn plan_removal(host: &Host) -> Outcome<Removal> {
+    begin(host).await?;
+    let current = files::read(&host.path(SETTINGS))?.unwrap_or_default();
+    let names = layout::VARIABLES.into_iter().chain([METRICS_VARIABLE]);
+    let changes: Vec<_> = names.map(|name| (name, None)).collect();
+    // Without it, the connection is that of etcd-backup.service.
+    let is_set_up = host.backup_setting(layout::VARIABLES[0])?.is_some();
+    let settings = is_set_up.then(|| edit(&current, &changes)).transpose()?;
+    Ok(Removal { settings })
+}
+
+impl Plan for Removal {
+    fn list<'a>(&'a self, host: &'a Host, steps: &mut Steps<'a>) -> Outcome {
+        if host.path(WANTS).is_symlink() {
+            disable(steps);
+        }
+        steps.stop(ARCHIVER);
+        steps.stop(VERIFICATION);
+        if let Some(settings) = &self.settings {
+            write_settings(
+                steps,
+                format!("remove the member from {SETTINGS}"),
+                settings,
+            );
+            steps.note(
+                "the archive remains, and so do its location and keys in /etc/etcd, which a restore needs. Files that the store has \
+                 not received yet are in /var/lib/private/etcd-archiver",
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,85 @@
+//! Serves the metrics `etcd_backup_*` of one archiver. Members of this server export them from the
+//! archivers' reports, but upstream etcd cannot.
+
+use std::convert::Infallible;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use http::{Response, StatusCode, header};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+
+use etcd_base::pb::archivepb::ReportRequest;
+use etcd_platform::metrics::{encode_text, global};
+
+/// Further connections wait until one of these has ended.
+const CONNECTIONS_MAX: usize = 64;
+/// Time for a request and its response.
+const REQUEST_MAX: Duration = Duration::from_secs(5);
+/// Pause after a failed `accept`, as without free descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Parses `PORT` or `ADDRESS:PORT`.
+pub fn metrics_address(text: &str) -> Result<SocketAddr, String> {
+    let port = text.trim_start_matches(':').parse();
+    let address = port.map(|port| (Ipv4Addr::UNSPECIFIED, port).into());
+    address.or_else(|_| text.parse()).map_err(|_| {
+        format!("{text:?} is not a port, or an IP address with a port, such as 127.0.0.1:2382")
+    })
+}
+
+/// Runs forever.
+pub(super) async fn serve(listener: TcpListener, report: impl Fn() -> ReportRequest) {
+    let respond = |request: http::Request<hyper::body::Incoming>| {
+        let mut response = Response::new(String::new());
+        if request.uri().path() == "/metrics" {
+            let text_format = header::HeaderValue::from_static("text/plain; version=0.0.4");
+            let headers = response.headers_mut();
+            headers.insert(header::CONTENT_TYPE, text_format);
+            *response.body_mut() = text(report());
+        } else {
+            *response.status_mut() = StatusCode::NOT_FOUND;
+        }
+        std::future::ready(Ok::<_, Infallible>(response))
+    };
+    let accepted = stream::repeat(()).then(|()| listener.accept());
+    let serving = accepted.for_each_concurrent(CONNECTIONS_MAX, async |accepted| {
+        let Ok((socket, _)) = accepted else {
+            return sleep(ACCEPT_PAUSE).await;
+        };
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            .serve_connection(TokioIo::new(socket), service_fn(respond));
+        // A failure concerns only that client.
+        let _ = timeout(REQUEST_MAX, connection).await;
+    });
+    serving.await
+}
+
+fn text(report: ReportRequest) -> String {
+    let (metrics, kind) = (global(), ["continuous"]);
+    let seconds = |age: Option<u64>| age.map_or(f64::INFINITY, |age| age as f64 / 1000.0);
+    metrics.backup_archivers.with(&kind).set(1);
+    let failing = metrics.backup_failing.with(&kind);
+    failing.set(i64::from(!report.error.is_empty()));
+    let recovery_point_age = metrics.backup_recovery_point_age.with(&kind);
+    recovery_point_age.set(seconds(report.recovery_point_age_milliseconds));
+    let snapshot_age = metrics.backup_snapshot_age.with(&kind);
+    snapshot_age.set(seconds(report.snapshot_age_milliseconds));
+    let details = report.details.unwrap_or_default();
+    if let age @ Some(_) = details.verification_age_milliseconds {
+        let verification_age = metrics.backup_verification_age.with(&kind);
+        verification_age.set(seconds(age));
+        let failed = metrics.backup_verification_failing.with(&kind);
+        failed.set(i64::from(!details.verification_error.is_empty()));
+    }
+    let (mut families, mut text) = (metrics.gather(), String::new());
+    families
+        .retain(|it| it.name().starts_with("etcd_backup_") || it.name().starts_with("process_"));
+    encode_text(&families, &mut text);
+    text
+}
