@@ -59,11 +59,13 @@ compatible with etcd 3.7, including flags, variables, API and snapshot files,
 and includes hardened units, a journal catalog and verified regular backups.
 
 %package tools
-Summary:        Tools to check the data, settings and health of any etcd
+Summary:        Tools to check and back up any etcd
 
 %description tools
 The programs of etcd's implementation in Rust, in /usr/libexec/etcd-tools.
-This package has no service and no scripts, and replaces no program.
+They check the data, settings and health of any etcd, and archive it
+continuously. This package starts nothing, has no scripts, and replaces no
+program.
 
 %build
 %if ! 0%{?etcd_binaries:1}
@@ -82,6 +84,10 @@ make install DESTDIR=%{buildroot} PREFIX=%{_prefix} SYSCONF_DIR=%{_sysconfdir} \
 %{__strip} --strip-debug %{buildroot}%{_bindir}/etcd
 install -D -t %{buildroot}%{_libexecdir}/etcd-tools %{buildroot}%{_bindir}/etcd*
 %{__strip} %{buildroot}%{_libexecdir}/etcd-tools/etcd
+install -t %{buildroot}%{_libexecdir}/etcd-tools packaging/etcd-backup packaging/etcd-backup-setup
+install -m 0644 -t %{buildroot}%{_unitdir} systemd/etcd-archiver*
+packaging/manual markdown %{buildroot}%{_docdir}/etcd-tools
+install -m 0644 -t %{buildroot}%{_docdir}/etcd-tools packaging/monitoring/etcd.rules.yml
 rm %{buildroot}%{_tmpfilesdir}/etcd.conf %{buildroot}%{_presetdir}/98-etcd.preset
 # These are still there when another etcd has replaced the programs, but not yet this package.
 ln %{buildroot}%{_bindir}/etcd %{buildroot}%{_libexecdir}/etcd/
@@ -239,6 +245,7 @@ rm -f %{upgrade_drop_in}
 %{_libexecdir}/etcd/etcd-presets
 %{_libexecdir}/etcd/etcdutl
 %{_unitdir}/etcd*
+%exclude %{_unitdir}/etcd-archiver*
 %{_sysusersdir}/etcd.conf
 %{_journalcatalogdir}/etcd.catalog
 # The scriptlets create these, because rpm would change the owners of existing ones.
@@ -267,6 +274,8 @@ rm -f %{upgrade_drop_in}
 
 %files tools
 %{_libexecdir}/etcd-tools
+%{_unitdir}/etcd-archiver*
+%doc %{_docdir}/etcd-tools
 %license LICENSE THIRD-PARTY-NOTICES
 
 %changelog

@@ -157,6 +157,22 @@ tests:
         eval_time: 50m
         exp_samples:
           - {labels: 'ALERTS{alertname="EtcdCertificatesRejected", alertstate="firing", job="etcd", severity="warning", instance="n1", usage="peer"}', value: 1}
+  # Archivers of an upstream cluster: a healthy one hides no fault of another.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="etcd-archiver", instance="n1"}', values: '1x20'}
+      - {series: 'etcd_backup_failing_archivers{job="etcd-archiver", instance="n1", kind="continuous"}', values: '0x20'}
+      - {series: 'etcd_backup_failed_verifications{job="etcd-archiver", instance="n1", kind="continuous"}', values: '0x20'}
+      - {series: 'etcd_backup_failing_archivers{job="etcd-archiver", instance="n2", kind="continuous"}', values: '1x20'}
+      - {series: 'etcd_backup_failed_verifications{job="etcd-archiver", instance="n2", kind="continuous"}', values: '1x20'}
+      - {series: 'up{job="etcd-archiver", instance="n3"}', values: '0x20'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="EtcdArchiverFailing", instance="n2"}', value: 1}
+          - {labels: '{alertname="EtcdArchiverVerificationFailed", instance="n2"}', value: 1}
+          - {labels: '{alertname="EtcdArchiverDown", instance="n3"}', value: 1}
   # Backups: one job per situation.
   - interval: 1m
     input_series:

@@ -1,9 +1,10 @@
-# Alerts for Prometheus. They expect one job per cluster, whose name contains "etcd".
+# Alerts for Prometheus. They expect one job per cluster, whose name contains "etcd", and one for the archivers of an upstream
+# cluster, whose name contains "etcd-archiver".
 groups:
   - name: etcd
     rules:
       - alert: EtcdDown
-        expr: up{job=~".*etcd.*"} == 0
+        expr: up{job=~".*etcd.*", job!~".*etcd-archiver.*"} == 0
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -151,7 +152,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The continuous backup of {{ $labels.job }} has no recovery point from the last 2 minutes"
-          action: "etcdctl doctor shows the archiver and its last error"
+          action: "etcdctl doctor shows the archiver and its last error. For an upstream cluster, see systemctl status etcd-archiver"
       - alert: EtcdBackupSnapshotStale
         # A recent recovery point from continuous archiving suppresses this alert.
         expr: >
@@ -163,14 +164,14 @@ groups:
           summary: "The hourly backup of {{ $labels.job }} has no snapshot from the last 2 hours"
           action: "etcdctl doctor shows the backup host; on that host, run: journalctl -u etcd-backup"
       - alert: EtcdBackupFailing
-        expr: min by (job, kind) (etcd_backup_failing_archivers) > 0
+        expr: min by (job, kind) (etcd_backup_failing_archivers{job!~".*etcd-archiver.*"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "An archiver of {{ $labels.job }} keeps reporting an error"
           action: "etcdctl doctor shows the error"
       - alert: EtcdBackupVerificationFailed
-        expr: min by (job, kind) (etcd_backup_failed_verifications) > 0
+        expr: min by (job, kind) (etcd_backup_failed_verifications{job!~".*etcd-archiver.*"}) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -182,14 +183,36 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The archive of {{ $labels.job }} has never been verified"
-          action: "On an archiver's host, see systemctl status etcd-archive-verify.timer etcd-archive-verify"
+          action: "On an archiver's host, see systemctl status --all 'etcd-archive*-verify.*'"
       - alert: EtcdBackupVerificationOverdue
         expr: min by (job) (etcd_backup_verification_age_seconds{kind="continuous"}) > 3 * 86400
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The archive of {{ $labels.job }} has not been verified for 3 days"
-          action: "On an archiver's host, see systemctl status etcd-archive-verify.timer etcd-archive-verify"
+          action: "On an archiver's host, see systemctl status --all 'etcd-archive*-verify.*'"
+      # Each archiver of an upstream cluster serves only its own metrics.
+      - alert: EtcdArchiverDown
+        expr: up{job=~".*etcd-archiver.*"} == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The archiver {{ $labels.instance }} of {{ $labels.job }} is unreachable"
+          action: "On that host, run: systemctl status etcd-archiver"
+      - alert: EtcdArchiverFailing
+        expr: etcd_backup_failing_archivers{job=~".*etcd-archiver.*"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archiver {{ $labels.instance }} of {{ $labels.job }} keeps reporting an error, or has left a gap in the last hour"
+          action: "On that host, run: systemctl status etcd-archiver"
+      - alert: EtcdArchiverVerificationFailed
+        expr: etcd_backup_failed_verifications{job=~".*etcd-archiver.*"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The archive of {{ $labels.job }} failed a test restore on {{ $labels.instance }}"
+          action: "On that host, see journalctl -u etcd-archiver-verify. Remove the cause, and run systemctl start etcd-archiver-verify"
       - alert: EtcdBackupMissing
         # Members restored from a snapshot file have no record of earlier backups. Deregistered archivers leave the value 0.
         expr: >
