@@ -13,7 +13,8 @@ use futures_util::{StreamExt, stream};
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
-use crate::{ArchivedEntry, Downloaded, Entries, FollowError, Replayed, Source};
+use super::upstream::{ModelUpstream, UpstreamHost};
+use crate::{ArchivedEntry, Downloaded, Entries, FollowError, Replayed, Source, UpstreamMember};
 use etcd_base::pb::archivepb::{BarrierResponse, FollowResponse, KnownHash, Origin, ReportRequest};
 use etcd_base::pb::etcdserverpb::{
     InternalAuthenticateRequest, PutRequest, RequestHeader, ResponseHeader,
@@ -110,7 +111,7 @@ impl Replayed for Model {
 /// A committed entry, and the state after it.
 #[derive(Clone, Debug)]
 pub(super) struct Committed {
-    data: Bytes,
+    pub(super) data: Bytes,
     pub(super) time: i64,
     pub(super) state: Model,
 }
@@ -179,10 +180,15 @@ impl Life {
     }
 
     fn append(&mut self, request: Option<Request>, now: i64) {
+        let data = request.as_ref().map(Request::to_data).unwrap_or_default();
+        self.append_data(data, request, now);
+    }
+
+    pub(super) fn append_data(&mut self, data: Bytes, request: Option<Request>, now: i64) {
         let entry = Entry {
             term: self.term,
             index: self.state().index + 1,
-            data: request.as_ref().map(Request::to_data).unwrap_or_default(),
+            data,
             ..Entry::default()
         };
         self.log.push(Committed {
@@ -243,11 +249,13 @@ pub(super) struct ModelSource {
     pub(super) latency: Duration,
     /// The last report, and its time.
     pub(super) report: Rc<RefCell<Option<(ReportRequest, i64)>>>,
+    /// `None`: the member streams its log.
+    pub(super) upstream: Option<Rc<RefCell<UpstreamHost>>>,
 }
 
 impl ModelSource {
     /// The member and what it has applied.
-    fn view(&self) -> Result<(ModelMember, Model), String> {
+    pub(super) fn view(&self) -> Result<(ModelMember, Model), String> {
         let life = self.life.borrow();
         let member = life.members[self.member];
         if life.ended.is_some() || member.run != self.run {
@@ -352,6 +360,7 @@ impl Source for ModelSource {
     }
 
     async fn hash(&self) -> Result<KnownHash, String> {
+        assert!(self.upstream.is_none(), "a hash would block its writes");
         self.view().map(|_| KnownHash::default())
     }
 
@@ -370,5 +379,12 @@ impl Source for ModelSource {
         if self.view().is_ok() {
             self.report.replace(Some((report, self.clock.now())));
         }
+    }
+
+    fn upstream(&self) -> Option<Rc<dyn UpstreamMember>> {
+        Some(Rc::new(ModelUpstream {
+            source: self.clone(),
+            host: self.upstream.clone()?,
+        }))
     }
 }

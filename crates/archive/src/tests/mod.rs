@@ -9,6 +9,7 @@ mod cluster;
 mod invariants;
 mod keys;
 pub(super) mod memory;
+mod upstream;
 mod world;
 
 use std::collections::BTreeMap;
@@ -38,13 +39,24 @@ fn the_encrypted_life_cycle_keeps_its_invariants() {
 
 #[test]
 fn the_life_cycle_of_a_year_keeps_the_retention_and_one_timeline() {
-    let (is_traced, mut reached, mut failed) = (
-        number("ARCHIVE_SEED").is_some(),
-        BTreeMap::new(),
-        Vec::new(),
-    );
-    for seed in seeds(YEARS) {
-        match catch_unwind(|| world::year::run(seed, is_traced)) {
+    reach_paths(world::year::run, YEARS, 10);
+}
+
+#[test]
+fn the_life_cycle_with_upstream_members_keeps_its_invariants() {
+    reach_paths(world::upstream::run, SEEDS, 6);
+}
+
+/// Runs seeds, which must take this many rare paths between them.
+fn reach_paths(
+    run: fn(u64, bool) -> BTreeMap<&'static str, u64>,
+    default_seeds: u64,
+    paths: usize,
+) {
+    let is_traced = number("ARCHIVE_SEED").is_some();
+    let (mut reached, mut failed) = (BTreeMap::new(), Vec::new());
+    for seed in seeds(default_seeds) {
+        match catch_unwind(|| run(seed, is_traced)) {
             Ok(paths) => paths
                 .into_iter()
                 .for_each(|(path, count)| *reached.entry(path).or_insert(0) += count),
@@ -53,7 +65,8 @@ fn the_life_cycle_of_a_year_keeps_the_retention_and_one_timeline() {
     }
     println!("{reached:?}");
     assert!(failed.is_empty(), "replay with ARCHIVE_SEED: {failed:?}");
-    assert!(reached.len() == 10 || is_traced, "{reached:?}");
+    reached.retain(|_, count| *count > 0);
+    assert!(reached.len() == paths || is_traced, "{reached:?}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod checks;
 mod scenarios;
+pub(super) mod upstream;
 pub(super) mod year;
 
 use std::cell::{Cell, RefCell};
@@ -24,6 +25,7 @@ use super::cluster::{Life, Model, ModelMember, ModelSource, TrueClock, hash};
 use super::invariants::{self, Counts, open, wanted};
 use super::keys::{HostKeys, Keys};
 use super::memory::{Files, Memory, StoreFault};
+use super::upstream::UpstreamHost;
 use crate::{
     Archive, Archiver, ArchiverEvent, Environment, Retention, RetentionSettings, Source, Spool,
     Target, at_millisecond,
@@ -54,6 +56,8 @@ struct Host {
     site: Site,
     /// The only member that it can reach; `None`: all.
     member: Option<usize>,
+    /// That member, if it is upstream etcd.
+    upstream: Option<Rc<RefCell<UpstreamHost>>>,
     clock: TrueClock,
     clock_offset: Cell<i64>,
     random: RefCell<StdRng>,
@@ -84,6 +88,7 @@ impl Environment for Host {
             clock: self.clock,
             latency,
             report: self.report.clone(),
+            upstream: self.upstream.clone(),
         }))
     }
 
@@ -151,6 +156,7 @@ enum Event {
     ClockJump,
     HoursPass,
     RotateKey,
+    ToggleWal,
 }
 
 /// The events, with their weights. Each seed omits some, so that others can accumulate.
@@ -193,6 +199,7 @@ struct World {
     has_flipped_bit: bool,
     has_wrong_clock: bool,
     has_clone: bool,
+    is_upstream: bool,
     counts: Counts,
     is_traced: bool,
 }
@@ -207,24 +214,7 @@ pub(super) fn run(seed: u64, is_encrypted: bool, is_traced: bool) -> Counts {
         } else {
             events.retain(|(event, _)| *event != Event::RotateKey);
         }
-        events.retain(|(_, weight)| *weight >= 10 || world.random.random_bool(0.6));
-        (0..world.processes.len()).for_each(|at| world.start(at));
-        for step in 0..STEPS {
-            let (event, _) = *events
-                .choose_weighted(&mut world.random, |it| it.1)
-                .unwrap();
-            world.happen(event).await;
-            let pause = *[3, 300, 2_000, 12_000].choose(&mut world.random).unwrap();
-            sleep(Duration::from_millis(world.random.random_range(1..=pause))).await;
-            world.check_retention().await;
-            if step % 7 == 6 {
-                world.check(4).await;
-            }
-        }
-        world.heal().await;
-        world.check_retention().await;
-        world.check(20).await;
-        world.check_recovered().await;
+        world.live(events).await;
         world.counts
     })
 }
@@ -344,6 +334,7 @@ impl World {
             has_flipped_bit: false,
             has_wrong_clock: false,
             has_clone: false,
+            is_upstream: false,
             counts: Counts::default(),
             is_traced,
         };
@@ -355,6 +346,26 @@ impl World {
             world.add_site(life);
         }
         world
+    }
+
+    /// Lets random events happen, and then everything heal.
+    async fn live(&mut self, mut events: Vec<(Event, u32)>) {
+        events.retain(|(_, weight)| *weight >= 10 || self.random.random_bool(0.6));
+        (0..self.processes.len()).for_each(|at| self.start(at));
+        for step in 0..STEPS {
+            let (event, _) = *events.choose_weighted(&mut self.random, |it| it.1).unwrap();
+            self.happen(event).await;
+            let pause = *[3, 300, 2_000, 12_000].choose(&mut self.random).unwrap();
+            sleep(Duration::from_millis(self.random.random_range(1..=pause))).await;
+            self.check_retention().await;
+            if step % 7 == 6 {
+                self.check(4).await;
+            }
+        }
+        self.heal().await;
+        self.check_retention().await;
+        self.check(20).await;
+        self.check_recovered().await;
     }
 
     fn trace(&self, text: impl std::fmt::Display) {
@@ -382,13 +393,20 @@ impl World {
     fn add_site(&mut self, life: Life) {
         let site = Rc::new(RefCell::new(self.begin(life)));
         self.sites.push(site);
-        for _ in 0..self.random.random_range(1..=2) {
-            self.add_host(self.sites.len() - 1, None);
+        self.add_hosts(self.sites.len() - 1);
+    }
+
+    fn add_hosts(&mut self, site: usize) {
+        let members = self.sites[site].borrow().borrow().members.len();
+        for number in 0..self.random.random_range(1..=2) {
+            self.add_host(site, self.is_upstream.then_some(number % members));
         }
     }
 
     fn add_host(&mut self, site: usize, member: Option<usize>) {
+        let local = member.filter(|_| self.is_upstream);
         let host = Host {
+            upstream: local.map(|member| self.upstream_host(site, member)),
             number: self.processes.len(),
             site: self.sites[site].clone(),
             member,
@@ -558,6 +576,7 @@ impl World {
                     self.start(process);
                 }
             }
+            Event::ToggleWal => self.toggle_wal(process, id),
             Event::HoursPass => {
                 advance(Duration::from_secs(self.random.random_range(1_800..9_000))).await
             }
@@ -696,6 +715,10 @@ impl World {
                 .for_each(|it| it.stuck_at = None);
         }
         for at in 0..self.processes.len() {
+            if self.is_upstream {
+                let id = self.id();
+                self.set_unusable(at, None, id);
+            }
             if self.keys.is_encrypted() {
                 self.processes[at].keys = self.keys.finished();
                 self.stop(at).await;

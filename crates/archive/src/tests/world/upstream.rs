@@ -1,0 +1,225 @@
+//! The life cycle of an archive whose archivers read the WALs of upstream members, one each.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::selection::RecoveryError;
+use crate::tests::upstream::{Unusable, UpstreamHost};
+
+impl World {
+    pub(super) fn of_upstream(seed: u64, is_traced: bool) -> Self {
+        let mut world = Self::new(seed, is_traced);
+        world.is_upstream = true;
+        world.processes.clear();
+        (0..world.sites.len()).for_each(|site| world.add_hosts(site));
+        world
+    }
+
+    pub(super) fn upstream_host(
+        &mut self,
+        site: usize,
+        member: usize,
+    ) -> Rc<RefCell<UpstreamHost>> {
+        let random = StdRng::seed_from_u64(self.random.random());
+        let mut host = UpstreamHost::new(self.sites[site].clone(), member, self.clock, random);
+        host.elections = *[0.0, 0.005, 0.05].choose(&mut self.random).unwrap();
+        Rc::new(RefCell::new(host))
+    }
+
+    fn upstream(&self, process: usize) -> std::cell::RefMut<'_, UpstreamHost> {
+        self.processes[process]
+            .host
+            .upstream
+            .as_ref()
+            .unwrap()
+            .borrow_mut()
+    }
+
+    /// Makes a WAL unusable, or usable again. Only a directory changes under a running member.
+    pub(super) fn toggle_wal(&mut self, process: usize, id: u64) {
+        use Unusable::{NewerVersion, OtherMember, SetAside};
+        let drawn = *[SetAside, OtherMember, NewerVersion]
+            .choose(&mut self.random)
+            .unwrap();
+        let before = self.upstream(process).unusable;
+        self.set_unusable(process, Some(drawn).filter(|_| before.is_none()), id);
+    }
+
+    pub(super) fn set_unusable(&self, process: usize, unusable: Option<Unusable>, id: u64) {
+        self.trace(format!("  {unusable:?}"));
+        let before = std::mem::replace(&mut self.upstream(process).unusable, unusable);
+        if before
+            .or(unusable)
+            .is_some_and(|it| it != Unusable::SetAside)
+        {
+            let host = &self.processes[process].host;
+            let life = host.site.borrow().clone();
+            life.borrow_mut()
+                .restart(host.member.unwrap(), id, self.clock.now());
+        }
+    }
+
+    async fn restore_latest(&self) -> Result<Model, RecoveryError> {
+        let (archive, latest) = (self.open(&self.files()).await, wanted(Target::Latest, None));
+        let found = archive.recover::<Model>(&latest, self.scratch.path()).await;
+        Ok(found?.state)
+    }
+
+    fn error(&self, process: usize) -> String {
+        let report = self.processes[process].host.report.borrow();
+        report.as_ref().unwrap().0.error.clone()
+    }
+}
+
+/// Panics if an invariant is violated. Returns how often each rare path was taken.
+pub(crate) fn run(seed: u64, is_traced: bool) -> BTreeMap<&'static str, u64> {
+    in_virtual_time(async {
+        let mut world = World::of_upstream(seed, is_traced);
+        // Upstream etcd does not tell its time, so a wrong clock cannot be noticed.
+        let events = EVENTS.iter().filter_map(|&(event, weight)| match event {
+            Event::Write => Some((Event::WriteThroughUpstream, weight)),
+            Event::ClockJump => Some((Event::ToggleWal, 10)),
+            Event::RotateKey => None,
+            _ => Some((event, weight)),
+        });
+        world.live(events.collect()).await;
+        let timelines = world.open(&world.files()).await.catalog.timelines;
+        let bare = timelines
+            .iter()
+            .filter(|it| it.is_snapshot_only() && !it.snapshots.is_empty());
+        let mut reached = BTreeMap::from([
+            ("restores", world.counts.restored),
+            ("timelines with only snapshots", bare.count() as u64),
+        ]);
+        for process in 0..world.processes.len() {
+            for (path, count) in &world.upstream(process).reached {
+                *reached.entry(path).or_default() += count;
+            }
+        }
+        reached
+    })
+}
+
+/// One cluster of three members without elections, with this many archivers that have started.
+async fn archived_cluster(archivers: usize) -> World {
+    let mut world = World::of_upstream(0, false);
+    world.sites.truncate(1);
+    world.processes.clear();
+    let members = vec![ModelMember::default(); 3];
+    world.replace(0, Life::new(0xa, 0, EMPTY, members, world.clock.now()));
+    for member in 0..archivers {
+        world.add_host(0, Some(member));
+        world.upstream(member).elections = 0.0;
+        world.start(member);
+    }
+    write_and_wait(&mut world, 20).await;
+    world
+}
+
+/// Returns the state after the writes.
+async fn write_and_wait(world: &mut World, seconds: u64) -> Model {
+    world.happen(Event::WriteThroughUpstream).await;
+    let state = world.sites[0].borrow().borrow().state();
+    sleep(Duration::from_secs(seconds)).await;
+    state
+}
+
+#[test]
+fn snapshots_continue_while_the_wal_is_unusable() {
+    for (unusable, cause) in [
+        (Unusable::SetAside, "no process has locked it"),
+        (Unusable::OtherMember, "it belongs to member 0"),
+        (Unusable::NewerVersion, "the member runs 3.8.0"),
+    ] {
+        in_virtual_time(async {
+            let mut world = archived_cluster(1).await;
+            world.set_unusable(0, Some(unusable), 1 << 40);
+            for _ in 0..3 {
+                let state = write_and_wait(&mut world, 3700).await;
+                assert!(world.error(0).contains(cause), "{}", world.error(0));
+                assert_eq!(world.restore_latest().await, Ok(state));
+            }
+            world.set_unusable(0, None, 1 << 41);
+            let state = write_and_wait(&mut world, 80).await;
+            assert_eq!(world.restore_latest().await.unwrap().content, state.content);
+            assert_eq!(world.error(0), "");
+            let timelines = world.open(&world.files()).await.catalog.timelines;
+            assert!(timelines.len() <= 3, "{timelines:?}");
+        });
+    }
+}
+
+#[test]
+fn a_host_with_an_unusable_wal_does_not_spoil_the_archive_of_the_others() {
+    in_virtual_time(async {
+        let mut world = archived_cluster(2).await;
+        world.set_unusable(1, Some(Unusable::SetAside), 0);
+        write_and_wait(&mut world, 600).await;
+        let state = write_and_wait(&mut world, 20).await;
+        let archive = world.open(&world.files()).await;
+        assert!(archive.catalog.timelines[1].is_snapshot_only());
+        let time = at_millisecond(world.clock.now() - 15_000);
+        for target in [
+            Target::Latest,
+            Target::Time(time),
+            Target::Revision(state.revision),
+        ] {
+            let wanted = wanted(target, None);
+            let found = archive
+                .recover::<Model>(&wanted, world.scratch.path())
+                .await;
+            assert_eq!(found.unwrap().state.content, state.content, "{target:?}");
+        }
+    });
+}
+
+#[test]
+fn a_restore_names_the_last_revision_that_agrees_with_the_member() {
+    in_virtual_time(async {
+        let mut world = archived_cluster(1).await;
+        let agreed = write_and_wait(&mut world, 2).await;
+        world.upstream(0).diverges_at = agreed.index + 1;
+        write_and_wait(&mut world, 20).await;
+        let error = world.restore_latest().await.unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("--revision={},", agreed.revision)),
+            "{error}"
+        );
+        let archive = world.open(&world.files()).await;
+        let wanted = wanted(Target::Revision(agreed.revision), None);
+        let found = archive
+            .recover::<Model>(&wanted, world.scratch.path())
+            .await;
+        assert_eq!(found.unwrap().state.content, agreed.content);
+    });
+}
+
+#[test]
+fn an_unknown_entry_is_a_failure_until_the_next_snapshot() {
+    in_virtual_time(async {
+        let mut world = archived_cluster(1).await;
+        let before = world.sites[0].borrow().borrow().state();
+        // A request with nothing but a field that no release has.
+        let unknown = b"\xfa\x7f\x00"[..].into();
+        world.sites[0]
+            .borrow()
+            .borrow_mut()
+            .append_data(unknown, None, world.clock.now());
+        sleep(Duration::from_secs(200)).await;
+        assert!(
+            world.error(0).contains("cannot replay"),
+            "{}",
+            world.error(0)
+        );
+        let report = world.processes[0].host.report.borrow().clone().unwrap().0;
+        assert!(report.recovery_point_age_milliseconds > Some(120_000));
+        let error = world.restore_latest().await.unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("--revision={},", before.revision)),
+            "{error}"
+        );
+        let state = write_and_wait(&mut world, 3600).await;
+        assert_eq!(world.restore_latest().await, Ok(state));
+        assert_eq!(world.error(0), "");
+    });
+}
