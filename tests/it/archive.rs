@@ -4,6 +4,7 @@ mod encryption;
 mod object_store;
 mod providers;
 mod timelines;
+mod upstream;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -156,6 +156,11 @@ impl Member {
         self.arguments.push(flag.to_owned());
     }
 
+    /// Changes the program for the next start.
+    pub fn set_binary(&mut self, binary: &Path) {
+        self.binary = binary.to_owned();
+    }
+
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -223,8 +228,10 @@ impl Member {
         let deadline = Instant::now() + START_MAX;
         loop {
             let log = self.log();
+            // etcd 3.5 has no storage version.
+            let has_version = ["updated storage version", r#""etcd-version":"3.5."#];
             if log.contains("serving client traffic")
-                && (!self.is_new || log.contains("updated storage version"))
+                && (!self.is_new || has_version.iter().any(|text| log.contains(text)))
             {
                 return;
             }

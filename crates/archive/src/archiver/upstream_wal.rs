@@ -81,6 +81,7 @@ pub async fn check_wal(member: &dyn UpstreamMember) -> Result<Result<Metadata, S
     };
     let (metadata, is_in_use, beyond) = match with_retries(inspect).await {
         Ok(found) => found,
+        Err(WalError::NotFound { .. }) => return foreign("it is missing or has no WAL files"),
         Err(error) => return Ok(Err(format!("cannot read the member's WAL: {error}"))),
     };
     if (metadata.cluster_id, metadata.node_id)

@@ -718,6 +718,7 @@ impl World {
             if self.is_upstream {
                 let id = self.id();
                 self.set_unusable(at, None, id);
+                self.upstream(at).elections = 0.0;
             }
             if self.keys.is_encrypted() {
                 self.processes[at].keys = self.keys.finished();

@@ -247,8 +247,18 @@ impl Setup {
     async fn await_snapshot(&self, host: &Host, variables: Vec<(String, String)>) -> Outcome {
         let (mut wait, mut healthy_at) = (StartWait::begin(), Instant::now());
         loop {
-            host.check_start(ARCHIVER, &mut wait).await?;
+            let started = host.check_start(ARCHIVER, &mut wait).await;
             let status = property(ARCHIVER, "StatusText").await?;
+            if status.is_empty() || status.starts_with(ARCHIVED_STATUS) {
+                healthy_at = Instant::now();
+            } else if started.is_err() || healthy_at.elapsed() > host.timeout() {
+                return Err(format!(
+                    "{ARCHIVER} keeps failing: {status}\nThe service has its own user, which becomes the owner of a new or empty \
+                     directory only. It cannot see /home, /root and /tmp"
+                )
+                .into());
+            }
+            started?;
             if status.starts_with(ARCHIVED_STATUS) {
                 let catalog = backup::catalog(&self.location, &variables, host.timeout()).await?;
                 let own = catalog.timelines.iter();
@@ -260,11 +270,6 @@ impl Setup {
                     return Ok(());
                 }
                 tokio::time::sleep(wait.began.elapsed() / 10).await;
-            }
-            if status.is_empty() || status.starts_with(ARCHIVED_STATUS) {
-                healthy_at = Instant::now();
-            } else if healthy_at.elapsed() > host.timeout() {
-                return Err(format!("{ARCHIVER} keeps failing: {status}").into());
             }
         }
     }

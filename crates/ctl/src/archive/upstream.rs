@@ -14,7 +14,7 @@ use etcd_base::disk::{Disk, RealDisk};
 use etcd_base::pb::archivepb::FollowRequest;
 use etcd_base::pb::etcdserverpb::{AuthRoleGetRequest, StatusRequest, StatusResponse};
 use etcd_base::pb::raftpb::Entry;
-use etcd_client::Client;
+use etcd_client::{Client, Error, text};
 use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_core::machine::{Command, Request};
 use etcd_storage::bbolt::{BboltError, File};
@@ -54,7 +54,9 @@ pub(super) async fn is_upstream(client: &Client) -> Result<bool, String> {
         first_index: 0,
         is_encrypted: true,
     };
-    match client.follow(request, soon()).await {
+    // With TLS, upstream etcd opens the stream and sends its error in place of the first response.
+    let first = async { client.follow(request, soon()).await?.message().await };
+    match first.await {
         Ok(_) => Ok(false),
         Err(status) if status.code() == Code::Unimplemented => Ok(true),
         Err(status) if status.code() == Code::PermissionDenied => Ok(false),
@@ -63,8 +65,12 @@ pub(super) async fn is_upstream(client: &Client) -> Result<bool, String> {
 }
 
 impl UpstreamConnection {
-    fn failed(&self, error: impl std::fmt::Display) -> String {
-        format!("{}: {error}", self.client.endpoints().join(","))
+    fn failed(&self, error: Error) -> String {
+        let endpoint = self.client.endpoints().join(",");
+        if error.is(text::PERMISSION_DENIED) {
+            return format!("{endpoint}: {error}: the archiver's user needs the root role");
+        }
+        format!("{endpoint}: {error}")
     }
 
     /// Fails if this snapshot must not be archived.

@@ -26,7 +26,7 @@ impl World {
         Rc::new(RefCell::new(host))
     }
 
-    fn upstream(&self, process: usize) -> std::cell::RefMut<'_, UpstreamHost> {
+    pub(super) fn upstream(&self, process: usize) -> std::cell::RefMut<'_, UpstreamHost> {
         self.processes[process]
             .host
             .upstream
