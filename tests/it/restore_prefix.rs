@@ -306,9 +306,34 @@ fn a_kubernetes_namespace_is_restored_without_its_neighbours() {
     );
     ok(&member, "del --prefix /");
     fails(&member, &format!("{restore} typo"), "has no namespace");
+    for other in ["--prefix /x", "--exact-key /x", "--delete-newer"] {
+        fails(
+            &member,
+            &format!("{restore} a {other}"),
+            "cannot be combined",
+        );
+    }
     ok(&member, &format!("{restore} a"));
     assert_eq!(
         ok(&member, "get --prefix /"),
         "/registry/namespaces/a\n1\n/registry/pods/a/1\n1\n/registry/pods/a/2\n1\n"
     );
+}
+
+#[test]
+fn a_kubernetes_namespace_is_found_under_another_prefix() {
+    let member = Member::start(&[]);
+    ok(&member, "put /k8s/one/namespaces/a 1");
+    ok(&member, "put /k8s/one2/pods/a/1 1");
+    let restore = format!(
+        "restore --dry-run --revision {} --kubernetes-namespace a",
+        revision(&member)
+    );
+    ok(&member, "del --prefix /");
+    fails(&member, &restore, "pass it as --kubernetes-prefix");
+    for prefix in ["/k8s/one", "k8s/one/"] {
+        let shown = ok(&member, &format!("{restore} --kubernetes-prefix {prefix}"));
+        let expected = "1 key to create:\n  + \"/k8s/one/namespaces/a\"\n";
+        assert!(shown.contains(expected), "{shown}");
+    }
 }

@@ -64,6 +64,11 @@ fn request(invocation: &Invocation) -> Result<ReportRequest, Failure> {
     if archiver.is_empty() && flags.is_given("archiver") {
         return Err(Failure::args("--archiver must not be empty"));
     }
+    if archiver.is_empty() && forget && flags.is_given("location") {
+        return Err(Failure::args(
+            "--forget cannot select a backup by --location: name it with --archiver, or omit --location to forget all",
+        ));
+    }
     if archiver.is_empty() && !forget {
         let name = nix::unistd::gethostname().map_err(|error| {
             Failure::error(format!(
@@ -127,6 +132,7 @@ mod tests {
             ),
             ("--snapshot-age=-1h", "must not be negative"),
             ("--forget --archiver=", "must not be empty"),
+            ("--forget --location=/old", "name it with --archiver"),
         ] {
             let line = format!("etcdctl snapshot report {flags}");
             let words = line.split(' ').map(|word| word.as_bytes().to_vec());

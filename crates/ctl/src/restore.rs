@@ -14,6 +14,8 @@
 mod apply;
 mod cluster;
 mod kubernetes;
+mod metadata;
+mod namespace;
 mod options;
 mod plan;
 mod quotas;
@@ -32,6 +34,7 @@ use etcd_admin::{progress, prompt, signals};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
 use etcd_client::text;
+use namespace::Namespace;
 use options::RestoreOptions;
 use plan::RestorePlan;
 use source::RestoreSource;
@@ -85,12 +88,21 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             (_, selection) => selection.to_vec(),
         };
         let plan = plan::compare(&source, &cluster, &selection, options.policy).await?;
-        Ok((source.describe(), plan))
+        let namespace = options.namespace.as_ref();
+        let namespace = namespace
+            .map(|_| Namespace::of(&plan, selection))
+            .transpose()?;
+        Ok((source.describe(), plan, namespace))
     };
     let planned = interrupted.run_until_cancelled(Box::pin(planning)).await;
-    let (origin, mut plan) = planned.unwrap_or_else(|| Err(interruption()))?;
+    let (origin, mut plan, namespace) = planned.unwrap_or_else(|| Err(interruption()))?;
     for selector in &plan.empty {
         eprint(format_args!("Warning: the source has no {selector}"));
+    }
+    if namespace.as_ref().is_some_and(|it| it.exists) && plan.writes() > 0 {
+        eprint(
+            "Warning: the namespace exists, so its controllers may create replacements during the restore: to prevent that, stop kube-controller-manager",
+        );
     }
     let difference = report::difference(&origin, &plan);
     let asks = !options.is_confirmed && !options.is_dry_run && plan.writes() > 0;
@@ -111,7 +123,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         let shown = progress::spinner("restoring");
         let total = plan.writes();
         let progress = |done| shown.say(|| format!("restoring: {done} of {total} keys"));
-        apply::apply(&cluster, &mut plan, progress).await
+        match &namespace {
+            Some(namespace) => namespace.apply(&cluster, &mut plan, progress).await,
+            None => apply::apply(&cluster, &mut plan, progress).await,
+        }
     };
     let written = interrupted.run_until_cancelled(Box::pin(writing)).await;
     if is_json {

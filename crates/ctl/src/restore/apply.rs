@@ -26,17 +26,33 @@ const OVERHEAD_BYTES: usize = 48;
 /// Number of attempts in a row that settle no key.
 const ATTEMPTS_MAX: u32 = 15;
 
-/// Records the status of each write in the plan as it goes. `progress` gets the number of settled
-/// keys.
+/// Writes in key order, and records the status of each write in the plan as it goes. `progress`
+/// gets the number of settled keys.
 pub(super) async fn apply(
     cluster: &impl Writable,
     plan: &mut RestorePlan,
     progress: impl Fn(usize),
 ) -> Result<(), Failure> {
-    let differences = plan.differences.iter_mut();
+    let mut order = Vec::from_iter(0..plan.differences.len());
+    order.retain(|at| plan.differences[*at].is_write());
+    apply_in_order(cluster, plan, &order, progress).await
+}
+
+/// Applies the writes at these positions of the plan.
+pub(super) async fn apply_in_order(
+    cluster: &impl Writable,
+    plan: &mut RestorePlan,
+    order: &[usize],
+    progress: impl Fn(usize),
+) -> Result<(), Failure> {
+    let settled = plan
+        .differences
+        .iter()
+        .filter(|it| it.fate != WriteStatus::Pending);
+    let total = settled.count() + order.len();
+    let mut differences: Vec<_> = plan.differences.iter_mut().map(Some).collect();
     // The next one is last.
-    let mut pending: Vec<_> = differences.filter(|it| it.is_write()).rev().collect();
-    let total = pending.len();
+    let mut pending = Vec::from_iter(order.iter().rev().filter_map(|at| differences[*at].take()));
     let (mut keys_max, mut bytes_max) = (BATCH_KEYS_MAX, BATCH_BYTES_MAX);
     let (mut attempts, mut shrinks_first) = (0, false);
     while !pending.is_empty() {
@@ -105,7 +121,10 @@ async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result
     };
     match cluster.txn(request).await {
         Ok(response) if response.succeeded => {
-            batch.iter_mut().for_each(|it| it.fate = WriteStatus::Done)
+            for difference in batch {
+                difference.fate = WriteStatus::Done;
+                difference.intact_revision = response.header.as_ref().map_or(0, |it| it.revision);
+            }
         }
         // Not in the failure branch, which would make every request larger.
         Ok(_) => {
@@ -127,7 +146,10 @@ async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result
     Ok(())
 }
 
-async fn examine(cluster: &impl Writable, difference: &Difference) -> Result<WriteStatus, Error> {
+async fn examine(
+    cluster: &impl Writable,
+    difference: &mut Difference,
+) -> Result<WriteStatus, Error> {
     let request = RangeRequest {
         key: difference.key.clone(),
         ..RangeRequest::default()
@@ -142,7 +164,10 @@ async fn examine(cluster: &impl Writable, difference: &Difference) -> Result<Wri
         }
     };
     Ok(match pair.map_or(0, |pair| pair.mod_revision) {
-        _ if is_as_wanted => WriteStatus::Done,
+        revision if is_as_wanted => {
+            difference.intact_revision = revision;
+            WriteStatus::Done
+        }
         revision if revision == difference.seen_revision => WriteStatus::Pending,
         _ => WriteStatus::Conflict,
     })

@@ -3,6 +3,8 @@
 use super::cluster::Readable;
 use super::plan::Pager;
 use super::selection::{Selector, disjoint};
+use etcd_base::go::quote;
+use etcd_base::pb::KeyValueFields;
 use etcd_cli::exit::Failure;
 
 /// The keys of the namespace, and those of its objects, that the source has in `registry`.
@@ -12,7 +14,7 @@ pub(super) async fn select(
     namespace: &str,
 ) -> Result<Vec<Selector>, Failure> {
     let (mut keys, mut selection) = (Pager::of_keys(source, registry), Vec::new());
-    while let Some(key) = keys.next_key().await? {
+    while let Some(KeyValueFields { key, .. }) = keys.next().await? {
         let path = key
             .strip_prefix(&*registry.key)
             .and_then(|path| str::from_utf8(path).ok());
@@ -31,7 +33,8 @@ pub(super) async fn select(
     }
     if selection.iter().all(|selector| selector.is_prefix) {
         return Err(Failure::error(format!(
-            "the source has no namespace {namespace:?}: check the name and the target"
+            "the source has no namespace {namespace:?} under {}: check the name and the target; if kube-apiserver has another --etcd-prefix, pass it as --kubernetes-prefix",
+            quote(&registry.key)
         )));
     }
     Ok(disjoint(selection))

@@ -14,15 +14,16 @@ use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
 
 const NAMESPACE: &str = "kubernetes-namespace";
-/// The default of kube-apiserver's `--etcd-prefix`.
-const REGISTRY: &str = "/registry/";
+const REGISTRY: &str = "kubernetes-prefix";
 
 pub(super) const FLAGS: &[Flag] = &[
     Flag::text("prefix", "restore the keys with this prefix; may be repeated"),
     // `--key` is the global flag for the client certificate's key.
     Flag::text("exact-key", "restore this key only; may be repeated"),
-    Flag::text(NAMESPACE, "restore this Kubernetes namespace with its objects, except events")
-        .excluding(&["prefix", "exact-key", "delete-newer"]),
+    Flag::text(NAMESPACE, "restore this Kubernetes namespace with its objects, except events"),
+    Flag::text(REGISTRY, "the --etcd-prefix of kube-apiserver")
+        .or("/registry")
+        .needing(&[NAMESPACE]),
     AT,
     REVISION,
     FROM,
@@ -70,9 +71,28 @@ impl RestoreOptions {
             "restore takes no arguments: select keys with --prefix or --exact-key",
         )?;
         let flags = &invocation.flags;
-        for name in [AT.name, FROM.name, TIMELINE.name, "snapshot", NAMESPACE] {
+        for name in [
+            AT.name,
+            FROM.name,
+            TIMELINE.name,
+            "snapshot",
+            NAMESPACE,
+            REGISTRY,
+        ] {
             if flags.is_given(name) && flags.bytes(name).is_empty() {
                 return Err(empty(name));
+            }
+        }
+        if flags.is_given(NAMESPACE) {
+            if flags.is_given("prefix") || flags.is_given("exact-key") {
+                return Err(Failure::args(
+                    "--kubernetes-namespace cannot be combined with --prefix or --exact-key: restore the other keys with a second command",
+                ));
+            }
+            if flags.bool("delete-newer") {
+                return Err(Failure::args(
+                    "--kubernetes-namespace cannot be combined with --delete-newer: delete newer objects with kubectl",
+                ));
             }
         }
         let leases = flags.text("expired-leases");
@@ -89,6 +109,7 @@ impl RestoreOptions {
             policy: RestorePolicy {
                 deletes_newer: flags.bool("delete-newer"),
                 detaches: leases == "detach",
+                tracks_unchanged: flags.is_given(NAMESPACE),
             },
             accepts_skipped: leases == "skip",
             is_dry_run: flags.bool("dry-run"),
@@ -121,8 +142,13 @@ fn selection(invocation: &Invocation) -> Result<Vec<Selector>, Failure> {
             if !selectors.is_empty() {
                 return Err(Failure::args("restore one Kubernetes namespace at a time"));
             }
+            // kube-apiserver treats its prefix as an absolute path.
+            let registry = invocation.flags.text(REGISTRY);
+            let parts = registry.split('/').filter(|part| !part.is_empty());
             selectors.push(Selector {
-                key: REGISTRY.into(),
+                key: parts
+                    .fold("/".to_owned(), |path, part| path + part + "/")
+                    .into(),
                 is_prefix: true,
             });
         }

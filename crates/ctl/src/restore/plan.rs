@@ -1,7 +1,8 @@
 //! Compares the source with the cluster, page by page.
 //!
 //! The plan holds the values to be written, because the history that they come from may be
-//! compacted while the user reads the difference. Keys that are equal are only counted.
+//! compacted while the user reads the difference. Keys that are equal are only counted, except
+//! in a Kubernetes namespace, whose controllers may delete them during the restore.
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, VecDeque};
@@ -30,6 +31,8 @@ pub(super) struct RestorePolicy {
     pub(super) deletes_newer: bool,
     /// Whether keys whose lease is gone are restored without one.
     pub(super) detaches: bool,
+    /// Whether the plan also holds the keys that are equal.
+    pub(super) tracks_unchanged: bool,
 }
 
 /// What is to be done about a key that differs.
@@ -42,6 +45,8 @@ pub(super) enum RestoreAction {
     Keep,
     /// Its lease is gone.
     Skip,
+    /// It does not differ, and is only tracked.
+    Unchanged,
 }
 
 /// The outcome of a write.
@@ -56,6 +61,8 @@ pub(super) enum WriteStatus {
     LeaseExpired,
     /// It exceeds a size limit even in a transaction of its own.
     TooLarge,
+    /// It was restored, and Kubernetes has deleted it again.
+    Lost,
 }
 
 /// A key that differs.
@@ -65,6 +72,10 @@ pub(super) struct Difference {
     pub(super) remedy: RestoreAction,
     /// The key's `mod_revision` in the cluster; 0: it is absent.
     pub(super) seen_revision: i64,
+    /// The latest revision at which the cluster is known to have had the restored key.
+    pub(super) intact_revision: i64,
+    /// Its `create_revision` in the source.
+    pub(super) create_revision: i64,
     /// The value to write.
     pub(super) value: Bytes,
     /// Its lease in the source; 0: none.
@@ -77,7 +88,8 @@ pub(super) struct Difference {
 
 impl Difference {
     pub(super) fn is_write(&self) -> bool {
-        !matches!(self.remedy, RestoreAction::Keep | RestoreAction::Skip)
+        use RestoreAction::{Create, Delete, Update};
+        matches!(self.remedy, Create | Update | Delete)
     }
 
     pub(super) fn grows(&self) -> bool {
@@ -144,10 +156,14 @@ pub(super) async fn compare(
                 leases.insert(lease, cluster.has_lease(lease).await?);
             }
             let is_lease_gone = !is_attached && !leases[&lease];
-            match difference(was, is, is_lease_gone, policy) {
-                Some(difference) => plan.differences.push(difference),
-                None => plan.unchanged += 1,
+            let found = difference(was, is, is_lease_gone, policy);
+            if found
+                .as_ref()
+                .is_none_or(|it| it.remedy == RestoreAction::Unchanged)
+            {
+                plan.unchanged += 1;
             }
+            plan.differences.extend(found);
         }
     }
     if plan.empty.len() == selection.len() {
@@ -174,21 +190,27 @@ fn difference(
         (Some(was), Some(is)) => {
             let lease = if is_lease_gone { 0 } else { was.lease };
             if is.value == was.value && is.lease == lease {
-                return None;
+                policy
+                    .tracks_unchanged
+                    .then_some(RestoreAction::Unchanged)?
+            } else {
+                RestoreAction::Update
             }
-            RestoreAction::Update
         }
     };
     let (value, lease) = match &was {
         Some(was) if remedy != RestoreAction::Skip => (&was.value[..], was.lease),
         was => (&[][..], was.as_ref().map_or(0, |was| was.lease)),
     };
+    let seen_revision = is.as_ref().map_or(0, |is| is.mod_revision);
     // Copied, or they would keep their whole page in memory.
     Some(Difference {
         key: Bytes::copy_from_slice(&was.as_ref().or(is.as_ref())?.key),
         remedy,
         seen_value_bytes: is.as_ref().map(|is| is.value.len()),
-        seen_revision: is.map_or(0, |is| is.mod_revision),
+        seen_revision,
+        intact_revision: seen_revision,
+        create_revision: was.as_ref().map_or(0, |was| was.create_revision),
         value: Bytes::copy_from_slice(value),
         lease,
         is_lease_gone,
@@ -229,9 +251,9 @@ impl<'a, R: Readable> Pager<'a, R> {
         pager
     }
 
-    pub(super) async fn next_key(&mut self) -> Result<Option<Bytes>, Error> {
+    pub(super) async fn next(&mut self) -> Result<Option<KeyValueFields>, Error> {
         self.peek().await?;
-        Ok(self.page.pop_front().map(|found| found.key))
+        Ok(self.page.pop_front())
     }
 
     async fn peek(&mut self) -> Result<Option<&KeyValueFields>, Error> {

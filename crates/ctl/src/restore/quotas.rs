@@ -96,6 +96,8 @@ mod tests {
             key: "a".into(),
             remedy,
             seen_revision: 0,
+            intact_revision: 0,
+            create_revision: 0,
             value: vec![0; value_bytes].into(),
             lease: 0,
             is_lease_gone: false,

@@ -18,7 +18,7 @@ use etcd_cli::exit::Failure;
 const LISTED_MAX: usize = 25;
 
 /// The ways in which a write fails: heading and advice.
-const FAILURES: [(WriteStatus, &str, &str); 3] = [
+const FAILURES: [(WriteStatus, &str, &str); 4] = [
     (
         WriteStatus::Conflict,
         "changed by another client in the meantime",
@@ -33,6 +33,11 @@ const FAILURES: [(WriteStatus, &str, &str); 3] = [
         WriteStatus::TooLarge,
         "too large for a guarded transaction",
         "raise --max-request-bytes of the server or of etcdctl",
+    ),
+    (
+        WriteStatus::Lost,
+        "deleted again by Kubernetes",
+        "unless they are obsolete, such as expired jobs, stop kube-controller-manager, repeat the command, and start it again",
     ),
 ];
 
@@ -161,13 +166,15 @@ pub(super) fn json(origin: &RestoredFrom, plan: &RestorePlan) -> Result<(), Fail
         plan.unchanged,
         json!(empty.collect::<Vec<_>>()),
     )?;
-    for (at, difference) in plan.differences.iter().enumerate() {
+    let mut separator = "";
+    for difference in &plan.differences {
         let action = match difference.remedy {
             RestoreAction::Create => "create",
             RestoreAction::Update => "update",
             RestoreAction::Delete => "delete",
             RestoreAction::Keep => "keep",
             RestoreAction::Skip => "skip",
+            RestoreAction::Unchanged => continue,
         };
         let result = match difference.fate {
             _ if !difference.is_write() => "none",
@@ -176,11 +183,12 @@ pub(super) fn json(origin: &RestoredFrom, plan: &RestorePlan) -> Result<(), Fail
             WriteStatus::Conflict => "conflict",
             WriteStatus::LeaseExpired => "lease_expired",
             WriteStatus::TooLarge => "too_large",
+            WriteStatus::Lost => "lost",
         };
         write!(
             out,
             r#"{}{{"key":"{}","action":"{action}","mod_revision":{},"lease":{},"lease_gone":{},"result":"{result}"}}"#,
-            if at == 0 { "" } else { "," },
+            std::mem::replace(&mut separator, ","),
             STANDARD.encode(&difference.key),
             difference.seen_revision,
             difference.lease,

@@ -14,7 +14,7 @@ etcdctl member add: promote force
 etcdctl member ok-to-stop: wait
 etcdctl member replace: peer-urls force
 etcdctl quota set: bytes history-bytes keys
-etcdctl restore: prefix exact-key kubernetes-namespace at revision from timeline accept-earlier identity allow-unencrypted snapshot delete-newer \
+etcdctl restore: prefix exact-key kubernetes-namespace kubernetes-prefix at revision from timeline accept-earlier identity allow-unencrypted snapshot delete-newer \
     expired-leases dry-run yes
 etcdctl snapshot archive: keep-hourly keep-daily keep-weekly once compress identity recipients identity-source
 etcdctl snapshot report: snapshot-age forget archiver recovery-key-unverified location encrypted

@@ -1,0 +1,262 @@
+//! Applies the plan of a Kubernetes namespace while the controllers react to each write.
+//!
+//! * The garbage collector deletes an object whose owner is missing, so owners are written first.
+//! * It also remembers the UIDs of deleted owners. If it sees a pod before the pod's replica set, it
+//!   examines the replica set, and deletes it because it remembers the deployment as absent. So
+//!   objects are written in waves, with a pause in which its informers catch up.
+//! * kube-apiserver rejects creations and updates in a namespace that does not exist. So the
+//!   namespace is written last, and until then no controller can create a replacement.
+//! * Deletions are still admitted, and no order prevents all of them: encrypted values hide their
+//!   owners, and the collector may still be working through the original deletion. What is deleted
+//!   before the namespace exists is written again. What is deleted afterwards is reported.
+//!
+//! In a namespace that still exists, a pause would only give controllers time to create
+//! replacements, and a deletion may be somebody's intention. There, everything is written once.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{HashMap, HashSet};
+
+use super::apply::apply_in_order;
+use super::cluster::Writable;
+use super::metadata::Metadata;
+use super::plan::{Difference, Pager, RestoreAction, RestorePlan, WriteStatus};
+use super::selection::Selector;
+use etcd_base::pb::etcdserverpb::RangeRequest;
+use etcd_cli::exit::Failure;
+use etcd_client::Error;
+
+/// Number of pauses, of a second each, between two waves.
+const WAVE_PAUSES: usize = 2;
+/// Number of pauses without a deletion after which the objects count as settled. The namespace
+/// controller waits five seconds before it empties a terminating namespace.
+const QUIET_PAUSES: usize = 7;
+/// Number of rounds in a row that may restore nothing for good, before the namespace is written.
+const FUTILE_ROUNDS_MAX: usize = 2;
+/// Number of waves over which the opaque objects of one resource are spread after a futile round.
+const SPREAD_WAVES: usize = 8;
+
+/// The ownership graph of a plan. Objects are identified by their positions in the plan.
+pub(super) struct Namespace {
+    /// The Namespace object.
+    root: usize,
+    /// Whether the cluster has the namespace.
+    pub(super) exists: bool,
+    /// The owners of each object; `None`: its value is opaque.
+    owners: Vec<Option<Vec<usize>>>,
+    selection: Vec<Selector>,
+}
+
+/// Splits a key into the prefix of its resource and the object's name.
+fn split(key: &[u8]) -> (&[u8], &[u8]) {
+    key.split_at(
+        key.iter()
+            .rposition(|it| *it == b'/')
+            .map_or(0, |at| at + 1),
+    )
+}
+
+fn is_terminating(value: &[u8]) -> Option<bool> {
+    Metadata::of(value).map(|it| it.is_terminating())
+}
+
+impl Namespace {
+    /// The only single key in `selection` is that of the namespace.
+    pub(super) fn of(plan: &RestorePlan, selection: Vec<Selector>) -> Result<Self, Failure> {
+        let objects = &plan.differences;
+        let key = selection.iter().find(|it| !it.is_prefix).map(|it| &it.key);
+        let root = objects.iter().position(|it| Some(&it.key) == key);
+        let root = root.ok_or_else(|| Failure::error("the source has no such namespace"))?;
+        if is_terminating(&objects[root].value) == Some(true) {
+            return Err(Failure::error(
+                "the namespace is already terminating in the source, so Kubernetes would delete it again: choose an earlier target",
+            ));
+        }
+        let metadata: Vec<_> = objects.iter().map(|it| Metadata::of(&it.value)).collect();
+        let (mut by_uid, mut opaque_by_name) = (HashMap::new(), HashMap::new());
+        for (at, metadata) in metadata.iter().enumerate() {
+            let entry = match metadata {
+                Some(metadata) => by_uid.entry(metadata.uid.as_bytes()),
+                None => opaque_by_name.entry(split(&objects[at].key).1),
+            };
+            entry.or_insert_with(Vec::new).push(at);
+        }
+        let owners_of = |metadata: &Metadata| {
+            let owners = metadata.owner_references.iter().filter_map(|owner| {
+                let known = by_uid.get(owner.uid.as_bytes());
+                known.or_else(|| opaque_by_name.get(owner.name.as_bytes()))
+            });
+            owners.flatten().copied().collect()
+        };
+        Ok(Self {
+            root,
+            exists: objects[root].seen_revision != 0,
+            owners: Vec::from_iter(metadata.iter().map(|it| it.as_ref().map(owners_of))),
+            selection,
+        })
+    }
+
+    /// Like [`super::apply::apply`], and then marks the objects that have not stayed.
+    pub(super) async fn apply(
+        &self,
+        cluster: &impl Writable,
+        plan: &mut RestorePlan,
+        progress: impl Fn(usize),
+    ) -> Result<(), Failure> {
+        if plan.writes() == 0 {
+            return Ok(());
+        }
+        let (mut fewest, mut futile) = (usize::MAX, 0);
+        loop {
+            let waves = self.waves(plan, false);
+            let left = waves.iter().map(Vec::len).sum();
+            futile = if left < fewest { 0 } else { futile + 1 };
+            fewest = fewest.min(left);
+            if self.exists || left == 0 || futile == FUTILE_ROUNDS_MAX {
+                break;
+            }
+            let spread = waves.iter().flat_map(|wave| {
+                // Opaque objects of one resource may own each other in any order.
+                let is_spread = futile > 0 && self.owners[wave[0]].is_none();
+                let step = if is_spread {
+                    SPREAD_WAVES.min(wave.len())
+                } else {
+                    1
+                };
+                (0..step)
+                    .map(move |first| Vec::from_iter(wave[first..].iter().copied().step_by(step)))
+            });
+            for (number, wave) in spread.enumerate() {
+                for _ in 0..if number == 0 { 0 } else { WAVE_PAUSES } {
+                    cluster.pause().await;
+                }
+                apply_in_order(cluster, plan, &wave, &progress).await?;
+            }
+            self.settle(cluster, plan, false).await?;
+        }
+        let rest = self.waves(plan, true).concat();
+        apply_in_order(cluster, plan, &rest, &progress).await?;
+        Ok(self.settle(cluster, plan, true).await?)
+    }
+
+    /// The pending writes in groups, none of which depends on a later one. Unless `is_final`, it
+    /// leaves out the namespace, what that owns, and cycles of owners.
+    fn waves(&self, plan: &RestorePlan, is_final: bool) -> Vec<Vec<usize>> {
+        let objects = &plan.differences;
+        let is_pending = |it: &Difference| it.is_write() && it.fate == WriteStatus::Pending;
+        let mut left: HashSet<_> = (0..objects.len()).collect();
+        left.retain(|at| is_pending(&objects[*at]));
+        let mut waves = Vec::new();
+        // If it is terminating in the cluster, this ends the deletion of its objects.
+        if is_final && left.remove(&self.root) {
+            waves.push(vec![self.root]);
+        }
+        loop {
+            let candidates = left.iter().copied().filter(|at| *at != self.root);
+            let (opaque, mut wave): (Vec<_>, Vec<_>) =
+                candidates.partition(|at| self.owners[*at].is_none());
+            wave.retain(|at| {
+                !self.owners[*at]
+                    .iter()
+                    .flatten()
+                    .any(|it| left.contains(it))
+            });
+            if wave.is_empty() {
+                wave = oldest_resource(objects, opaque);
+            }
+            if wave.is_empty() && is_final {
+                wave.extend(&left);
+            }
+            if wave.is_empty() {
+                return waves;
+            }
+            // The order of creation also covers dependencies without an owner reference, such as
+            // that of a token on its service account.
+            wave.sort_by_key(|at| (objects[*at].create_revision, *at));
+            wave.iter().for_each(|at| _ = left.remove(at));
+            waves.push(wave);
+        }
+    }
+
+    /// Waits until the deletions have stopped. Deleted objects become pending again, or lost if
+    /// `is_final`. It ends, because each object is counted once.
+    async fn settle(
+        &self,
+        cluster: &impl Writable,
+        plan: &mut RestorePlan,
+        mut is_final: bool,
+    ) -> Result<(), Error> {
+        let mut quiet = 0;
+        while quiet < QUIET_PAUSES {
+            cluster.pause().await;
+            quiet += 1;
+            let mut revisions = HashMap::new();
+            for selector in &self.selection {
+                let mut keys = Pager::of_keys(cluster, selector);
+                while let Some(found) = keys.next().await? {
+                    revisions.insert(found.key, (found.create_revision, found.mod_revision));
+                }
+            }
+            // If another client has created the namespace, its writes must not be overwritten.
+            is_final |= revisions.contains_key(&plan.differences[self.root].key);
+            for object in &mut plan.differences {
+                let (created, modified) = revisions.get(&object.key).copied().unwrap_or_default();
+                let is_unchanged = object.remedy == RestoreAction::Unchanged;
+                let is_restored = is_unchanged || object.fate == WriteStatus::Done;
+                if is_restored && is_deleted(cluster, object, created, modified, is_final).await? {
+                    quiet = 0;
+                    if is_unchanged {
+                        plan.unchanged -= 1;
+                        object.remedy = RestoreAction::Create;
+                    }
+                    object.fate = WriteStatus::Lost;
+                }
+                // An object with a finalizer is deleted in two steps, so its guard is renewed.
+                if object.fate == WriteStatus::Lost && !is_final {
+                    object.seen_revision = modified;
+                }
+            }
+        }
+        let lost = plan.differences.iter_mut();
+        let repeated = lost.filter(|it| it.fate == WriteStatus::Lost && !is_final);
+        repeated.for_each(|it| it.fate = WriteStatus::Pending);
+        Ok(())
+    }
+}
+
+/// The objects of the resource whose newest object is oldest. Owners are usually older than their
+/// dependents, and an informer keeps the order within a resource.
+fn oldest_resource(objects: &[Difference], mut opaque: Vec<usize>) -> Vec<usize> {
+    let resource = |at: &usize| split(&objects[*at].key).0;
+    opaque.sort_by_key(|at| (objects[*at].create_revision, *at));
+    let mut seen = HashSet::new();
+    let newest_first = opaque.iter().rev().map(resource);
+    let oldest = newest_first.filter(|it| seen.insert(*it)).last();
+    opaque.retain(|at| Some(resource(at)) == oldest);
+    opaque
+}
+
+/// Whether a restored object, whose key now has these revisions, is gone, replaced or terminating.
+async fn is_deleted(
+    cluster: &impl Writable,
+    object: &mut Difference,
+    created: i64,
+    modified: i64,
+    namespace_exists: bool,
+) -> Result<bool, Error> {
+    if modified == object.intact_revision || is_terminating(&object.value) == Some(true) {
+        return Ok(false);
+    }
+    if created == 0 || created > object.intact_revision {
+        return Ok(true);
+    }
+    object.intact_revision = modified;
+    let request = RangeRequest {
+        key: object.key.clone(),
+        ..RangeRequest::default()
+    };
+    let found = cluster.range(request).await?.kvs.pop();
+    // Without the namespace, only a deletion can have changed an opaque value.
+    Ok(found.is_none_or(|it| is_terminating(&it.into_fields().value).unwrap_or(!namespace_exists)))
+}
