@@ -2,7 +2,7 @@
 
 LONG_TARGETS += samples witness-model sim failovers workloads archive-sim operator x509 crash syscalls power-cuts bit-flips watch lock doctor \
 	load soak fleet chaos chaos-control clients suites robustness fuzz bench agents cloud sweep diff compat compat-record lab-test lab-matrix \
-	interface-record lab-vm lab-installers lab-podman lab-soak
+	interface-record lab-vm lab-installers lab-podman lab-soak namespaces
 
 ETCD ?=
 OLD_ETCD ?=
@@ -197,6 +197,15 @@ clients: deps
 	tests/clients/run --etcd $(or $(ETCD),$(RELEASE)/etcd) \
 		--libraries $(or $(CARGO_TARGET_DIR),target)/clients $(if $(THROUGH),--through $(THROUGH)) \
 		$(if $(PROXY),--proxy $(PROXY)) $(CLIENT)
+
+## namespaces delete and restore namespaces under a Kubernetes control plane on the server (or ETCD=path);
+##            NAMESPACE_SEEDS=first..end, ETCDCTL=path, KUBERNETES=directory of its programs
+NAMESPACE_SEEDS ?= 0..12
+namespaces: deps
+	@packaging/deps namespaces
+	$(if $(and $(ETCD),$(ETCDCTL)),,$(BUILD_RELEASE) etcd etcdctl)
+	tests/namespaces/run --etcd $(or $(ETCD),$(RELEASE)/etcd) --etcdctl $(or $(ETCDCTL),$(RELEASE)/etcdctl) \
+		--kubernetes $(or $(KUBERNETES),$(or $(CARGO_TARGET_DIR),target)/tools/control-plane/bin) --seeds $(NAMESPACE_SEEDS)
 
 # $(call upstream,DIRECTORY,PROGRAM): a command that runs one of etcd's test programs with our debug build.
 upstream = cd $(if $(ETCD_SOURCE),$(abspath $(ETCD_SOURCE))/tests/$(1),.) && \

@@ -8,7 +8,7 @@
 //!   namespace is written last, and until then no controller can create a replacement.
 //! * Deletions are still admitted, and no order prevents all of them: encrypted values hide their
 //!   owners, and the collector may still be working through the original deletion. What is deleted
-//!   before the namespace exists is written again. What is deleted afterwards is reported.
+//!   is therefore written again, and what does not stay is reported.
 //!
 //! In a namespace that still exists, a pause would only give controllers time to create
 //! replacements, and a deletion may be somebody's intention. There, everything is written once.
@@ -32,7 +32,7 @@ const WAVE_PAUSES: usize = 2;
 /// Number of pauses without a deletion after which the objects count as settled. The namespace
 /// controller waits five seconds before it empties a terminating namespace.
 const QUIET_PAUSES: usize = 7;
-/// Number of rounds in a row that may restore nothing for good, before the namespace is written.
+/// Number of rounds in a row that may restore nothing for good.
 const FUTILE_ROUNDS_MAX: usize = 2;
 /// Number of waves over which the opaque objects of one resource are spread after a futile round.
 const SPREAD_WAVES: usize = 8;
@@ -55,6 +55,10 @@ fn split(key: &[u8]) -> (&[u8], &[u8]) {
             .rposition(|it| *it == b'/')
             .map_or(0, |at| at + 1),
     )
+}
+
+fn is_pending(object: &Difference) -> bool {
+    object.is_write() && object.fate == WriteStatus::Pending
 }
 
 fn is_terminating(value: &[u8]) -> Option<bool> {
@@ -107,49 +111,64 @@ impl Namespace {
         if plan.writes() == 0 {
             return Ok(());
         }
+        if !self.exists {
+            self.write_rounds(cluster, plan, false, &progress).await?;
+        }
+        // From here on, controllers can create replacements, so there is no pause.
+        let rest = self.waves(plan, true).concat();
+        apply_in_order(cluster, plan, &rest, &progress).await?;
+        self.settle(cluster, plan).await?;
+        if !self.exists {
+            self.write_rounds(cluster, plan, true, &progress).await?;
+        }
+        let left = plan.differences.iter_mut().filter(|it| is_pending(it));
+        left.for_each(|it| it.fate = WriteStatus::Lost);
+        Ok(())
+    }
+
+    /// Writes the pending objects, and again those that get deleted, while that makes progress.
+    async fn write_rounds(
+        &self,
+        cluster: &impl Writable,
+        plan: &mut RestorePlan,
+        is_complete: bool,
+        progress: &impl Fn(usize),
+    ) -> Result<(), Failure> {
         let (mut fewest, mut futile) = (usize::MAX, 0);
         loop {
-            let waves = self.waves(plan, false);
+            let waves = self.waves(plan, is_complete);
             let left = waves.iter().map(Vec::len).sum();
             futile = if left < fewest { 0 } else { futile + 1 };
             fewest = fewest.min(left);
-            if self.exists || left == 0 || futile == FUTILE_ROUNDS_MAX {
-                break;
+            if left == 0 || futile == FUTILE_ROUNDS_MAX {
+                return Ok(());
             }
             let spread = waves.iter().flat_map(|wave| {
                 // Opaque objects of one resource may own each other in any order.
                 let is_spread = futile > 0 && self.owners[wave[0]].is_none();
-                let step = if is_spread {
-                    SPREAD_WAVES.min(wave.len())
-                } else {
-                    1
-                };
-                (0..step)
-                    .map(move |first| Vec::from_iter(wave[first..].iter().copied().step_by(step)))
+                let step = if is_spread { SPREAD_WAVES } else { 1 };
+                let part = move |first| Vec::from_iter(wave[first..].iter().copied().step_by(step));
+                (0..step.min(wave.len())).map(part)
             });
             for (number, wave) in spread.enumerate() {
                 for _ in 0..if number == 0 { 0 } else { WAVE_PAUSES } {
                     cluster.pause().await;
                 }
-                apply_in_order(cluster, plan, &wave, &progress).await?;
+                apply_in_order(cluster, plan, &wave, progress).await?;
             }
-            self.settle(cluster, plan, false).await?;
+            self.settle(cluster, plan).await?;
         }
-        let rest = self.waves(plan, true).concat();
-        apply_in_order(cluster, plan, &rest, &progress).await?;
-        Ok(self.settle(cluster, plan, true).await?)
     }
 
-    /// The pending writes in groups, none of which depends on a later one. Unless `is_final`, it
+    /// The pending writes in groups, none of which depends on a later one. Unless `is_complete`, it
     /// leaves out the namespace, what that owns, and cycles of owners.
-    fn waves(&self, plan: &RestorePlan, is_final: bool) -> Vec<Vec<usize>> {
+    fn waves(&self, plan: &RestorePlan, is_complete: bool) -> Vec<Vec<usize>> {
         let objects = &plan.differences;
-        let is_pending = |it: &Difference| it.is_write() && it.fate == WriteStatus::Pending;
         let mut left: HashSet<_> = (0..objects.len()).collect();
         left.retain(|at| is_pending(&objects[*at]));
         let mut waves = Vec::new();
         // If it is terminating in the cluster, this ends the deletion of its objects.
-        if is_final && left.remove(&self.root) {
+        if is_complete && left.remove(&self.root) {
             waves.push(vec![self.root]);
         }
         loop {
@@ -165,7 +184,7 @@ impl Namespace {
             if wave.is_empty() {
                 wave = oldest_resource(objects, opaque);
             }
-            if wave.is_empty() && is_final {
+            if wave.is_empty() && is_complete {
                 wave.extend(&left);
             }
             if wave.is_empty() {
@@ -179,14 +198,9 @@ impl Namespace {
         }
     }
 
-    /// Waits until the deletions have stopped. Deleted objects become pending again, or lost if
-    /// `is_final`. It ends, because each object is counted once.
-    async fn settle(
-        &self,
-        cluster: &impl Writable,
-        plan: &mut RestorePlan,
-        mut is_final: bool,
-    ) -> Result<(), Error> {
+    /// Waits until the deletions have stopped, which they do because each object counts once.
+    /// Deleted objects become pending again, or lost if another client may have written them.
+    async fn settle(&self, cluster: &impl Writable, plan: &mut RestorePlan) -> Result<(), Error> {
         let mut quiet = 0;
         while quiet < QUIET_PAUSES {
             cluster.pause().await;
@@ -198,13 +212,12 @@ impl Namespace {
                     revisions.insert(found.key, (found.create_revision, found.mod_revision));
                 }
             }
-            // If another client has created the namespace, its writes must not be overwritten.
-            is_final |= revisions.contains_key(&plan.differences[self.root].key);
+            let exists = revisions.contains_key(&plan.differences[self.root].key);
             for object in &mut plan.differences {
                 let (created, modified) = revisions.get(&object.key).copied().unwrap_or_default();
                 let is_unchanged = object.remedy == RestoreAction::Unchanged;
                 let is_restored = is_unchanged || object.fate == WriteStatus::Done;
-                if is_restored && is_deleted(cluster, object, created, modified, is_final).await? {
+                if is_restored && is_deleted(cluster, object, created, modified, exists).await? {
                     quiet = 0;
                     if is_unchanged {
                         plan.unchanged -= 1;
@@ -212,15 +225,13 @@ impl Namespace {
                     }
                     object.fate = WriteStatus::Lost;
                 }
-                // An object with a finalizer is deleted in two steps, so its guard is renewed.
-                if object.fate == WriteStatus::Lost && !is_final {
-                    object.seen_revision = modified;
+                // An object with a finalizer is first marked as terminating, and may stay so.
+                let may_write = !self.exists && (created == 0 || !exists);
+                if quiet == QUIET_PAUSES && may_write && object.fate == WriteStatus::Lost {
+                    (object.fate, object.seen_revision) = (WriteStatus::Pending, modified);
                 }
             }
         }
-        let lost = plan.differences.iter_mut();
-        let repeated = lost.filter(|it| it.fate == WriteStatus::Lost && !is_final);
-        repeated.for_each(|it| it.fate = WriteStatus::Pending);
         Ok(())
     }
 }

@@ -278,11 +278,11 @@ fn generate(random: &mut StdRng, encrypted: &[usize]) -> (Model, View) {
             has_finalizer: resource == 0,
         });
     }
-    // Nothing holds back the replacement of what the namespace owns, so that is no pod.
-    if objects[1].resource != 1 && random.random_bool(0.2) {
+    // Nothing holds back the replacement of what the namespace owns, so then there are no pods.
+    if random.random_bool(0.2) {
         objects
             .iter_mut()
-            .for_each(|it| it.owner = it.owner.filter(|it| *it != 1));
+            .for_each(|it| it.resource += usize::from(it.resource == 1));
         objects[1].owner = Some(ROOT);
     }
     let mut model = Model {
@@ -364,19 +364,15 @@ fn simulate(seed: u64) -> Vec<&'static str> {
     let reported: BTreeSet<_> = failed.map(|it| it.key.clone()).collect();
     assert_eq!(reported, model.lost());
     assert_eq!(shortfall(&plan, false).is_none(), reported.is_empty());
+    let is_owner = model.objects[1].owner == Some(ROOT);
     if !exists && !has_expired {
         assert!(
             reported.is_empty() && model.replacements == 0,
-            "{reported:?} {encrypted:?} {is_busy} {is_interrupted} {:?}",
-            Vec::from_iter(
-                model
-                    .objects
-                    .iter()
-                    .map(|it| (it.resource, it.owner))
-                    .enumerate()
-            )
+            "{reported:?}"
         );
-        assert!(model.deletions == 0 || is_busy || is_interrupted || !encrypted.is_empty());
+        assert!(
+            model.deletions == 0 || is_busy || is_interrupted || is_owner || !encrypted.is_empty()
+        );
     }
     let was_repaired = model.deletions > 0 && reported.is_empty();
     let situations = [
@@ -397,10 +393,7 @@ fn simulate(seed: u64) -> Vec<&'static str> {
             "a replacement",
             model.replacements > 0 && !reported.is_empty(),
         ),
-        (
-            "an object of the namespace",
-            model.objects[1].owner == Some(ROOT),
-        ),
+        ("an object of the namespace", is_owner && was_repaired),
     ];
     Vec::from_iter(situations.iter().filter(|it| it.1).map(|it| it.0))
 }
