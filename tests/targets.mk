@@ -2,7 +2,7 @@
 
 LONG_TARGETS += samples witness-model sim failovers workloads archive-sim operator x509 crash syscalls power-cuts bit-flips watch lock doctor \
 	load soak fleet chaos chaos-control clients suites robustness fuzz bench agents cloud sweep diff compat compat-record lab-test lab-matrix \
-	interface-record lab-vm lab-installers lab-podman lab-soak namespaces
+	interface-record lab-vm lab-installers lab-podman lab-soak namespaces upstream-archive
 
 ETCD ?=
 OLD_ETCD ?=
@@ -74,6 +74,12 @@ workloads: deps
 ## archive-sim simulate the life cycles of $(SEEDS) archives
 archive-sim: deps
 	ARCHIVE_SEEDS=$(SEEDS) $(CARGO) test $(OPTIMISED) --quiet --package etcd-archive --lib life_cycle -- --nocapture
+
+## upstream-archive  archive and restore members of upstream etcd; UPSTREAM_ETCDS='path …' as in docs/internals/testing.md
+upstream-archive: deps
+	$(if $(UPSTREAM_ETCDS),,$(error set UPSTREAM_ETCDS to the paths of etcd 3.5, 3.6 and 3.7))
+	@packaging/deps strace
+	UPSTREAM_ETCDS='$(abspath $(UPSTREAM_ETCDS))' $(TEST) --features diff --test it archive::upstream -- --test-threads 2
 
 ## operator   run, repeat, mistype and interrupt etcd cluster commands; OPERATOR_SEEDS=first..end
 operator: export OPERATOR_SEEDS ?= 0..200

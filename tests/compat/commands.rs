@@ -6,11 +6,12 @@ use etcd_harness::{Process, isolated_command};
 
 use crate::gate::{Observations, Task};
 
-const ROOTS: [&str; 8] = [
+const ROOTS: [&str; 9] = [
     "etcdctl",
     "etcdutl",
     "etcd gateway",
     "etcd grpc-proxy",
+    "etcd archiver",
     "etcd cluster",
     "etcd cert",
     "etcd config",

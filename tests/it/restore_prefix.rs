@@ -306,14 +306,15 @@ fn a_kubernetes_namespace_is_restored_without_its_neighbours() {
     );
     ok(&member, "del --prefix /");
     fails(&member, &format!("{restore} typo"), "has no namespace");
-    for other in ["--prefix /x", "--exact-key /x", "--delete-newer"] {
+    for other in ["--prefix /x", "--exact-key /x"] {
         fails(
             &member,
             &format!("{restore} a {other}"),
             "cannot be combined",
         );
     }
-    ok(&member, &format!("{restore} a"));
+    ok(&member, "put /registry/pods/a/newer 1");
+    ok(&member, &format!("{restore} a --delete-newer"));
     assert_eq!(
         ok(&member, "get --prefix /"),
         "/registry/namespaces/a\n1\n/registry/pods/a/1\n1\n/registry/pods/a/2\n1\n"

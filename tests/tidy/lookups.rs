@@ -36,6 +36,7 @@ const RESOLVING: &[(&str, &[&str])] = &[
         &[
             "crates/cluster/src/host/network.rs",
             "crates/base/src/failpoint/gofail.rs",
+            "crates/ctl/src/archive/metrics.rs",
         ],
     ),
     (

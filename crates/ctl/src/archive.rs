@@ -1,5 +1,6 @@
 //! `snapshot archive`: runs the archiver until it is stopped.
 
+mod calls;
 mod connection;
 mod host;
 mod metrics;
@@ -13,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_base::disk::capacity;
-use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
 
@@ -149,12 +149,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     }
     let metrics = given(&invocation, "metrics")?.or_else(|| variable(METRICS_VARIABLE, &[]));
     let listener = match metrics.filter(|_| !is_once) {
-        Some(text) => {
-            let address = metrics_address(&text).map_err(Failure::args)?;
-            let failed = |error| format!("cannot serve metrics at {address}: {error}");
-            let bound = TcpListener::bind(address).await.map_err(failed);
-            Some(bound.map_err(Failure::error)?)
-        }
+        Some(address) => Some(metrics::listen(&address).await?),
         None => None,
     };
     // What it writes is as secret as the database.

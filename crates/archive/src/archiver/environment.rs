@@ -1,18 +1,20 @@
 //! An archiver's external dependencies: members, a clock and logging. The simulation replaces all
 //! of them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::stream::LocalBoxStream;
 use jiff::Timestamp;
 use tokio::time::Instant;
 
-use super::upstream_wal::UpstreamMember;
 use crate::name::SnapshotName;
-use etcd_base::disk::DiskCapacity;
+use etcd_base::disk::{Disk, DiskCapacity};
 use etcd_base::pb::archivepb::{BarrierResponse, FollowResponse, KnownHash, ReportRequest};
+use etcd_base::pb::etcdserverpb::StatusResponse;
+use etcd_base::pb::raftpb::Entry;
 
 /// The machine that an archiver runs on.
 #[async_trait(?Send)]
@@ -54,6 +56,18 @@ pub trait Source {
     fn upstream(&self) -> Option<Rc<dyn UpstreamMember>> {
         None
     }
+}
+
+/// One connection to an upstream etcd member on this host, and its WAL directory. Calls fail once
+/// the connection is lost.
+#[async_trait(?Send)]
+pub trait UpstreamMember {
+    async fn status(&self) -> Result<StatusResponse, String>;
+    /// Returns once the member has applied every entry that was committed before the call.
+    async fn linearizable_read(&self) -> Result<(), String>;
+    fn wal(&self) -> (Arc<dyn Disk>, PathBuf);
+    /// Fails if these entries must not be archived.
+    async fn admit(&self, entries: &[Entry]) -> Result<(), String>;
 }
 
 pub type Entries = LocalBoxStream<'static, Result<FollowResponse, FollowError>>;

@@ -39,13 +39,15 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::context::ArchiverContext;
-pub use self::environment::{ArchiverEvent, Downloaded, Entries, Environment, FollowError, Source};
+pub use self::environment::{
+    ArchiverEvent, Downloaded, Entries, Environment, FollowError, Source, UpstreamMember,
+};
 use self::health::{Activity, Health};
 use self::maintenance::Maintenance;
 use self::outbox::Outbox;
 pub use self::outbox::Spool;
 use self::tailer::Tailer;
-pub use self::upstream_wal::{UpstreamMember, check_wal};
+pub use self::upstream_wal::check_wal;
 use super::encryption::{Decrypting, Encryption};
 use super::policy::RetentionSettings;
 use super::storage::Storage;

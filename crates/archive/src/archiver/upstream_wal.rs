@@ -7,20 +7,16 @@
 //! second status has at least the term of the entry that the first one showed as committed. An entry
 //! with that index and that term is therefore committed, and so are all before it.
 
-use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
 use prost::Message;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::environment::{Entries, FollowError};
+use super::environment::{Entries, FollowError, UpstreamMember};
 use crate::known_revision::KnownRevision;
-use etcd_base::disk::Disk;
 use etcd_base::pb::archivepb::{FollowResponse, Origin};
 use etcd_base::pb::etcdserverpb::{ResponseHeader, StatusResponse};
 use etcd_base::pb::raftpb::Entry;
@@ -35,18 +31,6 @@ const BATCH_BYTES: usize = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Attempts after which a read has failed. A record that is being written can look corrupt.
 const ATTEMPTS_MAX: u32 = 10;
-
-/// One connection to an upstream etcd member on this host, and its WAL directory. Calls fail once
-/// the connection is lost.
-#[async_trait(?Send)]
-pub trait UpstreamMember {
-    async fn status(&self) -> Result<StatusResponse, String>;
-    /// Returns once the member has applied every entry that was committed before the call.
-    async fn linearizable_read(&self) -> Result<(), String>;
-    fn wal(&self) -> (Arc<dyn Disk>, PathBuf);
-    /// Fails if these entries must not be archived.
-    async fn admit(&self, entries: &[Entry]) -> Result<(), String>;
-}
 
 /// Checks that a directory has the WAL of a running member whose entries can be archived, and
 /// returns its metadata. The outer error says that the member does not respond.

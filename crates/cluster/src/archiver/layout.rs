@@ -237,3 +237,71 @@ fn of_manifest(installation: &Installation, path: &Path) -> Outcome<Layout> {
         Ok(on_host.ok_or_else(|| format!("{} is not in a hostPath volume", path.display()))?)
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const POD: &str = "\
+apiVersion: v1
+kind: Pod
+spec:
+  containers:
+  - name: etcd
+    command:
+    - etcd
+    - --data-dir=/var/lib/etcd
+    - --listen-client-urls=https://10.0.0.1:2379,https://0.0.0.0:12379
+    - --advertise-client-urls=https://10.0.0.1:2379,https://n1:2379
+    - --cert-file=/pki/server.crt
+    - --key-file=/pki/server.key
+    env:
+    - {name: ETCD_TRUSTED_CA_FILE, value: /pki/ca.crt}
+    - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+    volumeMounts:
+    - {name: var, mountPath: /var}
+    - {name: data, mountPath: /var/lib/etcd}
+    - {name: certs, mountPath: /pki}
+  volumes:
+  - {name: var, emptyDir: {}}
+  - {name: data, hostPath: {path: /mnt/restored}}
+  - {name: certs, hostPath: {path: CERTS}}
+";
+
+    fn layout(root: &Path, pod: &str) -> Outcome<Layout> {
+        let path = root.join("etcd.yaml");
+        std::fs::write(&path, pod.replace("CERTS", root.to_str().unwrap())).unwrap();
+        of_manifest(&Installation::current(root), &path)
+    }
+
+    #[test]
+    fn the_paths_of_a_pod_are_found_on_the_host() {
+        let root = tempfile::tempdir().unwrap();
+        let files = |names: [&str; 3]| names.map(|name| Some(root.path().join(name)));
+        let of_windows = format!("\u{feff}{}", POD.replace('\n', "\r\n"));
+        for pod in [POD, &of_windows] {
+            let found = layout(root.path(), pod).unwrap();
+            assert_eq!(found.wal_dir, Path::new("/mnt/restored/member/wal"));
+            assert_eq!(
+                found.endpoints.join(" "),
+                "https://127.0.0.1:12379 https://10.0.0.1:2379 https://n1:2379"
+            );
+            assert_eq!(
+                found.tls_files,
+                files(["ca.crt", "server.crt", "server.key"])
+            );
+        }
+        std::fs::write(root.path().join(KUBEADM_CLIENT[0]), "").unwrap();
+        let [cert, key] = KUBEADM_CLIENT;
+        let found = layout(root.path(), POD).unwrap();
+        assert_eq!(found.tls_files, files(["ca.crt", cert, key]));
+    }
+
+    #[test]
+    fn data_outside_of_a_host_path_is_refused() {
+        let root = tempfile::tempdir().unwrap();
+        let pod = POD.replace("--data-dir=/var/lib/etcd", "--data-dir=/var/etcd");
+        let error = layout(root.path(), &pod).err().unwrap().to_string();
+        assert_eq!(error, "/var/etcd/member/wal is not in a hostPath volume");
+    }
+}

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 use std::rc::Rc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
+use super::calls::{CALL_MAX, health_read, soon};
 use super::upstream::{UpstreamConnection, WalDirectory, is_upstream};
 use crate::download::download_with;
 use etcd_admin::backup_details::ArchiveDescription;
@@ -21,14 +21,11 @@ use etcd_base::disk::parent_of;
 use etcd_base::pb::archivepb::{
     BackupDetails, BarrierRequest, BarrierResponse, FollowRequest, KnownHash, ReportRequest,
 };
-use etcd_base::pb::etcdserverpb::{HashKvRequest, RangeRequest, StatusRequest};
+use etcd_base::pb::etcdserverpb::{HashKvRequest, StatusRequest};
 use etcd_base::pb::inspectpb::BackupsRequest;
 use etcd_base::types::ClusterId;
 use etcd_client::log::Logger;
-use etcd_client::{Client, ClientConfig, Deadline, Error};
-
-/// Timeout for connecting and for short calls.
-const CALL_MAX: Duration = Duration::from_secs(5);
+use etcd_client::{Client, ClientConfig, Error};
 
 pub(super) struct MemberConnection {
     endpoint: String,
@@ -92,19 +89,6 @@ impl MemberConnection {
             ..BarrierResponse::default()
         })
     }
-}
-
-pub(super) fn health_read(serializable: bool) -> RangeRequest {
-    RangeRequest {
-        key: "health".into(),
-        count_only: true,
-        serializable,
-        ..RangeRequest::default()
-    }
-}
-
-pub(super) fn soon() -> Deadline {
-    Some(Instant::now() + CALL_MAX)
 }
 
 fn follow_error(endpoint: &str, status: &Status) -> FollowError {

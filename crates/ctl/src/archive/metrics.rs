@@ -14,6 +14,7 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
 use etcd_base::pb::archivepb::ReportRequest;
+use etcd_cli::exit::Failure;
 use etcd_platform::metrics::{encode_text, global};
 
 /// Further connections wait until one of these has ended.
@@ -29,6 +30,15 @@ pub fn metrics_address(text: &str) -> Result<SocketAddr, String> {
     let address = port.map(|port| (Ipv4Addr::UNSPECIFIED, port).into());
     address.or_else(|_| text.parse()).map_err(|_| {
         format!("{text:?} is not a port, or an IP address with a port, such as 127.0.0.1:2382")
+    })
+}
+
+pub(super) async fn listen(address: &str) -> Result<TcpListener, Failure> {
+    let address = metrics_address(address).map_err(Failure::args)?;
+    TcpListener::bind(address).await.map_err(|error| {
+        Failure::error(format!(
+            "cannot serve metrics at {address} ({error}): choose another port or address"
+        ))
     })
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tonic::Code;
 
-use super::connection::{health_read, soon};
+use super::calls::{health_read, soon};
 use etcd_archive::{UpstreamMember, check_wal};
 use etcd_base::disk::{Disk, RealDisk};
 use etcd_base::pb::archivepb::FollowRequest;

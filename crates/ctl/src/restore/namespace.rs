@@ -216,7 +216,9 @@ impl Namespace {
             for object in &mut plan.differences {
                 let (created, modified) = revisions.get(&object.key).copied().unwrap_or_default();
                 let is_unchanged = object.remedy == RestoreAction::Unchanged;
-                let is_restored = is_unchanged || object.fate == WriteStatus::Done;
+                let is_put =
+                    object.fate == WriteStatus::Done && object.remedy != RestoreAction::Delete;
+                let is_restored = is_unchanged || is_put;
                 if is_restored && is_deleted(cluster, object, created, modified, exists).await? {
                     quiet = 0;
                     if is_unchanged {

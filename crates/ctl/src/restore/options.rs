@@ -20,7 +20,8 @@ pub(super) const FLAGS: &[Flag] = &[
     Flag::text("prefix", "restore the keys with this prefix; may be repeated"),
     // `--key` is the global flag for the client certificate's key.
     Flag::text("exact-key", "restore this key only; may be repeated"),
-    Flag::text(NAMESPACE, "restore this Kubernetes namespace with its objects, except events"),
+    Flag::text(NAMESPACE, "restore this Kubernetes namespace with its objects, except events")
+        .excluding(&["delete-newer"]),
     Flag::text(REGISTRY, "the --etcd-prefix of kube-apiserver")
         .or("/registry")
         .needing(&[NAMESPACE]),
@@ -83,17 +84,10 @@ impl RestoreOptions {
                 return Err(empty(name));
             }
         }
-        if flags.is_given(NAMESPACE) {
-            if flags.is_given("prefix") || flags.is_given("exact-key") {
-                return Err(Failure::args(
-                    "--kubernetes-namespace cannot be combined with --prefix or --exact-key: restore the other keys with a second command",
-                ));
-            }
-            if flags.bool("delete-newer") {
-                return Err(Failure::args(
-                    "--kubernetes-namespace cannot be combined with --delete-newer: delete newer objects with kubectl",
-                ));
-            }
+        if flags.is_given(NAMESPACE) && (flags.is_given("prefix") || flags.is_given("exact-key")) {
+            return Err(Failure::args(
+                "--kubernetes-namespace cannot be combined with --prefix or --exact-key: restore the other keys with a second command",
+            ));
         }
         let leases = flags.text("expired-leases");
         if flags.is_given("expired-leases") && !["skip", "detach"].contains(&leases.as_str()) {
