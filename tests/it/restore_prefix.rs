@@ -314,11 +314,36 @@ fn a_kubernetes_namespace_is_restored_without_its_neighbours() {
         );
     }
     ok(&member, "put /registry/pods/a/newer 1");
+    ok(&member, "put /registry/secrets/a/newer 1");
     ok(&member, &format!("{restore} a --delete-newer"));
     assert_eq!(
         ok(&member, "get --prefix /"),
         "/registry/namespaces/a\n1\n/registry/pods/a/1\n1\n/registry/pods/a/2\n1\n"
     );
+}
+
+#[test]
+fn a_volume_claim_is_not_overwritten_by_another_of_the_same_name() {
+    let member = Member::start(&[]);
+    let put = |name: &str, value: &str| {
+        let key = format!("/registry/persistentvolumeclaims/a/{name}");
+        member.ctl_ok(&["put", &key, value]);
+    };
+    ok(&member, "put /registry/namespaces/a 1");
+    put("same", r#"{"metadata":{"uid":"1"}}"#);
+    put("other", r#"{"metadata":{"uid":"2"}}"#);
+    put("encrypted", "k8s:enc:1");
+    let restore = format!(
+        "restore --yes --revision {} --kubernetes-namespace a",
+        revision(&member)
+    );
+    ok(&member, "del --prefix /registry/persistent");
+    put("same", r#"{"metadata":{"uid":"1"},"status":{}}"#);
+    put("other", r#"{"metadata":{"uid":"3"}}"#);
+    put("encrypted", "k8s:enc:2");
+    let before = revision(&member);
+    fails(&member, &restore, r#": "a/encrypted", "a/other". Set the"#);
+    assert_eq!(revision(&member), before);
 }
 
 #[test]

@@ -81,18 +81,16 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let planning = async {
         let source = RestoreSource::open(&invocation, &options, &cluster).await?;
         let _shown = progress::spinner("comparing");
-        let selection = match (&options.namespace, &options.selection[..]) {
-            (Some(namespace), [registry]) => {
-                kubernetes::select(&source, registry, namespace).await?
-            }
-            (_, selection) => selection.to_vec(),
+        let (Some(name), [registry]) = (&options.namespace, &options.selection[..]) else {
+            let plan = plan::compare(&source, &cluster, &options.selection, options.policy).await?;
+            return Ok((source.describe(), plan, None));
         };
+        let newer = options.policy.deletes_newer.then_some(&cluster);
+        let selection = kubernetes::select(&source, newer, registry, name).await?;
         let plan = plan::compare(&source, &cluster, &selection, options.policy).await?;
-        let namespace = options.namespace.as_ref();
-        let namespace = namespace
-            .map(|_| Namespace::of(&plan, selection))
-            .transpose()?;
-        Ok((source.describe(), plan, namespace))
+        kubernetes::protect_claims(&cluster, registry, &plan).await?;
+        let namespace = Namespace::of(&plan, selection)?;
+        Ok((source.describe(), plan, Some(namespace)))
     };
     let planned = interrupted.run_until_cancelled(Box::pin(planning)).await;
     let (origin, mut plan, namespace) = planned.unwrap_or_else(|| Err(interruption()))?;
@@ -101,7 +99,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     }
     if namespace.as_ref().is_some_and(|it| it.exists) && plan.writes() > 0 {
         eprint(
-            "Warning: the namespace exists, so its controllers may create replacements during the restore: to prevent that, stop kube-controller-manager",
+            "Warning: the namespace exists, so its controllers may create replacements during the restore: to prevent that, make sure that kube-controller-manager is stopped",
         );
     }
     let difference = report::difference(&origin, &plan);
@@ -133,6 +131,12 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         report::json(&origin, &plan)?
     } else {
         emit(&report::result(&plan))?
+    }
+    if namespace.is_some() && plan.was_started {
+        eprint(
+            "Now restart kube-controller-manager on every control plane node. It remembers the restored objects as deleted, and would \
+             delete their dependents later, for example when a StatefulSet is scaled down.",
+        );
     }
     if options.is_dry_run {
         return written.unwrap_or_else(|| Err(interruption()));

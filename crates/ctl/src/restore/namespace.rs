@@ -198,6 +198,14 @@ impl Namespace {
         }
     }
 
+    /// Whether the object may have been deleted because its work is done, which must not be
+    /// repeated. The garbage collector deletes only objects with an owner.
+    fn may_finish(&self, at: usize, object: &Difference) -> bool {
+        let resource = object.key.rsplit(|it| *it == b'/').nth(2);
+        let has_no_owner = self.owners[at].as_ref().is_some_and(Vec::is_empty);
+        has_no_owner || matches!(resource, Some(b"jobs" | b"pods"))
+    }
+
     /// Waits until the deletions have stopped, which they do because each object counts once.
     /// Deleted objects become pending again, or lost if another client may have written them.
     async fn settle(&self, cluster: &impl Writable, plan: &mut RestorePlan) -> Result<(), Error> {
@@ -213,7 +221,7 @@ impl Namespace {
                 }
             }
             let exists = revisions.contains_key(&plan.differences[self.root].key);
-            for object in &mut plan.differences {
+            for (at, object) in plan.differences.iter_mut().enumerate() {
                 let (created, modified) = revisions.get(&object.key).copied().unwrap_or_default();
                 let is_unchanged = object.remedy == RestoreAction::Unchanged;
                 let is_put =
@@ -228,7 +236,8 @@ impl Namespace {
                     object.fate = WriteStatus::Lost;
                 }
                 // An object with a finalizer is first marked as terminating, and may stay so.
-                let may_write = !self.exists && (created == 0 || !exists);
+                let is_collected = created == 0 && !self.may_finish(at, object);
+                let may_write = !self.exists && (is_collected || !exists);
                 if quiet == QUIET_PAUSES && may_write && object.fate == WriteStatus::Lost {
                     (object.fate, object.seen_revision) = (WriteStatus::Pending, modified);
                 }

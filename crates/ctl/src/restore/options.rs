@@ -20,8 +20,7 @@ pub(super) const FLAGS: &[Flag] = &[
     Flag::text("prefix", "restore the keys with this prefix; may be repeated"),
     // `--key` is the global flag for the client certificate's key.
     Flag::text("exact-key", "restore this key only; may be repeated"),
-    Flag::text(NAMESPACE, "restore this Kubernetes namespace with its objects, except events")
-        .excluding(&["delete-newer"]),
+    Flag::text(NAMESPACE, "restore this Kubernetes namespace with its objects, except events"),
     Flag::text(REGISTRY, "the --etcd-prefix of kube-apiserver")
         .or("/registry")
         .needing(&[NAMESPACE]),
@@ -103,7 +102,7 @@ impl RestoreOptions {
             policy: RestorePolicy {
                 deletes_newer: flags.bool("delete-newer"),
                 detaches: leases == "detach",
-                tracks_unchanged: flags.is_given(NAMESPACE),
+                is_namespace: flags.is_given(NAMESPACE),
             },
             accepts_skipped: leases == "skip",
             is_dry_run: flags.bool("dry-run"),

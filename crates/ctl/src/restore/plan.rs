@@ -31,8 +31,8 @@ pub(super) struct RestorePolicy {
     pub(super) deletes_newer: bool,
     /// Whether keys whose lease is gone are restored without one.
     pub(super) detaches: bool,
-    /// Whether the plan also holds the keys that are equal.
-    pub(super) tracks_unchanged: bool,
+    /// Whether the keys are those of a Kubernetes namespace. Its plan also holds those that are equal.
+    pub(super) is_namespace: bool,
 }
 
 /// What is to be done about a key that differs.
@@ -133,7 +133,9 @@ pub(super) async fn compare(
         let (mut earlier, mut current) =
             (Pager::new(source, selector), Pager::new(cluster, selector));
         if earlier.peek().await?.is_none() {
-            if policy.deletes_newer && current.peek().await?.is_some() {
+            // The selectors of a namespace are not typed, so they have no mistakes.
+            let is_typed = !policy.is_namespace;
+            if policy.deletes_newer && is_typed && current.peek().await?.is_some() {
                 return Err(Failure::error(format!(
                     "the source has no {selector}, so --delete-newer would delete all of them: check the key and the target, or use `etcdctl del`"
                 )));
@@ -190,9 +192,7 @@ fn difference(
         (Some(was), Some(is)) => {
             let lease = if is_lease_gone { 0 } else { was.lease };
             if is.value == was.value && is.lease == lease {
-                policy
-                    .tracks_unchanged
-                    .then_some(RestoreAction::Unchanged)?
+                policy.is_namespace.then_some(RestoreAction::Unchanged)?
             } else {
                 RestoreAction::Update
             }

@@ -242,7 +242,7 @@ fn simulate(seed: u64) -> Vec<WriteStatus> {
     let policy = RestorePolicy {
         deletes_newer: random.random(),
         detaches: random.random(),
-        tracks_unchanged: false,
+        is_namespace: false,
     };
     let mut model = Model {
         mvcc: Mvcc::new(Values::new(None, 1, 0)),

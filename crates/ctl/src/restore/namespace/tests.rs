@@ -69,6 +69,9 @@ struct Model {
     backlog: VecDeque<usize>,
     /// An object that a controller deletes whenever it exists.
     expired: Option<usize>,
+    /// An object that finishes once the namespace exists, and is then deleted, like a job.
+    job: Option<usize>,
+    job_runs: usize,
     transactions_left: usize,
     deletions: usize,
     replacements: usize,
@@ -209,6 +212,13 @@ impl Model {
             self.delete(at);
         }
         if now.is_multiple_of(PAUSE_TICKS) && self.state(ROOT).is_some() {
+            if let Some(at) = self
+                .job
+                .filter(|at| self.state(*at) == Some(State::Original))
+            {
+                self.job_runs += 1;
+                self.delete(at);
+            }
             for at in 1..self.objects.len() {
                 let owner = self.objects[at]
                     .owner
@@ -295,6 +305,8 @@ fn generate(random: &mut StdRng, encrypted: &[usize]) -> (Model, View) {
         queue: VecDeque::new(),
         backlog: VecDeque::new(),
         expired: None,
+        job: None,
+        job_runs: 0,
         transactions_left: usize::MAX,
         deletions: 0,
         replacements: 0,
@@ -318,10 +330,11 @@ fn restore(source: &View, cluster: &RefCell<Model>) -> Option<Result<RestorePlan
     let policy = RestorePolicy {
         deletes_newer: false,
         detaches: false,
-        tracks_unchanged: true,
+        is_namespace: true,
     };
     let restoring = async {
-        let selection = super::super::kubernetes::select(source, &registry, "n0").await?;
+        let selection =
+            super::super::kubernetes::select(source, None::<&View>, &registry, "n0").await?;
         let mut plan = compare(source, cluster, &selection, policy).await?;
         let namespace = Namespace::of(&plan, selection)?;
         namespace.apply(cluster, &mut plan, |_| {}).await?;
@@ -340,6 +353,13 @@ fn simulate(seed: u64) -> Vec<&'static str> {
         .backlog
         .extend(model.queue.drain(..).filter(|_| is_busy));
     model.expired = has_expired.then(|| random.random_range(1..model.objects.len()));
+    if random.random() {
+        // A pod, or any visible object without an owner.
+        let may_finish = |it: &Object| {
+            it.resource == 1 || it.owner.is_none() && it.encoding != Encoding::Encrypted
+        };
+        model.job = model.expired.take_if(|at| may_finish(&model.objects[*at]));
+    }
     if exists {
         model.put(ROOT, State::Original);
     }
@@ -364,6 +384,7 @@ fn simulate(seed: u64) -> Vec<&'static str> {
     let reported: BTreeSet<_> = failed.map(|it| it.key.clone()).collect();
     assert_eq!(reported, model.lost());
     assert_eq!(shortfall(&plan, false).is_none(), reported.is_empty());
+    assert!(model.job_runs <= 1 || is_interrupted, "a job ran again");
     let is_owner = model.objects[1].owner == Some(ROOT);
     if !exists && !has_expired {
         assert!(
@@ -388,6 +409,7 @@ fn simulate(seed: u64) -> Vec<&'static str> {
             "a repetition",
             is_interrupted && !exists && plan.unchanged > 0,
         ),
+        ("a finished job", model.job_runs == 1 && !exists),
         ("an expired object", has_expired && !reported.is_empty()),
         (
             "a replacement",
@@ -407,7 +429,7 @@ fn restored_objects_stay_or_are_reported() {
             *situations.entry(situation).or_default() += 1;
         }
     }
-    assert_eq!(situations.len(), 6, "only {situations:?} occurred");
+    assert_eq!(situations.len(), 7, "only {situations:?} occurred");
 }
 
 #[test]
