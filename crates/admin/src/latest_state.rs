@@ -63,8 +63,11 @@ impl MemberRevision {
     pub fn is_ahead_of(&self, catalog: &Catalog) -> bool {
         let timelines = catalog.timelines.iter();
         let mut own = timelines.filter(|it| it.id.cluster_id == self.cluster_id);
-        let newest = own.next_back();
-        newest.is_some_and(|it| it.highest_revision() < self.revision)
+        // A timeline without entries lags behind the log that another host archives.
+        let logged = own.clone().rfind(|it| !it.is_snapshot_only());
+        let revisions = own.next_back().into_iter().chain(logged);
+        let revision = revisions.map(|it| it.highest_revision()).max();
+        revision.is_some_and(|it| it < self.revision)
     }
 
     /// Whether it has changes that came after a cluster's revision. An automatic bump at a restore

@@ -7,6 +7,7 @@ use super::catalog::{Catalog, nearest};
 use super::clock::local;
 use super::log_file::FileError;
 use super::timeline::{Target, Timeline};
+use etcd_base::types::RestoreId;
 
 /// Why a target was not restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -134,7 +135,7 @@ pub(super) fn ambiguous(candidates: &[&Timeline], target: Target) -> RecoveryErr
 /// restore of a snapshot file.
 ///
 /// That cluster began with a restore, at a higher revision, unless the timeline never had a key.
-/// Clusters that have written at the same time are different ones.
+/// Upstream's restore leaves no trace, so the same archiver must have followed both. Clusters that have written at the same time are different ones.
 fn is_superseded(old: &Timeline, timelines: &[&Timeline]) -> bool {
     let others = timelines
         .iter()
@@ -152,9 +153,12 @@ fn is_superseded(old: &Timeline, timelines: &[&Timeline]) -> bool {
         let first_revision = new.snapshots.first().map(|snapshot| snapshot.revision);
         let is_raised =
             new.id.restore_id.is_of_snapshot() && first_revision > Some(old.highest_revision());
+        let mut replaced = new.links.iter().map(|link| link.to.cluster_id);
+        let is_upstream_restore =
+            new.id.restore_id == RestoreId::ANY && replaced.any(|it| it == old.id.cluster_id);
         new.id.generation > old.id.generation
             && is_first(new)
-            && (is_raised || old.highest_revision() <= 1)
+            && (is_raised || is_upstream_restore || old.highest_revision() <= 1)
     };
     !others.clone().any(overlaps) && others.clone().any(succeeds)
 }
@@ -216,6 +220,11 @@ fn drop_snapshot_only(candidates: &mut Vec<&Timeline>, target: Target) {
         let base = snapshots.rfind(|snapshot| target.is_after(snapshot));
         match target {
             Target::Latest => (base.is_some(), it.followed_until(), has_log),
+            Target::Time(time) => (
+                has_log && it.has_time(time),
+                base.map(|it| it.time),
+                has_log,
+            ),
             _ => (has_log && base.is_some(), base.map(|it| it.time), has_log),
         }
     });
@@ -348,11 +357,14 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_restored_successor_needs_no_link() {
+        const LINK: &str = "b-ffffffffffffffff-t2.00000001 11 replaces-a-0-t1.00000001.txt";
         let old = ["a-0-t1.00000001 00 s5", "a-0-t1.00000001 10 6-50"];
         for (later, is_one_cluster) in [
             (&["b-7-t2.00000001 11 s70"][..], true),
             (&["b-7-t2.00000001 11 8-9"], true),
             (&["b-0-t2.00000001 11 s2", "c-7-t3.00000001 12 s70"], true),
+            (&["b-ffffffffffffffff-t2.00000001 11 s9", LINK], true),
+            (&["b-ffffffffffffffff-t2.00000001 11 s9"], false),
             // Not restored, not raised, concurrent, and followed by a stranger.
             (&["b-0-t2.00000001 11 s70"], false),
             (&["b-7-t2.00000001 11 s50"], false),
@@ -368,6 +380,30 @@ mod tests {
                 selected == "a-0-t1.00000001",
                 is_one_cluster,
                 "{later:?}: {selected}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_timeline_without_entries_serves_only_where_the_log_has_a_gap() {
+        let bare = "entries21-20-rev20-anchor0-0bbae7b59475fe7e-0bbae7b59475fe7e-100b.log.gz";
+        let (first, second) = (
+            format!("a-0-t2.00000002 15 {bare}"),
+            format!("a-0-t2.00000002 45 {bare}"),
+        );
+        let catalog = catalog(&[
+            "a-0-t1.00000001 00 s5",
+            "a-0-t1.00000001 20 6-22",
+            "a-0-t1.00000001 50 s40",
+            "a-0-t2.00000002 15 s20",
+            "a-0-t2.00000002 30 s30",
+            &first,
+            &second,
+        ]);
+        for (minute, expected) in [(15, "a-0-t1.00000001"), (30, "a-0-t2.00000002")] {
+            assert_eq!(
+                select(&catalog, Target::Time(at(minute)), None).await,
+                expected
             );
         }
     }

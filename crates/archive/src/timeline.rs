@@ -4,6 +4,8 @@
 //! it without a gap. Unusable files belong to no window, but count for the last index and the
 //! highest revision, so that damage never makes an earlier state look like the latest.
 
+use std::iter::from_fn;
+
 use jiff::Timestamp;
 
 use super::key_id::KeySet;
@@ -21,6 +23,10 @@ const CURRENT_SECONDS_MAX: i64 = 60;
 
 pub(super) fn is_from_future(snapshot: &SnapshotName, now: Timestamp) -> bool {
     snapshot.proof.is_some() && snapshot.time.as_second() > now.as_second() + FUTURE_SECONDS_MIN
+}
+
+fn uncertain_period(log: &LogName) -> Option<(Timestamp, Timestamp)> {
+    log.proof?.uncertain
 }
 
 /// The files of one linear history.
@@ -123,7 +129,7 @@ impl Timeline {
     }
 
     /// Whether its archiver has never read an entry, as when an upstream member's WAL is unusable.
-    pub(super) fn is_snapshot_only(&self) -> bool {
+    pub fn is_snapshot_only(&self) -> bool {
         let is_bare = |log: &LogName| log.is_idle() && log.proof.is_some_and(|it| it.anchor == 0);
         !self.logs.is_empty() && self.logs.iter().all(is_bare)
     }
@@ -240,11 +246,12 @@ impl Timeline {
     pub(super) fn uncertainties(
         &self,
     ) -> impl Iterator<Item = (Timestamp, Timestamp, Option<&SnapshotName>)> {
-        let proofs = self
-            .all_logs()
-            .filter_map(|log| Some((log.last_index, log.proof?)));
-        proofs.flat_map(|(index, proof)| {
-            let uncertain = proof.uncertain.map(|(from, to)| {
+        let timed = self.timed_entries();
+        let proofs = self.all_logs().filter_map(|log| Some((log, log.proof?)));
+        proofs.flat_map(move |(log, proof)| {
+            let index = log.last_index;
+            let uncertain = proof.uncertain.filter(|_| !self.is_redundant(log, &timed));
+            let uncertain = uncertain.map(|(from, to)| {
                 // It has all of these changes, so they were made by then.
                 let later = self
                     .snapshots
@@ -259,6 +266,41 @@ impl Timeline {
                 .chain(repeated)
                 .filter(|(from, to, _)| from < to)
         })
+    }
+
+    /// The ranges of entries that are in files without uncertain times.
+    fn timed_entries(&self) -> Vec<(u64, u64)> {
+        let mut ranges: Vec<(u64, u64)> = Vec::new();
+        for log in self.logs.iter().filter(|it| uncertain_period(it).is_none()) {
+            match ranges.last_mut() {
+                Some((_, last)) if log.first_index <= last.saturating_add(1) => {
+                    *last = log.last_index.max(*last);
+                }
+                _ => ranges.push((log.first_index, log.last_index)),
+            }
+        }
+        ranges
+    }
+
+    /// Whether other archivers have the times that a file lacks, as when its own had to catch up.
+    /// If they were uncertain then too, all clocks may have been stepped.
+    fn is_redundant(&self, log: &LogName, timed: &[(u64, u64)]) -> bool {
+        let contains =
+            |(first, last): &(u64, u64)| *first <= log.first_index && log.last_index <= *last;
+        let is_simultaneous = |other: &LogName| {
+            let periods = uncertain_period(log).zip(uncertain_period(other));
+            other != log && periods.is_some_and(|(a, b)| a.0 < b.1 && b.0 < a.1)
+        };
+        !log.is_idle() && timed.iter().any(contains) && !self.all_logs().any(is_simultaneous)
+    }
+
+    /// Whether a recovery window has this time.
+    pub(super) fn has_time(&self, time: Timestamp) -> bool {
+        // Names have whole seconds.
+        let covers = |it: &RecoveryWindow| {
+            it.first_time <= time && time.as_second() <= it.last_time.as_second()
+        };
+        self.windows().iter().any(covers) && self.uncertainty_at(time).is_none()
     }
 
     /// The period of uncertainty that contains a time.
@@ -297,14 +339,17 @@ impl Timeline {
         logs.max_by_key(|it| (it.last_index, it.time)).copied()
     }
 
-    /// The fewest files that have the entries after `index`, up to the first gap.
+    /// The fewest files that have the entries after `index`, up to the first gap. A file with
+    /// uncertain times is used only where no other has the next entry.
     pub(super) fn path_after(&self, mut index: u64) -> Vec<LogName> {
         let mut path = Vec::new();
         let mut logs = self.logs.iter().peekable();
+        let mut adjoining: Vec<&LogName> = Vec::new();
         loop {
-            let adjoining = std::iter::from_fn(|| logs.next_if(|log| log.first_index <= index + 1));
-            let longest = adjoining.max_by_key(|log| log.last_index);
-            let Some(log) = longest.filter(|log| log.last_index > index) else {
+            adjoining.extend(from_fn(|| logs.next_if(|log| log.first_index <= index + 1)));
+            adjoining.retain(|log| log.last_index > index);
+            let rank = |log: &&&LogName| (uncertain_period(log).is_none(), log.last_index);
+            let Some(&log) = adjoining.iter().max_by_key(rank) else {
                 return path;
             };
             index = log.last_index;
@@ -404,6 +449,45 @@ impl Timeline {
 #[cfg(test)]
 mod tests {
     use crate::Catalog;
+    use crate::catalog::tests::{at, catalog};
+
+    #[test]
+    fn another_archiver_supplies_uncertain_times() {
+        let digest = "0bbae7b59475fe7e";
+        let log = |minute: &str, entries: &str, is_uncertain: bool| {
+            let period = format!("-uncertain{}.{}", at(1).as_second(), at(2).as_second());
+            let period = if is_uncertain { &period } else { "" };
+            format!(
+                "a-0 {minute} entries{entries}-rev9-anchor1-{digest}-{digest}-100b{period}.log.gz"
+            )
+        };
+        let caught_up = log("03", "6-9", true);
+        for (others, is_uncertain, path) in [
+            (vec![], true, vec![9]),
+            (vec![log("02", "6-7", false)], true, vec![7, 9]),
+            (
+                vec![log("02", "6-7", false), log("04", "8-9", false)],
+                false,
+                vec![7, 9],
+            ),
+            // The clocks of both were stepped.
+            (
+                vec![log("01", "6-9", false), log("04", "10-11", true)],
+                true,
+                vec![9, 11],
+            ),
+        ] {
+            let files = others.iter().chain([&caught_up]).map(String::as_str);
+            let timeline = &catalog(&Vec::from_iter(files)).timelines[0];
+            assert_eq!(
+                timeline.uncertainties().next().is_some(),
+                is_uncertain,
+                "{others:?}"
+            );
+            let ends = timeline.path_after(5).into_iter().map(|it| it.last_index);
+            assert_eq!(Vec::from_iter(ends), path, "{others:?}");
+        }
+    }
 
     #[test]
     fn a_snapshot_from_the_future_does_not_keep_its_key_current() {

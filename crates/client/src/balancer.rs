@@ -161,11 +161,26 @@ impl Balancer {
         let (connection, driver) = opened.map_err(|error| error.text)?;
         self.shared.set_connection(&endpoint, Some(connection));
         self.shared.was_connected.store(true, Ordering::Relaxed);
-        let task = self.tasks.lock().spawn(driver);
+        let shared = Arc::clone(&self.shared);
+        let task = self.tasks.lock().spawn(async move {
+            driver.await;
+            shared.set_connection(&endpoint, None);
+            shared.changes.send_replace(());
+        });
         for slot in self.shared.slots.lock().iter_mut() {
             slot.task = Some(task.clone());
         }
         Ok(())
+    }
+
+    /// Completes once the connection of [`Balancer::connect_once`] has ended.
+    pub(super) async fn closed(&self) {
+        let mut changes = self.shared.changes.subscribe();
+        let is_open = |slot: &Slot| slot.connection.is_some();
+        while self.shared.slots.lock().iter().any(is_open) {
+            // The sender lives as long as `self`.
+            let _ = changes.changed().await;
+        }
     }
 
     /// The error of the last failed connection attempt.

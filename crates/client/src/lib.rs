@@ -125,6 +125,11 @@ impl Client {
         Self::create(config, true).await
     }
 
+    /// Completes once a client of [`Client::connect_once`] has lost its connection.
+    pub async fn closed(&self) {
+        self.inner.balancer.closed().await
+    }
+
     async fn create(config: ClientConfig, is_once: bool) -> Result<Self, Error> {
         if config.response_bytes_max < config.request_bytes_max
             && config.request_bytes_max != ClientConfig::REQUEST_BYTES_MAX

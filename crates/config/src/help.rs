@@ -41,6 +41,9 @@ pub(super) const USAGE: &str = "Usage:
   etcd cert issue | list | revoke | rotate-ca
     Manage the certificates of such a cluster and of its applications.
 
+  etcd archiver setup | remove
+    Back up the upstream etcd on this host continuously, without replacing it.
+
   etcd config check [flags]
     Validate a configuration and suggest fixes.
 

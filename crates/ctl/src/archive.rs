@@ -138,10 +138,6 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     // Unreadable TLS files are a mistake in the settings.
     spec.config()?;
     let wal = given(&invocation, "wal-dir")?.or_else(|| variable(WAL_VARIABLE, &[]));
-    let wal = wal.map(|path| WalDirectory {
-        path: path.into(),
-        has_seen_role: encryption.is_none().then(Rc::default),
-    });
     if wal.is_some() && spec.client.endpoints.len() != 1 {
         return Err(Failure::args(format!(
             "a WAL directory belongs to one member: specify only the endpoint of that member, or unset {WAL_VARIABLE}"
@@ -170,15 +166,24 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         state: state.clone(),
     };
     let temporary;
-    let spool = match state.filter(|_| !is_once) {
-        Some(state) => spool(&state.join("queue"), true).await?,
+    let (spool, directory) = match state.filter(|_| !is_once) {
+        Some(state) => (spool(&state.join("queue"), true).await?, state),
         None => {
             let created = storage::scratch_in(&scratch);
             temporary = created
                 .map_err(|error| Failure::error(format!("{}: {error}", scratch.display())))?;
-            spool(temporary.path(), false).await?
+            (
+                spool(temporary.path(), false).await?,
+                temporary.path().into(),
+            )
         }
     };
+    let wal = wal.map(|path| WalDirectory {
+        path: path.into(),
+        role_marker: encryption
+            .is_none()
+            .then(|| directory.join("encryption-required")),
+    });
     let host = Rc::new(ArchiverHost::new(
         spec,
         archive,

@@ -83,7 +83,7 @@ async fn verify(invocation: Invocation) -> Result<(), Failure> {
         )));
     }
     let compared = match verified.hashes {
-        0 => "the upstream member's revisions and snapshots".to_owned(),
+        0 => "the snapshot's checksum and the upstream member's revisions".to_owned(),
         hashes => format!("{hashes} of the cluster's hashes"),
     };
     say(format!(

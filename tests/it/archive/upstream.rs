@@ -262,7 +262,7 @@ fn a_mixed_load_is_verified_and_restored_in_every_form() {
             archiver.process.as_ref().unwrap().signal(Signal::SIGHUP);
             archiver.wait_for_snapshots(round + 2);
             let verified = archiver.verify().unwrap();
-            assert!(verified.contains("revisions and snapshots compared, all equal"));
+            assert!(verified.contains("the upstream member's revisions compared, all equal"));
         }
         stopped.store(true, Ordering::Relaxed);
         let changes = runtime.block_on(writer).unwrap();

@@ -65,6 +65,8 @@ pub trait UpstreamMember {
     async fn status(&self) -> Result<StatusResponse, String>;
     /// Returns once the member has applied every entry that was committed before the call.
     async fn linearizable_read(&self) -> Result<(), String>;
+    /// Completes once the connection is lost, with the error to report.
+    async fn closed(&self) -> String;
     fn wal(&self) -> (Arc<dyn Disk>, PathBuf);
     /// Fails if these entries must not be archived.
     async fn admit(&self, entries: &[Entry]) -> Result<(), String>;

@@ -168,7 +168,11 @@ impl UpstreamWal {
         let (mut barriers, mut failures) = (self.committed.subscribe(), 0);
         while self.metadata.is_ok() && failures < ATTEMPTS_MAX {
             let committed = barriers.wait_for(|(index, _)| *index >= log.next_index());
-            let committed = *committed.await.map_err(|error| error.to_string())?;
+            let committed = tokio::select! {
+                biased;
+                committed = committed => *committed.map_err(|error| error.to_string())?,
+                cause = self.member.closed() => return Err(cause.into()),
+            };
             let (disk, dir) = self.member.wal();
             let (read, is_in_use);
             (read, is_in_use, log) = blocking(move || {

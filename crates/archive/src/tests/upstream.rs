@@ -280,6 +280,15 @@ impl UpstreamMember for ModelUpstream {
         Ok(())
     }
 
+    async fn closed(&self) -> String {
+        loop {
+            if let Err(cause) = self.source.view() {
+                return cause;
+            }
+            sleep(std::time::Duration::from_secs(1)).await;
+        }
+    }
+
     fn wal(&self) -> (Arc<dyn Disk>, PathBuf) {
         let mut host = self.host.borrow_mut();
         host.write();

@@ -1,9 +1,9 @@
 //! The archiver's connection to an upstream etcd member on this host, whose WAL it reads (ADR 65).
 
-use std::cell::Cell;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use tonic::Code;
@@ -21,13 +21,17 @@ use etcd_storage::bbolt::{BboltError, File};
 use etcd_storage::store::Bucket;
 use etcd_storage::wal::Metadata;
 
+/// Interval between queries for the role that requires encryption, once it has been seen. Each adds
+/// an entry to the member's log.
+const ROLE_INTERVAL: Duration = Duration::from_secs(10);
+
 /// What the connections of one archiver share.
 #[derive(Clone)]
 pub(super) struct WalDirectory {
     pub(super) path: PathBuf,
-    /// Whether an entry or a snapshot has shown the role that requires encryption. Asking for it
-    /// without a reason would add an entry to the log. `None`: the archive is encrypted.
-    pub(super) has_seen_role: Option<Rc<Cell<bool>>>,
+    /// A file that exists once an entry or a snapshot has shown the role that requires encryption.
+    /// `None`: the archive is encrypted.
+    pub(super) role_marker: Option<PathBuf>,
 }
 
 pub(super) struct UpstreamConnection {
@@ -43,7 +47,7 @@ pub async fn check_upstream(
 ) -> Result<Result<Metadata, String>, String> {
     let directory = WalDirectory {
         path: wal_dir.to_owned(),
-        has_seen_role: None,
+        role_marker: None,
     };
     check_wal(&UpstreamConnection { client, directory }).await
 }
@@ -75,10 +79,9 @@ impl UpstreamConnection {
 
     /// Fails if this snapshot must not be archived.
     pub(super) fn admit_snapshot(&self, path: &Path) -> Result<(), String> {
-        match &self.directory.has_seen_role {
-            Some(seen) if has_role(path).map_err(|error| error.to_string())? => {
-                seen.set(true);
-                Err(encryption_required())
+        match &self.directory.role_marker {
+            Some(marker) if has_role(path).map_err(|error| error.to_string())? => {
+                Err(encryption_required(marker))
             }
             _ => Ok(()),
         }
@@ -94,7 +97,15 @@ fn has_role(snapshot: &Path) -> Result<bool, BboltError> {
     Ok(rows.next()?.is_some_and(|(key, _)| key == name))
 }
 
-fn encryption_required() -> String {
+/// Records that the role exists, and returns the error for it.
+fn encryption_required(marker: &Path) -> String {
+    match fs::write(marker, "\n") {
+        Ok(()) => refusal(),
+        Err(error) => format!("{}: {error}", marker.display()),
+    }
+}
+
+fn refusal() -> String {
     format!(
         "this cluster requires encrypted backups: run `etcd archiver setup` with --backup-recipient and a new location, or \
          `etcdctl role delete {ENCRYPTION_ROLE}`"
@@ -113,18 +124,25 @@ impl UpstreamMember for UpstreamConnection {
         read.map(drop).map_err(|error| self.failed(error))
     }
 
+    async fn closed(&self) -> String {
+        self.client.closed().await;
+        self.failed(Error::Local("the connection was closed".to_owned()))
+    }
+
     fn wal(&self) -> (Arc<dyn Disk>, PathBuf) {
         (Arc::new(RealDisk), self.directory.path.clone())
     }
 
     async fn admit(&self, entries: &[Entry]) -> Result<(), String> {
-        let Some(seen) = &self.directory.has_seen_role else {
+        let Some(marker) = &self.directory.role_marker else {
             return Ok(());
         };
         let mut commands = entries.iter().filter_map(Request::of_entry);
         let adds_role = |request: Request| matches!(request.command, Command::AuthRoleAdd(add) if add.name == ENCRYPTION_ROLE);
-        if !seen.get() && !commands.any(adds_role) {
-            return Ok(());
+        match fs::metadata(marker).and_then(|it| it.modified()) {
+            Ok(seen) if seen.elapsed().is_ok_and(|it| it < ROLE_INTERVAL) => return Err(refusal()),
+            Err(_) if !commands.any(adds_role) => return Ok(()),
+            _ => {}
         }
         let role = ENCRYPTION_ROLE.to_owned();
         match self
@@ -132,8 +150,12 @@ impl UpstreamMember for UpstreamConnection {
             .role_get(AuthRoleGetRequest { role }, soon())
             .await
         {
-            Ok(_) => Err(encryption_required()),
-            Err(error) if error.is("etcdserver: role name not found") => Ok(seen.set(false)),
+            Ok(_) => Err(encryption_required(marker)),
+            Err(error) if error.is("etcdserver: role name not found") => {
+                // If it remains, the member is asked again.
+                let _ = fs::remove_file(marker);
+                Ok(())
+            }
             Err(error) => Err(self.failed(error)),
         }
     }

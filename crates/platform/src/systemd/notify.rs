@@ -83,9 +83,12 @@ impl Drop for ReloadNotice<'_> {
 }
 
 impl Notifier {
-    /// Reports that the service is ready, with the latest status.
+    /// Reports that the service is ready, with its problem or the latest status.
     pub fn ready(&self) {
-        let status = self.state.lock().status.clone();
+        let status = {
+            let state = self.state.lock();
+            state.problem.as_ref().unwrap_or(&state.status).clone()
+        };
         if status.is_empty() {
             self.notify(&[NotifyState::Ready])
         } else {
@@ -248,6 +251,8 @@ mod tests {
         notifier.problem(Some("STALLED".into()));
         assert_eq!(received(), "STATUS=STALLED\n");
         notifier.status("leader");
+        notifier.ready();
+        assert_eq!(received(), "READY=1\nSTATUS=STALLED\n");
         notifier.problem(Some("STALLED".into()));
         notifier.problem(None);
         assert_eq!(received(), "STATUS=leader\n");
