@@ -26,7 +26,7 @@ build_program_image() {
     rm -rf "$scratch"
     install -D -t "$scratch/root/usr/bin" "$1"
     # Some programs of Kubernetes need the shell's dynamic loader, although ldd calls them static.
-    for library in $(ldd "$1" /bin/sh | grep -o '[[:space:]]/[^ ]*'); do install -D "$library" "$scratch/root$library"; done
+    for library in $({ ldd "$1" /bin/sh 2>/dev/null || :; } | grep -o '[[:space:]]/[^ ]*'); do install -D "$library" "$scratch/root$library"; done
     tar -C "$scratch/root" -cf "$scratch/layer.tar" .
     jq -n --arg layer "sha256:$(sha256sum <"$scratch/layer.tar" | cut -d' ' -f1)" --arg program "${1##*/}" \
         --arg architecture "$architecture" '{architecture: $architecture, os: "linux", config: {Cmd: [$program], Env: ["PATH=/usr/bin"]},

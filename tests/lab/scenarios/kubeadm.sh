@@ -52,9 +52,9 @@ boot_node() {
         for image in /images/*; do ctr -n k8s.io images import \$image; done; rm -r /images" 600
 }
 
+# init_control_plane ETCD-IMAGE
 init_control_plane() {
-    local image
-    image=$(image_name)
+    local image=$1
     {
         guide "stacked etcd" | sed "s|imageRepository: .*|imageRepository: ${image%/*}|; s|imageTag: .*|imageTag: ${image##*:}|"
         printf '%s\n' 'imageRepository: localhost' "controlPlaneEndpoint: $control_plane:6443" {dns,proxy}': {disabled: true}'
@@ -164,7 +164,7 @@ scenario_kubeadm() {
     nspawn_options=(--system-call-filter=@keyring)
     build_node_files
     for number in 1 2 3; do boot_node $number; done
-    init_control_plane
+    init_control_plane "$(image_name)"
     for number in 2 3; do join_control_plane $number; done
     assert_eq "$(stacked_etcdctl m1 'member list' | count ', started, m[123], .*, false$')" 3 "voting members"
     assert_eq "$(sh_in m1 "$admin get pods -n kube-system -l component=etcd -o jsonpath={.items[*].spec.containers[0].image}" |
