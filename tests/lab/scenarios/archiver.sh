@@ -42,7 +42,7 @@ await_archived() {
     await_archiver_metric "$1" failing_archivers 0
 }
 
-archive_listing() { sh_in m1 "$as_archiver; etcdutl backup list"; }
+archive_listing() { sh_in m1 "$as_archiver; etcdutl backup list" 2>"$work/listing.log" || fail "backup list: $(<"$work/listing.log")"; }
 archive_timelines() { archive_listing | cut -d, -f1 | sort -u | xargs; }
 
 # assert_timelines NAMES: the archive has exactly these, without a gap, and passes its verification.
@@ -89,7 +89,7 @@ operator() { quietly m1 "$as_operator; $1" 120; }
 assert_put_archived() {
     operator "etcdctl put $1 1"
     await_archived 1
-    sh_in m1 "$as_archiver; etcdutl log --key=$1" >"$work/output"
+    quietly m1 "$as_archiver; etcdutl log --key=$1" 120
     grep -q "$1" "$work/output" || fail "$1 is not in the archive: $(<"$work/output")"
 }
 
@@ -181,7 +181,7 @@ assert_token_not_archived() {
     quietly m1 "install -m 0600 -t /opt/store/pki /root/pki/client.{crt,key}
         $archiver_setup --backup-to /srv/archive --cert /opt/store/pki/client.crt --key /opt/store/pki/client.key" 300
     operator 'etcdctl --user root:secret-password put logged-in 1'
-    token=$(sh_in m1 'grep -aohP "\x0a\x04root\x1a\x10\K[A-Za-z]{16}" /opt/store/moved/member/wal/*.wal' |
+    token=$(sh_in m1 'grep -aohP "\x04root\x1a\x10\K[A-Za-z]{16}" /opt/store/moved/member/wal/*.wal' |
         sed -n 1p)
     assert_put_archived after-login
     archive_plaintext >"$work/plaintext"
@@ -197,9 +197,27 @@ archive_plaintext() {
     find "$work/archive" -type f -exec gzip -dcf {} +
 }
 
+# Only one upgrade, because upstream etcd 3.7 crashes on the entries of 3.5 that remain in so short a log.
+upgrade_and_migrate_own_member() {
+    local version
+    version=$(program_version "${upstream_etcds[1]}")
+    run m1 install /dev/stdin /usr/local/bin/etcd <"${upstream_etcds[1]}"
+    quietly m1 'systemctl restart etcd' 120
+    assert_put_archived upgraded
+    echo "s|/var/lib/etcd|/opt/store/moved|; s|/usr/local/bin/etcd?tl||; s|=3\\.5|=${version%.*}|" >"$work/values.1"
+    follow_tarball 1 "tarball switch"
+    assert_prints m1 Rust bash -c '/proc/$(pgrep -x etcd)/exe --version'
+    assert_put_archived migrated
+    install_packages
+    reboot_m1
+    wait_active 60
+    assert_put_archived packaged
+    assert_eq "$(property ActiveState etcd-backup)" inactive "the server's own archiver"
+}
+
 scenario_upstream_archiver() {
-    local timeline program
-    require_upstream_etcds 1
+    local timeline
+    require_upstream_etcds 2
     halt m1
     add_disk m1
     boot m1 1
@@ -225,21 +243,7 @@ scenario_upstream_archiver() {
     move_data_directory
     assert_token_not_archived
     timeline=$(archive_timelines)
-    for program in "${upstream_etcds[@]:1}"; do
-        run m1 install /dev/stdin /usr/local/bin/etcd <"$program"
-        quietly m1 'systemctl restart etcd' 120
-        assert_put_archived "upgraded-$(program_version "$program")"
-    done
-    echo "s|/var/lib/etcd|/opt/store/moved|; s|/usr/local/bin/etcd?tl||; s|=3\\.5|=$(program_version "${upstream_etcds[-1]}" | cut -d. -f1,2)|" \
-        >"$work/values.1"
-    follow_tarball 1 "tarball switch"
-    assert_eq "$(run m1 /usr/local/bin/etcd --version | count Rust)" 1 "whether the member is this server"
-    assert_put_archived migrated
-    install_packages
-    reboot_m1
-    wait_active 60
-    assert_put_archived packaged
-    assert_eq "$(property ActiveState etcd-backup)" inactive "the server's own archiver"
+    upgrade_and_migrate_own_member
     assert_timelines "$timeline"
 
     follow m1 "upstream removal" "1i $(guide "upstream path")"
