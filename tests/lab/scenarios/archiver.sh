@@ -17,6 +17,9 @@ require_upstream_etcds() {
 
 program_version() { "$1" --version | sed -n 's/^etcd Version: //p'; }
 
+# follow_upstream NUMBER NAME [SED-SCRIPT]: a block of the guide, after its step that sets the path.
+follow_upstream() { follow "m$1" "upstream $2" "1i $(guide "upstream path")"$'\n'"${3:-}"; }
+
 # archiver_metric NUMBER NAME: the value of etcd_backup_NAME.
 archiver_metric() {
     curl -fsS --noproxy '*' --max-time 30 "http://$network.1$1:2382/metrics" | awk -v name="^etcd_backup_$2[{ ]" '$0 ~ name { print $NF }'
@@ -71,7 +74,7 @@ assert_archiver_off() {
 start_own_upstream() {
     run m1 install /dev/stdin /usr/local/bin/etcd <"$1"
     printf '%s\n' '[Service]' Type=notify User=store EnvironmentFile=/opt/store/settings \
-        'ExecStart=/usr/local/bin/etcd --name m1 --listen-client-urls https://0.0.0.0:2379 \' \
+        "ExecStart=/usr/local/bin/etcd --name m1 --listen-client-urls https://0.0.0.0:2379 \\" \
         "    --advertise-client-urls https://$network.11:2379 --client-cert-auth --trusted-ca-file /opt/store/pki/ca.crt \\" \
         '    --cert-file /opt/store/pki/server.crt --key-file /opt/store/pki/server.key' '[Install]' WantedBy=multi-user.target |
         sh_in m1 'cat >/etc/systemd/system/etcd.service'
@@ -205,13 +208,14 @@ upgrade_and_migrate_own_member() {
     quietly m1 'systemctl restart etcd' 120
     assert_put_archived upgraded
     echo "s|/var/lib/etcd|/opt/store/moved|; s|/usr/local/bin/etcd?tl||; s|=3\\.5|=${version%.*}|" >"$work/values.1"
+    install_packages
+    assert_put_archived installed
     follow_tarball 1 "tarball switch"
     assert_prints m1 Rust bash -c '/proc/$(pgrep -x etcd)/exe --version'
     assert_put_archived migrated
-    install_packages
     reboot_m1
     wait_active 60
-    assert_put_archived packaged
+    assert_put_archived last-key
     assert_eq "$(property ActiveState etcd-backup)" inactive "the server's own archiver"
 }
 
@@ -245,10 +249,14 @@ scenario_upstream_archiver() {
     timeline=$(archive_timelines)
     upgrade_and_migrate_own_member
     assert_timelines "$timeline"
+    # The snapshots that were saved without the WAL have a later timeline, which must not hide this one.
+    quietly m1 "$as_archiver; etcdutl snapshot save /root/latest.db; grep -q last-key /root/latest.db" 120
 
-    follow m1 "upstream removal" "1i $(guide "upstream path")"
+    quietly m1 'dpkg -P etcd-server etcd-client; systemctl restart etcd-archiver' 300
+    assert_put_archived purged
+    follow_upstream 1 removal
     assert_archiver_off "after the removal"
-    quietly m1 'dpkg -P etcd-tools; etcdutl backup verify' 300
+    quietly m1 "$tools_path/etcdutl backup verify; dpkg -P etcd-tools" 300
 }
 
 scenario_upstream_archiver_rpm() {
@@ -257,13 +265,13 @@ scenario_upstream_archiver_rpm() {
     quietly m1 'rpm -i --nodeps /packages/tools/*.rpm; test -s /usr/share/doc/etcd-tools/backup-upstream.md'
     assert_archiver_off "after the installation"
     set_up_own_archiver
-    follow m1 "upstream removal" "1i $(guide "upstream path")"
+    # The server's package owns the file with the archiver's settings.
+    quietly m1 "$rpm_install; rpm -e etcd; systemctl restart etcd-archiver" 300
+    assert_put_archived erased
+    follow_upstream 1 removal
     assert_archiver_off "after the removal"
     quietly m1 'rpm -e etcd-tools'
 }
-
-# follow_upstream NUMBER NAME [SED-SCRIPT]: a block of the guide, after its step that sets the path.
-follow_upstream() { follow "m$1" "upstream $2" "1i $(guide "upstream path")"$'\n'"${3:-}"; }
 
 upstream_image() { echo "localhost/etcd:$(program_version "$1")-0"; }
 
@@ -374,7 +382,7 @@ upgrade_and_migrate_nodes() {
 
 remove_node_archivers() {
     local number
-    assert_eq "$(find "$work/store/bucket" -type f -exec zgrep -l -e $marker -e AGE-SECRET {} + || :)" "" "plaintext in the bucket"
+    assert_eq "$(find "$work/store/bucket" -type f -exec zgrep -l -e "$marker" -e AGE-SECRET {} + || :)" "" "plaintext in the bucket"
     for number in 1 2 3; do follow_upstream $number removal; done
     assert_archiver_off "after the removal"
 }
