@@ -250,7 +250,7 @@ scenario_upstream_archiver() {
     upgrade_and_migrate_own_member
     assert_timelines "$timeline"
     # The snapshots that were saved without the WAL have a later timeline, which must not hide this one.
-    quietly m1 "$as_archiver; etcdutl snapshot save /root/latest.db; grep -q last-key /root/latest.db" 120
+    quietly m1 "$as_archiver; etcdutl snapshot save /root/latest.db --from /srv/archive; grep -q last-key /root/latest.db" 120
 
     quietly m1 'dpkg -P etcd-server etcd-client; systemctl restart etcd-archiver' 300
     assert_put_archived purged
