@@ -252,13 +252,6 @@ fn lineage(catalog: &Catalog, own: TimelineId) -> Vec<&Timeline> {
             }
         }
     }
-    // An archiver with an unusable WAL may run beside this one, and neither links to the other.
-    for timeline in &catalog.timelines {
-        let is_new = lineage.iter().all(|it| it.id != timeline.id);
-        if timeline.id.cluster_id == own.cluster_id && timeline.is_snapshot_only() && is_new {
-            lineage.push(timeline);
-        }
-    }
     // Only the operator knows which files of two mixed histories matter.
     lineage.retain(|timeline| timeline.conflict.is_none() && !timeline.is_mixed());
     lineage
@@ -340,25 +333,6 @@ pub(super) mod tests {
         let obsolete = keep.obsolete(&Catalog::new(files.iter().cloned()), own());
         let left = files.iter().filter(|(path, _)| !obsolete.contains(path));
         Catalog::new(left.cloned())
-    }
-
-    #[test]
-    fn the_snapshots_of_a_host_without_a_usable_wal_expire() {
-        let mut files = archive(0..600);
-        let bare = "entries6-5-rev5-anchor0-0bbae7b59475fe7e-0bbae7b59475fe7e-9b.log.gz";
-        for (time, name) in [
-            ("0100", bare),
-            ("0100", "rev5-entry5.db"),
-            ("0200", "rev7-entry7.db"),
-        ] {
-            files.push((format!("a-0-t2.00000002/etcd-20261201T{time}00Z-{name}"), 9));
-        }
-        let catalog = left(&files, KEEP);
-        let other = catalog.timelines.iter().find(|it| it.id != own()).unwrap();
-        assert_eq!(
-            Vec::from_iter(other.snapshots.iter().map(|it| it.index)),
-            [7]
-        );
     }
 
     #[test]

@@ -154,8 +154,13 @@ fn is_superseded(old: &Timeline, timelines: &[&Timeline]) -> bool {
         let is_raised =
             new.id.restore_id.is_of_snapshot() && first_revision > Some(old.highest_revision());
         let mut replaced = new.links.iter().map(|link| link.to.cluster_id);
-        let is_upstream_restore =
-            new.id.restore_id == RestoreId::ANY && replaced.any(|it| it == old.id.cluster_id);
+        // In a new cluster, each revision but the first takes an entry.
+        let is_upstream_restore = new.id.restore_id == RestoreId::ANY
+            && new
+                .snapshots
+                .first()
+                .is_some_and(|it| it.revision.unsigned_abs() > it.index.saturating_add(1))
+            && replaced.any(|it| it == old.id.cluster_id);
         new.id.generation > old.id.generation
             && is_first(new)
             && (is_raised || is_upstream_restore || old.highest_revision() <= 1)
@@ -211,8 +216,8 @@ fn candidates<'a>(timelines: &[&'a Timeline], target: Target) -> Vec<&'a Timelin
 }
 
 /// Nothing proves that a timeline with only snapshots is the same history as another. So that a host
-/// with an unusable WAL does not make every target ambiguous, its timeline remains only if it comes
-/// closest.
+/// with an unusable WAL does not make every target ambiguous, only the closest of them remains, unless
+/// they contradict each other.
 fn drop_snapshot_only(candidates: &mut Vec<&Timeline>, target: Target) {
     let closest = candidates.iter().copied().max_by_key(|it| {
         let has_log = !it.is_snapshot_only();
@@ -228,10 +233,11 @@ fn drop_snapshot_only(candidates: &mut Vec<&Timeline>, target: Target) {
             _ => (has_log && base.is_some(), base.map(|it| it.time), has_log),
         }
     });
-    match closest {
-        Some(closest) if closest.is_snapshot_only() => *candidates = vec![closest],
-        _ => candidates.retain(|it| !it.is_snapshot_only()),
-    }
+    let Some(closest) = closest else { return };
+    candidates.retain(|it| {
+        let have_logs = !it.is_snapshot_only() && !closest.is_snapshot_only();
+        it.id == closest.id || have_logs || it.contradicts(closest) || closest.contradicts(it)
+    });
 }
 
 fn has_base(timelines: &[&Timeline], target: Target) -> bool {
@@ -363,8 +369,15 @@ mod tests {
             (&["b-7-t2.00000001 11 s70"][..], true),
             (&["b-7-t2.00000001 11 8-9"], true),
             (&["b-0-t2.00000001 11 s2", "c-7-t3.00000001 12 s70"], true),
-            (&["b-ffffffffffffffff-t2.00000001 11 s9", LINK], true),
-            (&["b-ffffffffffffffff-t2.00000001 11 s9"], false),
+            (
+                &["b-ffffffffffffffff-t2.00000001 11 rev40-entry5.db", LINK],
+                true,
+            ),
+            (
+                &["b-ffffffffffffffff-t2.00000001 11 rev40-entry5.db"],
+                false,
+            ),
+            (&["b-ffffffffffffffff-t2.00000001 11 s9", LINK], false),
             // Not restored, not raised, concurrent, and followed by a stranger.
             (&["b-0-t2.00000001 11 s70"], false),
             (&["b-7-t2.00000001 11 s50"], false),
@@ -389,7 +402,7 @@ mod tests {
         let bare = "entries21-20-rev20-anchor0-0bbae7b59475fe7e-0bbae7b59475fe7e-100b.log.gz";
         let (first, second) = (
             format!("a-0-t2.00000002 15 {bare}"),
-            format!("a-0-t2.00000002 45 {bare}"),
+            format!("a-0-t2.00000002 45 {}", bare.replace("21-20", "31-30")),
         );
         let catalog = catalog(&[
             "a-0-t1.00000001 00 s5",

@@ -134,6 +134,18 @@ impl Timeline {
         !self.logs.is_empty() && self.logs.iter().all(is_bare)
     }
 
+    /// Whether one of its snapshots has more entries than another timeline had later, or fewer than
+    /// that had earlier.
+    pub(super) fn contradicts(&self, other: &Self) -> bool {
+        self.snapshots.iter().any(|snapshot| {
+            other.logs.iter().any(|log| {
+                let later_by = log.time.as_second() - snapshot.time.as_second();
+                later_by > LAG_SECONDS_MAX && log.last_index < snapshot.index
+                    || later_by < -LAG_SECONDS_MAX && log.last_index > snapshot.index
+            })
+        })
+    }
+
     pub(super) fn is_encrypted(&self) -> bool {
         self.logs.iter().any(|log| log.keys.is_some())
     }

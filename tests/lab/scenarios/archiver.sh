@@ -305,7 +305,7 @@ set_up_node_archivers() {
 team_objects() { sh_in m1 "$admin -n team3 get deployments,replicasets,secrets -o jsonpath='{.items[*].metadata.uid}'"; }
 
 restore_team_namespace() {
-    local objects at
+    local objects at number
     quietly m1 "$admin create namespace team3; $admin -n team3 create secret generic password --from-literal=value=$marker
         $admin -n team3 create deployment web --image=none --replicas=0"
     until_in m1 "$admin -n team3 get replicasets -o name | grep web" || fail "the Deployment gets no ReplicaSet"
@@ -317,7 +317,9 @@ restore_team_namespace() {
     follow_upstream 2 log
     grep -qi 'delete' "$work/guide.log" || fail "the log does not show the deletion: $(<"$work/guide.log")"
     follow_upstream 2 namespace "s/2026-12-23 10:15:30/$at/; s/^etcdctl restore/& --yes/"
-    sleep 10
+    for number in 1 2 3; do follow_upstream $number controllers; done
+    for number in 1 2 3; do until_in m$number 'pgrep -x kube-controller' 120 || fail "the controllers do not return on m$number"; done
+    sleep 30
     assert_eq "$(team_objects)" "$objects" "the objects of the restored namespace"
 }
 

@@ -189,6 +189,29 @@ impl<'a> Resumption<'a> {
         Ok(None)
     }
 
+    /// Lets retention prune the timeline that this archiver wrote while its member's WAL was
+    /// unusable, once it continues another.
+    pub(super) fn replace_snapshot_only(
+        &self,
+        catalog: &Catalog,
+        before: Option<TimelineId>,
+        timeline: TimelineId,
+    ) {
+        let before = before.and_then(|id| catalog.timeline(id));
+        if let Some(to) = before.filter(|it| it.is_snapshot_only()).map(|it| it.id) {
+            let link = LinkName {
+                timeline,
+                time: second_after(self.context.environment.now().as_millisecond()),
+                to,
+                fork: None,
+            };
+            let text = "the member's WAL can be archived again\n";
+            self.context
+                .outbox
+                .push(Name::Link(link), text.into(), None);
+        }
+    }
+
     /// Starts a timeline, unless another archiver does so at the same time. `before`: the one that
     /// this archiver has followed.
     pub(super) async fn start(

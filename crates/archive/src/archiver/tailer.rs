@@ -177,7 +177,10 @@ impl<'a> Tailer<'a> {
         // Files of its own that the store lacks would contradict a continuation from before them.
         let is_other = |id| self.tip.is_none_or(|tip| tip.timeline != id);
         let reason = match resumption.stored(&catalog, is_other).await? {
-            Ok(collector) => return Ok(Some((upstream, collector))),
+            Ok(collector) => {
+                resumption.replace_snapshot_only(&catalog, self.before, collector.tip().timeline);
+                return Ok(Some((upstream, collector)));
+            }
             Err(_) if own != Discontinuity::NoTimeline => own,
             Err(reason) => reason,
         };

@@ -205,8 +205,11 @@ impl UpstreamHost {
 
     /// Lets things happen before a call.
     fn step(&mut self) {
-        self.write();
         let life = self.site.borrow().clone();
+        if self.random.random_bool(self.elections / 5.0) {
+            life.borrow_mut().compact_for(self.member, self.written);
+        }
+        self.write();
         let mut life = life.borrow_mut();
         let is_current = self.written == life.state().index
             && self.clock.now() >= self.stalls_until
@@ -219,6 +222,16 @@ impl UpstreamHost {
     fn apply_up_to(&mut self, index: u64) {
         if index > self.received {
             self.applied = self.applied.max(index);
+        }
+    }
+}
+
+impl Life {
+    /// The leader discards the entries that a member has yet to write, which then needs a snapshot.
+    fn compact_for(&mut self, member: usize, written: u64) {
+        let last = self.members[member].stuck_at.unwrap_or(self.state().index);
+        if written < last {
+            self.members[member].released = last;
         }
     }
 }

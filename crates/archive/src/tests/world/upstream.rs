@@ -170,6 +170,12 @@ fn a_host_with_an_unusable_wal_does_not_spoil_the_archive_of_the_others() {
                 .await;
             assert_eq!(found.unwrap().state.content, state.content, "{target:?}");
         }
+        // The link lets retention prune those snapshots.
+        world.set_unusable(1, None, 0);
+        write_and_wait(&mut world, 80).await;
+        let timelines = world.open(&world.files()).await.catalog.timelines;
+        let replaced = timelines[0].links.iter().map(|it| it.to);
+        assert_eq!(Vec::from_iter(replaced), [timelines[1].id]);
     });
 }
 
