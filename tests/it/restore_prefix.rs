@@ -323,7 +323,7 @@ fn a_kubernetes_namespace_is_restored_without_its_neighbours() {
 }
 
 #[test]
-fn a_volume_claim_is_not_overwritten_by_another_of_the_same_name() {
+fn a_restore_that_endangers_a_newer_volume_claim_is_rejected() {
     let member = Member::start(&[]);
     let put = |name: &str, value: &str| {
         let key = format!("/registry/persistentvolumeclaims/a/{name}");
@@ -341,8 +341,19 @@ fn a_volume_claim_is_not_overwritten_by_another_of_the_same_name() {
     put("same", r#"{"metadata":{"uid":"1"},"status":{}}"#);
     put("other", r#"{"metadata":{"uid":"3"}}"#);
     put("encrypted", "k8s:enc:2");
+    put("free", r#"{"metadata":{"uid":"4"}}"#);
+    put(
+        "owned",
+        r#"{"metadata":{"uid":"5","ownerReferences":[{"name":"b","uid":"6"}]}}"#,
+    );
     let before = revision(&member);
-    fails(&member, &restore, r#": "a/encrypted", "a/other". Set the"#);
+    fails(&member, &restore, r#": "encrypted", "other", "owned". Set"#);
+    let deleting = format!("{restore} --delete-newer");
+    fails(
+        &member,
+        &deleting,
+        r#": "encrypted", "free", "other", "owned". Set"#,
+    );
     assert_eq!(revision(&member), before);
 }
 

@@ -88,13 +88,13 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         let newer = options.policy.deletes_newer.then_some(&cluster);
         let selection = kubernetes::select(&source, newer, registry, name).await?;
         let plan = plan::compare(&source, &cluster, &selection, options.policy).await?;
-        kubernetes::protect_claims(&cluster, registry, &plan).await?;
+        kubernetes::protect_claims(&cluster, registry, name, &plan).await?;
         let namespace = Namespace::of(&plan, selection)?;
         Ok((source.describe(), plan, Some(namespace)))
     };
     let planned = interrupted.run_until_cancelled(Box::pin(planning)).await;
     let (origin, mut plan, namespace) = planned.unwrap_or_else(|| Err(interruption()))?;
-    for selector in &plan.empty {
+    for selector in plan.empty.iter().filter(|_| namespace.is_none()) {
         eprint(format_args!("Warning: the source has no {selector}"));
     }
     if namespace.as_ref().is_some_and(|it| it.exists) && plan.writes() > 0 {

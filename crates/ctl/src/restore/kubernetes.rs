@@ -3,11 +3,10 @@
 
 use super::cluster::Readable;
 use super::metadata::Metadata;
-use super::plan::{Pager, RestoreAction, RestorePlan};
+use super::plan::{Difference, Pager, RestoreAction, RestorePlan};
 use super::selection::{Selector, disjoint};
 use etcd_base::go::quote;
 use etcd_base::pb::KeyValueFields;
-use etcd_base::pb::etcdserverpb::RangeRequest;
 use etcd_cli::exit::Failure;
 
 const CLAIMS: &[u8] = b"persistentvolumeclaims/";
@@ -59,43 +58,49 @@ async fn selectors(
     Ok(selection)
 }
 
-/// Fails if the plan overwrites a volume claim with another of the same name. Kubernetes would
-/// release the volume of the overwritten claim, and by default delete its contents.
+/// Fails if the plan endangers a volume claim that is newer than the target. When a claim or its
+/// owner is overwritten or deleted, Kubernetes releases its volume, and by default deletes that.
 pub(super) async fn protect_claims(
     cluster: &impl Readable,
     registry: &Selector,
+    namespace: &str,
     plan: &RestorePlan,
 ) -> Result<(), Failure> {
-    let (prefix, mut replaced) = ([&registry.key, CLAIMS].concat(), Vec::new());
-    let updates = plan
-        .differences
-        .iter()
-        .filter(|it| it.remedy == RestoreAction::Update);
-    for claim in updates.filter(|it| it.key.starts_with(&prefix)) {
-        let request = RangeRequest {
-            key: claim.key.clone(),
-            ..RangeRequest::default()
+    let objects = &plan.differences;
+    let overwrites = |it: &Difference| it.is_write() && it.remedy != RestoreAction::Create;
+    let selector = Selector {
+        key: [&registry.key, CLAIMS, namespace.as_bytes(), b"/"]
+            .concat()
+            .into(),
+        is_prefix: true,
+    };
+    let (mut claims, mut endangered) = (Pager::new(cluster, &selector), Vec::new());
+    while let Some(claim) = claims.next().await? {
+        let current = Metadata::of(&claim.value);
+        let planned = objects.binary_search_by_key(&&claim.key, |it| &it.key);
+        let is_endangered = match planned.map(|at| &objects[at]) {
+            Ok(it) if it.remedy == RestoreAction::Unchanged => false,
+            Ok(it) if overwrites(it) => match Metadata::of(&it.value).zip(current) {
+                Some((restored, current)) => restored.uid != current.uid,
+                None => it.create_revision != claim.create_revision,
+            },
+            _ => {
+                let may_have_owner = current.is_none_or(|it| !it.owner_references.is_empty());
+                may_have_owner && objects.iter().any(overwrites)
+            }
         };
-        let Some(current) = cluster.range(request).await?.kvs.pop() else {
-            continue;
-        };
-        let current = current.into_fields();
-        let is_same = match Metadata::of(&claim.value).zip(Metadata::of(&current.value)) {
-            Some((restored, current)) => restored.uid == current.uid,
-            None => claim.create_revision == current.create_revision,
-        };
-        if !is_same {
-            replaced.push(quote(&claim.key[prefix.len()..]));
+        if is_endangered {
+            endangered.push(quote(&claim.key[selector.key.len()..]));
         }
     }
-    if replaced.is_empty() {
+    if endangered.is_empty() {
         return Ok(());
     }
     Err(Failure::error(format!(
-        "nothing was written: these volume claims were created again after the target, and Kubernetes may delete their volumes if they \
-         are overwritten: {}. Set the reclaim policy of the volumes that you want to keep to Retain, delete the claims, and repeat \
-         the command",
-        replaced.join(", ")
+        "nothing was written, because the restore could make Kubernetes delete the volumes of these claims, which may be newer than \
+         the target: {}. Set the reclaim policy of the namespace's volumes to Retain, delete the namespace, and repeat the command; \
+         or select other keys with --prefix",
+        endangered.join(", ")
     )))
 }
 

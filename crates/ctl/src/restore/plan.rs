@@ -227,7 +227,7 @@ pub(super) struct Pager<'a, R> {
 }
 
 impl<'a, R: Readable> Pager<'a, R> {
-    fn new(keys: &'a R, selector: &Selector) -> Self {
+    pub(super) fn new(keys: &'a R, selector: &Selector) -> Self {
         let first = RangeRequest {
             key: selector.key.clone(),
             range_end: selector.range_end(),
