@@ -40,9 +40,8 @@ async fn compare(
         return Ok(Agreement::Unknown);
     };
     let index = position.index;
-    let spans = |log: &&LogName| (log.first_index - 1..=log.last_index).contains(&index);
     let (mut agreement, mut missing_key) = (Agreement::Unknown, None);
-    for log in timeline.logs.iter().filter(spans).filter(|log| *log != end) {
+    for log in spanning(timeline, index).filter(|log| *log != end) {
         let (digest, is_early) = match log.proof {
             Some(proof) if log.last_index == index && foreign_key.is_none() => {
                 (Some(proof.digest), false)
@@ -53,7 +52,8 @@ async fn compare(
                     let idle_until = end.time.as_millisecond() - TOLERANCE_MILLISECONDS;
                     let next = log.split_after(index).1.first();
                     let is_early = next.is_some_and(|next| next.time.latest < idle_until)
-                        && timeline.uncertainty_at(end.time).is_none();
+                        && timeline.uncertainty_at(end.time).is_none()
+                        && !is_from_wal(storage, timeline, end).await?;
                     let key = foreign_key.unwrap_or(log.digest_key);
                     let digest = log.unkeyed_digest_at(index, None);
                     (digest.map(|digest| key.apply(digest)), is_early)
@@ -74,6 +74,30 @@ async fn compare(
     }
     unchecked.extend(missing_key.filter(|_| agreement == Agreement::Unknown));
     Ok(agreement)
+}
+
+/// The files that have an entry, or begin right after it.
+fn spanning(timeline: &Timeline, index: u64) -> impl Iterator<Item = &LogName> {
+    let logs = timeline.logs.iter();
+    logs.filter(move |log| (log.first_index - 1..=log.last_index).contains(&index))
+}
+
+/// Whether an archiver has read the end of a file from an upstream member's WAL. That archiver knows
+/// only its own clock, so its times cannot be compared with those of another.
+async fn is_from_wal(
+    storage: &dyn Storage,
+    timeline: &Timeline,
+    end: &LogName,
+) -> Result<bool, FileError> {
+    let others = spanning(timeline, end.last_index).filter(|log| !log.is_idle());
+    for log in [end].into_iter().chain(others) {
+        match DecodedLog::fetch(storage, *log).await {
+            Ok(log) if !log.revisions.is_empty() => return Ok(true),
+            Ok(_) | Err(FileError::Lost(_) | FileError::MissingKey(_)) => {}
+            Err(unavailable) => return Err(unavailable),
+        }
+    }
+    Ok(false)
 }
 
 /// Whether the log files show that one of two timelines is a prefix of the other.
@@ -107,7 +131,7 @@ pub(super) async fn compare_timelines(
 
 /// Where the log stood still while a snapshot had later entries. This shows two clusters even if
 /// their files do not overlap.
-fn find_stalled_log(timeline: &Timeline) -> Option<u64> {
+fn find_stalled_log(timeline: &Timeline) -> Option<&LogName> {
     let is_overtaken = |log: &&LogName| {
         let until = log.time.as_millisecond() - TOLERANCE_MILLISECONDS;
         let mut snapshots = timeline.snapshots.iter().filter(|it| it.proof.is_some());
@@ -116,7 +140,7 @@ fn find_stalled_log(timeline: &Timeline) -> Option<u64> {
             && timeline.uncertainty_at(log.time).is_none()
     };
     let logs = timeline.logs.iter().filter(is_overtaken);
-    logs.map(|log| log.last_index).min()
+    logs.min_by_key(|log| log.last_index)
 }
 
 /// The last entry on which the files of a timeline agree, if they do not agree throughout. Up to
@@ -141,7 +165,10 @@ async fn find_conflict(
             *time = log.time.min(*time);
         }
     }
-    let mut conflict = find_stalled_log(timeline);
+    let mut conflict = match find_stalled_log(timeline) {
+        Some(log) if !is_from_wal(storage, timeline, log).await? => Some(log.last_index),
+        _ => None,
+    };
     let mut compared = BTreeSet::new();
     for (position, &end) in &ends {
         if continued

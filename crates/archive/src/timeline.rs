@@ -295,15 +295,24 @@ impl Timeline {
     }
 
     /// Whether other archivers have the times that a file lacks, as when its own had to catch up.
-    /// If they were uncertain then too, all clocks may have been stepped.
+    /// If several files lack the same times and none was written then, all clocks may have been
+    /// stepped.
     fn is_redundant(&self, log: &LogName, timed: &[(u64, u64)]) -> bool {
+        let Some((from, to)) = uncertain_period(log).filter(|_| !log.is_idle()) else {
+            return false;
+        };
         let contains =
             |(first, last): &(u64, u64)| *first <= log.first_index && log.last_index <= *last;
         let is_simultaneous = |other: &LogName| {
-            let periods = uncertain_period(log).zip(uncertain_period(other));
-            other != log && periods.is_some_and(|(a, b)| a.0 < b.1 && b.0 < a.1)
+            other != log && uncertain_period(other).is_some_and(|it| from < it.1 && it.0 < to)
         };
-        !log.is_idle() && timed.iter().any(contains) && !self.all_logs().any(is_simultaneous)
+        // Names have whole seconds.
+        let within = from.as_second() + 2..to.as_second() - 1;
+        let was_written = |other: &LogName| {
+            uncertain_period(other).is_none() && within.contains(&other.time.as_second())
+        };
+        timed.iter().any(contains)
+            && (!self.all_logs().any(is_simultaneous) || self.all_logs().any(was_written))
     }
 
     /// Whether a recovery window has this time.
@@ -467,7 +476,7 @@ mod tests {
     fn another_archiver_supplies_uncertain_times() {
         let digest = "0bbae7b59475fe7e";
         let log = |minute: &str, entries: &str, is_uncertain: bool| {
-            let period = format!("-uncertain{}.{}", at(1).as_second(), at(2).as_second());
+            let period = format!("-uncertain{}.{}", at(1).as_second(), at(3).as_second());
             let period = if is_uncertain { &period } else { "" };
             format!(
                 "a-0 {minute} entries{entries}-rev9-anchor1-{digest}-{digest}-100b{period}.log.gz"
@@ -481,6 +490,12 @@ mod tests {
                 vec![log("02", "6-7", false), log("04", "8-9", false)],
                 false,
                 vec![7, 9],
+            ),
+            // It took two files to catch up.
+            (
+                vec![log("02", "6-11", false), log("04", "10-11", true)],
+                false,
+                vec![11],
             ),
             // The clocks of both were stepped.
             (

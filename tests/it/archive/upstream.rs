@@ -413,3 +413,37 @@ fn an_unencrypted_archiver_stops_while_the_cluster_requires_encryption() {
         archiver.until("secret", || archiver.restore(&[]) == Ok(keys(&member)));
     });
 }
+
+#[test]
+fn the_other_members_restore_the_same_entry_whatever_its_time() {
+    with_each_server(|etcd| {
+        let (member, directory) = (
+            Member::start_binary(etcd, &[]),
+            tempfile::tempdir().unwrap(),
+        );
+        let mut archiver = Beside::archiving(&member, &directory.path().join("archive"));
+        member.ctl_ok(&["put", "a", "1"]);
+        std::thread::sleep(Duration::from_secs(2));
+        let at = format!("--at={}", jiff::Timestamp::now());
+        std::thread::sleep(Duration::from_secs(2));
+        archiver.stop();
+        let data_dir = format!("--data-dir={}", directory.path().join("data").display());
+        let cluster = "--initial-cluster=default=http://localhost:2380,b=http://localhost:2480";
+        let restore = [
+            "snapshot",
+            "restore",
+            &archiver.flag(),
+            &at,
+            "--format=go",
+            &data_dir,
+            cluster,
+        ];
+        let mut command = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
+        let printed = command.args(restore).output().unwrap();
+        let printed = String::from_utf8([printed.stdout, printed.stderr].concat()).unwrap();
+        assert!(
+            printed.contains(" --index=") && !printed.contains(" --at="),
+            "{printed}"
+        );
+    });
+}

@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use etcd_admin::progress::{self, Shown};
 use etcd_admin::scratch::private_scratch;
-use etcd_archive::{Replay, last_revision};
+use etcd_archive::{Replay, Target, last_revision};
 use etcd_base::disk::{Access, Disk, RealDisk, create_dir_all};
 use etcd_base::go::{path_error, quote};
 use etcd_base::types::{BoxError, Origin, RestoreId, Revision};
@@ -31,7 +31,7 @@ use etcd_storage::store::{
     PAGE_CACHE_BYTES, RevisionRow, Store, Unfinished,
 };
 
-use super::options::{DataFormat, RestoreOptions, RestoreResult};
+use super::options::{DataFormat, RestoreOptions, RestorePoint, RestoreResult};
 use super::source::RestoreSource;
 use crate::bootstrap::{self, NewCluster, TERM};
 use crate::bump::{Bump, BumpedRevision};
@@ -181,14 +181,15 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
                 Ok(remove_scratch()?)
             }
         };
-        written.map(|()| {
-            (
-                located.point,
-                bumped.amount,
-                located.recovered,
-                located.shortfall,
-            )
-        })
+        let mut point = located.point;
+        // Archivers date upstream's entries separately, so a time can select other entries on the
+        // next host. Upstream etcd would not notice that its members differ.
+        if let (RestorePoint::Archive { wanted, .. }, Some(origin)) = (&mut point, located.origin)
+            && is_upstream
+        {
+            wanted.target = Target::Index(origin.index);
+        }
+        written.map(|()| (point, bumped.amount, located.recovered, located.shortfall))
     }
     .await;
     let (point, revision_bump, recovered, shortfall) = restored.map_err(|reason| {

@@ -180,6 +180,27 @@ fn a_host_with_an_unusable_wal_does_not_spoil_the_archive_of_the_others() {
 }
 
 #[test]
+fn archivers_with_skewed_clocks_share_a_timeline() {
+    for offset in [-10_000, -3_000, 3_000, 60_000] {
+        in_virtual_time(async {
+            let mut world = archived_cluster(1).await;
+            world.add_host(0, Some(1));
+            world.upstream(1).elections = 0.0;
+            world.processes[1].host.clock_offset.set(offset);
+            world.start(1);
+            for seconds in [3, 11, 5, 3590, 2, 3, 9, 4, 2, 70] {
+                write_and_wait(&mut world, seconds).await;
+            }
+            let state = write_and_wait(&mut world, 20).await;
+            let restored = world.restore_latest().await.map(|it| it.content);
+            assert_eq!(restored, Ok(state.content), "{offset}");
+            let timelines = world.open(&world.files()).await.catalog.timelines;
+            assert_eq!(timelines.len(), 1, "{offset}");
+        });
+    }
+}
+
+#[test]
 fn a_restore_names_the_last_revision_that_agrees_with_the_member() {
     in_virtual_time(async {
         let mut world = archived_cluster(1).await;
