@@ -104,6 +104,10 @@ set_up_own_archiver() {
     grep -q ETCD_BACKUP_WAL_DIR=/opt/store/data/member/wal "$work/output" || fail "the dry run prints: $(<"$work/output")"
     assert_eq "$(archiver_state)" "$before" "the host after a dry run"
 
+    # A failed attempt must leave nothing in the upload queue.
+    ! sh_in m1 "mkdir /srv/full; touch /srv/full/file; $archiver_setup --timeout 10s --backup-to /srv/full" 120 &>"$work/output" || fail "the set-up accepts /srv/full"
+    assert_eq "$(run m1 find /var/lib/etcd-archiver/queue/ -mindepth 2)" "" "the queue after a failed set-up"
+
     quietly m1 "$archiver_setup --backup-to /srv/archive" 300
     assert_eq "$(sh_in m1 "$index")" "$first_index" "the member's log after the set-up"
     assert_eq "$(run m1 stat -c %U:%a /etc/etcd/backup.conf)" root:600 "the settings"
@@ -128,12 +132,18 @@ assert_location_refused() {
 }
 
 refuse_locations() {
+    local settings
     start_store
     assert_location_refused s3://bukcet/etcd bukcet
     assert_location_refused /opt/archive /srv/
     # Only root can write there.
     sh_in m1 'mkdir /srv/taken; touch /srv/taken/file'
     assert_location_refused /srv/taken 'Permission denied'
+
+    settings=$(run m1 cat /etc/etcd/backup.conf)
+    ! sh_in m1 "timeout --foreground -s INT 15 $archiver_setup --backup-to /srv/taken" 120 &>"$work/output" || fail "an interrupted set-up succeeds"
+    assert_eq "$(run m1 cat /etc/etcd/backup.conf)" "$settings" "the settings after an interruption: $(<"$work/output")"
+    assert_put_archived interrupted
 }
 
 # A reload runs its command with the user, the capabilities and the sandbox of the archiver.

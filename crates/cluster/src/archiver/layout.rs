@@ -5,12 +5,14 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use tokio::time::Instant;
 
 use crate::arguments::MemberLayout;
 use crate::host::{Host, Outcome};
 use etcd_admin::archive_keys::variable;
 use etcd_admin::backup_details::WAL_VARIABLE;
 use etcd_admin::latest_state::connect;
+use etcd_base::pb::etcdserverpb::MemberListRequest;
 use etcd_config::Config;
 use etcd_config::replacement::Installation;
 use etcd_pki::files;
@@ -35,6 +37,8 @@ pub(super) struct LocalMember {
     /// Those of [`VARIABLES`] that it needs.
     pub(super) variables: Vec<(String, String)>,
     pub(super) metadata: Metadata,
+    /// Whether its cluster has no other member.
+    pub(super) is_alone: bool,
 }
 
 /// A member's configuration, with the paths that its files have on the host.
@@ -79,15 +83,23 @@ pub(super) async fn find(
         variables.push((ENDPOINTS.to_owned(), endpoint.clone()));
         let settings = [&variables, login].concat();
         let setting = |name: &str| Some(settings.iter().find(|it| it.0 == name)?.1.clone());
-        let checked = match connect(&endpoint, &setting).await {
-            Ok(client) => etcd_ctl::check_upstream(client, &wal_dir).await,
-            Err(error) => Err(format!("{endpoint}: {error}")),
+        let client = match connect(&endpoint, &setting).await {
+            Ok(client) => client,
+            Err(error) => {
+                errors.push(format!("{endpoint}: {error}"));
+                continue;
+            }
         };
-        match checked {
+        match etcd_ctl::check_upstream(client.clone(), &wal_dir).await {
             Ok(Ok(metadata)) => {
+                let deadline = Some(Instant::now() + host.timeout());
+                let listed = client
+                    .member_list(MemberListRequest::default(), deadline)
+                    .await?;
                 return Ok(LocalMember {
                     variables,
                     metadata,
+                    is_alone: listed.members.len() == 1,
                 });
             }
             Ok(Err(error)) => {

@@ -4,21 +4,24 @@
 mod layout;
 
 use std::collections::BTreeSet;
-use std::fs::DirBuilder;
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use nix::unistd::{AccessFlags, access};
 
 use crate::arguments::ArchiverSetup;
 use crate::backup::archive_key::recovery_keys;
-use crate::backup::archiving::{foreign, note_temporary_credentials};
+use crate::backup::archiving::{foreign, is_growing, note_temporary_credentials};
 use crate::backup::{self, SETTINGS};
 use crate::host::service::{self, StartWait, property, systemctl};
 use crate::host::{Host, Outcome};
 use crate::plan::{Plan, Steps};
 use etcd_admin::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
 use etcd_admin::backup_details::{ARCHIVED_STATUS, METRICS_VARIABLE};
+use etcd_admin::signals;
 use etcd_archive::{Catalog, PrivateKey, PublicKey};
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::ClusterId;
@@ -29,6 +32,7 @@ const ARCHIVER: &str = "etcd-archiver.service";
 const VERIFICATION: &str = "etcd-archiver-verify.service";
 /// The unit has no `[Install]` section, so that no preset enables or disables it.
 const WANTS: &str = "/etc/systemd/system/multi-user.target.wants/etcd-archiver.service";
+const QUEUE: &str = "/var/lib/etcd-archiver/queue";
 const ARCHIVE_KEY: &str = "/etc/etcd/archive.key";
 
 pub(super) struct Setup {
@@ -41,6 +45,8 @@ pub(super) struct Setup {
     summary: String,
     new_key: Option<PrivateKey>,
     was_started: bool,
+    /// What an earlier archiver has left in the upload queue.
+    queued: BTreeSet<PathBuf>,
 }
 
 pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<Setup> {
@@ -75,7 +81,7 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
     let unusable = |error| backup::unusable(&location, error);
     let catalog = backup::catalog(&location, &variables, host.timeout()).await;
     let catalog = catalog.map_err(unusable)?;
-    let new_key = check_keys(&variables, &recovery_keys, &catalog)?;
+    let new_key = check_keys(&variables, &recovery_keys, &catalog, cluster_id)?;
     // After a restore, the same hosts have another cluster ID.
     let is_known = host.backup_location()?.as_ref() == Some(&location);
     if let Some(other) = foreign(&catalog, Some(cluster_id)).map(|it| it.id.cluster_id)
@@ -88,6 +94,15 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
         )
         .into());
     }
+    // Single members with the default settings have the same ID.
+    if let Some(newest) = catalog.timelines.last()
+        && member.is_alone
+        && !is_known
+        && is_growing(host, &location, newest).await?
+    {
+        let location = without_secrets(&location);
+        return Err(format!("another cluster archives to {location}: use another location").into());
+    }
     let written = backup::test_write(&location, &variables, host.timeout());
     written.await.map_err(unusable)?;
     note_temporary_credentials(host, &variables);
@@ -97,6 +112,7 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
     Ok(Setup {
         summary: lines.collect(),
         current: files::read(&host.path(SETTINGS))?.unwrap_or_default(),
+        queued: queue(host)?,
         was_started: service::is_started(ARCHIVER).await?,
         location,
         cluster_id,
@@ -127,18 +143,22 @@ fn check_keys(
     variables: &[(String, String)],
     recovery_keys: &BTreeSet<String>,
     catalog: &Catalog,
+    cluster_id: ClusterId,
 ) -> Outcome<Option<PrivateKey>> {
     let setting = |name| {
         let last = variables.iter().rfind(|it| it.0 == name);
         last.map(|it| it.1.clone()).filter(|it| !it.is_empty())
     };
     let (identity, recipients) = (setting(IDENTITY_VARIABLE), setting(RECIPIENTS_VARIABLE));
-    let is_missing = identity
-        .as_ref()
-        .is_none_or(|it| !std::path::Path::new(it).exists());
-    if is_missing && catalog.find_data(true).is_some() {
+    let is_missing = identity.as_ref().is_none_or(|it| !Path::new(it).exists());
+    // A cluster that was restored after the loss of all hosts starts with a new key.
+    let mut own = catalog
+        .timelines
+        .iter()
+        .filter(|it| it.id.cluster_id == cluster_id);
+    if is_missing && own.any(|it| !it.key_periods().is_empty()) {
         return Err(format!(
-            "the archive at this location is encrypted: copy {} from a host that writes to it, and pass the same --backup-recipient",
+            "the archive at this location is encrypted: copy {} from a host that writes to it, and pass the same --backup-recipient. If no host has that file, use a new location",
             identity.as_deref().unwrap_or(ARCHIVE_KEY)
         )
         .into());
@@ -152,8 +172,18 @@ fn check_keys(
     Ok(None)
 }
 
+/// The directories of the timelines in the upload queue.
+fn queue(host: &Host) -> Outcome<BTreeSet<PathBuf>> {
+    let entries = match fs::read_dir(host.path(QUEUE)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
+        entries => entries?.collect::<Result<Vec<_>, _>>()?,
+    };
+    let paths = entries.iter().map(|entry| entry.path());
+    Ok(paths.filter(|path| path.is_dir()).collect())
+}
+
 /// Replaces a file with one that only root can read.
-fn write_secret(host: &Host, path: &std::path::Path, contents: &[u8]) -> Outcome {
+fn write_secret(host: &Host, path: &Path, contents: &[u8]) -> Outcome {
     let mut directories = DirBuilder::new();
     let parent = etcd_base::disk::parent_of(path);
     directories.recursive(true).mode(0o755).create(parent)?;
@@ -204,6 +234,13 @@ impl Plan for Setup {
                 format!("roll back {SETTINGS}"),
                 &self.current,
             );
+            // They would go to the next location, whatever its keys are.
+            rollback.then(async {
+                let queued = queue(host)?;
+                Ok(queued
+                    .difference(&self.queued)
+                    .try_for_each(fs::remove_dir_all)?)
+            });
         }
         if !host.path(WANTS).is_symlink() {
             let enabling = systemctl(&["add-wants", "multi-user.target", ARCHIVER]);
@@ -218,7 +255,7 @@ impl Plan for Setup {
             match systemctl(&["start", VERIFICATION]).await {
                 Ok(_) => Ok(()),
                 Err(_) => Err(format!(
-                    "{VERIFICATION} has failed{}",
+                    "{VERIFICATION} has failed. Its user must be able to enter the parents of an archive's directory{}",
                     service::journal(VERIFICATION).await
                 )
                 .into()),
@@ -227,8 +264,17 @@ impl Plan for Setup {
         if self.was_started {
             rollback.start(ARCHIVER);
         }
+        let mut interruptible = Steps::new(host);
+        interruptible.guarded(switch, |switch| {
+            Box::pin(async {
+                let interrupted =
+                    signals::ended_by_user().map_err(|it| it.message.unwrap_or_default())?;
+                let switched = interrupted.run_until_cancelled(switch).await;
+                switched.unwrap_or_else(|| Err("interrupted".into()))
+            })
+        });
         steps.attempt(
-            switch,
+            interruptible,
             rollback,
             "The archiver's settings and state are as before this command",
         );

@@ -16,6 +16,7 @@ use crate::host::service;
 use crate::host::{Host, Outcome};
 use crate::plan::{Plan, Steps};
 use etcd_admin::backup_details::LAST_SENT;
+use etcd_admin::backup_details::WAL_VARIABLE;
 use etcd_admin::latest_state::ARCHIVER_LAG_MAX;
 use etcd_archive::{Catalog, Timeline, local};
 use etcd_base::pb::etcdserverpb::StatusRequest;
@@ -83,6 +84,11 @@ impl Archiving {
         writer: ArchivingHost<'_>,
     ) -> Outcome<Self> {
         service::require(&[TIMER, ARCHIVER]).await?;
+        if host.backup_setting(WAL_VARIABLE)?.is_some() {
+            return Err("etcd-archiver.service archives this member: run etcd archiver remove first. If its archive is a directory, \
+                 choose a new one, because the two services have different users"
+                .into());
+        }
         let contents = host.backup_settings(&location)?;
         let variables = config::variables(&contents)?;
         let current = files::read(&host.path(SETTINGS))?.unwrap_or_default();
@@ -254,7 +260,7 @@ pub(crate) fn foreign(catalog: &Catalog, own: Option<ClusterId>) -> Option<&Time
 
 /// Whether a cluster still writes to `timeline`, as even an idle one does. A restored copy must not
 /// take over the archive of the running original.
-async fn is_growing(host: &Host, location: &str, timeline: &Timeline) -> Outcome<bool> {
+pub(crate) async fn is_growing(host: &Host, location: &str, timeline: &Timeline) -> Outcome<bool> {
     let variables = config::variables(&host.backup_settings(location)?)?;
     let now = Timestamp::now();
     let age = now.duration_since(timeline.ends().unwrap_or_default().min(now));
