@@ -333,6 +333,7 @@ fn a_restore_that_endangers_a_newer_volume_claim_is_rejected() {
     put("same", r#"{"metadata":{"uid":"1"}}"#);
     put("other", r#"{"metadata":{"uid":"2"}}"#);
     put("encrypted", "k8s:enc:1");
+    put("adopted", r#"{"metadata":{"uid":"5"}}"#);
     let restore = format!(
         "restore --yes --revision {} --kubernetes-namespace a",
         revision(&member)
@@ -341,18 +342,16 @@ fn a_restore_that_endangers_a_newer_volume_claim_is_rejected() {
     put("same", r#"{"metadata":{"uid":"1"},"status":{}}"#);
     put("other", r#"{"metadata":{"uid":"3"}}"#);
     put("encrypted", "k8s:enc:2");
-    put("free", r#"{"metadata":{"uid":"4"}}"#);
+    put("newer", r#"{"metadata":{"uid":"4"}}"#);
     put(
-        "owned",
+        "adopted",
         r#"{"metadata":{"uid":"5","ownerReferences":[{"name":"b","uid":"6"}]}}"#,
     );
     let before = revision(&member);
-    fails(&member, &restore, r#": "encrypted", "other", "owned". Set"#);
-    let deleting = format!("{restore} --delete-newer");
     fails(
         &member,
-        &deleting,
-        r#": "encrypted", "free", "other", "owned". Set"#,
+        &restore,
+        r#": "adopted", "encrypted", "newer", "other". To"#,
     );
     assert_eq!(revision(&member), before);
 }

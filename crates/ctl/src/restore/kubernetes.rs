@@ -1,9 +1,11 @@
 //! `--kubernetes-namespace`: finds the prefixes under which kube-apiserver stores a namespace, and
 //! rejects a plan that would destroy a volume.
 
+use std::collections::BTreeSet;
+
 use super::cluster::Readable;
 use super::metadata::Metadata;
-use super::plan::{Difference, Pager, RestoreAction, RestorePlan};
+use super::plan::{Pager, RestoreAction, RestorePlan};
 use super::selection::{Selector, disjoint};
 use etcd_base::go::quote;
 use etcd_base::pb::KeyValueFields;
@@ -58,38 +60,47 @@ async fn selectors(
     Ok(selection)
 }
 
-/// Fails if the plan endangers a volume claim that is newer than the target. When a claim or its
-/// owner is overwritten or deleted, Kubernetes releases its volume, and by default deletes that.
+/// Fails if the plan overwrites or deletes anything while the namespace has a volume claim that the
+/// source lacks, or has with other owners. Controllers may then delete that claim and its volume.
 pub(super) async fn protect_claims(
     cluster: &impl Readable,
     registry: &Selector,
     namespace: &str,
     plan: &RestorePlan,
 ) -> Result<(), Failure> {
+    use RestoreAction::{Delete, Unchanged, Update};
     let objects = &plan.differences;
-    let overwrites = |it: &Difference| it.is_write() && it.remedy != RestoreAction::Create;
+    if !objects
+        .iter()
+        .any(|it| matches!(it.remedy, Update | Delete))
+    {
+        return Ok(());
+    }
     let selector = Selector {
         key: [&registry.key, CLAIMS, namespace.as_bytes(), b"/"]
             .concat()
             .into(),
         is_prefix: true,
     };
+    let uids = |value: &[u8]| {
+        let metadata = Metadata::of(value)?;
+        let owners = metadata.owner_references.into_iter().map(|it| it.uid);
+        Some((metadata.uid, BTreeSet::from_iter(owners)))
+    };
     let (mut claims, mut endangered) = (Pager::new(cluster, &selector), Vec::new());
     while let Some(claim) = claims.next().await? {
-        let current = Metadata::of(&claim.value);
         let planned = objects.binary_search_by_key(&&claim.key, |it| &it.key);
-        let is_endangered = match planned.map(|at| &objects[at]) {
-            Ok(it) if it.remedy == RestoreAction::Unchanged => false,
-            Ok(it) if overwrites(it) => match Metadata::of(&it.value).zip(current) {
-                Some((restored, current)) => restored.uid != current.uid,
-                None => it.create_revision != claim.create_revision,
-            },
-            _ => {
-                let may_have_owner = current.is_none_or(|it| !it.owner_references.is_empty());
-                may_have_owner && objects.iter().any(overwrites)
-            }
-        };
-        if is_endangered {
+        let is_same = planned
+            .map(|at| &objects[at])
+            .is_ok_and(|it| match it.remedy {
+                Unchanged => true,
+                Update => match uids(&it.value).zip(uids(&claim.value)) {
+                    Some((restored, current)) => restored == current,
+                    None => it.create_revision == claim.create_revision,
+                },
+                _ => false,
+            });
+        if !is_same {
             endangered.push(quote(&claim.key[selector.key.len()..]));
         }
     }
@@ -98,8 +109,8 @@ pub(super) async fn protect_claims(
     }
     Err(Failure::error(format!(
         "nothing was written, because the restore could make Kubernetes delete the volumes of these claims, which may be newer than \
-         the target: {}. Set the reclaim policy of the namespace's volumes to Retain, delete the namespace, and repeat the command; \
-         or select other keys with --prefix",
+         the target or have other owners: {}. To discard all newer objects, set the reclaim policy of the namespace's volumes to \
+         Retain, delete the namespace while kube-controller-manager is running, and repeat the command",
         endangered.join(", ")
     )))
 }
