@@ -135,7 +135,7 @@ pub(super) fn ambiguous(candidates: &[&Timeline], target: Target) -> RecoveryErr
 /// restore of a snapshot file.
 ///
 /// That cluster began with a restore, at a higher revision, unless the timeline never had a key.
-/// Upstream's restore leaves no trace, so the same archiver must have followed both. Clusters that have written at the same time are different ones.
+/// After upstream's restore, only the archiver that followed both can tell, with a link. Clusters that have written at the same time are different ones.
 fn is_superseded(old: &Timeline, timelines: &[&Timeline]) -> bool {
     let others = timelines
         .iter()
@@ -154,13 +154,8 @@ fn is_superseded(old: &Timeline, timelines: &[&Timeline]) -> bool {
         let is_raised =
             new.id.restore_id.is_of_snapshot() && first_revision > Some(old.highest_revision());
         let mut replaced = new.links.iter().map(|link| link.to.cluster_id);
-        // In a new cluster, each revision but the first takes an entry.
-        let is_upstream_restore = new.id.restore_id == RestoreId::ANY
-            && new
-                .snapshots
-                .first()
-                .is_some_and(|it| it.revision.unsigned_abs() > it.index.saturating_add(1))
-            && replaced.any(|it| it == old.id.cluster_id);
+        let is_upstream_restore =
+            new.id.restore_id == RestoreId::ANY && replaced.any(|it| it == old.id.cluster_id);
         new.id.generation > old.id.generation
             && is_first(new)
             && (is_raised || is_upstream_restore || old.highest_revision() <= 1)
@@ -377,7 +372,6 @@ mod tests {
                 &["b-ffffffffffffffff-t2.00000001 11 rev40-entry5.db"],
                 false,
             ),
-            (&["b-ffffffffffffffff-t2.00000001 11 s9", LINK], false),
             // Not restored, not raised, concurrent, and followed by a stranger.
             (&["b-0-t2.00000001 11 s70"], false),
             (&["b-7-t2.00000001 11 s50"], false),
@@ -404,15 +398,22 @@ mod tests {
             format!("a-0-t2.00000002 15 {bare}"),
             format!("a-0-t2.00000002 45 {}", bare.replace("21-20", "31-30")),
         );
+        let (digest, to) = ("0bbae7b59475fe7e", at(50).as_second());
+        let caught_up = format!(
+            "a-0-t1.00000001 25 entries35-40-rev40-anchor1-{digest}-{digest}-100b-uncertain{}.{to}.log.gz",
+            at(40).as_second()
+        );
         let catalog = catalog(&[
             "a-0-t1.00000001 00 s5",
             "a-0-t1.00000001 20 6-22",
             "a-0-t1.00000001 50 s40",
             "a-0-t2.00000002 15 s20",
             "a-0-t2.00000002 30 s30",
+            &caught_up,
             &first,
             &second,
         ]);
+        assert!(!catalog.timelines[1].contradicts(&catalog.timelines[0]));
         for (minute, expected) in [(15, "a-0-t1.00000001"), (30, "a-0-t2.00000002")] {
             assert_eq!(
                 select(&catalog, Target::Time(at(minute)), None).await,

@@ -4,8 +4,6 @@
 //! it without a gap. Unusable files belong to no window, but count for the last index and the
 //! highest revision, so that damage never makes an earlier state look like the latest.
 
-use std::iter::from_fn;
-
 use jiff::Timestamp;
 
 use super::key_id::KeySet;
@@ -23,10 +21,6 @@ const CURRENT_SECONDS_MAX: i64 = 60;
 
 pub(super) fn is_from_future(snapshot: &SnapshotName, now: Timestamp) -> bool {
     snapshot.proof.is_some() && snapshot.time.as_second() > now.as_second() + FUTURE_SECONDS_MIN
-}
-
-fn uncertain_period(log: &LogName) -> Option<(Timestamp, Timestamp)> {
-    log.proof?.uncertain
 }
 
 /// The files of one linear history.
@@ -138,7 +132,12 @@ impl Timeline {
     /// that had earlier.
     pub(super) fn contradicts(&self, other: &Self) -> bool {
         self.snapshots.iter().any(|snapshot| {
-            other.logs.iter().any(|log| {
+            // A file with uncertain times is dated before its entries.
+            let mut logs = other
+                .logs
+                .iter()
+                .filter(|it| it.proof.is_none_or(|proof| proof.uncertain.is_none()));
+            logs.any(|log| {
                 let later_by = log.time.as_second() - snapshot.time.as_second();
                 later_by > LAG_SECONDS_MAX && log.last_index < snapshot.index
                     || later_by < -LAG_SECONDS_MAX && log.last_index > snapshot.index
@@ -258,12 +257,11 @@ impl Timeline {
     pub(super) fn uncertainties(
         &self,
     ) -> impl Iterator<Item = (Timestamp, Timestamp, Option<&SnapshotName>)> {
-        let timed = self.timed_entries();
-        let proofs = self.all_logs().filter_map(|log| Some((log, log.proof?)));
-        proofs.flat_map(move |(log, proof)| {
-            let index = log.last_index;
-            let uncertain = proof.uncertain.filter(|_| !self.is_redundant(log, &timed));
-            let uncertain = uncertain.map(|(from, to)| {
+        let proofs = self
+            .all_logs()
+            .filter_map(|log| Some((log.last_index, log.proof?)));
+        proofs.flat_map(|(index, proof)| {
+            let uncertain = proof.uncertain.map(|(from, to)| {
                 // It has all of these changes, so they were made by then.
                 let later = self
                     .snapshots
@@ -278,41 +276,6 @@ impl Timeline {
                 .chain(repeated)
                 .filter(|(from, to, _)| from < to)
         })
-    }
-
-    /// The ranges of entries that are in files without uncertain times.
-    fn timed_entries(&self) -> Vec<(u64, u64)> {
-        let mut ranges: Vec<(u64, u64)> = Vec::new();
-        for log in self.logs.iter().filter(|it| uncertain_period(it).is_none()) {
-            match ranges.last_mut() {
-                Some((_, last)) if log.first_index <= last.saturating_add(1) => {
-                    *last = log.last_index.max(*last);
-                }
-                _ => ranges.push((log.first_index, log.last_index)),
-            }
-        }
-        ranges
-    }
-
-    /// Whether other archivers have the times that a file lacks, as when its own had to catch up.
-    /// If several files lack the same times and none was written then, all clocks may have been
-    /// stepped.
-    fn is_redundant(&self, log: &LogName, timed: &[(u64, u64)]) -> bool {
-        let Some((from, to)) = uncertain_period(log).filter(|_| !log.is_idle()) else {
-            return false;
-        };
-        let contains =
-            |(first, last): &(u64, u64)| *first <= log.first_index && log.last_index <= *last;
-        let is_simultaneous = |other: &LogName| {
-            other != log && uncertain_period(other).is_some_and(|it| from < it.1 && it.0 < to)
-        };
-        // Names have whole seconds.
-        let within = from.as_second() + 2..to.as_second() - 1;
-        let was_written = |other: &LogName| {
-            uncertain_period(other).is_none() && within.contains(&other.time.as_second())
-        };
-        timed.iter().any(contains)
-            && (!self.all_logs().any(is_simultaneous) || self.all_logs().any(was_written))
     }
 
     /// Whether a recovery window has this time.
@@ -360,17 +323,14 @@ impl Timeline {
         logs.max_by_key(|it| (it.last_index, it.time)).copied()
     }
 
-    /// The fewest files that have the entries after `index`, up to the first gap. A file with
-    /// uncertain times is used only where no other has the next entry.
+    /// The fewest files that have the entries after `index`, up to the first gap.
     pub(super) fn path_after(&self, mut index: u64) -> Vec<LogName> {
         let mut path = Vec::new();
         let mut logs = self.logs.iter().peekable();
-        let mut adjoining: Vec<&LogName> = Vec::new();
         loop {
-            adjoining.extend(from_fn(|| logs.next_if(|log| log.first_index <= index + 1)));
-            adjoining.retain(|log| log.last_index > index);
-            let rank = |log: &&&LogName| (uncertain_period(log).is_none(), log.last_index);
-            let Some(&log) = adjoining.iter().max_by_key(rank) else {
+            let adjoining = std::iter::from_fn(|| logs.next_if(|log| log.first_index <= index + 1));
+            let longest = adjoining.max_by_key(|log| log.last_index);
+            let Some(log) = longest.filter(|log| log.last_index > index) else {
                 return path;
             };
             index = log.last_index;
@@ -470,51 +430,6 @@ impl Timeline {
 #[cfg(test)]
 mod tests {
     use crate::Catalog;
-    use crate::catalog::tests::{at, catalog};
-
-    #[test]
-    fn another_archiver_supplies_uncertain_times() {
-        let digest = "0bbae7b59475fe7e";
-        let log = |minute: &str, entries: &str, is_uncertain: bool| {
-            let period = format!("-uncertain{}.{}", at(1).as_second(), at(3).as_second());
-            let period = if is_uncertain { &period } else { "" };
-            format!(
-                "a-0 {minute} entries{entries}-rev9-anchor1-{digest}-{digest}-100b{period}.log.gz"
-            )
-        };
-        let caught_up = log("03", "6-9", true);
-        for (others, is_uncertain, path) in [
-            (vec![], true, vec![9]),
-            (vec![log("02", "6-7", false)], true, vec![7, 9]),
-            (
-                vec![log("02", "6-7", false), log("04", "8-9", false)],
-                false,
-                vec![7, 9],
-            ),
-            // It took two files to catch up.
-            (
-                vec![log("02", "6-11", false), log("04", "10-11", true)],
-                false,
-                vec![11],
-            ),
-            // The clocks of both were stepped.
-            (
-                vec![log("01", "6-9", false), log("04", "10-11", true)],
-                true,
-                vec![9, 11],
-            ),
-        ] {
-            let files = others.iter().chain([&caught_up]).map(String::as_str);
-            let timeline = &catalog(&Vec::from_iter(files)).timelines[0];
-            assert_eq!(
-                timeline.uncertainties().next().is_some(),
-                is_uncertain,
-                "{others:?}"
-            );
-            let ends = timeline.path_after(5).into_iter().map(|it| it.last_index);
-            assert_eq!(Vec::from_iter(ends), path, "{others:?}");
-        }
-    }
 
     #[test]
     fn a_snapshot_from_the_future_does_not_keep_its_key_current() {

@@ -1,6 +1,6 @@
 //! `backup retention`: shows an archive's retention policy, and shortens it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::backup_location::{BackupLocation, FROM};
 use etcd_admin::archive_keys::ReaderKeys;
@@ -82,15 +82,15 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     if let Some((_, why)) = timelines.iter().find_map(|it| it.unreadable.clone()) {
         return Err(Failure::error(why));
     }
+    // A timeline with only snapshots can be newer than the one that has the log.
     let newest: BTreeMap<_, _> = timelines
         .iter()
-        .map(|it| (it.id.cluster_id, it.id))
+        .map(|it| ((it.id.cluster_id, it.is_snapshot_only()), it.id))
         .collect();
-    let lost = Vec::from_iter(
-        newest
-            .into_values()
-            .flat_map(|id| loss(&archive.catalog, id, policy, shorter)),
-    );
+    let mut seen = BTreeSet::new();
+    let lost = newest.into_values();
+    let lost = lost.flat_map(|id| loss(&archive.catalog, id, policy, shorter));
+    let lost = Vec::from_iter(lost.filter(|name| seen.insert(name.to_string())));
     say(format_args!(
         "With {shorter}, {}",
         if lost.is_empty() {

@@ -6,6 +6,7 @@
 //! one together, those that can continue a rival's withdraw their own: the higher generation wins,
 //! then the lower ID. If both remain, readers compare their content.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -256,6 +257,11 @@ impl<'a> Resumption<'a> {
         };
         let text = format!("timeline {id} starts after entry {}: {why}", barrier.index);
         let forks = parent.map(|(to, fork)| (to, Some(fork)));
+        // Upstream's restore leaves no trace, except that a new cluster needs an entry for each
+        // revision. Only a restored cluster takes the place of another.
+        let is_new = self.restore_id == RestoreId::ANY
+            && barrier.revision.unsigned_abs() <= barrier.index.saturating_add(1);
+        let before = before.filter(|id| id.cluster_id == self.cluster_id || !is_new);
         let replaced = before.filter(|id| parent.is_none_or(|(to, _)| to != *id));
         let links = forks.into_iter().chain(replaced.map(|to| (to, None)));
         let time = second_after(barrier.observed.bounds.latest);
@@ -305,10 +311,16 @@ impl<'a> Resumption<'a> {
             let is_rival = |other: TimelineId| {
                 other.generation == id.generation && other < id || other.generation > id.generation
             };
-            if let Ok(theirs) = self.stored(&catalog, is_rival).await? {
-                // If it stays, it is a harmless prefix of the other one.
-                let _ = context.store.delete(&announced).await;
-                return Ok(theirs);
+            let mut rivals = Vec::from_iter(catalog.timelines.iter().map(|it| it.id));
+            rivals.retain(|other| is_rival(*other));
+            // The winner first, because the other rivals give way to it too.
+            rivals.sort_by_key(|other| (Reverse(other.generation), *other));
+            for rival in rivals {
+                if let Ok(theirs) = self.stored(&catalog, |other| other == rival).await? {
+                    // If it stays, it is a harmless prefix of the other one.
+                    let _ = context.store.delete(&announced).await;
+                    return Ok(theirs);
+                }
             }
         }
 

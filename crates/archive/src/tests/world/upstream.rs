@@ -102,7 +102,11 @@ pub(crate) fn run(seed: u64, is_traced: bool) -> BTreeMap<&'static str, u64> {
 
 /// One cluster of three members without elections, with this many archivers that have started.
 async fn archived_cluster(archivers: usize) -> World {
-    let mut world = World::of_upstream(0, false);
+    seeded_cluster(0, archivers).await
+}
+
+async fn seeded_cluster(seed: u64, archivers: usize) -> World {
+    let mut world = World::of_upstream(seed, false);
     world.sites.truncate(1);
     world.processes.clear();
     let members = vec![ModelMember::default(); 3];
@@ -176,6 +180,29 @@ fn a_host_with_an_unusable_wal_does_not_spoil_the_archive_of_the_others() {
         let timelines = world.open(&world.files()).await.catalog.timelines;
         let replaced = timelines[0].links.iter().map(|it| it.to);
         assert_eq!(Vec::from_iter(replaced), [timelines[1].id]);
+    });
+}
+
+#[test]
+fn archivers_that_start_together_share_a_timeline() {
+    for seed in 0..8 {
+        in_virtual_time(async {
+            let world = seeded_cluster(seed, 3).await;
+            let timelines = world.open(&world.files()).await.catalog.timelines;
+            assert_eq!(timelines.len(), 1, "{seed}");
+        });
+    }
+}
+
+#[test]
+fn a_new_cluster_does_not_take_the_place_of_the_archived_one() {
+    in_virtual_time(async {
+        let mut world = archived_cluster(1).await;
+        let members = vec![ModelMember::default(); 3];
+        world.replace(0, Life::new(0xb, 0, EMPTY, members, world.clock.now()));
+        write_and_wait(&mut world, 80).await;
+        let error = world.restore_latest().await.unwrap_err().to_string();
+        assert!(error.contains("several clusters"), "{error}");
     });
 }
 
