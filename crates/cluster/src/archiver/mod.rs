@@ -20,7 +20,7 @@ use crate::host::service::{self, StartWait, property, systemctl};
 use crate::host::{Host, Outcome};
 use crate::plan::{Plan, Steps};
 use etcd_admin::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
-use etcd_admin::backup_details::{ARCHIVED_STATUS, METRICS_VARIABLE};
+use etcd_admin::backup_details::{ARCHIVED_STATUS, LAST_SENT, METRICS_VARIABLE};
 use etcd_admin::signals;
 use etcd_archive::{Catalog, PrivateKey, PublicKey};
 use etcd_base::secrets::without_secrets;
@@ -32,7 +32,7 @@ const ARCHIVER: &str = "etcd-archiver.service";
 const VERIFICATION: &str = "etcd-archiver-verify.service";
 /// The unit has no `[Install]` section, so that no preset enables or disables it.
 const WANTS: &str = "/etc/systemd/system/multi-user.target.wants/etcd-archiver.service";
-const QUEUE: &str = "/var/lib/etcd-archiver/queue";
+const STATE_DIRECTORY: &str = "/var/lib/etcd-archiver";
 const ARCHIVE_KEY: &str = "/etc/etcd/archive.key";
 
 pub(super) struct Setup {
@@ -83,8 +83,10 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
     let catalog = catalog.map_err(unusable)?;
     let new_key = check_keys(&variables, &recovery_keys, &catalog, cluster_id)?;
     // After a restore, the same hosts have another cluster ID.
-    let is_known = host.backup_location()?.as_ref() == Some(&location);
-    if let Some(other) = foreign(&catalog, Some(cluster_id)).map(|it| it.id.cluster_id)
+    let current = host.backup_location()?;
+    let is_known = current.is_some_and(|it| Path::new(&it) == Path::new(&location));
+    let other = foreign(&catalog, Some(cluster_id)).map(|it| it.id.cluster_id);
+    if let Some(other) = other
         && !is_known
         && origin.is_none_or(|origin| origin.cluster_id != other)
     {
@@ -94,9 +96,10 @@ pub(super) async fn plan_setup(host: &Host, options: ArchiverSetup) -> Outcome<S
         )
         .into());
     }
-    // Single members with the default settings have the same ID.
+    // Single members with the default settings have the same ID, and the original of a restored
+    // copy may still be running.
     if let Some(newest) = catalog.timelines.last()
-        && member.is_alone
+        && (member.is_alone || other.is_some())
         && !is_known
         && is_growing(host, &location, newest).await?
     {
@@ -172,9 +175,9 @@ fn check_keys(
     Ok(None)
 }
 
-/// The directories of the timelines in the upload queue.
+/// The timelines in the upload queue.
 fn queue(host: &Host) -> Outcome<BTreeSet<PathBuf>> {
-    let entries = match fs::read_dir(host.path(QUEUE)) {
+    let entries = match fs::read_dir(host.path(STATE_DIRECTORY).join("queue")) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
         entries => entries?.collect::<Result<Vec<_>, _>>()?,
     };
@@ -236,6 +239,8 @@ impl Plan for Setup {
             );
             // They would go to the next location, whatever its keys are.
             rollback.then(async {
+                // Without it, the archiver asks the earlier location where to resume.
+                files::remove(&host.path(STATE_DIRECTORY).join(LAST_SENT))?;
                 let queued = queue(host)?;
                 Ok(queued
                     .difference(&self.queued)
