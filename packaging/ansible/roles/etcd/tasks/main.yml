@@ -1,3 +1,6 @@
+- name: Check the types of the variables
+  ansible.builtin.import_tasks: types.yml
+
 - name: Require every host
   ansible.builtin.assert:
     that: groups.etcd | difference(ansible_play_batch) | length == 0
