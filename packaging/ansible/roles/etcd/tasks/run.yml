@@ -19,3 +19,10 @@
   ansible.builtin.fail:
     msg: "{{ etcd_result.stderr | default('Ansible could not run the command.') }}"
   when: etcd_result.rc | default(1) != 0
+
+- name: Show the steps and the warnings
+  ansible.builtin.debug:
+    msg: "{{ etcd_report.steps | map('regex_replace', '^', 'would ' if ansible_check_mode else 'done: ') | list + etcd_report.notes }}"
+  vars:
+    etcd_report: "{{ etcd_result.stdout | from_json }}"
+  when: (etcd_report.steps + etcd_report.notes) | length > 0
