@@ -50,9 +50,9 @@ impl Host {
         self.write("/stop", "echo stopped >&2; exit 1");
     }
 
-    /// Expects the error, or success if that is empty.
+    /// Expects the error, or success if that is empty. Returns the output.
     #[track_caller]
-    fn package(&self, arguments: &str, error: &str) {
+    fn package(&self, arguments: &str, error: &str) -> String {
         let mut command = Command::new(ETCD);
         command
             .env_clear()
@@ -68,6 +68,7 @@ impl Host {
             is_success == error.is_empty() && text.contains(error),
             "{text}"
         );
+        text
     }
 }
 
@@ -127,6 +128,18 @@ fn a_failed_reload_does_not_block_starts() {
     host.write("/daemon-reload", "echo full >&2; exit 1");
     host.package("install", "full");
     assert!(!host.path(UNFINISHED).exists());
+}
+
+#[test]
+fn a_start_that_makes_no_progress_ends_with_the_members_status() {
+    let (host, member) = (Host::new(), used_member());
+    host.write(SETTINGS, &setting(&member));
+    host.run_as_service(&member);
+    let properties = "MainPID=0 UnitFileState=enabled StatusText=partitioned";
+    host.write("/show", &format!("{properties}; eval echo \\$$3"));
+    host.write("/start", "exec /bin/sleep 60");
+    let text = host.package("install --start --timeout 1s", "");
+    assert!(text.contains("still starting (partitioned)"), "{text}");
 }
 
 #[test]

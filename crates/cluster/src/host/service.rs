@@ -92,6 +92,7 @@ pub(crate) async fn systemctl(arguments: &[&str]) -> Outcome<String> {
     let output = Command::new("systemctl")
         .args(arguments)
         .stdin(Stdio::null())
+        .kill_on_drop(true)
         .output()
         .await;
     let output = output.map_err(|error| {
@@ -225,6 +226,27 @@ impl Host {
             systemctl(&["stop", unit]).await.map(drop)
         })
         .await
+    }
+
+    /// Starts or restarts a unit, and waits for that while its status line changes. systemd alone
+    /// would wait forever, because a member that lacks a quorum keeps extending its start timeout.
+    pub(crate) async fn run_job(&self, verb: &str, unit: &str) -> Outcome {
+        let stalled = async {
+            let mut wait = StartWait::begin();
+            loop {
+                tokio::time::sleep(PROGRESS_INTERVAL).await;
+                // A failed query must not end the wait for a job that may still succeed.
+                let status = property(unit, "StatusText").await.unwrap_or_default();
+                if !wait.has_progress(Instant::now(), &status, self.long_timeout()) {
+                    return format!("it is still starting ({status}): see systemctl status {unit}");
+                }
+            }
+        };
+        let arguments = [verb, unit];
+        tokio::select! {
+            result = systemctl(&arguments) => result.map(drop),
+            error = stalled => Err(error.into()),
+        }
     }
 
     /// Waits until a unit is ready, and shows its status line meanwhile.

@@ -379,7 +379,7 @@ async fn invoke(host: &Host, verb: &str, unit: &str, is_waited_for: bool) -> Out
             host.report.note(format!(
                 "{unit} is ready once a majority of its cluster runs; see systemctl status {unit}"
             ));
-        } else if let Err(error) = systemctl(&[verb, unit]).await {
+        } else if let Err(error) = host.run_job(verb, unit).await {
             return Err(format!("{error}{}", service::journal(unit).await).into());
         }
         Ok(())
