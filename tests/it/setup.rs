@@ -6,6 +6,7 @@ mod day_two;
 mod host;
 mod keys;
 mod operator;
+mod permissions;
 mod restores;
 mod sites;
 mod witness;

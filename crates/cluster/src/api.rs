@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::host::{Host, Outcome};
 use crate::host::network::reach;
+use etcd_base::pb::authpb::Permission;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::types::ClusterId;
 use etcd_client::log::Logger;
@@ -301,16 +302,42 @@ impl<'a> Api<'a> {
         .await
     }
 
+    /// A role's permissions; `None`: there is no such role.
+    pub(super) async fn permissions_of(&self, role: &str) -> Outcome<Option<Vec<Permission>>> {
+        self.call("for a quorum", async |client| {
+            let role = role.to_owned();
+            let found = client.role_get(pb::AuthRoleGetRequest { role }, deadline());
+            Ok(unless(ROLE_NOT_FOUND, found.await)?.map(|it| it.perm))
+        })
+        .await
+    }
+
+    pub(super) async fn grant_permission(&self, role: &str, permission: &Permission) -> Outcome {
+        self.call("for a quorum", async |client| {
+            let request = pb::AuthRoleGrantPermissionRequest {
+                name: role.to_owned(),
+                perm: Some(permission.clone()),
+            };
+            let granted = client.role_grant_permission(request, deadline());
+            granted.await.map(drop)
+        })
+        .await
+    }
+
+    /// Succeeds if the role exists.
+    pub(super) async fn add_role(&self, role: &str) -> Outcome {
+        self.call("for a quorum", async |client| {
+            let name = role.to_owned();
+            let added = client.role_add(pb::AuthRoleAddRequest { name }, deadline());
+            unless("etcdserver: role name already exists", added.await).map(drop)
+        })
+        .await
+    }
+
     /// Creates the role if necessary.
     pub(super) async fn grant_role(&self, user: &str, role: &str) -> Outcome {
+        self.add_role(role).await?;
         self.call("for a quorum", async |client| {
-            let request = pb::AuthRoleAddRequest {
-                name: role.to_owned(),
-            };
-            unless(
-                "etcdserver: role name already exists",
-                client.role_add(request, deadline()).await,
-            )?;
             let (user, role) = (user.to_owned(), role.to_owned());
             client
                 .user_grant_role(pb::AuthUserGrantRoleRequest { user, role }, deadline())

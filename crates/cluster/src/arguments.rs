@@ -238,6 +238,9 @@ pub(super) enum WitnessAction {
 pub(super) enum CertCommand {
     /// Create an application's user, role and credentials
     Issue(Issue),
+    /// For the Ansible role: revoke the recorded permissions that are not listed, and report others
+    #[command(hide = true)]
+    Prune(Prune),
     /// List the CAs and the certificates
     List,
     /// Revoke certificates on all members, and close their connections
@@ -494,6 +497,22 @@ pub(super) struct Issue {
     /// one
     #[arg(long)]
     pub(super) reset_password: bool,
+    /// For the Ansible role: record the prefixes, so that etcd cert prune may revoke them
+    #[arg(long, hide = true)]
+    pub(super) record: bool,
+}
+
+#[derive(Args)]
+pub(super) struct Prune {
+    /// A prefix that an application keeps; can be repeated
+    #[arg(long, value_name = "NAME=PREFIX", value_parser = named_prefix)]
+    pub(super) prefix: Vec<(String, String)>,
+    /// An application that is meant to have the root role; can be repeated
+    #[arg(long, value_name = "NAME", value_parser = name)]
+    pub(super) admin: Vec<String>,
+    /// Only name the recorded applications
+    #[arg(long, conflicts_with_all = ["prefix", "admin"])]
+    pub(super) keep: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -548,6 +567,11 @@ pub(super) fn name(text: &str) -> Result<String, String> {
         .ok_or_else(|| rule.to_owned())
 }
 
+fn named_prefix(text: &str) -> Result<(String, String), String> {
+    let (owner, prefix) = text.split_once('=').ok_or("expected NAME=PREFIX")?;
+    Ok((name(owner)?, prefix.to_owned()))
+}
+
 pub(super) fn host(text: &str) -> Result<String, String> {
     let is_label = |label: &str| {
         !label.is_empty()
@@ -587,7 +611,7 @@ mod tests {
     /// The arguments that are missing, if that is all that is wrong with these.
     fn missing(command: &mut clap::Command, given: &[&Arg]) -> Option<Vec<String>> {
         let words = given.iter().map(|arg| {
-            let mut values = ["1h", "1"].into_iter().map(str::to_owned).chain(
+            let mut values = ["1h", "1", "a=b"].into_iter().map(str::to_owned).chain(
                 arg.get_possible_values()
                     .into_iter()
                     .map(|it| it.get_name().to_owned()),

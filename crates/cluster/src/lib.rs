@@ -34,7 +34,7 @@ use clap::{CommandFactory, Parser};
 
 use arguments::{ArchiverCommand, CertCommand, ClusterCommand, Command, Common};
 use backup::archive_key;
-use cert::{agent, certificates, issue, rotate, secure};
+use cert::{agent, certificates, issue, permissions, rotate, secure};
 use host::{Host, Outcome};
 use membership::{init, invite, join, leave, repair, stop_check, witness};
 pub use package::run_previous_program;
@@ -117,6 +117,7 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
         Command::Package { command, .. } => Box::pin(package::run(host, command)),
         Command::Cert { command, .. } => match command {
             CertCommand::Issue(options) => Box::pin(issue::run(host, options)),
+            CertCommand::Prune(options) => Box::pin(permissions::prune(host, options)),
             CertCommand::List => Box::pin(async { certificates::list(host) }),
             CertCommand::Revoke { certificate } => {
                 Box::pin(certificates::revoke(host, certificate))

@@ -142,11 +142,14 @@ impl Report {
                 printable(&text)
             }
             Format::Json => {
+                let shown = |texts: &[String]| {
+                    Vec::from_iter(texts.iter().map(|it| without_secrets(it).into_owned()))
+                };
                 let mut result = json!({
                     "changed": !steps.is_empty(),
                     "dry_run": self.is_dry_run,
-                    "steps": steps,
-                    "notes": notes,
+                    "steps": shown(&steps),
+                    "notes": shown(&notes),
                     "error": error,
                 });
                 fields

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use serde_json::json;
 
-use crate::api::{Api, ROLE_NOT_FOUND, deadline, unless};
+use super::permissions;
+use crate::api::{Api, deadline};
 use crate::arguments::{ClientKind, Issue};
 use crate::host::network::authority_of;
 use crate::host::{Host, Outcome};
-use etcd_base::pb::authpb::{Permission, permission};
+use etcd_base::pb::authpb::permission;
 use etcd_base::pb::etcdserverpb as pb;
-use etcd_client::{prefix_end, text};
+use etcd_client::text;
 use etcd_config as config;
 use etcd_pki::files::{self, FileAccess};
 use etcd_pki::{Issued, Leaf, Pair, Pkcs12Cipher, PkiState, Role, now, random_hex, time_text};
@@ -278,36 +279,22 @@ async fn grant(
         )
         .await?;
     }
-    let granted = api.call("for a quorum", async |client| {
-        let request = pb::AuthRoleGetRequest { role: name.clone() };
-        unless(ROLE_NOT_FOUND, client.role_get(request, deadline()).await)
-    });
-    let granted = granted.await?.map(|it| it.perm).unwrap_or_default();
     let (access, kind) = if options.read_only {
         ("only read", permission::Type::Read)
     } else {
         ("read and write", permission::Type::Readwrite)
     };
-    for prefix in &options.prefix {
-        let permission = Permission {
-            perm_type: kind as i32,
-            key: prefix.clone().into(),
-            range_end: prefix_end(prefix.as_bytes()).into(),
-        };
-        if !granted.contains(&permission) {
-            let grant = api.call("for a quorum", async |client| {
-                let request = pb::AuthRoleGrantPermissionRequest {
-                    name: name.clone(),
-                    perm: Some(permission.clone()),
-                };
-                client
-                    .role_grant_permission(request, deadline())
-                    .await
-                    .map(drop)
-            });
+    let prefixes = options.prefix.iter();
+    let wanted = Vec::from_iter(prefixes.map(|prefix| permissions::on_prefix(prefix, kind)));
+    if options.record {
+        permissions::record(host, api, name, &wanted).await?;
+    }
+    let granted = api.permissions_of(name).await?.unwrap_or_default();
+    for (prefix, permission) in options.prefix.iter().zip(&wanted) {
+        if !granted.contains(permission) {
             host.step(
                 format!("allow the role {name} to {access} the prefix {prefix:?}"),
-                grant,
+                api.grant_permission(name, permission),
             )
             .await?;
         }
