@@ -1,31 +1,32 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # The lab's files share their variables.
-# The collection of docs/ansible.md, over SSH, with the Ansible on the path. The members are among m2 to m6. m1 is an
+# The collection of docs/ansible.md, over SSH, with the Ansible on the path. The members are among m2 to m8. m1 is an
 # application's host, where a client writes throughout.
 
-# Sets $release to a root with Python and SSH.
+# use_ssh_root [dnf]: sets $release to a root with Python and SSH, and optionally with dnf instead of apt.
 use_ssh_root() {
     local base=$release
-    release=$base-ssh
+    release=$base-ssh${1:-}
     halt m1
     if [[ ! -d $work/$release ]]; then
         release=$base
         add_disk m1
         boot m1 1
-        install_from_debian m1 python3 openssh-server
+        install_from_debian m1 python3 openssh-server ${1:+dnf createrepo-c cpio}
+        [[ -z ${1:-} ]] || { rpm_base_system && quietly m1 'echo releasever=9 >>/etc/dnf/dnf.conf'; }
         halt m1
         [[ -e $work/key ]] || ssh-keygen -q -t ed25519 -N '' -f "$work/key"
         install -D -m 0600 "$work/key.pub" "$work/m1.disk/root/.ssh/authorized_keys"
         : >"$work/m1.disk/etc/machine-id"
-        release=$base-ssh
+        release=$base-ssh${1:-}
         mv "$work/m1.disk" "$work/$release"
     fi
     boot m1 1
 }
 
-# prepare_ansible SOURCE: installs the collection, and boots three empty hosts.
+# prepare_ansible SOURCE [dnf]: installs the collection, and boots three empty hosts.
 prepare_ansible() {
     local number
-    use_ssh_root
+    use_ssh_root "${2:-}"
     rm -rf "$work/ansible"
     mkdir "$work/ansible"
     export LC_ALL=C.UTF-8 ANSIBLE_HOME=$work/ansible ANSIBLE_PIPELINING=true ANSIBLE_PYTHON_INTERPRETER=/usr/bin/python3 \
@@ -34,22 +35,21 @@ prepare_ansible() {
         ANSIBLE_SSH_ARGS='-F none -o ControlMaster=auto -o ControlPersist=20 -o UserKnownHostsFile=/dev/null'
     ansible-galaxy collection install "$1" &>"$work/output" || fail "ansible-galaxy: $(<"$work/output")"
     ln -s "$work/$release/packages" "$work/ansible/packages"
-    quietly m1 'dpkg -i /packages/etcd-client_*.deb'
+    tar -C "$(packaged_programs)" -c etcdctl | run m1 tar -x -C /usr/bin
     start_store
-    hosts=(2 3 4) settings='{}' client_settings=$as_web cluster_id='' play_log=$work/ansible/log
+    hosts=(2 3 4) settings='{}' client_settings=$as_web cluster_id='' prefixes=/web/ play_log=$work/ansible/log
     for number in "${hosts[@]}"; do boot "m$number" "$number"; done
 }
 
-# The guide's inventory with $hosts and $settings.
+# The guide's inventory with $hosts, further $settings, and the $prefixes of its application.
 write_inventory() {
     local number
     echo "applications: {hosts: {m1: {ansible_host: $network.11}}}"
     printf '%s\n' etcd: '  hosts:'
     for number in "${hosts[@]}"; do echo "    m$number: {ansible_host: $network.1$number}"; done
-    guide "ansible inventory" | sed -n '/vars:/,$p' | sed '/etcd_backup/d; s/app1/m1/'
+    guide "ansible inventory" | sed -n '/vars:/,$p' | sed "s/app1/m1/; s|/web/|$prefixes|; /etcd_settings/s|}|, ${settings#\{}|"
     cat <<END
       - {name: patroni, kind: json, prefixes: [/service/], password: PATRONI-SECRET${password_suffix:-}, hosts: [m1], owner: nobody}
-    etcd_settings: $settings
     etcd_backup:
       location: s3://bucket/etcd
       credentials: {AWS_ACCESS_KEY_ID: KEY-ID, AWS_SECRET_ACCESS_KEY: SECRET-KEY, AWS_REGION: lab,
@@ -59,10 +59,11 @@ END
 
 # start_playbook ARGUMENT…: in a process group of its own, whose ID is $playbook.
 start_playbook() {
-    write_inventory >"$work/ansible/inventory.yml"
+    "${inventory:-write_inventory}" >"$work/ansible/inventory.yml"
     rm -rf "$work/ansible/cp"
     : >"$play_log"
-    setsid timeout 1200 ansible-playbook -i "$work/ansible/inventory.yml" etcd_systemd.cluster.apply -vvv --diff "$@" &>"$play_log" &
+    setsid timeout 1200 ansible-playbook -i "$work/ansible/inventory.yml" "${site:-etcd_systemd.cluster.apply}" -vvv --diff "$@" \
+        &>"$play_log" &
     playbook=$!
 }
 
@@ -99,7 +100,7 @@ host_states() {
     local number
     for number in "${hosts[@]}"; do
         [[ -s $work/machines/m$number ]] || continue
-        sh_in "m$number" 'systemctl show -P InvocationID etcd; cksum /var/lib/dpkg/status; ls /var/lib/etcd || :; etcd cluster invite --list || :
+        sh_in "m$number" 'systemctl show -P InvocationID etcd; cksum /var/lib/dpkg/status /usr/bin/etcd || :; ls /var/lib/etcd || :; etcd cluster invite --list || :
             find /etc/etcd /etc/systemd/system -type f ! -path "*/pki/*" -exec cksum {} + || :' 2>/dev/null
     done
 }
@@ -113,7 +114,14 @@ unchanged_by() {
     assert_eq "$(host_states)" "$before" "the hosts after '$2'"
 }
 
-# converge ARGUMENT…: afterwards, $hosts are the healthy members of the same cluster, and no journal has a secret.
+# permissions_of NAME: prints the prefixes that the roles of a user can read.
+permissions_of() {
+    sh_in "m${hosts[0]}" "for role in \$(etcdctl user get $1 | sed -n 's/^Roles://p'); do etcdctl role get \$role; done" |
+        sed -n 's/.*(prefix \(.*\))$/\1/p' | sort -u | xargs
+}
+
+# converge ARGUMENT…: afterwards, $hosts are the healthy members of the same cluster, the applications have the inventory's prefixes and
+# $foreign ones, and no journal has a secret.
 converge() {
     local number status
     play 0 "$@"
@@ -123,6 +131,8 @@ converge() {
         assert_eq "$(jq -r '[.state, .cluster_id, .healthy, .restart_pending, (.members | length)] | join(" ")' <<<"$status")" \
             "member $cluster_id true false ${#hosts[@]}" "the status of m$number"
     done
+    assert_eq "$(permissions_of web)" "$(xargs -n 1 <<<"${prefixes//,/ } ${foreign:-}" | sort | xargs)" "the permissions of web"
+    assert_eq "$(permissions_of patroni)" /service/ "the permissions of patroni"
     for number in 1 "${hosts[@]}"; do
         assert_eq "$(run "m$number" journalctl -q -o export | count -aE "$secrets")" 0 "secrets in the journal of m$number"
     done
@@ -158,6 +168,7 @@ scenario_ansible_creates() {
     local began
     prepare_ansible "$packages"/etcd_systemd-cluster-*.tar.gz
     unchanged_by 2 'No host has data'
+    settings='{ETCD_MAX_TXN_OPS: many}' unchanged_by 2 'invalid value.*ETCD_MAX_TXN_OPS' --check -e etcd_create=true
     unchanged_by 0 'create the cluster' --check -e etcd_create=true
     began=$SECONDS
     converge -e etcd_create=true
@@ -172,10 +183,13 @@ scenario_ansible_creates() {
     unchanged_by 0 RECAP --check
     assert_eq "$(changed_hosts)" "" "predicted changes"
 
-    unchanged_by 2 'Remove --limit' --limit m2,m3
+    settings='{ETCD_MAX_TXN_OPS: 200}' prefixes=/other/ unchanged_by 0 'would revoke the prefix .*/web/' --check
+    assert_eq "$(count '"msg": "Would restart the member' "$play_log") $(permissions_of web)" "3 /web/" "predicted restarts, and permissions"
+
+    unchanged_by 2 'set etcd_group.*Remove --limit' --limit m2,m3
     settings='{ETCD_DATA_DIR: /srv, ETCD_TYPO: 1}' unchanged_by 2 'may not set ETCD_DATA_DIR.*Correct ETCD_TYPO'
     hosts=(2 3)
-    unchanged_by 2 'm4 at .* is not in the inventory'
+    unchanged_by 2 'm4 at .* is not in the inventory.*etcd cluster leave'
     hosts=(2 3 4 5)
     unchanged_by 2 UNREACHABLE
     boot m5 5
@@ -220,7 +234,8 @@ scenario_ansible_upgrades() {
     at_once "dpkg -i $(first_packages)/etcd-{server,client}_*.deb" 2 3 4
     follow m2 "cluster init"
     together "cluster join" "$(with_token)" 3 4
-    quietly m2 'etcd cert issue web --prefix /web/'
+    quietly m2 'etcd cert issue web --prefix /web/ --prefix /old/'
+    foreign=/old/
     run m2 tar -cP /etc/etcd/clients | run m1 tar -xP
     start_load "$as_web" 0.5
     unchanged_by 2 'would downgrade' -e "$(fake_packages 0.1.0)"
@@ -234,6 +249,7 @@ scenario_ansible_upgrades() {
     assert_prints m5 'state: joining' etcd cluster status --local
     unchanged_by 0 'join the cluster' --check
     converge
+    grep -q 'web keeps access to the prefix .*/old/' "$play_log" || fail "the earlier grant is not reported"
     assert_eq "$(run m2 dpkg-query -W etcd-server)" "$(run m6 dpkg-query -W etcd-server)" "the upgraded package"
 
     settings='{ETCD_MAX_TXN_OPS: 200, ETCD_HEARTBEAT_INTERVAL: 300, ETCD_ELECTION_TIMEOUT: 2000}'
@@ -246,12 +262,116 @@ scenario_ansible_upgrades() {
     # This one passes the check, and fails at the start.
     quietly m2 'printf "%s\n" [Service] "ExecStartPre=test \${ETCD_MAX_TXN_OPS} != 13" >/etc/systemd/system/etcd.service.d/picky.conf'
     settings='{ETCD_MAX_TXN_OPS: 13}' play 2
+    grep -q 'runs with its previous settings.*has reported' "$play_log" || fail "the failure is not explained"
     assert_eq "$(changed_hosts) $(with_setting ETCD_MAX_TXN_OPS=200)" "m2 23456" "changed hosts, and members with the previous setting"
     settings='{}'
     converge
     assert_eq "$(with_setting ETCD_MAX_TXN_OPS)" "" "members with the removed setting"
     stop_load
     assert_quorum_was_kept
+}
+
+scenario_ansible_recovers() {
+    local number
+    prepare_ansible "$packages"/etcd_systemd-cluster-*.tar.gz
+    add_host 5
+    add_host 6
+    converge -e etcd_create=true
+    start_load "$as_web" 0.5
+    power_off m5
+    power_off m6
+    hosts=(2 3 4)
+    add_host 7
+    unchanged_by 2 'm6 at .* retire it with etcdctl member remove [0-9a-f]' -e '{etcd_replace: {m7: m5}}'
+    add_host 8
+    converge -e '{etcd_replace: {m7: m5, m8: m6}}'
+
+    quietly m4 "for number in 2 3 7 8; do ip route add blackhole $network.1\$number; done"
+    play 2
+    grep -q 'member on m4 has not become healthy' "$play_log" || fail "the running member is not named"
+    quietly m4 'systemctl stop etcd'
+    play 2 -e etcd_timeout=20
+    note "$(grep -o -m 1 'has reported: [^\\]*' "$play_log")"
+    grep -qF "has reported: $(state 4 StatusText | cut -c-20)" "$play_log" || fail "the member's status is not shown"
+    quietly m4 'ip route flush type blackhole'
+    converge
+    stop_load
+    assert_quorum_was_kept
+
+    quietly m1 "$as_web; etcdctl put /web/last 1; sleep 20"
+    halt m7 m8
+    wipe 2
+    wipe 3
+    quietly m4 'systemctl stop etcd; rm -r /var/lib/etcd/member'
+    hosts=(2 3 4) cluster_id=''
+    unchanged_by 2 'If all hosts are lost'
+    quietly m4 'etcd cluster leave --force; rm -rf /etc/etcd/clients'
+    quietly m3 "$dpkg_install"
+    follow m3 "ansible restore" "s/n1/m3/; s/\.11/.13/; 1i export AWS_ACCESS_KEY_ID=KEY-ID AWS_SECRET_ACCESS_KEY=SECRET-KEY AWS_REGION=lab \\
+        AWS_ALLOW_HTTP=true AWS_ENDPOINT_URL=http://$network.1:9000"
+    converge
+    assert_eq "$(sh_in m1 "$as_web; etcdctl get /web/last --print-value-only")" 1 "the restored key"
+    quietly m1 "${as_web/web/patroni}; etcdctl put /service/a 1"
+    quietly m2 'etcdutl backup verify'
+}
+
+# The guide's two clusters, with addresses from facts, and variables whose names a role might take for itself.
+write_two_clusters() {
+    guide "ansible groups" | awk -v network="$network" '{
+        for (k = 1; k <= 4; k++) sub("n" k ": {}", "m" k + 1 ": {ansible_host: " network ".1" k + 1 "}"); print }'
+    cat <<END
+all:
+  vars:
+    etcd_address: "{{ ansible_facts.host0.ipv4.address }}"
+    etcd_packages: [$rpm_package]
+    etcd_settings: $settings
+    etcd_applications: [{name: web, prefixes: ["/{{ etcd_group }}/"]}]
+    etcd_hosts: own
+    etcd_host: own
+END
+}
+
+scenario_ansible_own_play_with_dnf() {
+    local number first version inventory=write_two_clusters site=$work/ansible/site.yml
+    prepare_ansible "$packages"/etcd_systemd-cluster-*.tar.gz dnf
+    first=$(first_packages)
+    add_host 5
+    rpm_package=$(echo "$work/$release$first"/etcd-*.rpm)
+    guide "ansible play" >"$site"
+    echo "  tasks: [assert: {that: etcd_hosts == 'own' and etcd_host == 'own'}]" >>"$site"
+    play 0 -e etcd_create=true --limit prod
+    play 0 -e etcd_create=true
+    assert_eq "$(changed_hosts)" m5 "changed hosts"
+    assert_eq "$(run m2 etcdctl member list | wc -l) $(run m5 etcdctl member list | wc -l)" "3 1" "the sizes of the clusters"
+    assert_eq "$(permissions_of web) $(hosts=(5) && permissions_of web)" "/prod/ /staging/" "the permissions"
+
+    version=$(run m1 bash -c "rpm -qp --queryformat '%{VERSION}' /packages/etcd-*.rpm")
+    wipe 4
+    for number in "${hosts[@]}"; do
+        quietly "m$number" 'mkdir -p /srv/etcd /etc/yum.repos.d; cp /packages/etcd-*.rpm /srv/etcd; createrepo_c /srv/etcd
+            printf "%s\n" "[etcd]" name=etcd baseurl=file:///srv/etcd gpgcheck=0 >/etc/yum.repos.d/etcd.repo'
+        follow "m$number" "dnf pin"
+    done
+    rpm_package=etcd=$version settings='{ETCD_MAX_TXN_OPS: 200}'
+    unchanged_by 0 'install the packages' --check
+    play 0
+    for number in "${hosts[@]}"; do
+        assert_eq "$(run "m$number" rpm -q --queryformat '%{VERSION}' etcd)" "$version" "the package on m$number"
+        assert_eq "$(run "m$number" etcd cluster status --local -w json | jq -c '[.healthy, .restart_pending]')" '[true,false]' "m$number"
+    done
+    assert_eq "$(with_setting ETCD_MAX_TXN_OPS=200)" 2345 "members with the setting"
+    unchanged_by 0 RECAP
+    assert_eq "$(changed_hosts)" "" "changes of a second run"
+
+    # This play has no any_errors_fatal, so only the role keeps a failure from spreading.
+    quietly m2 'printf "%s\n" [Service] "ExecStartPre=test \${ETCD_MAX_TXN_OPS} != 13" >/etc/systemd/system/etcd.service.d/picky.conf'
+    settings='{ETCD_MAX_TXN_OPS: 13}' play 2 --limit prod
+    assert_eq "$(changed_hosts) $(with_setting ETCD_MAX_TXN_OPS=200)" "m2 2345" "changed hosts, and members with the previous setting"
+    settings='{}'
+    echo "  check_mode: true" >>"$site"
+    unchanged_by 0 'Would restart'
+    sed -i 's/check_mode: true/serial: 1/' "$site"
+    unchanged_by 2 'Remove --limit, serial'
 }
 
 # Twenty operations in the order of $LAB_SEED. An interruption hits the run that applies the operation before it.
@@ -264,9 +384,17 @@ scenario_ansible_sequence() {
     for round in {1..20}; do
         if [[ $operation != none && $((RANDOM % 3)) -gt 0 ]]; then
             operation=interrupt
-            interrupt_at 'PLAY .Start stopped' $((RANDOM % 15))
+            if [[ $((RANDOM % 3)) -gt 0 ]]; then
+                interrupt_at 'TASK.*one host at a time' $((RANDOM % 15))
+            else
+                # What this run has granted is not in the next inventory.
+                operation=regrant prefixes+=,/round$round/
+                interrupt_at 'TASK.*Read the files' 0
+                prefixes=${prefixes%,*}
+            fi
         else
             [[ $operation == none ]] || converge -e etcd_create=true
+            prefixes=/web/,/$((RANDOM % 3))/,/web/$((RANDOM % 3))
             if [[ $((RANDOM % 3)) -eq 0 && ${#hosts[@]} -lt 5 ]]; then
                 operation=grow
                 add_host $((${#hosts[@]} + 2))
@@ -282,5 +410,5 @@ scenario_ansible_sequence() {
     note "seed ${LAB_SEED:-1}:$done"
     converge
     stop_load
-    for operation in grow wipe change interrupt; do [[ $done == *$operation* ]] || fail "this seed never reaches: $operation"; done
+    for operation in grow wipe change interrupt regrant; do [[ $done == *$operation* ]] || fail "this seed never reaches: $operation"; done
 }

@@ -1,28 +1,26 @@
 - name: Wait until the cluster can spare the member
   ansible.builtin.command: /usr/bin/etcd cluster ok-to-stop
   changed_when: false
-  when: (etcd_now.stdout | from_json).healthy
+  when: (_etcd_now.stdout | from_json).healthy
 
-- name: Restart with a rollback
-  block:
-    - name: Restart etcd.service
-      ansible.builtin.systemd: {name: etcd, state: restarted}
+# systemd alone would wait forever, because a member that lacks a quorum keeps extending its start timeout.
+- name: Start or restart etcd.service
+  ansible.builtin.command: timeout {{ etcd_timeout }} systemctl {{ 'restart' if (_etcd_now.stdout | from_json).restart_pending else 'start' }} etcd
+  register: _etcd_start
+  changed_when: true
+  failed_when: false
 
-    - name: Wait until the member is healthy
-      ansible.builtin.command: /usr/bin/etcd cluster status --local --write-out json
-      register: etcd_restarted
-      until: (etcd_restarted.stdout | from_json).healthy
-      retries: 20
-      delay: 3
-      changed_when: false
-  rescue:
-    - name: Restore the last settings that have worked
-      ansible.builtin.shell: "{ [ ! -e {{ etcd_working_settings_file }} ] || cat {{ etcd_working_settings_file }}; } >{{ etcd_settings_file }}"
-      changed_when: true
+- name: Wait until the member is healthy
+  ansible.builtin.command: /usr/bin/etcd cluster status --local --write-out json
+  register: _etcd_health
+  until: (_etcd_health.stdout | from_json).healthy
+  retries: 20
+  delay: 3
+  changed_when: false
+  ignore_errors: true
+  when: _etcd_start.rc == 0
 
-    - name: Restart with those settings
-      ansible.builtin.systemd: {name: etcd, state: restarted}
-
-    - name: Stop the run
-      ansible.builtin.fail:
-        msg: The member has failed to start, and now runs with its previous settings. journalctl -u etcd on this host has the reason.
+- name: Report the failure
+  ansible.builtin.include_tasks: diagnose.yml
+  vars: {_etcd_may_roll_back: true}
+  when: _etcd_start.rc != 0 or _etcd_health is failed
