@@ -12,7 +12,11 @@ use_ssh_root() {
         add_disk m1
         boot m1 1
         install_from_debian m1 python3 openssh-server ${1:+dnf createrepo-c cpio}
-        [[ -z ${1:-} ]] || { rpm_base_system && quietly m1 'echo releasever=9 >>/etc/dnf/dnf.conf'; }
+        if [[ -n ${1:-} ]]; then
+            # Debian's rpm has its database in $HOME, which differs between SSH and the lab's commands.
+            quietly m1 'mkdir -p /etc/rpm; echo "%_dbpath /var/lib/rpm" >/etc/rpm/macros; echo releasever=9 >>/etc/dnf/dnf.conf'
+            rpm_base_system
+        fi
         halt m1
         [[ -e $work/key ]] || ssh-keygen -q -t ed25519 -N '' -f "$work/key"
         install -D -m 0600 "$work/key.pub" "$work/m1.disk/root/.ssh/authorized_keys"
