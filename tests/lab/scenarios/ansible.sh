@@ -276,7 +276,6 @@ scenario_ansible_upgrades() {
 }
 
 scenario_ansible_recovers() {
-    local number
     prepare_ansible "$packages"/etcd_systemd-cluster-*.tar.gz
     add_host 5
     add_host 6
@@ -301,18 +300,21 @@ scenario_ansible_recovers() {
     converge
     stop_load
     assert_quorum_was_kept
+}
 
+scenario_ansible_restores() {
+    prepare_ansible "$packages"/etcd_systemd-cluster-*.tar.gz
+    converge -e etcd_create=true
     quietly m1 "$as_web; etcdctl put /web/last 1; sleep 20"
-    halt m7 m8
     wipe 2
     wipe 3
     quietly m4 'systemctl stop etcd; rm -r /var/lib/etcd/member'
-    hosts=(2 3 4) cluster_id=''
+    cluster_id=''
     unchanged_by 2 'If all hosts are lost'
     quietly m4 'etcd cluster leave --force; rm -rf /etc/etcd/clients'
     quietly m3 "$dpkg_install"
-    follow m3 "ansible restore" "s/n1/m3/; s/\.11/.13/; 1i export AWS_ACCESS_KEY_ID=KEY-ID AWS_SECRET_ACCESS_KEY=SECRET-KEY AWS_REGION=lab \\
-        AWS_ALLOW_HTTP=true AWS_ENDPOINT_URL=http://$network.1:9000"
+    local store="AWS_ACCESS_KEY_ID=KEY-ID AWS_SECRET_ACCESS_KEY=SECRET-KEY AWS_REGION=lab AWS_ALLOW_HTTP=true"
+    follow m3 "ansible restore" "s/n1/m3/; s/\.11/.13/; 1i export $store AWS_ENDPOINT_URL=http://$network.1:9000"
     converge
     assert_eq "$(sh_in m1 "$as_web; etcdctl get /web/last --print-value-only")" 1 "the restored key"
     quietly m1 "${as_web/web/patroni}; etcdctl put /service/a 1"
