@@ -14,6 +14,7 @@ use etcd_base::pb::inspectpb::MemberReport;
 use etcd_base::types::MemberId;
 use etcd_config::Config;
 use etcd_config::peer_http_options;
+use etcd_config::{SETTINGS_FILE, ServiceConfig};
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_doctor::seconds_now;
@@ -21,22 +22,34 @@ use etcd_member::node::{
     ProofKey, REPORT_PATH, WITNESS_PATH, WitnessCommand, dependent_voters, partner_can_continue,
 };
 use etcd_pki::names;
-use etcd_platform::net::{ConnectError, ConnectErrorKind, HttpClient, HttpOptions, Url};
+use etcd_platform::net::{
+    ConnectError, ConnectErrorKind, ForwardProxies, HttpClient, HttpOptions, Url,
+};
 use etcd_storage::wal;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone)]
 pub(super) struct PeerPorts {
     pub(super) http: HttpClient,
     options: HttpOptions,
+    /// The environment of the member, whose proxies lead to its peers. Those of a command's caller
+    /// are usually meant for downloads.
+    variables: Arc<Vec<(String, String)>>,
     /// Stands in for a peer certificate while this host's member runs.
     proof: Option<(Arc<ProofKey>, MemberId)>,
     pub(super) metadata: Option<wal::Metadata>,
     /// Why a member has withheld its report.
     pub(super) refusal: OnceLock<String>,
     pub(super) timeout: Duration,
+}
+
+fn client(options: HttpOptions, variables: &[(String, String)]) -> HttpClient {
+    let variable = |name: &str| Some(variables.iter().find(|it| it.0 == name)?.1.clone());
+    let proxies = ForwardProxies::from_variables(variable);
+    HttpClient::with_proxies(options, IDLE_TIMEOUT, proxies)
 }
 
 impl PeerPorts {
@@ -54,6 +67,8 @@ impl PeerPorts {
         let key = ProofKey::load(&RealDisk, &config.member.member_dir());
         let metadata = wal::metadata(&RealDisk, &config.member.wal_dir()).ok();
         let options = peer_http_options(&config)?;
+        let settings = std::fs::read(host.path(SETTINGS_FILE)).unwrap_or_default();
+        let variables = ServiceConfig::variables(&host.root, &settings).unwrap_or_default();
         Ok(Self {
             proof: key
                 .ok()
@@ -62,7 +77,8 @@ impl PeerPorts {
                 .zip(metadata.map(|it| it.node_id)),
             metadata,
             refusal: OnceLock::new(),
-            http: HttpClient::new(options.clone()),
+            http: client(options.clone(), &variables),
+            variables: Arc::new(variables),
             options,
             timeout: TIMEOUT,
         })
@@ -71,12 +87,12 @@ impl PeerPorts {
     /// Returns a copy with another timeout, for requests that may outlast the usual limit on a
     /// peer's silence.
     pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
-        let http = HttpClient::new(HttpOptions {
+        let options = HttpOptions {
             pause_max: timeout,
             ..self.options.clone()
-        });
+        };
         Self {
-            http,
+            http: client(options, &self.variables),
             timeout,
             ..self.clone()
         }

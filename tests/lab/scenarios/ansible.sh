@@ -173,7 +173,8 @@ scenario_ansible_creates() {
     prepare_ansible "$packages"/etcd_systemd-cluster-*.tar.gz
     unchanged_by 2 'No host has data'
     settings='{ETCD_MAX_TXN_OPS: many}' unchanged_by 2 'invalid value.*ETCD_MAX_TXN_OPS' --check -e etcd_create=true
-    unchanged_by 0 'create the cluster' --check -e etcd_create=true
+    settings='{ETCD_AUDIT_LOG: /var/log/etcd/audit.log, ETCD_AUDIT_LOG_EVENTS: admin}' \
+        unchanged_by 0 'create the cluster' --check -e etcd_create=true
     began=$SECONDS
     converge -e etcd_create=true
     quietly m3 'etcdutl backup verify'
@@ -344,9 +345,11 @@ scenario_ansible_own_play_with_dnf() {
     add_host 5
     rpm_package=$(echo "$work/$release$first"/etcd-*.rpm)
     guide "ansible play" >"$site"
+    echo "  environment: {https_proxy: 'http://127.0.0.1:9'}" >>"$site"
     echo "  tasks: [assert: {that: etcd_hosts == 'own' and etcd_host == 'own'}]" >>"$site"
-    play 0 -e etcd_create=true --limit prod
-    play 0 -e etcd_create=true
+    site='' play 0 -e etcd_create=true --limit prod
+    # 0.6.0 would ask the members through the play's proxy.
+    site='' play 0 -e etcd_create=true
     assert_eq "$(changed_hosts)" m5 "changed hosts"
     assert_eq "$(run m2 etcdctl member list | wc -l) $(run m5 etcdctl member list | wc -l)" "3 1" "the sizes of the clusters"
     assert_eq "$(permissions_of web) $(hosts=(5) && permissions_of web)" "/prod/ /staging/" "the permissions"
@@ -354,8 +357,11 @@ scenario_ansible_own_play_with_dnf() {
     version=$(run m1 bash -c "rpm -qp --queryformat '%{VERSION}' /packages/etcd-*.rpm")
     wipe 4
     for number in "${hosts[@]}"; do
-        quietly "m$number" 'mkdir -p /srv/etcd /etc/yum.repos.d; cp /packages/etcd-*.rpm /srv/etcd; createrepo_c /srv/etcd
-            printf "%s\n" "[etcd]" name=etcd baseurl=file:///srv/etcd gpgcheck=0 >/etc/yum.repos.d/etcd.repo'
+        # dnf has cached the repository before the release was published.
+        quietly "m$number" 'mkdir -p /srv/etcd /etc/yum.repos.d; createrepo_c /srv/etcd
+            systemd-run -q python3 -m http.server -b 127.0.0.1 -d /srv/etcd 8000; until : </dev/tcp/127.0.0.1/8000; do sleep 0.2; done
+            printf "%s\n" "[etcd]" name=etcd baseurl=http://127.0.0.1:8000 gpgcheck=0 >/etc/yum.repos.d/etcd.repo
+            dnf makecache; cp /packages/etcd-*.rpm /srv/etcd; createrepo_c /srv/etcd' 120
         follow "m$number" "dnf pin"
     done
     rpm_package=etcd=$version settings='{ETCD_MAX_TXN_OPS: 200}'

@@ -198,7 +198,7 @@ fn current(
             Ok(leaf.map(|leaf| (pair, leaf)))
         }
         Some(other) => Err(format!(
-            "{} has the credentials of {} --for {}: pass the same, or another directory with --out",
+            "{} has the credentials of {} --for {}: pass the same, move that directory away, or pass another one with --out",
             output.0.display(),
             other.name,
             other.kind

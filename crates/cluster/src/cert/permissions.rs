@@ -160,7 +160,9 @@ async fn other_permissions(
         let unknown = Vec::from_iter(unknown.map(keys)).join(", ");
         if !unknown.is_empty() {
             let remedy = if role == name {
-                format!("remove it with etcdctl role revoke-permission {name}")
+                format!(
+                    "remove a prefix with etcdctl role revoke-permission {name} --prefix -- PREFIX"
+                )
             } else {
                 format!("it comes from the role {}", quote(role.as_bytes()))
             };

@@ -2,10 +2,6 @@
 etcd_group: >-
   {{ group_names[0] if group_names | length == 1 and groups[group_names[0]] | sort == ansible_play_hosts_all | sort else 'etcd' }}
 etcd_name: "{{ inventory_hostname }}"
-etcd_sans: []
-etcd_settings: {}
-etcd_backup: {}
 etcd_create: false
-etcd_replace: {}
 etcd_timeout: 300
 etcd_cache: /var/cache/etcd-ansible

@@ -53,10 +53,16 @@
 - name: Check the applications
   when: inventory_hostname == _etcd_issuer.host
   block:
-    - name: Reach the hosts of the applications
-      ansible.builtin.ping:
-      delegate_to: "{{ item }}"
-      loop: "{{ _etcd_applications | map(attribute='hosts', default=[]) | flatten | difference(_etcd_group) }}"
+    - name: Find the owner on each host of an application
+      ansible.builtin.shell: |
+        owner={{ (_etcd_applications | selectattr('name', 'eq', item.0) | first).owner | default('root') | quote }}
+        case $owner in *[!0-9]*) id -- "$owner" || { echo "Nothing was changed. Create the owner $owner on this host first." >&2; exit 1; } ;; esac
+      delegate_to: "{{ item.1 }}"
+      loop: "{{ _etcd_copies | map(attribute='0.name') | zip(_etcd_copies | map('last')) | map('list') | rejectattr('1', 'in', _etcd_group) }}"
+      vars:
+        _etcd_copies: "{{ _etcd_applications | selectattr('hosts', 'defined') | selectattr('hosts') | subelements('hosts') }}"
+      check_mode: false
+      changed_when: false
 
     - name: Try the passwords of existing users
       ansible.builtin.shell:

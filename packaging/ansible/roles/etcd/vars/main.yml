@@ -1,7 +1,8 @@
 # The role's own variables and facts begin with an underscore, because they override those of the user's project.
-_etcd_settings: "{{ etcd_settings or {} }}"
-_etcd_backup: "{{ etcd_backup or {} }}"
-_etcd_replace: "{{ etcd_replace or {} }}"
+# Lists and dictionaries are not in defaults/, where they would override the defaults of a role that includes this one.
+_etcd_settings: "{{ etcd_settings | default({}, true) }}"
+_etcd_backup: "{{ etcd_backup | default({}, true) }}"
+_etcd_replace: "{{ etcd_replace | default({}, true) }}"
 _etcd_applications: "{{ etcd_applications | default([], true) }}"
 _etcd_settings_file: /etc/etcd/config/ansible.conf
 _etcd_working_settings_file: /var/lib/etcd-ansible/working.conf
@@ -31,7 +32,7 @@ _etcd_state: "{{ _etcd_host.status.state }}"
 _etcd_predecessors: >-
   {{ _etcd_members | rejectattr('id', 'eq', _etcd_host.status.member_id) | selectattr('name', 'eq', _etcd_host.replaces or etcd_name)
      | selectattr('address', 'match', '' if _etcd_host.replaces else _etcd_host.address | regex_escape ~ '$') }}
-_etcd_identity: "{{ ['--name=' ~ etcd_name, '--address=' ~ etcd_address] + (etcd_sans or []) | map('regex_replace', '^', '--san=') }}"
+_etcd_identity: "{{ ['--name=' ~ etcd_name, '--address=' ~ etcd_address] + etcd_sans | default([], true) | map('regex_replace', '^', '--san=') }}"
 _etcd_prefixes: "{{ _etcd_applications | selectattr('prefixes', 'defined') | selectattr('prefixes') | subelements('prefixes') }}"
 # The applications' permissions, as the arguments of etcd cert prune.
 _etcd_grants: >-
