@@ -327,12 +327,14 @@ write_two_clusters() {
     guide "ansible groups" | awk -v network="$network" '{
         for (k = 1; k <= 4; k++) sub("n" k ": {}", "m" k + 1 ": {ansible_host: " network ".1" k + 1 "}"); print }'
     cat <<END
+etcd: {children: {prod: {}, staging: {}}}
+applications: {hosts: {m1: {ansible_host: $network.11}}}
 all:
   vars:
     etcd_address: "{{ ansible_facts.host0.ipv4.address }}"
     etcd_packages: [$rpm_package]
     etcd_settings: $settings
-    etcd_applications: [{name: web, prefixes: ["/{{ etcd_group }}/"]}]
+    etcd_applications: [{name: web, prefixes: ["/{{ etcd_group }}/"], hosts: [${application_host:-}]}]
     etcd_hosts: own
     etcd_host: own
 END
@@ -347,8 +349,8 @@ scenario_ansible_own_play_with_dnf() {
     guide "ansible play" >"$site"
     echo "  environment: {https_proxy: 'http://127.0.0.1:9'}" >>"$site"
     echo "  tasks: [assert: {that: etcd_hosts == 'own' and etcd_host == 'own'}]" >>"$site"
-    site='' play 0 -e etcd_create=true --limit prod
-    # 0.6.0 would ask the members through the play's proxy.
+    # 0.6.0 would ask the members through the proxy of the user's play.
+    site='' play 0 -e etcd_create=true -e etcd_group=prod
     site='' play 0 -e etcd_create=true
     assert_eq "$(changed_hosts)" m5 "changed hosts"
     assert_eq "$(run m2 etcdctl member list | wc -l) $(run m5 etcdctl member list | wc -l)" "3 1" "the sizes of the clusters"
@@ -374,6 +376,10 @@ scenario_ansible_own_play_with_dnf() {
     assert_eq "$(with_setting ETCD_MAX_TXN_OPS=200)" 2345 "members with the setting"
     unchanged_by 0 RECAP
     assert_eq "$(changed_hosts)" "" "changes of a second run"
+
+    application_host=m1 unchanged_by 2 'another name in each cluster'
+    application_host=m1 play 0 --limit staging
+    application_host=m1 unchanged_by 2 'credentials of another cluster' --limit prod
 
     # This play has no any_errors_fatal, so only the role keeps a failure from spreading.
     quietly m2 'printf "%s\n" [Service] "ExecStartPre=test \${ETCD_MAX_TXN_OPS} != 13" >/etc/systemd/system/etcd.service.d/picky.conf'

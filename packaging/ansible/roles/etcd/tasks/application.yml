@@ -7,16 +7,6 @@
   delegate_to: "{{ item.0 }}"
   loop: "{{ _etcd_application.hosts | default([], true) | union([inventory_hostname]) | product(['/etc/etcd/clients', _etcd_directory]) }}"
 
-- name: Keep other clusters out of those directories
-  ansible.builtin.shell: |
-    set -C
-    file={{ _etcd_directory }}/.etcd-group group={{ etcd_group | quote }}
-    { echo "$group" >$file; } 2>/dev/null || [ "$(cat $file)" = "$group" ] || { echo "$file names another cluster than $group. Give the" \
-      "application another name in each cluster or, if the group was renamed, delete that file." >&2; exit 1; }
-  delegate_to: "{{ item }}"
-  loop: "{{ _etcd_application.hosts | default([], true) | union([inventory_hostname]) }}"
-  changed_when: false
-
 - name: Write the password
   ansible.builtin.copy: {content: "{{ _etcd_application.password }}\n", dest: "{{ _etcd_directory }}/password", mode: "0600"}
   when: _etcd_kind == 'json'

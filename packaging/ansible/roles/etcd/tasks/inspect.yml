@@ -28,7 +28,7 @@
     _etcd_host: >-
       {{ _etcd_inspection.stdout | from_json | combine({'host': inventory_hostname, 'group': _etcd_group, 'name': etcd_name,
          'address': etcd_address | lower, 'replaces': _etcd_replace[inventory_hostname] | default('') | string, 'variables': [],
-         'has_applications': etcd_applications is defined, 'grants': _etcd_grants}) }}
+         'has_applications': etcd_applications is defined, 'grants': _etcd_grants, 'copies': _etcd_copies}) }}
 
 - name: Require every host
   ansible.builtin.import_tasks: require.yml
@@ -53,20 +53,27 @@
 - name: Check the applications
   when: inventory_hostname == _etcd_issuer.host
   block:
-    - name: Find the owner on each host of an application
+    - name: Inspect the hosts of the applications
       ansible.builtin.shell: |
-        owner={{ (_etcd_applications | selectattr('name', 'eq', item.0) | first).owner | default('root') | quote }}
-        case $owner in *[!0-9]*) id -- "$owner" || { echo "Nothing was changed. Create the owner $owner on this host first." >&2; exit 1; } ;; esac
+        refuse() { echo "Nothing was changed. $*" >&2; exit 1; }
+        directory=/etc/etcd/clients/{{ item.0 }} owner={{ 'root' if _etcd_may_lack_owner or _etcd_owner == omit else _etcd_owner | quote }}
+        case $owner in *[!0-9]*) id -- "$owner" || refuse "Create the owner $owner on this host first." ;; esac
+        ! grep -qs ENDPOINTS $directory/etcd.env || tr -d '[]' <$directory/etcd.env | grep -qF {{ _etcd_patterns | join(' ') }} ||
+          refuse "$directory has the credentials of another cluster. Give the application another name or, if that cluster is gone, delete the directory."
       delegate_to: "{{ item.1 }}"
-      loop: "{{ _etcd_copies | map(attribute='0.name') | zip(_etcd_copies | map('last')) | map('list') | rejectattr('1', 'in', _etcd_group) }}"
+      loop: "{{ _etcd_copies }}"
       vars:
-        _etcd_copies: "{{ _etcd_applications | selectattr('hosts', 'defined') | selectattr('hosts') | subelements('hosts') }}"
+        _etcd_owner: "{{ (_etcd_applications | selectattr('name', 'eq', item.0) | first).owner | default('root') }}"
+        # A package or, in check mode, an earlier play has yet to create it.
+        _etcd_may_lack_owner: "{{ _etcd_is_dry_run or item.1 in _etcd_group }}"
+        _etcd_patterns: "{{ (_etcd_hosts + _etcd_members) | map(attribute='address') | map('regex_replace', '^(.+)$', '-e//\\1:') | map('quote') }}"
       check_mode: false
       changed_when: false
 
     - name: Try the passwords of existing users
       ansible.builtin.shell:
         cmd: |
+          unset https_proxy HTTPS_PROXY
           /usr/bin/etcdctl user get {{ item.name }} </dev/null || exit 0
           set -a && . /etc/etcd/pki/cluster/etcdctl.env
           ETCDCTL_USER={{ item.name }} ETCDCTL_PASSWORD=$(cat) /usr/bin/etcdctl user get {{ item.name }}

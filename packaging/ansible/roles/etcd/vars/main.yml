@@ -33,6 +33,9 @@ _etcd_predecessors: >-
   {{ _etcd_members | rejectattr('id', 'eq', _etcd_host.status.member_id) | selectattr('name', 'eq', _etcd_host.replaces or etcd_name)
      | selectattr('address', 'match', '' if _etcd_host.replaces else _etcd_host.address | regex_escape ~ '$') }}
 _etcd_identity: "{{ ['--name=' ~ etcd_name, '--address=' ~ etcd_address] + etcd_sans | default([], true) | map('regex_replace', '^', '--san=') }}"
+_etcd_targets: "{{ _etcd_applications | selectattr('hosts', 'defined') | selectattr('hosts') | subelements('hosts') }}"
+# The pairs of an application's name and a host that gets its credentials.
+_etcd_copies: "{{ _etcd_targets | map(attribute='0.name') | zip(_etcd_targets | map('last')) | map('list') }}"
 _etcd_prefixes: "{{ _etcd_applications | selectattr('prefixes', 'defined') | selectattr('prefixes') | subelements('prefixes') }}"
 # The applications' permissions, as the arguments of etcd cert prune.
 _etcd_grants: >-
