@@ -102,6 +102,7 @@ install -d -m 0750 %{buildroot}%{_sysconfdir}/etcd/pki %{buildroot}%{_localstate
 set -e
 if [ $1 -gt 1 ]; then set -- upgrade; else set -- install; fi
 programs='/usr/bin/etcd /usr/bin/etcdctl /usr/bin/etcdutl'
+packaged_files() { rpm --query --list etcd; }
 %shared preinst
 # The expansion of %%sysusers_create_package.
 systemd-sysusers --replace=%{_sysusersdir}/etcd.conf - <<'SYSUSERS' || :
@@ -117,6 +118,11 @@ if [ -x %{_libexecdir}/etcd/etcd ] && [ ! -e /var/lib/etcd-package ]; then
         [ -e $file ] || source=/dev/null
         install -D -m 0600 "${source:-$file}" /var/lib/etcd-package$file
         source=
+    done
+    # Those that were kept from an earlier package belong to none now, so rpm may overwrite them.
+    install -d -m 0700 /var/lib/etcd-package/settings
+    grep -s '^/etc/' /var/lib/etcd-package.kept/settings | grep -v '^/etc/systemd/' | while read -r file; do
+        [ -e "/var/lib/etcd-package$file" ] || [ ! -e "$file" ] || cp -a --parents "$file" /var/lib/etcd-package/settings
     done
 fi
 
@@ -151,11 +157,19 @@ fi
 
 %preun
 stop() { %{etcd_package} owned "$@" | xargs -r -d '\n' systemctl stop || :; }
+# The server of the package that replaces this one, unless that is a later release, in which both paths are one file.
+next=$([ $1 -eq 0 ] || { rpm --query --list etcd 2>/dev/null; echo %{_bindir}/etcd; } | grep -v '^/etc/' | grep '^/.*/etcd$' | while read -r file; do
+    [ ! -f "$file" ] || [ ! -x "$file" ] || [ "$file" -ef %{_libexecdir}/etcd/etcd ] ||
+        { [ "$file" != %{_bindir}/etcd ] && ! "$file" --version 2>/dev/null </dev/null | grep -q '^etcd Version'; } || echo "$file"
+done | head -n 1)
 # After an interrupted upgrade, it would keep a removal or a rollback from stopping the member.
-[ $1 -ge 1 ] && [ %{_bindir}/etcd -ef %{_libexecdir}/etcd/etcd ] || ! rm %{upgrade_drop_in} 2>/dev/null || systemctl daemon-reload || :
-# Upstream etcd or an earlier release has been unpacked. A later release replaces both files, and has its own %%posttrans.
-if [ $1 -ge 1 ] && [ ! %{_bindir}/etcd -ef %{_libexecdir}/etcd/etcd ]; then
-    version=$(%{_bindir}/etcd --version | sed -n 's/^etcd Version: //p; s/^Release: .*(Rust)$/+rs/p' | tr -d '\n')
+[ $1 -ge 1 ] && [ -z "$next" ] || ! rm %{upgrade_drop_in} 2>/dev/null || systemctl daemon-reload || :
+# Upstream etcd or an earlier release has been unpacked. A later release has its own %%posttrans.
+if [ -n "$next" ]; then
+    (cd /var/lib/etcd-package/settings 2>/dev/null && find . ! -type d -exec cp -a --remove-destination {} /{} ';') || :
+    mkdir -p /var/lib/etcd-package.kept
+    echo "$next" >/var/lib/etcd-package.kept/server
+    version=$("$next" --version | sed -n 's/^etcd Version: //p; s/^Release: .*(Rust)$/+rs/p' | tr -d '\n')
     state=$(systemctl is-active etcd.service 2>/dev/null || :)
     %{etcd_package} rollback --unpacked "$version" || {
         echo "etcd: the data is unchanged, but the member may not survive a restart. First install %{name}-%{version} again with" \
@@ -167,7 +181,7 @@ if [ $1 -ge 1 ] && [ ! %{_bindir}/etcd -ef %{_libexecdir}/etcd/etcd ]; then
         case $state in active | activating | reloading) touch /run/etcd.rolled-back ;; esac
         ;;
     esac
-    rm -rf /var/lib/etcd-package
+    rm -rf /var/lib/etcd-package /var/lib/etcd-package.kept/server
 fi
 # rpm deletes these if they are links or empty, but the next package or another etcd needs them.
 for path in %{directories}; do

@@ -40,6 +40,7 @@ const FORMER_SANDBOX: &str = "[Service]\nProtectSystem=strict\nProtectHome=yes\n
     RuntimeDirectoryPreserve=no\nStateDirectory=etcd\nLogsDirectory=etcd\n";
 const RELAXED_SANDBOX: &str = "ProtectSystem=no\nProtectHome=no\nPrivateTmp=no\nRemoveIPC=no\nRuntimeDirectoryPreserve=yes\n\
     StateDirectory=\n";
+const PROGRAM: &str = "/usr/bin/etcd";
 const NO_FILES: &str = "EnvironmentFile=\n";
 const MANAGED_DIRECTORIES: &str =
     "StateDirectory=etcd\nStateDirectoryMode=0700\nLogsDirectory=etcd\nLogsDirectoryMode=0750\n";
@@ -60,6 +61,8 @@ pub struct Service {
     /// The path of etcd. `None`: a wrapper or systemd may pass other directories than those in
     /// `config`.
     pub program: Option<PathBuf>,
+    /// Whether that is the packaged program, or a link to it.
+    is_packaged: bool,
     flags: Vec<String>,
     variables: Vec<(String, String)>,
     environment_files: Vec<PathBuf>,
@@ -135,11 +138,17 @@ impl Installation {
             .unresolved(&variables, |it| it.ends_with("_DIR"))
             .is_none();
         let directory = unit.working_directory.as_deref().unwrap_or(Path::new("/"));
+        let program = program.filter(|_| is_resolved);
+        let is_packaged = program.as_deref().is_some_and(|path| {
+            let target = self.below(path).read_link();
+            target.as_deref().unwrap_or(path) == Path::new(PROGRAM)
+        });
         Ok(Service {
+            is_packaged,
             variables: variables.clone(),
             flags: flags.clone().unwrap_or_default(),
             config: self.config(flags.unwrap_or_default(), variables, directory)?,
-            program: program.filter(|_| is_resolved),
+            program,
             environment_files: unit.environment_files(&sources),
             unit,
         })
@@ -238,7 +247,12 @@ impl Service {
         let options = rows
             .filter(|(option, _)| !option.beyond)
             .map(|(option, row)| {
-                let mut value = option.shown(&row.value);
+                // A variable names the YAML file without setting the option.
+                let yaml_file = self.config.settings.yaml_file();
+                let mut value = match yaml_file.filter(|_| option.name == "config-file") {
+                    Some(file) => file.display().to_string(),
+                    None => option.shown(&row.value),
+                };
                 if !value.is_empty()
                     && (option.name.ends_with("-dir") || option.name.ends_with("-file"))
                 {
@@ -289,8 +303,22 @@ impl Service {
             .collect()
     }
 
-    /// The parts from which a drop-in is chosen, in the order in which they must apply.
-    fn directives(&self) -> Vec<String> {
+    /// How it reads files of settings that the packaged unit does not know.
+    fn unusual_files(&self) -> Vec<String> {
+        let others = self.environment_files.iter().map(|it| it.to_string_lossy());
+        let others = Vec::from_iter(others.filter(|it| it != SETTINGS_FILE));
+        let is_unusual = others.iter().any(|it| !ENVIRONMENT_FILES.contains(&&**it));
+        let files = others.iter().map(|it| &**it).chain([SETTINGS_FILE]);
+        let lines = files.map(|it| format!("EnvironmentFile=-{}\n", it.replace('%', "%%")));
+        let yaml_file = self.config.settings.yaml_file();
+        let yaml_file = yaml_file.map(|it| assignment("ETCD_CONFIG_FILE", &it.to_string_lossy()));
+        let variables = is_unusual.then(|| NO_FILES.to_owned() + &String::from_iter(lines));
+        yaml_file.into_iter().chain(variables).collect()
+    }
+
+    /// The parts from which a drop-in is chosen, in the order in which they must apply. `program`
+    /// is that of the next unit.
+    fn directives(&self, program: &Path) -> Vec<String> {
         let variable = |name, option| assignment(name, self.config.settings.text(option));
         vec![
             // Debian's defaults would conflict with flags.
@@ -301,7 +329,10 @@ impl Service {
             variable("ETCD_DATA_DIR", "data-dir"),
             NO_FILES.to_owned(),
             self.file_directives(),
-            "ExecStart=\nExecStart=/usr/bin/etcd $DAEMON_ARGS $ETCD_OPTIONS\n".to_owned(),
+            format!(
+                "ExecStart=\nExecStart={} $DAEMON_ARGS $ETCD_OPTIONS\n",
+                program.display()
+            ),
             format!(
                 "WorkingDirectory=-{}\n",
                 self.working_directory()
@@ -335,7 +366,9 @@ fn quoted(word: &str) -> String {
 /// The contents of [`DROP_IN`] with which `etcd.service` is `old` in each of the installations;
 /// empty if none is needed. The error names what differs even with the best one.
 pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<String, String> {
-    let mut directives = old.directives();
+    let next = installations.first().map(|it| it.clone().with(DROP_IN, ""));
+    let program = next.and_then(|it| it.service("etcd").ok()?.program);
+    let mut directives = old.directives(program.as_deref().unwrap_or(Path::new(PROGRAM)));
     let is_upstream = installations.iter().any(Installation::is_upstream);
     if !is_upstream {
         // Only defaults, so that this server's settings keep working as the manual says.
@@ -348,6 +381,7 @@ pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<Strin
             directives.push(format!("{NO_FILES}{}", old.file_directives()));
         }
     }
+    directives.extend(old.unusual_files());
     // The postinst of 0.3.0 moves the data unless it finds that name outside of a `#` comment.
     let text = |lines: &str| match lines {
         "" => String::new(),
@@ -396,7 +430,7 @@ fn execution_settings(old: &Service, new: &[Service], is_upstream: bool) -> Stri
                 .any(|it| format!("{}/", it.1).contains(directory))
     };
     // A wrapper or another program may be upstream etcd, too.
-    let is_packaged = old.program.as_deref() == Some(Path::new("/usr/bin/etcd"));
+    let is_packaged = old.is_packaged;
     let has_watchdog = |it: &Service| it.unit.has_watchdog;
     let starves_watchdog = is_upstream && new.first().is_some_and(has_watchdog)
         || !is_packaged && !has_watchdog(old) && new.iter().any(has_watchdog);

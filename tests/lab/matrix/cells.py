@@ -51,6 +51,29 @@ HAND_REQUIRED = """
     trixie.deb.by-hand.etcd.etc.nobody.usr.variables.running.v3.rebooted
 """
 
+# Other vendors' packages; see vendor.sh.
+VENDOR_DIMENSIONS = {
+    "root": "trixie bookworm",
+    "format": "deb rpm",
+    "before": "vendor",
+    "program": "bin sbin",
+    "kind": "usual variables yaml",
+    "owner": "root etcd",
+    "mode": "open closed",
+    "unit": "lib etc",
+    "user": "etcd root",
+    "version": "debian v33",
+}
+VendorCell = namedtuple("VendorCell", "root format before program kind owner mode unit user version")
+# As with Percona, SUSE, the PostgreSQL project, Azure Linux and Ubuntu 22.04.
+VENDOR_REQUIRED = """
+    trixie.rpm.vendor.bin.yaml.root.open.lib.etcd.debian
+    trixie.rpm.vendor.sbin.usual.root.open.lib.etcd.debian
+    trixie.rpm.vendor.bin.variables.root.closed.lib.etcd.debian
+    trixie.rpm.vendor.bin.yaml.root.open.lib.root.debian
+    bookworm.deb.vendor.bin.usual.root.open.lib.etcd.v33
+"""
+
 # The most common hosts, and known faults that need more than two values.
 REQUIRED = """
     trixie.deb.distro.none.default.inside.rollback
@@ -128,13 +151,16 @@ def hand_refusals(cell):
     is_overwritten = (cell.name, cell.directory) == ("etcd", "lib")
     reasons = {
         "overwrite": is_overwritten and cell.program != "usr",
-        "settings": is_overwritten and cell.program == "usr" and (cell.user, cell.setting) != ("etcd", "config"),
+        "settings": is_overwritten and cell.program == "usr" and (cell.user != "etcd" or cell.setting == "flags"),
         "v2": cell.program == "usr" and cell.keys == "v2",
     }
     return [reason for reason, applies in reasons.items() if applies]
 
 
 def obstacles(cell):
+    if cell.before == "vendor":
+        is_unreadable = (cell.kind, cell.owner, cell.mode, cell.user) == ("yaml", "root", "closed", "etcd")
+        return ["the member cannot read its YAML file"] if is_unreadable else []
     if cell.before == "by-hand":
         is_converted = cell.program == "usr" and cell.operation == "rebooted" and not hand_refusals(cell)
         return ["there is no rollback to 3.4"] if is_converted and cell.root == "bookworm" else []
@@ -145,6 +171,8 @@ def install_refusals(cell):
     """The reasons for which the package under test may refuse to replace what is there."""
     if cell.before == "by-hand":
         return hand_refusals(cell)
+    if cell.before == "vendor":
+        return ["vendor-unit"] if (cell.user, cell.unit) == ("root", "lib") else []
     reasons = {
         "sandbox": is_lost_at_stop(cell),
         "v2": cell.before == "v2",
@@ -155,6 +183,8 @@ def install_refusals(cell):
 
 
 def rollback_refusals(cell):
+    if cell.before == "vendor":
+        return ["3.4"] if cell.root == "bookworm" or cell.version == "v33" else []
     reasons = {"3.4": cell.root == "bookworm", "leftover": cell.setting == "leftover" and cell.before == "former"}
     return [reason for reason, applies in reasons.items() if applies and cell.operation.endswith("rollback")]
 
@@ -178,7 +208,8 @@ def combinations(kind=Cell, dimensions=DIMENSIONS):
 
 def parse(name):
     values = name.split(".")
-    kind, dimensions = (HandCell, HAND_DIMENSIONS) if "by-hand" in values else (Cell, DIMENSIONS)
+    families = {"by-hand": (HandCell, HAND_DIMENSIONS), "vendor": (VendorCell, VENDOR_DIMENSIONS)}
+    kind, dimensions = next((family for key, family in families.items() if key in values), (Cell, DIMENSIONS))
     if len(values) != len(dimensions) or any(value not in known.split() for value, known in zip(values, dimensions.values())):
         sys.exit(f"no cell {name}; a name has one of each:" + "".join(f"\n  {key}: {text}" for key, text in dimensions.items()))
     cell = kind(*values)
@@ -223,6 +254,15 @@ def generate_by_hand():
     return cells + cover(*([cell for cell in some if "overwrite" not in hand_refusals(cell)] for some in (cells, feasible)))
 
 
+def generate_vendors():
+    feasible = [cell for cell in combinations(VendorCell, VENDOR_DIMENSIONS) if not obstacles(cell)]
+    feasible.sort(key=lambda cell: zlib.crc32(".".join(cell).encode()))
+    cells = [parse(name) for name in VENDOR_REQUIRED.split()]
+    # A cell whose rollback is refused only counts for the pairs that no other cell can have.
+    cells += cover(*([cell for cell in some if not rollback_refusals(cell)] for some in (cells, feasible)))
+    return cells + cover(cells, feasible)
+
+
 def print_infeasible():
     feasible = pairs_of(cell for cell in combinations() if not obstacles(cell))
     found: dict[tuple, list[set[str]]] = {}
@@ -237,7 +277,7 @@ def main(arguments):
     if arguments == ["--infeasible"]:
         print_infeasible()
         return
-    for cell in [parse(name) for name in arguments] or generate() + generate_by_hand():
+    for cell in [parse(name) for name in arguments] or generate() + generate_by_hand() + generate_vendors():
         print(".".join(cell), ",".join(install_refusals(cell)) or "none", ",".join(rollback_refusals(cell)) or "none")
 
 

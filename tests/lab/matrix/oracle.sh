@@ -58,6 +58,7 @@ assert_same_data_or_down() {
 assert_serves() {
     local server=/usr/bin/etcd is_ours=1 process state
     [[ $1 != upstream ]] || is_ours=0
+    [[ $before:$1 != vendor:upstream ]] || server=$vendor_server
     # After a refusal, the previous program stays in effect.
     [[ $stage != *refused*"back to upstream" ]] || ! run m1 test -e /var/lib/etcd-package$server || server=/var/lib/etcd-package$server
     [[ $before != tarball-local ]] || server=/usr/local/bin/etcd is_ours=0

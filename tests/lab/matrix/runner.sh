@@ -34,6 +34,7 @@ run_cell() {
     ln -s "$MATRIX_WORK/$release" "$work/$release"
     local steps=(read_cell boot_cell arrange_cell operate)
     [[ $1 != *.by-hand.* ]] || steps=(read_hand_cell boot_cell arrange_by_hand operate_by_hand)
+    [[ $1 != *.vendor.* ]] || steps=(read_vendor_cell boot_cell arrange_vendor operate_on_vendor)
     run_test "$1" $cell_seconds "${steps[@]}" >"$work/report" 2>&1
     cat "$work/report"
 }
@@ -49,6 +50,7 @@ prepare_matrix_root() {
     unpack_root
     upstream_files "$root/matrix/upstream"
     cp "$repo/tests/lab/matrix/interrupt" "$root/matrix/"
+    if grep -q '\.v33 ' "$work/cells"; then cp "$(etcd_3_3)" "$root/matrix/"; fi
     # Bookworm's rpm would keep its database in $HOME, which a reboot empties.
     mkdir -p "$root/etc/rpm"
     echo '%_dbpath /var/lib/rpm' >"$root/etc/rpm/macros"

@@ -19,8 +19,8 @@ scenario_rpm_pin() {
 
     # The pin also hides the installed package and files, unless it is disabled.
     assert_prints m1 'exclude filtering' dnf remove -y etcd
-    quietly m1 'dnf remove -y --disableexcludes=main etcd'
+    quietly m1 'dnf remove -y --setopt=disable_excludes=main etcd'
     assert_prints m1 'No match' sh -c 'dnf install -y /packages/etcd-*.rpm'
-    quietly m1 'dnf install -y --disableexcludes=main /packages/etcd-*.rpm'
+    quietly m1 'dnf install -y --setopt=disable_excludes=main /packages/etcd-*.rpm'
     assert_eq "$(run m1 rpm -q etcd)" "$ours" "the package from the file"
 }

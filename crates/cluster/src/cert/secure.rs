@@ -93,6 +93,7 @@ pub(crate) async fn plan(host: &Host, options: Secure) -> Outcome<Preparation> {
         (None, token) => {
             let details = check_plaintext(host, &config, &own, &others, options.close_plaintext)?;
             host.require_unrestricted()?;
+            host.require_accessible_pki()?;
             let key = host.host_key()?;
             let pki = match token {
                 Some(_) if supplied.is_some() => return Err(CAS_WITH_TOKEN.into()),

@@ -1,6 +1,7 @@
 //! The host that a command runs on: its paths, the lock that serializes commands, and the journal
 //! of unfinished ones.
 
+mod access;
 pub(crate) mod network;
 pub(crate) mod restore_journal;
 pub(crate) mod service;

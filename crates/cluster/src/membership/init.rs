@@ -85,6 +85,7 @@ pub(crate) async fn plan(host: &Host, options: Init) -> Outcome<InitPlan> {
     check_start_state(&config, state.as_ref(), stored.as_ref(), is_configured)?;
     if state.is_none() {
         host.require_unrestricted()?;
+        host.require_accessible_pki()?;
         network::require_own(&details.peer_address).await?;
     }
     if network::is_loopback(Url::parse(&details.client_url)?.host()) {

@@ -99,6 +99,7 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
         }
         None => {
             host.require_unrestricted()?;
+            host.require_accessible_pki()?;
             require_unused(&service.config, stored.as_ref())?;
             let source = source_address(&token.addresses).await;
             let detect = || {

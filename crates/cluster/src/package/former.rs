@@ -2,6 +2,7 @@
 //! settings over.
 
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use etcd_base::disk::parent_of;
@@ -65,6 +66,13 @@ pub(super) fn is_kept(host: &Host, path: &str) -> bool {
     host.path(&format!("{KEPT}{path}"))
         .symlink_metadata()
         .is_ok()
+}
+
+/// The paths at which this package, or the one that it replaces or that replaces it, has its server.
+pub(super) fn packaged_programs(host: &Host) -> Vec<PathBuf> {
+    let other = std::fs::read_to_string(host.path(KEPT).join("server")).unwrap_or_default();
+    let paths = other.lines().chain([PROGRAM]);
+    paths.map(|path| host.path(path)).collect()
 }
 
 pub(super) fn replaces_program(host: &Host) -> bool {

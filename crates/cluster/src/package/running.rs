@@ -37,10 +37,8 @@ impl MainProcess {
     /// Whether the process was started from the packaged program's path or from its saved copy.
     pub(super) fn is_packaged(&self, host: &Host) -> Outcome<bool> {
         let path = self.0.exe()?.display().to_string();
-        Ok(
-            Path::new(path.trim_end_matches(" (deleted)")) == host.path(PROGRAM)
-                || path.starts_with(STATE),
-        )
+        let original = PathBuf::from(path.trim_end_matches(" (deleted)"));
+        Ok(former::packaged_programs(host).contains(&original) || path.starts_with(STATE))
     }
 
     pub(super) fn is_current(&self, host: &Host) -> bool {
@@ -144,11 +142,12 @@ pub(super) fn runs_other_program(host: &Host, service: &Service) -> bool {
             .map(|it| host.path(&Path::new(it).join(program).to_string_lossy()));
         paths.into_iter().find(|it| it.exists())
     };
-    service
-        .program
-        .as_ref()
-        .and_then(path)
-        .is_some_and(|it| !is_same_file(&it, &host.path(PROGRAM)))
+    let is_packaged = |program: &Path| {
+        let mut packaged = former::packaged_programs(host).into_iter();
+        packaged.any(|it| is_same_file(program, &it))
+    };
+    let program = service.program.as_ref().and_then(path);
+    program.is_some_and(|it| !is_packaged(&it))
 }
 
 /// Fails if the unit under which a member was started deletes its data at a stop. A reload does not

@@ -65,6 +65,36 @@ fn an_installation_over_debians_keeps_the_settings_or_names_the_difference() {
 }
 
 #[test]
+fn a_vendors_own_files_of_settings_are_read_after_an_installation_and_an_upgrade() {
+    let variables =
+        format!("EnvironmentFile=|EnvironmentFile=-/v.env|EnvironmentFile=-{SETTINGS_FILE}");
+    for (lines, expected) in [
+        (
+            "ExecStart=/usr/bin/etcd --config-file /c.yml",
+            "Environment=ETCD_CONFIG_FILE=/c.yml",
+        ),
+        (
+            "ExecStart=/usr/bin/etcd\nEnvironmentFile=/v.env",
+            &variables,
+        ),
+    ] {
+        let mut old = host(
+            "/v.env",
+            "ETCD_NAME=v\nETCD_DATA_DIR=/srv\nETCD_MAX_TXN_OPS=7",
+        )
+        .with(VENDOR_UNIT, format!("[Service]\nUser=etcd\n{lines}"));
+        for _ in 0..2 {
+            let new = old.clone().with_own_unit();
+            assert_eq!(outcome(&old, std::slice::from_ref(&new)), expected);
+            old = new.with(
+                DROP_IN,
+                format!("[Service]\n{}", expected.replace('|', "\n")),
+            );
+        }
+    }
+}
+
+#[test]
 fn a_rollback_to_debians_adds_only_what_its_unit_lacks() {
     for (path, contents, expected) in [
         (
