@@ -29,6 +29,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     prost.bytes(["."]);
     // An enum is as large as its largest variant, and no other is much larger than a put.
     prost.boxed(".etcdserverpb.InternalRaftRequest.command.range");
+    for message in ["HostsRequest", "HostsResponse", "HostState"] {
+        prost.type_attribute(format!(".inspectpb.{message}"), "#[non_exhaustive]");
+    }
     tonic_prost_build::configure()
         // Served in encoded form; see `src/pb/encoded.rs`.
         .extern_path(".mvccpb.KeyValue", "crate::pb::KeyValue")
@@ -47,7 +50,14 @@ fn add_default_methods(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let path = out.join("inspectpb.rs");
     let mut source = std::fs::read_to_string(&path)?;
     let body = r#"{ let _ = request; Err(tonic::Status::unimplemented("")) }"#;
-    for method in ["backups", "clients", "quotas", "revision_at", "scrub"] {
+    for method in [
+        "backups",
+        "clients",
+        "hosts",
+        "quotas",
+        "revision_at",
+        "scrub",
+    ] {
         // The server's trait follows the client.
         let start = source.rfind(&format!("async fn {method}(")).ok_or(method)?;
         let end = start + source[start..].find(';').ok_or(method)?;

@@ -317,10 +317,11 @@ async fn join(
         Ok(running) => running,
         Err(error) => {
             let text = format!("cannot fetch cluster info from peer urls: {error}");
-            return Err(failure(
-                text,
-                unreachable_cluster_fix(config, members, http).await,
-            ));
+            return Err(StartRejection {
+                // Such as the founder of a cluster that has since grown, without its data.
+                changes_members: others.is_empty(),
+                ..failure(text, unreachable_cluster_fix(config, members, http).await)
+            });
         }
     };
     let invalid = |reason: &str| {

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Gid, Group, Uid, User, geteuid, getgrouplist, setgid, setgroups, setuid};
 
+use super::credentials::Credentials;
 use super::diagnosis::{self, LeaderHistory, MemberState, addresses};
 use super::peer_check::{PeerCheck, peer_urls};
 use super::running_unit::{RunningUnit, load_problem};
@@ -25,14 +26,15 @@ use super::{
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
 use etcd_base::types::{ClusterId, MemberId};
-use etcd_config::diagnostics::{ProblemKind, pitfalls};
+use etcd_config::diagnostics::{ProblemKind, pitfalls, quota};
 use etcd_config::{self as config, Check, Config, Done, Problem, Unit};
 use etcd_core::membership::Membership;
 use etcd_datadir::migration::{has_every_entry, may_have_keys, summarize};
 use etcd_member::node::has_begun;
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
-use etcd_storage::{store, wal};
+use etcd_storage::store::{self, Bucket};
+use etcd_storage::wal;
 
 /// Checks a configuration on this host and reports what it has found.
 pub(super) fn run(mut check: Check) -> Done {
@@ -126,15 +128,18 @@ pub(super) fn open_log(
     })
 }
 
-fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
+fn find_problems(check: &Check, mut config: Config) -> Vec<Problem> {
     let warnings = Warnings::collect();
     // Before the user changes: only root can see the descriptors of a sandboxed process.
     let running = check.unit.as_ref().map(RunningUnit::of).unwrap_or_default();
     let abandoned = abandoned_data(check, &config, &running);
+    let mut credentials = Credentials::default();
     if let Some(unit) = &check.unit {
-        if let Err(problem) = become_user(unit) {
-            return abandoned.into_iter().chain([problem]).collect();
-        }
+        let substituted = Credentials::substitute(unit, &mut config);
+        credentials = match substituted.and_then(|it| become_user(unit).map(|()| it)) {
+            Ok(credentials) => credentials,
+            Err(problem) => return abandoned.into_iter().chain([problem]).collect(),
+        };
         if let Some(directory) = &unit.working_directory {
             // Relative paths are rare, and the directory may not exist yet.
             let _ = std::env::set_current_dir(directory);
@@ -169,6 +174,7 @@ fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
         .chain(warnings.map(Warnings::finish).unwrap_or_default())
         .chain(abandoned)
         .chain(SecondDirectory::find(&host).map(|it| it.problem))
+        .map(|problem| credentials.name_sources(problem))
         .collect()
 }
 
@@ -199,6 +205,10 @@ fn after_start(check: &Check, config: &Config) -> (Vec<Problem>, Option<MemberSt
         );
     }
     found.extend(pitfalls::find(config, stored, &check.unread_files));
+    if let Ok((loaded, bytes)) = store::peek_with_size(&RealDisk, &config.member.member_dir()) {
+        let has_alarm = loaded.buckets.iter().any(|it| it.bucket == Bucket::Alarm);
+        found.extend(quota::problem(config, bytes, has_alarm));
+    }
     let state = summary.and_then(|stored| {
         let cluster_id = wal::metadata(&RealDisk, &config.member.wal_dir())
             .ok()?
@@ -272,6 +282,7 @@ async fn startup_errors(
     let mut options = None;
     step(settings::node(&config).map(|node| options = Some(node.http)));
     step(check_audit(check, &config));
+    step(super::old_settings::reject_migration(&config));
     step(
         TokenKind::from_option(&config.auth_token)
             .map(drop)

@@ -19,10 +19,10 @@ use etcd_platform::tls::TlsError;
 const NOT_STARTED: &str = "the server cannot start";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
 /// The remedies on enrolled hosts.
-const REPLACE: &str = "if this member's data is lost or has diverged, run etcd cluster repair --replace; to finish a join, repeat \
-                       etcd cluster join; if the members with data are too few for a quorum, run etcd cluster recover on one \
-                       of them; if the cluster was recovered without this member, run etcd cluster leave --force; to roll \
-                       back the whole cluster, run etcd cluster restore";
+const REPLACE: &str = "if this member's data is lost or has diverged, run `etcd cluster repair --replace`; to finish a join, repeat \
+                       `etcd cluster join`; if the members with data are too few for a quorum, run `etcd cluster recover` on one \
+                       of them; if the cluster was recovered without this member, run `etcd cluster leave --force`; to roll \
+                       back the whole cluster, run `etcd cluster restore`";
 const REJOIN: &str = "to rejoin, run etcd cluster leave --force, then etcd cluster join TOKEN";
 
 /// Why a member stopped or did not start.

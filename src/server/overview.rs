@@ -22,6 +22,10 @@ const FRESH: Duration = Duration::from_millis(1500);
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The resolution of the times at which members and the leader were last seen.
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
+const PRIVATE_METRICS: [&str; 2] = [
+    "etcd_prefix_quota_usage_ratio",
+    "etcd_server_second_data_directory",
+];
 
 /// Diagnoses the cluster on request.
 pub(super) fn judge(node: NodeHandle) -> Diagnose {
@@ -109,7 +113,7 @@ impl Overview {
             leaderless_since,
             may_fail: may_fail(&reports, leader),
             members,
-            findings: doctor::judge(&without_errors(&reports), alarms.clone(), None),
+            findings: doctor::judge(&concealed(&reports), alarms.clone(), None),
             backups: best_backups(&reports),
         };
         let full = OverviewResponse {
@@ -213,9 +217,13 @@ fn best_backups(reports: &Reports) -> Vec<Backup> {
     .collect()
 }
 
-fn without_errors(reports: &Reports) -> Reports {
+/// For visitors who may not read all keys: without errors, prefixes and paths.
+fn concealed(reports: &Reports) -> Reports {
     let mut reports = reports.clone();
     for report in reports.iter_mut().flat_map(|(_, report)| report) {
+        let is_private = |line: &str| PRIVATE_METRICS.iter().any(|name| line.starts_with(name));
+        let lines = report.metrics.split_inclusive('\n');
+        report.metrics = lines.filter(|line| !is_private(line)).collect();
         report.backups.iter_mut().for_each(Backup::conceal_error);
     }
     reports

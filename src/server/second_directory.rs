@@ -1,5 +1,5 @@
 //! Detects a `member` directory both in a directory and in the subdirectory where a distribution's
-//! etcd keeps it.
+//! etcd keeps it, or in the packaged directory that a changed setting has left behind.
 //!
 //! The packages up to 0.3.0 moved data between the two, after which a service could bootstrap an
 //! empty cluster at the old path.
@@ -30,11 +30,7 @@ impl SecondDirectory {
     pub(super) fn find(config: &Config) -> Option<Self> {
         let [own, wal_dir] = config.member.canonical_dirs();
         let data_dir = own.parent()?;
-        // A file of settings makes it the directory of an instance of etcd@.service.
-        let nested = NESTED
-            .iter()
-            .filter(|it| !host_root().join(format!("etc/etcd/{it}.conf")).exists());
-        let (other, (contents, _)) = nested
+        let (other, (contents, _)) = nested_names()
             .map(|name| {
                 if data_dir.ends_with(name) {
                     data_dir.with_file_name("member")
@@ -44,6 +40,7 @@ impl SecondDirectory {
             })
             // The setting may name the member directory instead of its parent.
             .chain(data_dir.ends_with("member").then(|| data_dir.to_owned()))
+            .chain(packaged_directories(config))
             .filter_map(|it| it.canonicalize().ok().filter(|it| *it != own))
             .find_map(|it| {
                 Some((
@@ -71,6 +68,32 @@ impl SecondDirectory {
             ),
         })
     }
+}
+
+fn nested_names() -> impl Iterator<Item = &'static str> {
+    // A file of settings makes it the directory of an instance of etcd@.service.
+    let is_instance = |name: &&str| host_root().join(format!("etc/etcd/{name}.conf")).exists();
+    NESTED.into_iter().filter(move |name| !is_instance(name))
+}
+
+/// The member directories that `etcd.service` has without a setting, unless the configured one
+/// continues their data, as after a move.
+fn packaged_directories(config: &Config) -> impl Iterator<Item = PathBuf> {
+    let progress = |member_dir: &Path, wal_dir: &Path| {
+        let stored = summarize(&RealDisk, member_dir, wal_dir, config.learners_max()).ok()??;
+        let cluster_id = wal::metadata(&RealDisk, wal_dir).ok()?.cluster_id;
+        Some((cluster_id, stored.last_entry.0))
+    };
+    let names = [""].into_iter().chain(nested_names());
+    let directories = names.map(|it| host_root().join("var/lib/etcd").join(it).join("member"));
+    let is_packaged_unit = config.settings.unit() == Some("etcd");
+    directories.filter(move |member_dir| {
+        let other = is_packaged_unit.then(|| progress(member_dir, &member_dir.join("wal")));
+        other.flatten().is_some_and(|(cluster_id, index)| {
+            let own = progress(&config.member.member_dir(), &config.member.wal_dir());
+            own.is_none_or(|own| own.0 != cluster_id || own.1 < index)
+        })
+    })
 }
 
 /// Refuses to bootstrap in a unit's default directory beside the data, as after `systemctl revert`

@@ -15,10 +15,11 @@ use super::{announce, bootstrap, downgrade, listeners, memory, old_peers, settin
 use etcd_api::rpc::{Audit, TokenKind};
 use etcd_base::disk::{self, RealDisk};
 use etcd_config::diagnostics::pitfalls;
-use etcd_config::{Config, InitialCluster};
+use etcd_config::{Config, InitialCluster, host_root};
 use etcd_member::node::{
     self, Bootstrap, ProofKey, RepairRequest, Repairer, Running, Settings, StartError,
 };
+use etcd_pki::{PkiStore, Registry};
 use etcd_platform::logging;
 use etcd_platform::net::{HttpClient, HttpOptions};
 use etcd_platform::systemd::Notifier;
@@ -78,6 +79,7 @@ pub(super) async fn run(
     let token_kind = TokenKind::from_option(&config.auth_token)?;
     *audit = settings::audit(config)?;
     let limits = listeners::connection_limits().map_err(Stop::Configuration)?;
+    super::old_settings::reject_migration(config)?;
     // Not a configuration error: a restart succeeds once those peers have stopped.
     let rejected = Box::pin(old_peers::reject_migration(config, &settings.http)).await;
     rejected.map_err(Stop::Failure)?;
@@ -128,6 +130,11 @@ fn repairer(config: &Config, settings: &Settings, notifier: &Arc<Notifier>) -> R
     let cluster = InitialCluster::parse(&config.cluster.initial_cluster);
     let members = cluster.iter().flat_map(InitialCluster::members);
     let urls = members.flat_map(|(_, urls)| urls).map(ToString::to_string);
+    // The list of the host that has founded a cluster names only that host.
+    let registry = PkiStore::below(&host_root()).registry().ok().flatten();
+    let registry = registry.filter(|_| config.is_enrolled());
+    let hosts = registry.iter().flat_map(Registry::current_hosts);
+    let urls = urls.chain(hosts.map(|(_, host)| format!("https://{}", host.peer_address)));
     let notifier = notifier.clone();
     Repairer::new(settings, urls.collect(), move |text| notifier.status(text))
 }

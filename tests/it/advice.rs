@@ -174,3 +174,25 @@ fn a_data_directory_that_is_one_level_too_deep_is_reported() {
         .notification("to serve the second", TIMEOUT)
         .unwrap();
 }
+
+#[test]
+fn a_quota_below_the_size_of_the_data_is_an_error_with_a_value_that_works() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, member) = (directory.path(), &Bootstrap::cluster(1)[0]);
+    let flags = member.flags(Path::new("data"));
+    let mut process = Process::spawn(etcd(directory).args(&flags));
+    process.wait_until_ready(TIMEOUT).unwrap();
+    let put = isolated_command(Path::new(env!("CARGO_BIN_EXE_etcdctl")), directory)
+        .arg(format!("--endpoints=127.0.0.1:{}", member.client_port))
+        .args(["put", "key", &"x".repeat(100_000)])
+        .output();
+    assert!(put.unwrap().status.success());
+    let with = |quota: &str| first_problem(directory, &[&flags[..], &[quota.to_owned()]].concat());
+    until("a checkpoint", || {
+        with("--quota-backend-bytes=90000")["level"] == "error"
+    });
+    let problem = with("--quota-backend-bytes=90000");
+    assert_eq!(with("--quota-backend-bytes=110000")["level"], "warning");
+    let advised = problem["fix"].as_str().unwrap().split('`').nth(1).unwrap();
+    assert!(!with(advised).to_string().contains("quota"), "{problem}");
+}

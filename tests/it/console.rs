@@ -508,6 +508,21 @@ fn a_lost_member_is_shown_as_down() {
     browser.finish();
 }
 
+#[test]
+fn the_cluster_page_has_the_release_and_all_findings_of_doctor() {
+    let member = Member::start(&[]);
+    member.ctl_ok(&["quota", "set", "/a/", "--keys=1"]);
+    put(&member, b"/a/1", b"1");
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    browser.open(&format!("http://{}/console/", member.endpoint));
+    browser.shows(&format!("release {}", etcd_config::RELEASE));
+    browser.shows("100 % of its quota for keys");
+    browser.shows("no backup is known");
+    browser.finish();
+}
+
 /// A script for the age, in seconds, that the first `<time>` within `selector` shows.
 fn age_in(selector: &str) -> String {
     format!(

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use etcd_harness::{Member, free_port};
+use etcd_platform::tls::self_signed;
 
 use crate::skip::skip;
 
@@ -230,6 +231,48 @@ fn the_check_has_the_credentials_of_the_unit() {
             run(&format!("{ambient}\n{line}"), &client, "denied");
         }
     }
+}
+
+#[test]
+fn keys_that_are_passed_as_credentials_are_checked_at_their_source() {
+    let directory = tempfile::tempdir().expect("directory");
+    let made = self_signed(directory.path(), &["localhost".to_owned()], 1, false).expect("keys");
+    let client = format!("127.0.0.1:{}", free_port());
+    let copies = "%d";
+    let flags = format!(
+        "--peer-cert-file={copies}/a.crt --peer-key-file={copies}/a.key --peer-trusted-ca-file={copies}/a.crt"
+    );
+    let run = |key: &std::path::Path, error: &str| {
+        let (cert, key) = (made.cert_file.display(), key.display());
+        let lines = format!("LoadCredential=a.crt:{cert}\nLoadCredential=a.key:{key}");
+        check_with(&lines, "", &client, &flags, error)
+    };
+    assert!(!run(&made.key_file, "").contains("not checked"));
+    run(&made.cert_file, &made.cert_file.to_string_lossy());
+    assert!(run("/missing".as_ref(), "").contains("not checked"));
+}
+
+#[test]
+fn a_stored_peer_url_that_nothing_serves_is_reported() {
+    let mut member = Member::start(&[]);
+    let unserved = format!("http://127.0.0.1:{}", free_port());
+    let listed = member.ctl("member list").text();
+    let id = listed.split(',').next().expect("ID");
+    member.ctl_ok(&["member", "update", id, &format!("--peer-urls={unserved}")]);
+    member.ctl_ok(&[
+        "member",
+        "add",
+        "b",
+        "--learner",
+        "--peer-urls=http://127.0.0.1:1",
+    ]);
+    member.kill();
+    let data = format!("--data-dir={}", member.data_dir().display());
+    let text = check("", &format!("127.0.0.1:{}", free_port()), &data, "");
+    assert!(
+        text.contains(&format!("nothing serves {unserved}")),
+        "{text}"
+    );
 }
 
 /// The lab's `hardening_check` has a real systemd.

@@ -176,6 +176,29 @@ fn a_store_that_rejects_quoted_tags_can_be_the_witness() {
 }
 
 #[test]
+fn a_witness_that_fails_a_later_test_stays_unavailable() {
+    let Some(mut pair) = Pair::with_witness() else {
+        return;
+    };
+    pair.store.set(json!({"ignored_header": "if-match"}));
+    assert!(pair.add(0).contains("are not atomic"));
+    pair.store.set(json!({"ignored_header": ""}));
+    let is_unfit = |member: &Member| {
+        member.log().contains("are not atomic") && states(member).contains("unavailable")
+    };
+    let at = wait_for("a verdict", || pair.members.iter().position(is_unfit));
+    let findings = pair.members[at].ctl("doctor").text();
+    assert!(findings.contains("[witness-unavailable]"), "{findings}");
+    let verdicts = |member: &Member| member.log().matches("are not atomic").count();
+    let before = verdicts(&pair.members[at]);
+    pair.members[at].kill();
+    pair.members[at].restart();
+    wait_for("the recorded verdict", || {
+        (verdicts(&pair.members[at]) > before).then_some(())
+    });
+}
+
+#[test]
 fn a_store_that_ignores_a_condition_is_rejected_and_an_outage_only_warns() {
     let Some(pair) = Pair::start(&[]) else { return };
     for (header, expected) in [

@@ -33,6 +33,22 @@ const EXCUSED: &[(&str, &str, &str)] = &[(
 
 const FILE_LINES_MAX: usize = 900;
 
+/// The console judges the members' reports, and would otherwise lack findings that `doctor` has.
+#[test]
+fn reports_have_every_metric_that_doctor_reads() {
+    let reported = fs::read_to_string("crates/member/src/node/reports.rs").unwrap();
+    for path in sources("crates/doctor/src") {
+        let source = fs::read_to_string(&path).unwrap();
+        let production = source.split("#[cfg(test)]").next().unwrap();
+        let words = production.split(|c: char| !c.is_ascii_lowercase() && !"_\"".contains(c));
+        for name in
+            words.filter(|it| it.starts_with("\"etcd_") && !path.ends_with("rules_tests.rs"))
+        {
+            assert!(reported.contains(name), "{}: {name}", path.display());
+        }
+    }
+}
+
 /// The source directories of the workspace, except for `raft-proto`, which mirrors another
 /// project's crate.
 fn roots() -> Vec<PathBuf> {

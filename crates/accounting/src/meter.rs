@@ -80,6 +80,15 @@ pub(super) struct Call {
 }
 
 impl Call {
+    /// Whether the console repeats it while a page is open. It would crowd out other requests.
+    fn is_polling(&self) -> bool {
+        self.method.contains("Inspection/")
+            && [
+                "Clients", "Hosts", "Overview", "Quotas", "Samples", "Session",
+            ]
+            .contains(&self.operation())
+    }
+
     fn flush(&self) {
         self.pending.move_to(&self.account().counters);
     }
@@ -121,7 +130,7 @@ impl Drop for Call {
     fn drop(&mut self) {
         self.flush();
         let used = *self.used_nanoseconds.get_mut();
-        if used < EXPENSIVE_NANOSECONDS_MIN || self.is_endless {
+        if used < EXPENSIVE_NANOSECONDS_MIN || self.is_endless || self.is_polling() {
             return;
         }
         let (key, range_end) = *self.keys.take().unwrap_or_default();

@@ -47,6 +47,20 @@ fn rows(clients: &Clients) -> Vec<String> {
 }
 
 #[test]
+fn the_polling_of_the_console_is_no_expensive_request() {
+    let clients = Clients::new(0);
+    for method in [
+        "/inspectpb.Inspection/Overview",
+        "/inspectpb.Inspection/Usage",
+    ] {
+        let meter = Meter::new(&clients, method, false, Connection::new(None), None);
+        meter.used(Duration::from_millis(50));
+    }
+    let requests = clients.report().requests;
+    assert_eq!((requests.len(), &*requests[0].operation), (1, "Usage"));
+}
+
+#[test]
 fn many_short_connections_add_up_and_leave_the_window() {
     let clients = Clients::new(0);
     call(&clients, "a", 1, 1, 60);

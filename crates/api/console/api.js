@@ -95,6 +95,10 @@ export async function overview() {
     };
 }
 
+/** → { name of a member: { release, expires } } */
+export const hosts = async () => Object.fromEntries(((await ask('inspection/hosts')).hosts || []).map(host => [
+    host.name, { release: host.release, expires: time(host.certificate_expiry) }]));
+
 /** → [[time, requests/s, changes/s, open watches, ms of the slowest fsyncs], …]: every 5 s of the last 10 minutes, newer than
  *  `after`. */
 export const samples = async after => ((await ask('inspection/samples', { after })).samples || []).map(sample => [

@@ -2,7 +2,7 @@
 import { html, useState } from './lib/htm-preact.js';
 import * as api from './api.js';
 import { Curves } from './curves.js';
-import { Ago, Bar, Failure, Fix, Icon, bytes, count, show, shown, span, toSpace } from './ui.js';
+import { Ago, Bar, Failure, Fix, Icon, bytes, count, show, shown, span, toSpace, useAnswer } from './ui.js';
 
 const LATE = 1000;      // Entries; as etcdctl doctor judges.
 
@@ -47,6 +47,7 @@ function outlook(members, mayFail) {
 
 export function Cluster({ overview }) {
     const [problem, set] = useState(null), save = () => api.snapshot().then(() => set(null), set);
+    const hosts = useAnswer(api.hosts, [], 10000).data || {};
     return show(overview, data => {
         const { level, text, more } = verdict(data), quota = Math.max(...data.members.map(member => member.quota));
         return html`
@@ -64,8 +65,8 @@ export function Cluster({ overview }) {
                 <h2>Members</h2>
                 <table class="cards">
                     <thead><tr><th>Name</th><th>Role</th><th>Replication</th><th>Database${quota > 0 && ` (quota ${bytes(quota)})`}</th>
-                        <th>p99 fsync</th><th>Version</th></tr></thead>
-                    <tbody>${data.members.map(member => html`<${Member} ...${member} />`)}</tbody>
+                        <th>p99 fsync</th><th>Version</th><th>Certificate expires</th></tr></thead>
+                    <tbody>${data.members.map(member => html`<${Member} ...${member} ...${hosts[member.name]} />`)}</tbody>
                 </table>
                 <p class="tools"><button onClick=${save}>Download a snapshot</button>
                     <span class="quiet">All data as of revision ${count(data.revision)}, for etcdutl snapshot restore</span></p>
@@ -94,14 +95,14 @@ const Finding = ({ findings, members, findings: [{ severity, fix, prefix }] }) =
     ${prefix && html`<p>The largest share is under <a class="name" href=${toSpace(prefix)}>${shown(prefix)}</a></p>`}
     <p class="sentence fix"><${Fix} text=${fix} /></p></div><span class="word">${severity}</span></li>`;
 
-function Member({ name, url, role, downSince, version, behind, caughtUpIn, size, quota, fsync, alarm, lag }) {
+function Member({ name, url, role, downSince, version, behind, caughtUpIn, size, quota, fsync, alarm, lag, release, expires }) {
     const lagging = lag && html`<small>lag: ${count(lag.revisions)} revisions, ${count(lag.seconds)} s</small>`;
     const head = html`<th scope="row">${name}<small>${url.replace(/^.*:\/\//, '')}</small></th>`, share = quota ? size / quota : 0;
     if (role === 'down') {
         const seen = downSince ? html`last seen <${Ago} time=${downSince} />` : 'not seen since the member serving this page started';
-        return html`<tr>${head}<td colspan="5"><${Icon} of="critical" />unreachable, ${seen}${lagging}</td></tr>`;
+        return html`<tr>${head}<td colspan="6"><${Icon} of="critical" />unreachable, ${seen}${lagging}</td></tr>`;
     }
-    if (!version) return html`<tr>${head}<td data-label="Role">${role}</td><td colspan="4" class="quiet">details are not available from this member’s etcd version</td></tr>`;
+    if (!version) return html`<tr>${head}<td data-label="Role">${role}</td><td colspan="5" class="quiet">details are not available from this member’s etcd version</td></tr>`;
     return html`<tr>${head}
         <td data-label="Role">${role}</td>
         <td data-label="Replication">${behind <= LATE ? 'up to date' : html`<${Icon} of="warning" />${count(behind)} entries behind
@@ -109,5 +110,6 @@ function Member({ name, url, role, downSince, version, behind, caughtUpIn, size,
         <td data-label="Database"><${Bar} parts=${[[alarm ? 'critical' : 'live', share]]} label="Quota usage" /> ${bytes(size)}${quota > 0 && `, ${Math.round(share * 100)} %`}
             ${alarm && html` <${Icon} of="critical" />${alarm === 'corrupt' ? 'corrupt' : 'full'}`}</td>
         <td data-label="p99 fsync">${fsync > 10 && html`<${Icon} of="warning" />`}${fsync.toFixed(fsync < 10 ? 1 : 0)} ms</td>
-        <td data-label="Version">${version}</td></tr>`;
+        <td data-label="Version">${version}${release && html`<small>release ${release}</small>`}</td>
+        <td data-label="Certificate expires">${expires ? new Date(expires).toISOString().slice(0, 10) : '–'}</td></tr>`;
 }

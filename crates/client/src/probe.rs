@@ -73,12 +73,7 @@ async fn certificates_of(endpoint: &Endpoint) -> Vec<CertificateDer<'static>> {
         };
         let tls = tls::Client::load(accepting_any).ok()?;
         let stream = connect(endpoint).await.ok()?;
-        let stream = tls
-            .connect(endpoint.server_name(), stream, "h2")
-            .await
-            .ok()?;
-        let chain = stream.get_ref().1.peer_certificates()?.iter();
-        Some(chain.map(|one| one.clone().into_owned()).collect())
+        Some(tls.presented_chain(endpoint.server_name(), stream).await)
     };
     timeout(STEP_TIMEOUT, handshake)
         .await

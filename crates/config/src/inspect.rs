@@ -81,11 +81,18 @@ pub(super) fn run(sources: &Sources<'_>) -> Inspected {
             };
             match MemberSources::read(sources, &input.member, load) {
                 Ok(given) => {
-                    return Inspected::Check(Box::new(Check {
+                    let mut check = Check {
                         replaced_unit: input.member.unit.filter(|_| packaged),
                         new_data_dir,
                         ..Check::of(given, input.write_out, hardened)
-                    }));
+                    };
+                    if let (Some(name), Some(unit)) = (&check.replaced_unit, &check.unit)
+                        && let Ok(replaced) = Unit::load(name, sources)
+                    {
+                        let lost = unit.lost_from(&replaced, sources);
+                        check.report.problems.extend(lost);
+                    }
+                    return Inspected::Check(Box::new(check));
                 }
                 Err(reason) => Done::failed(EXIT_FAILURE, reason),
             }

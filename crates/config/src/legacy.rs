@@ -3,7 +3,8 @@
 //!
 //! etcd 3.7 ignores them as keys and variables, whatever their values. So one that cannot be used
 //! causes a warning, and never prevents a start. Only flags, which etcd 3.7 rejects, must have a
-//! value of the right type.
+//! value of the right type. The exception is `ca-file` of etcd 3.3, without which a member would
+//! admit clients that have no certificate.
 
 use super::options::Opt;
 use super::settings::{Origin, Setting, Settings};
@@ -12,6 +13,7 @@ use super::table::{OPTIONS, position};
 use super::validate::{self, ConfigError, invalid};
 use super::value::Value;
 use etcd_platform::logging::Line;
+use etcd_platform::net::Url;
 
 /// Removed values of options that still exist: option, value, and the value in its place.
 pub(super) const VALUES: [(&str, &str, &str); 2] = [
@@ -25,6 +27,7 @@ const REMOVED: &str = "option was removed; it has no effect";
 /// is set itself wins.
 pub(super) fn translate(settings: &mut Settings, notes: &mut Vec<Line>) -> Result<(), ConfigError> {
     check_proxy(settings, notes)?;
+    check_ca_files(settings)?;
     let mut given: Vec<_> = (OPTIONS.iter().zip(settings.rows().to_vec()))
         .filter(|(option, row)| row.is_set && option.support.is_legacy())
         .collect();
@@ -54,6 +57,36 @@ pub(super) fn translate(settings: &mut Settings, notes: &mut Vec<Line>) -> Resul
                 *settings = translated;
                 notes.extend(line);
             }
+        }
+    }
+    Ok(())
+}
+
+/// etcd 3.3 requires certificates if `ca-file` is set, and later versions ignore it. Which of them
+/// the operator means is unknown, so the member does not start.
+fn check_ca_files(settings: &Settings) -> Result<(), ConfigError> {
+    let sides: [(_, _, &[_], _); 2] = [
+        (
+            "ca-file",
+            "trusted-ca-file",
+            &["listen-client-urls", "listen-client-http-urls"],
+            "to require client certificates, set trusted-ca-file (ETCD_TRUSTED_CA_FILE) to the same file; if your clients have none, remove it",
+        ),
+        (
+            "peer-ca-file",
+            "peer-trusted-ca-file",
+            &["listen-peer-urls"],
+            "to require peer certificates, set peer-trusted-ca-file (ETCD_PEER_TRUSTED_CA_FILE) to the same file; otherwise remove it",
+        ),
+    ];
+    for (old, new, listeners, fix) in sides {
+        let mut urls = listeners.iter().flat_map(|option| settings.urls(option));
+        if !settings.text(old).is_empty() && settings.text(new).is_empty() && urls.any(Url::is_tls)
+        {
+            let text = format!(
+                "--{old} made certificates mandatory up to etcd 3.3, but has no effect since then"
+            );
+            return Err(invalid(old, fix, text));
         }
     }
     Ok(())

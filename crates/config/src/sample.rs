@@ -119,7 +119,7 @@ fn keys(
     indent: &str,
     written: &mut Vec<String>,
 ) {
-    for option in options {
+    for option in options.filter(|option| option.group != Group::Hidden) {
         let path = option.file_path();
         let Some(rest) = path.and_then(|path| path.strip_prefix(section)) else {
             continue;

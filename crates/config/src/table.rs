@@ -313,6 +313,8 @@ pub const OPTIONS: &[Opt] = &[
     legacy("proxy-read-timeout", Uint, Removed("the v2 proxy was removed")),
     legacy("proxy-refresh-interval", Uint, Removed("the v2 proxy was removed")),
     legacy("proxy-write-timeout", Uint, Removed("the v2 proxy was removed")),
+    legacy("ca-file", Text, Removed("with TLS, the member only starts if trusted-ca-file is also set")).key("client-transport-security.ca-file"),
+    legacy("peer-ca-file", Text, Removed("with TLS, the member only starts if peer-trusted-ca-file is also set")).key("peer-transport-security.ca-file"),
 ];
 
 /// The index of an option in [`OPTIONS`].

@@ -5,10 +5,12 @@
 //! ADR 24.
 //!
 //! The order is systemd's: the unit file, then its drop-ins by file name. Environment files
-//! override `Environment=`, and `UnsetEnvironment=` applies last. Only `[Service]` is read.
+//! override `Environment=`, and `UnsetEnvironment=` applies last.
 //! [`Unit::unresolved`] reports what the files do not determine.
 
+mod credentials;
 mod hardening;
+mod lost;
 mod supervision;
 mod syntax;
 
@@ -109,6 +111,10 @@ pub struct Unit {
     passed: Vec<String>,
     /// The assignments of [`NAMESPACE_SETTINGS`], in order.
     namespace_settings: Vec<String>,
+    /// The assignments of the section `[Unit]`, one for each word.
+    dependencies: Vec<(String, String)>,
+    /// The names and sources of `LoadCredential=`.
+    credentials: Vec<(String, String)>,
 }
 
 /// Settings that need a namespace. Those for `/proc` are absent, because a check must see the
@@ -262,10 +268,21 @@ impl Unit {
                 section = name.trim_end_matches(']').to_owned();
                 continue;
             }
-            let Some((key, value)) = line.split_once('=').filter(|_| section == "Service") else {
+            let Some((key, value)) = line.split_once('=') else {
                 continue;
             };
             let (key, value) = (key.trim_end(), value.trim_start());
+            if section == "Unit" {
+                let words = value.split_whitespace();
+                self.dependencies
+                    .extend(words.map(|word| (key.to_owned(), names.expand(word))));
+            }
+            if section != "Service" {
+                continue;
+            }
+            if key == "LoadCredential" {
+                self.load_credential(&names.expand(value));
+            }
             self.unknown_specifiers.extend(names.unknown(value));
             if NAMESPACE_SETTINGS.contains(&key) {
                 self.namespace_settings

@@ -10,11 +10,9 @@ use etcd_config::{Config, InitialCluster, Problem};
 use etcd_platform::net::{Url, dial, url};
 
 const PEER_OPTIONS: [&str; 2] = ["initial-advertise-peer-urls", "listen-peer-urls"];
+const CLIENT_OPTIONS: [&str; 2] = ["advertise-client-urls", "listen-client-urls"];
 /// Each option that advertises URLs, with the option that has to serve them.
-const URL_OPTIONS: [[&str; 2]; 2] = [
-    PEER_OPTIONS,
-    ["advertise-client-urls", "listen-client-urls"],
-];
+const URL_OPTIONS: [[&str; 2]; 2] = [PEER_OPTIONS, CLIENT_OPTIONS];
 
 /// The addresses of this host's interfaces, except for link-local ones.
 pub(crate) fn local_addresses() -> Vec<IpAddr> {
@@ -107,28 +105,55 @@ pub(crate) async fn problems(
         return vec![problem];
     }
     let mut problems = Vec::new();
-    for options @ [advertise, _] in URL_OPTIONS {
-        for url in config
-            .settings
-            .urls(advertise)
-            .iter()
-            .filter(|_| config.settings.is_set(advertise))
-            .filter(|url| {
-                advertise != PEER_OPTIONS[0] || state.is_none_or(|state| is_dialed(state, url))
-            })
-        {
-            problems.extend(Box::pin(unserved(config, url, options, released)).await);
-        }
+    for url in dialed_urls(config, state) {
+        let unserved = Box::pin(unserved(config, &url, PEER_OPTIONS, released)).await;
+        // A name or another address may lead to a proxy, or to this host by NAT.
+        let is_error = is_local(&url) && state.is_some();
+        let unserved = unserved.map(|problem| Problem {
+            is_error,
+            ..problem
+        });
+        problems.extend(unserved.or_else(|| left_behind(config, &url)));
+    }
+    let options @ [advertise, _] = CLIENT_OPTIONS;
+    let urls = config.settings.urls(advertise).iter();
+    for url in urls.filter(|_| config.settings.is_set(advertise)) {
+        problems.extend(Box::pin(unserved(config, url, options, released)).await);
     }
     problems
 }
 
-/// Whether other members connect to this peer URL. If none does, its port is safer closed.
-fn is_dialed(state: &MemberState, url: &Url) -> bool {
-    let own = state.membership.member(state.member_id);
-    own.is_none_or(|own| {
-        own.peer_urls.contains(&url.to_string()) && state.membership.members().count() > 1
+/// The peer URLs to which other members connect. If none does, the port is safer closed.
+fn dialed_urls(config: &Config, state: Option<&MemberState>) -> Vec<Url> {
+    match state.and_then(|it| Some((it.membership.member(it.member_id)?, it))) {
+        Some((_, state)) if state.membership.members().count() == 1 => Vec::new(),
+        Some((own, _)) => own.peer_urls.iter().flat_map(|it| Url::parse(it)).collect(),
+        None if config.settings.is_set(PEER_OPTIONS[0]) => {
+            config.cluster.advertise_peer_urls.clone()
+        }
+        None => Vec::new(),
+    }
+}
+
+/// The finding that an enrolled host listens on a new address, which the cluster does not know.
+/// Behind NAT, `etcd cluster` would have made it listen on all addresses.
+fn left_behind(config: &Config, url: &Url) -> Option<Problem> {
+    let listener = config.listen.peer_urls.iter().find(|it| is_local(it))?;
+    let is_gone = ip(url).is_some_and(|address| !local_addresses().contains(&address));
+    (config.is_enrolled() && is_gone).then(|| {
+        let text =
+            format!("the other members connect to {url}, but this host no longer has that address");
+        Problem::of_kind(
+            ProblemKind::Setting,
+            text,
+            move_instruction(listener.host()),
+        )
     })
+}
+
+/// The advice for an enrolled host that has a new address.
+pub(crate) fn move_instruction(address: &str) -> String {
+    format!("run `etcd cluster repair --address {address}`")
 }
 
 async fn unserved(
@@ -183,8 +208,13 @@ async fn unserved(
     } else {
         return None;
     };
+    let origin = if settings.urls(advertise).contains(url) {
+        format!(" of --{advertise}")
+    } else {
+        ", to which the other members connect".to_owned()
+    };
     let text = format!(
-        "nothing serves {url} of --{advertise}, because --{listen} is {}",
+        "nothing serves {url}{origin}, because --{listen} is {}",
         url::join(listening)
     );
     Some(settings.advise(Problem::of_kind(

@@ -98,3 +98,19 @@ fn health_checks_of_the_peer_port_do_not_stop_init() {
     }
     assert!(init.wait().unwrap().success() && checks > 0);
 }
+
+#[test]
+fn the_first_host_is_repaired_after_losing_its_data() {
+    let [a, b, c] = ["a", "b", "c"].map(Host::new);
+    let token = token(&a.etcd(INIT)).to_owned();
+    for host in [&b, &c] {
+        host.etcd(&format!("cluster join {token}"));
+    }
+    assert_eq!(a.etcdctl("put key kept"), "OK\n");
+    a.power_off();
+    fs::remove_dir_all(a.path("var/lib/etcd/member")).unwrap();
+    a.systemctl("start etcd-pki.service");
+    a.etcd("cluster repair --replace");
+    etcd_harness::until("the promotion", || a.etcdctl("get key").contains("kept"));
+    assert!(!a.etcdctl("doctor").contains("disk damage"));
+}

@@ -240,6 +240,7 @@ rpcs! {
         Clients Root admitting(clients, slow::other);
         Quotas Named admitting(quotas, slow::other);
         Scrub Root admitting(scrub, slow::other);
+        Hosts User admitting(hosts, slow::other);
     }
     "archivepb.Archive" {
         Follow Root server_stream(follow, endless_guard);

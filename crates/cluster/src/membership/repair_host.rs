@@ -17,11 +17,14 @@ use crate::host::service::{self, AGENT, MEMBER};
 use crate::host::settings::{Changes, METRICS, peer_url, url_list};
 use crate::host::{Host, Outcome};
 use crate::plan::Steps;
+use etcd_base::disk::RealDisk;
 use etcd_config::Config;
+use etcd_config::diagnostics::quota;
 use etcd_pki::{
     ClusterMember, Error, HostDetails, HostIdentity, HostKey, PkiState, Token, synchronize,
 };
 use etcd_platform::net::Url;
+use etcd_storage::store;
 
 const ADVERTISED: &str = "ETCD_ADVERTISE_CLIENT_URLS";
 
@@ -98,6 +101,7 @@ pub(crate) async fn plan(host: &Host, options: &Repair) -> Outcome<Option<HostRe
     let mut settings = None;
     if is_misconfigured {
         if !host.is_configured(&config) {
+            require_room(&config)?;
             host.report.note("other settings that were overwritten, such as compaction, quota and metrics, are not restored: compare with another host");
         }
         let moved = moved(&config, &details)?;
@@ -212,6 +216,18 @@ impl HostRepair {
                 });
             }
         }
+    }
+}
+
+/// Fails if the quota has been lost with the other settings, and the data exceeds the default.
+fn require_room(config: &Config) -> Outcome {
+    let peeked = store::peek_with_size(&RealDisk, &config.member.member_dir());
+    let problem = peeked
+        .ok()
+        .and_then(|(_, bytes)| quota::problem(config, bytes, false));
+    match problem.filter(|it| it.is_error) {
+        Some(problem) => Err(format!("{problem}, and repeat this command").into()),
+        None => Ok(()),
     }
 }
 

@@ -7,6 +7,8 @@
 //! An outdated `--initial-cluster` is not a contradiction, however much the membership has changed.
 //! It is only reported if it can never have described this cluster.
 
+use std::net::IpAddr;
+
 use crate::advice::shell_word;
 use crate::initial_cluster::InitialCluster;
 use crate::model::Config;
@@ -14,7 +16,7 @@ use crate::problem::{Problem, ProblemKind};
 use etcd_base::settings::Identity;
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership, cluster_id, member_id};
-use etcd_platform::net::url;
+use etcd_platform::net::{Url, url};
 use etcd_platform::systemd::Urgency;
 
 /// The token of clusters that were given none.
@@ -40,6 +42,8 @@ pub struct Expected {
     /// See [`Config::etcdctl`].
     etcdctl: String,
     is_enrolled: bool,
+    /// The advice to listen at the listed peer URLs, if the member only listens on loopback.
+    listen_instruction: Option<String>,
 }
 
 fn contradiction(option: &'static str, urgency: Urgency, text: String, fix: String) -> Problem {
@@ -58,7 +62,26 @@ impl Expected {
             (false, _) => Some("discovery-srv"),
         };
         let listed = InitialCluster::parse(&cluster.initial_cluster).ok();
+        let listening = &config.listen.peer_urls;
+        let own_urls = listed
+            .as_ref()
+            .and_then(|it| it.urls_of(&config.member.name).ok());
+        let unserved = own_urls.filter(|urls| {
+            listening.iter().all(Url::is_loopback) && !urls.iter().any(Url::is_loopback)
+        });
+        let listen_instruction = unserved.map(|urls| {
+            // A member cannot listen on a name.
+            let bound = urls.iter().map(|url| match url.host_port() {
+                Some((host, port)) if host.parse::<IpAddr>().is_err() => {
+                    url.with_host("0.0.0.0", port)
+                }
+                _ => url.clone(),
+            });
+            let bound = url::join(&Vec::from_iter(bound));
+            config.settings.instruction("listen-peer-urls", &bound)
+        });
         Self {
+            listen_instruction,
             name: config.member.name.clone(),
             peer_urls: is_set("initial-advertise-peer-urls").then(|| {
                 let urls = cluster.advertise_peer_urls.iter();
@@ -156,6 +179,12 @@ impl Expected {
                 "First the member that was added at {urls} has to join: start it, and follow its status. If that URL is wrong, \
                  correct it with etcdctl member update {:x} --peer-urls=URL",
                 added.id
+            ));
+        }
+        if let Some(listen) = &self.listen_instruction {
+            return Some(format!(
+                "To keep this member's keys and add {name}, first {listen} and restart etcd, so that {name} can reach it; then this \
+                 member's status shows the next step"
             ));
         }
         let urls_of = |name| self.listed.as_ref()?.urls_of(name).ok().map(url::join);

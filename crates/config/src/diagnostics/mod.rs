@@ -6,13 +6,15 @@
 //! | `protection` | Each other: authentication or encryption that has no effect |
 //! | [`pitfalls`] | Certificate files and the other members |
 //! | [`contradictions`] | The member's data |
+//! | [`quota`] | The size of that data |
 //!
-//! `etcd config check` prints each as a [`Problem`]. A running member logs them, and exports the
-//! last two as metrics, from which `doctor` reads them.
+//! `etcd config check` prints each as a [`Problem`]. A running member logs them, and exports
+//! pitfalls and contradictions as metrics, from which `doctor` reads them.
 
 pub mod contradictions;
 pub mod pitfalls;
 pub(crate) mod protection;
+pub mod quota;
 pub(crate) mod unintended;
 
 pub use crate::problem::{Pitfall, Problem, ProblemKind};

@@ -185,3 +185,24 @@ fn protect_home_takes_every_boolean() {
         assert_eq!(unit.hides(Path::new("/home/a")), hides, "{value}");
     }
 }
+
+#[test]
+fn a_replacement_must_wait_for_the_same_disks() {
+    let old = "Environment=SSL_CERT_FILE=/ca ETCD_NAME=a\n[Unit]\nDescription=a\nAfter=network.target data.mount\n\
+               RequiresMountsFor=/data /log\nBefore=patroni.service";
+    let new = unit_of("[Unit]\nRequiresMountsFor=/log");
+    let lost = new.lost_from(&unit_of(old), &crate::process::sources());
+    let lost = lost.iter().map(|it| {
+        let what = it.text.split_once(" has ").unwrap().1.split_once(',');
+        (what.unwrap().0, it.is_error)
+    });
+    assert_eq!(
+        Vec::from_iter(lost),
+        [
+            ("After=data.mount", true),
+            ("RequiresMountsFor=/data", true),
+            ("Before=patroni.service", false),
+            ("the variable SSL_CERT_FILE", false)
+        ]
+    );
+}

@@ -1,6 +1,7 @@
 //! `doctor`: examines a cluster from the user's machine and reports problems and how to fix them.
 
 pub(super) mod collect;
+mod local;
 mod silent;
 
 use etcd_admin::GlobalFlags;
@@ -44,6 +45,8 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     collect::probe_peers(&spec, &mut facts).await?;
     let mut findings = diagnose(&facts);
     silent::explain(&spec, &facts.endpoints, &mut findings).await;
+    findings.extend(local::failed_backup().await);
+    findings.sort_by_key(|finding| finding.severity);
     let mut severities = findings.iter().map(|finding| finding.severity);
     let report = Report {
         healthy: severities.all(|severity| severity == Severity::Notice),

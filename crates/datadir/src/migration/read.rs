@@ -31,6 +31,7 @@ use etcd_storage::wal::{self, Metadata, Recovered, Wal, WalError, WalSnapshot};
 const KEY_BUCKET: &str = "key";
 /// The latest minor version of 3 whose data is understood.
 const NEWEST_MINOR: u64 = 7;
+const BEFORE_3_4: &str = "3.3 or older";
 /// etcd 3.4 allows a single learner, and its database does not say who votes.
 const LEARNERS_MAX: usize = 1;
 
@@ -330,6 +331,13 @@ fn member(
         ));
     }
     notes.extend(v2_keys.note());
+    if version == BEFORE_3_4 {
+        notes.push(
+            "there is no rollback to that version, and its members must all be stopped and migrated together. Its TLS settings \
+             can mean something else here: run etcd config check first"
+                .to_owned(),
+        );
+    }
     Ok(UpstreamMember {
         metadata,
         version,
@@ -691,7 +699,13 @@ impl Database {
     /// The minor version of the etcd that wrote it.
     fn version(&self) -> Result<String, Rejection> {
         let Some(noted) = &self.storage_version else {
-            let version = if self.term > 0 { "3.5" } else { "3.4" };
+            // Any cluster has version 3.0 until all of its founders have started.
+            let is_before_3_4 = self.is_cluster_older_than(4)? && !self.is_cluster_older_than(1)?;
+            let version = match self.term {
+                0 if is_before_3_4 => BEFORE_3_4,
+                0 => "3.4",
+                _ => "3.5",
+            };
             return Ok(version.to_owned());
         };
         let mut numbers = noted.split('.').map(str::parse::<u64>);

@@ -69,6 +69,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("inspection/overview", "Inspection/Overview"),
     ("inspection/samples", "Inspection/Samples"),
     ("inspection/backups", "Inspection/Backups"),
+    ("inspection/hosts", "Inspection/Hosts"),
     ("inspection/clients", "Inspection/Clients"),
     ("inspection/quotas", "Inspection/Quotas"),
     ("inspection/scrub", "Inspection/Scrub"),

@@ -23,8 +23,12 @@ pub const REPORT_PATH: &str = "/members/report";
 pub const BACKUPS_REPORT_URI: &str = "/members/report?backups";
 /// The quota reported if there is none.
 const NO_QUOTA: i64 = -1;
-/// The metrics in a report.
-const METRICS: [&str; 30] = [
+/// The metrics in a report. A tidy test checks that they include all that `doctor` reads.
+const METRICS: &[&str] = &[
+    "etcd_debugging_mvcc_compact_revision",
+    "etcd_debugging_mvcc_current_revision",
+    "etcd_debugging_mvcc_db_compaction_last",
+    "etcd_debugging_mvcc_keys_total",
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_damaged_files",
     "etcd_disk_damaged_values",
@@ -37,17 +41,23 @@ const METRICS: [&str; 30] = [
     "etcd_network_peer_links",
     "etcd_network_peer_round_trip_time_seconds",
     "etcd_prefix_quota_allotted_bytes",
+    "etcd_prefix_quota_usage_ratio",
     "etcd_server_admission_memory_budget_bytes",
     "etcd_server_admission_memory_exhausted_timestamp_seconds",
     "etcd_server_admission_memory_used_bytes",
     "etcd_server_audit_records_dropped_total",
+    "etcd_server_auto_compaction_enabled",
     "etcd_server_build_info",
+    "etcd_server_configuration_problems",
     "etcd_server_contradicted_settings",
     "etcd_server_drill",
     "etcd_server_learner_hash_mismatch",
     "etcd_server_learner_lag_revisions",
     "etcd_server_learner_lag_seconds",
+    "etcd_server_second_data_directory",
+    "etcd_tls_application_certificate_expiry_timestamp_seconds",
     "etcd_tls_certificate_expiry_timestamp_seconds",
+    "etcd_tls_files_rejected",
     "etcd_tls_registry_version",
     "etcd_tls_client_cas",
     "etcd_tls_superseded_certificate_in_use",

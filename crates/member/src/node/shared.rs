@@ -105,7 +105,7 @@ pub(crate) struct Shared {
     pub(crate) drains: mpsc::Sender<oneshot::Sender<()>>,
     /// Raft has at most one request per witness in progress.
     pub(crate) witness_requests: mpsc::UnboundedSender<WitnessRequest>,
-    pub(crate) witness_health: watch::Receiver<WitnessHealth>,
+    pub(crate) witness_health: watch::Sender<WitnessHealth>,
     /// Concurrent tests of the store would use the same object.
     pub(crate) witness_test: tokio::sync::Mutex<()>,
     pub(crate) raft_status: Arc<RaftStatus>,

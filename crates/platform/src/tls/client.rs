@@ -17,7 +17,7 @@ use super::certificate::Purpose;
 use super::error::HandshakeError;
 use super::files::Watched;
 use super::reload::{TlsParts, TlsSources};
-use super::verify::{Allowed, NamedVerifier, ServerVerifier};
+use super::verify::{Allowed, ChainRecorder, NamedVerifier, ServerVerifier};
 use super::{Protocol, TlsError, TlsFailure, VerificationError, handshake_error_text};
 use crate::environment::Environment;
 
@@ -143,6 +143,27 @@ impl Client {
             }
             io::Error::new(error.kind(), HandshakeError { failure, text })
         })
+    }
+
+    /// The certificates that a server presents, leaf first and not verified. They are also returned
+    /// if the handshake then fails, as it does in TLS 1.2 if the server rejects this client.
+    pub async fn presented_chain<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        host: &str,
+        stream: S,
+    ) -> Vec<CertificateDer<'static>> {
+        let loaded = self.current.load_full();
+        let recorder = Arc::new(ChainRecorder::new(&loaded.verifier));
+        let mut config = ClientConfig::clone(&loaded.config);
+        config
+            .dangerous()
+            .set_certificate_verifier(recorder.clone());
+        let name = ServerName::try_from(self.server_name(host).to_owned());
+        let name = name.unwrap_or(ServerName::from(std::net::Ipv4Addr::UNSPECIFIED));
+        let connector = TlsConnector::from(Arc::new(config));
+        let connector = connector.with_alpn(vec![b"h2".to_vec()]);
+        drop(connector.connect(name, stream).await);
+        recorder.chain.get().cloned().unwrap_or_default()
     }
 
     /// Verifies a certificate chain, leaf first, as a handshake would.

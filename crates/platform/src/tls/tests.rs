@@ -616,6 +616,26 @@ async fn a_server_is_verified_for_the_name_as_it_was_dialled() {
 }
 
 #[tokio::test]
+async fn a_server_that_rejects_the_client_still_shows_its_certificate() {
+    let dir = tempfile::tempdir().unwrap();
+    let made = self_signed(dir.path(), &["localhost".to_owned()], 1, false).unwrap();
+    let mut options = ServerOptions {
+        cert_file: made.cert_file.clone(),
+        key_file: made.key_file,
+        trusted_ca_file: Some(made.cert_file),
+        client_cert_auth: true,
+        ..ServerOptions::default()
+    };
+    options.protocol.version_max = Some(Version::Tls12);
+    let acceptor = TlsAcceptor::from(Server::load(options).unwrap().config());
+    let client = Client::load(ClientOptions::default()).unwrap();
+    let (near, far) = duplex(64 * 1024);
+    let presented = client.presented_chain("localhost", near);
+    let (chain, accepted) = tokio::join!(presented, acceptor.accept(far));
+    assert!(chain.len() == 1 && accepted.is_err());
+}
+
+#[tokio::test]
 async fn self_signed_certificates_serve_and_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let directory = dir.path().join("fixtures/client");

@@ -2,7 +2,7 @@
 //! servers.
 
 use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -255,6 +255,41 @@ impl ServerCertVerifier for NamedVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         (self.verifier).verify(&self.name, end_entity, intermediates, now)
+    }
+
+    signatures!();
+}
+
+/// Keeps a server's certificates without verifying them.
+#[derive(Debug)]
+pub(super) struct ChainRecorder {
+    pub(super) chain: OnceLock<Vec<CertificateDer<'static>>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ChainRecorder {
+    pub(super) fn new(verifier: &ServerVerifier) -> Self {
+        Self {
+            chain: OnceLock::new(),
+            algorithms: verifier.algorithms,
+        }
+    }
+}
+
+impl ServerCertVerifier for ChainRecorder {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let chain = std::iter::once(end_entity).chain(intermediates);
+        let _ = self
+            .chain
+            .set(chain.map(|it| it.clone().into_owned()).collect());
+        Ok(ServerCertVerified::assertion())
     }
 
     signatures!();

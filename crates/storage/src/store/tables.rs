@@ -327,7 +327,7 @@ pub(super) fn load(
     buckets: &[LeafEntry],
     last_revision: Option<Revision>,
 ) -> Result<Loaded, StoreError> {
-    let number = |name: &str| u64_at(&about.iter().find(|(key, _)| *key == name)?.1, 0);
+    let number = |name: &str| number(about, name);
     if let Some(found) = number(ABOUT_FORMAT).filter(|found| *found != FORMAT) {
         return Err(StoreError::Format {
             path: pages.path.clone(),
@@ -339,4 +339,9 @@ pub(super) fn load(
     let rows = rows.map(|(key, value)| bucket_row(&pages.path, key, value));
     let rows = rows.collect::<Result<_, _>>()?;
     loaded_of(&pages.path, rows, last_revision, |name| Ok(number(name)))
+}
+
+/// A value of the table `about`.
+pub(super) fn number(about: &[LeafEntry], name: &str) -> Option<u64> {
+    u64_at(&about.iter().find(|(key, _)| *key == name)?.1, 0)
 }

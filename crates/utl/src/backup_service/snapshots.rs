@@ -382,7 +382,9 @@ fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
         }
     }
     Err(Failure::error(
-        "etcdctl snapshot save failed (see its message above; endpoints and certificates are set in /etc/etcd/backup.conf)",
+        "etcdctl snapshot save failed (see its message above; endpoints and certificates are set in /etc/etcd/backup.conf). If the \
+         cluster has authentication, backups need a user with the root role: set ETCDCTL_USER=NAME:PASSWORD there, or ETCDCTL_CERT \
+         and ETCDCTL_KEY to a certificate whose common name is that user's",
     ))
 }
 

@@ -3,6 +3,7 @@
 //! It serves this member's local state and reveals nothing that callers could not read otherwise.
 //! Expensive requests run in steps on the threads for long reads.
 
+mod hosts;
 mod leases;
 mod revision_at;
 mod revision_search;

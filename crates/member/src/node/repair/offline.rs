@@ -542,12 +542,17 @@ impl Repairer {
             };
         let (members, restore_id) = self.try_each(&replacement.others, ask).await?;
         if !is_set_aside {
+            // Data that is missing altogether says nothing about the disk.
+            let had_data = wal::exists(&*self.disk, &settings.wal_dir).unwrap_or(true)
+                || Store::exists(&*self.disk, &settings.member_dir);
             let suffix = suffix();
             create_dir_all(&*self.disk, &settings.member_dir.join("snap")).map_err(failed)?;
             set_member_aside(&self.disk, settings, &suffix)?;
             let details =
                 format!("replaced member {old} by {new}; the names of its files end with {suffix}");
-            self.record(RepairKind::Member, &details);
+            if had_data {
+                self.record(RepairKind::Member, &details);
+            }
         }
         Ok(Some(Bootstrap {
             cluster_id,

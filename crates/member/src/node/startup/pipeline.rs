@@ -180,7 +180,7 @@ pub(crate) fn assemble(
         drains: drain_sender,
         witness_requests: witness_sender,
         witness_test: tokio::sync::Mutex::default(),
-        witness_health: witness_health.subscribe(),
+        witness_health: witness_health.clone(),
         raft_status,
         wal_status: WalStatus::default(),
         checkpoint_status: CheckpointStatus::new(state.applied_index),

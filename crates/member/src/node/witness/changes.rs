@@ -308,7 +308,20 @@ impl NodeHandle {
             self.read_witness(object.clone()).await?;
         }
         let _turn = self.shared.witness_test.lock().await;
-        Ok(conditions::verify(&object.location, &self.test_object()).await?)
+        let verified = conditions::verify(&object.location, &self.test_object()).await;
+        let verdict = verified.clone().err();
+        // A request that has failed says nothing about the store's conditions.
+        if verdict
+            .as_ref()
+            .is_none_or(|it| it.contains(conditions::UNFIT))
+        {
+            super::task::update(&self.shared.witness_health, |health| {
+                if Some(health.id) == id {
+                    health.unfit = verdict;
+                }
+            });
+        }
+        Ok(verified?)
     }
 
     fn test_object(&self) -> String {

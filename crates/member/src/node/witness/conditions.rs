@@ -17,6 +17,27 @@ const RACE_DURATION_MAX: Duration = Duration::from_secs(8);
 /// Part of the error, and the content of the test object, once two writes have replaced one
 /// version.
 pub(crate) const NOT_ATOMIC: &str = "its conditional writes are not atomic";
+/// Part of every error that is a verdict on the store.
+pub(super) const UNFIT: &str = "so it cannot be a witness";
+
+fn not_atomic(location: &Location) -> String {
+    format!(
+        "{}: the store has accepted several writes that replace the same version, {UNFIT}: {NOT_ATOMIC}. \
+         Use another store. To test this one again after an upgrade, use another prefix",
+        location.url
+    )
+}
+
+/// The verdict that [`verify`] has recorded in its object, if any.
+pub(super) async fn recorded_failure(
+    location: &Location,
+    name: &str,
+    record: &str,
+) -> Result<Option<String>, String> {
+    let found = location.get_beside(name, record).await?;
+    let has_failed = found.is_some_and(|(content, _)| content == NOT_ATOMIC);
+    Ok(has_failed.then(|| not_atomic(location)))
+}
 
 /// Overwrites the object of [`verify`], as a failover would the `record`.
 pub(super) async fn overwrite(location: &Location, name: &str, record: &str) -> Result<(), String> {
@@ -41,7 +62,7 @@ fn unique() -> String {
 pub(super) async fn verify(location: &Location, name: &str) -> Result<(), String> {
     let unfit = |what: &str| {
         format!(
-            "{}: the store {what}, so it cannot be a witness: use one that supports conditional writes",
+            "{}: the store {what}, {UNFIT}: use one that supports conditional writes",
             location.url
         )
     };
@@ -52,15 +73,8 @@ pub(super) async fn verify(location: &Location, name: &str) -> Result<(), String
     let found = location.get(name).await?;
     let (content, mut version) =
         found.ok_or_else(|| unfit("does not return an object that was just written"))?;
-    let not_atomic = || {
-        format!(
-            "{}: the store has accepted several writes that replace the same version, so it cannot be a witness: {NOT_ATOMIC}. \
-             Use another store. To test this one again after an upgrade, use another prefix",
-            location.url
-        )
-    };
     if content == NOT_ATOMIC {
-        return Err(not_atomic());
+        return Err(not_atomic(location));
     }
     let began = Instant::now();
     for round in 0..ROUNDS_MAX {
@@ -75,7 +89,7 @@ pub(super) async fn verify(location: &Location, name: &str) -> Result<(), String
             if let Err(error) = record_failure(location, name).await {
                 tracing::warn!(error, "cannot record the failed test in the store");
             }
-            return Err(not_atomic());
+            return Err(not_atomic(location));
         }
         let (content, current) = location
             .get(name)

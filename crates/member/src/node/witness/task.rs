@@ -17,7 +17,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::claim::{CLAIM_INTERVAL, Claim};
+use super::conditions;
 use super::health::{ClaimError, WitnessHealth};
+use super::object::witness_test_name;
 use super::object::{REVOKED, WitnessObject};
 use crate::node::messages::RaftInput;
 use crate::node::queue::SendError;
@@ -143,6 +145,17 @@ async fn keep_claim(
     health: &watch::Sender<WitnessHealth>,
 ) {
     let id = health.borrow().id;
+    let recalling = async {
+        let name = witness_test_name(shared.identity.cluster_id, shared.identity.member_id);
+        loop {
+            match conditions::recorded_failure(&object.location, &name, &object.name).await {
+                Ok(Some(verdict)) => break update(health, |it| it.unfit = Some(verdict)),
+                Ok(None) => break,
+                Err(_) => sleep(LOST_CLAIM_RETRY).await,
+            }
+        }
+        std::future::pending().await
+    };
     let renewing = async {
         loop {
             match renew(shared, object, health).await {
@@ -172,6 +185,7 @@ async fn keep_claim(
         }
     };
     tokio::select! {
+        () = recalling => {}
         () = renewing => {}
         () = removal => {}
     }
@@ -218,7 +232,10 @@ async fn renew(
 }
 
 /// Logs each change of the condition.
-fn update(health: &watch::Sender<WitnessHealth>, change: impl FnOnce(&mut WitnessHealth)) {
+pub(super) fn update(
+    health: &watch::Sender<WitnessHealth>,
+    change: impl FnOnce(&mut WitnessHealth),
+) {
     health.send_modify(|health| {
         let before = health.condition();
         change(health);

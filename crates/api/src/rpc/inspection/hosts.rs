@@ -1,0 +1,61 @@
+//! The members' releases and certificates, from the metrics in their reports.
+
+use std::time::Duration;
+
+use tonic::Status;
+
+use crate::rpc::server::Server;
+use etcd_base::pb::inspectpb::{HostState, HostsRequest, HostsResponse};
+use etcd_http::grpc::Context;
+
+/// How long a member may take to report.
+const TIMEOUT: Duration = Duration::from_secs(1);
+const RELEASE: &str = "etcd_server_build_info{release=\"";
+const EXPIRY: &str = "etcd_tls_certificate_expiry_timestamp_seconds{";
+
+impl Server {
+    pub(in crate::rpc) async fn hosts(
+        &self,
+        context: &Context,
+        _: HostsRequest,
+    ) -> Result<HostsResponse, Status> {
+        self.inspection_caller(context).await?;
+        let mut response = HostsResponse::default();
+        for (member, report) in self.node.reports(TIMEOUT).await {
+            let state = report.map(|report| describe(member.name, &report.metrics));
+            response.hosts.extend(state);
+        }
+        Ok(response)
+    }
+}
+
+fn describe(name: String, metrics: &str) -> HostState {
+    let samples = |prefix| {
+        metrics
+            .lines()
+            .filter_map(move |it| it.strip_prefix(prefix))
+    };
+    let release = samples(RELEASE).find_map(|rest| Some(rest.split_once('"')?.0));
+    let seconds = samples(EXPIRY).filter_map(|rest| rest.rsplit(' ').next()?.parse().ok());
+    let mut state = HostState::default();
+    state.name = name;
+    state.release = release.unwrap_or_default().to_owned();
+    state.certificate_expiry = (seconds.reduce(f64::min).unwrap_or(0.0) * 1000.0) as i64;
+    state
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_expiry_counts() {
+        let metrics = format!(
+            "{RELEASE}0.7.0\"}} 1\n{EXPIRY}subject=\"CN=a 1\"}} 2e+09\n{EXPIRY}subject=\"b\"}} 1900000000\n"
+        );
+        let state = describe("a".to_owned(), &metrics);
+        assert_eq!(state.release, "0.7.0");
+        assert_eq!(state.certificate_expiry, 1_900_000_000_000);
+        assert_eq!(describe("a".to_owned(), "").certificate_expiry, 0);
+    }
+}

@@ -1,0 +1,87 @@
+//! Lets `etcd config check` read the TLS files that systemd would pass to a unit as credentials.
+
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+
+use nix::sys::memfd::{MFdFlags, memfd_create};
+
+use etcd_config::{Config, Problem, Unit};
+
+/// Copies in memory, which stay readable after the switch to the unit's user.
+#[derive(Default)]
+pub(super) struct Credentials(Vec<(File, PathBuf)>);
+
+impl Credentials {
+    /// Points the configuration at the copies. Fails if a credential cannot be had.
+    pub(super) fn substitute(unit: &Unit, config: &mut Config) -> Result<Self, Problem> {
+        let mut copies = Self::default();
+        for tls in [&mut config.client_tls, &mut config.peer_tls] {
+            let paths = [
+                &mut tls.cert_file,
+                &mut tls.key_file,
+                &mut tls.client_cert_file,
+                &mut tls.client_key_file,
+                &mut tls.trusted_ca_file,
+                &mut tls.crl_file,
+            ];
+            for path in paths.into_iter().flatten() {
+                copies.replace(unit, path)?;
+            }
+        }
+        let mut parts = Vec::from_iter(config.auth_token.split(',').map(str::to_owned));
+        for part in &mut parts {
+            if let Some((name, value)) = part.split_once('=') {
+                let mut path = PathBuf::from(value);
+                copies.replace(unit, &mut path)?;
+                *part = format!("{name}={}", path.display());
+            }
+        }
+        config.auth_token = parts.join(",");
+        Ok(copies)
+    }
+
+    fn replace(&mut self, unit: &Unit, path: &mut PathBuf) -> Result<(), Problem> {
+        let Some(sources) = unit.credential_sources(path) else {
+            return Ok(());
+        };
+        // While the unit runs, systemd has the credentials that it has decrypted.
+        let mut candidates = sources.into_iter().chain([path.clone()]);
+        let Some((copy, source)) = candidates.find_map(|it| Some((copy_of(&it)?, it))) else {
+            return Err(Problem {
+                fix: Some(
+                    "run this as root, and check the source of that credential in the unit"
+                        .to_owned(),
+                ),
+                ..Problem::warning(format!(
+                    "files, ports and data are not checked: the credential {} cannot be read",
+                    path.display()
+                ))
+            });
+        };
+        *path = path_of(&copy).into();
+        self.0.push((copy, source));
+        Ok(())
+    }
+
+    /// Names the sources instead of the copies.
+    pub(super) fn name_sources(&self, mut problem: Problem) -> Problem {
+        // The highest descriptor first, because the path of a lower one may be a prefix of it.
+        for (copy, source) in self.0.iter().rev() {
+            for text in [&mut problem.text].into_iter().chain(&mut problem.fix) {
+                *text = text.replace(&path_of(copy), &source.to_string_lossy());
+            }
+        }
+        problem
+    }
+}
+
+fn copy_of(source: &Path) -> Option<File> {
+    let mut copy = File::from(memfd_create("credential", MFdFlags::MFD_CLOEXEC).ok()?);
+    std::io::copy(&mut File::open(source).ok()?, &mut copy).ok()?;
+    Some(copy)
+}
+
+fn path_of(copy: &File) -> String {
+    format!("/proc/self/fd/{}", copy.as_raw_fd())
+}

@@ -1,0 +1,88 @@
+//! Keeps a member from taking over the data of etcd 3.3 with TLS settings that would lock out its
+//! clients or peers.
+
+use super::Stop;
+use etcd_base::disk::RealDisk;
+use etcd_config::Config;
+use etcd_datadir::migration::summarize;
+use etcd_platform::net::Url;
+use etcd_storage::store::Store;
+
+/// Before the data is converted, so that etcd 3.3 can still start on it.
+pub(super) fn reject_migration(config: &Config) -> Result<(), Stop> {
+    let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+    let Some(change) = change_of_meaning(config) else {
+        return Ok(());
+    };
+    if Store::exists(&RealDisk, &member_dir) {
+        return Ok(());
+    }
+    // The migration itself reports data that it cannot read.
+    let stored = summarize(&RealDisk, &member_dir, &wal_dir, config.learners_max());
+    let version = stored
+        .ok()
+        .flatten()
+        .and_then(|stored| semver::Version::parse(stored.membership.version()?).ok());
+    // Every cluster has version 3.0 until its leader has heard from all members.
+    match version.filter(|it| it.major == 3 && (1..=3).contains(&it.minor)) {
+        Some(version) => Err(Stop::Configuration(format!(
+            "the data is that of etcd 3.{}, {change}",
+            version.minor
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn change_of_meaning(config: &Config) -> Option<String> {
+    let settings = &config.settings;
+    for (old, new) in [
+        ("ca-file", "trusted-ca-file"),
+        ("peer-ca-file", "peer-trusted-ca-file"),
+    ] {
+        let files = [old, new].map(|option| settings.text(option));
+        if !files.contains(&"") && std::fs::read(files[0]).ok() != std::fs::read(files[1]).ok() {
+            let [old, new] = [old, new].map(|option| settings.spelling(option));
+            return Some(format!(
+                "which trusts the CAs of both {old} and {new}, whereas this server only trusts the second: put all CAs into one \
+                 file, and name it in both settings"
+            ));
+        }
+    }
+    let tls = &config.client_tls;
+    let becomes_mandatory = tls.trusted_ca_file.is_some()
+        && !tls.client_cert_auth
+        && settings.text("ca-file").is_empty()
+        && config.listen.client_urls.iter().any(Url::is_tls);
+    becomes_mandatory.then(|| {
+        let trusted = settings.spelling("trusted-ca-file");
+        format!(
+            "which admits clients without a certificate although {trusted} is set, whereas this server rejects them: remove that \
+             setting or, if all clients have a certificate, {}",
+            settings.instruction("client-cert-auth", "true")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::bootstrap::tests::config;
+
+    #[test]
+    fn settings_with_which_etcd_3_3_admits_more_clients_are_named() {
+        let tls = "--listen-client-urls=https://localhost:1 --advertise-client-urls=https://localhost:1 --trusted-ca-file=LICENSE";
+        for (flags, expected) in [
+            ("--name=a", "without a certificate"),
+            ("--client-cert-auth", ""),
+            ("--ca-file=./LICENSE", ""),
+            ("--ca-file=README.md", "the CAs of both"),
+        ] {
+            let flags = Vec::from_iter(tls.split(' ').chain([flags]).map(str::to_owned));
+            let change = change_of_meaning(&config(&flags)).unwrap_or_default();
+            assert!(
+                change.contains(expected) && change.is_empty() == expected.is_empty(),
+                "{flags:?}: {change}"
+            );
+        }
+    }
+}
