@@ -59,7 +59,8 @@
         directory=/etc/etcd/clients/{{ item.0 }} owner={{ 'root' if _etcd_may_lack_owner or _etcd_owner == omit else _etcd_owner | quote }}
         case $owner in *[!0-9]*) id -- "$owner" || refuse "Create the owner $owner on this host first." ;; esac
         ! grep -qs ENDPOINTS $directory/etcd.env || tr -d '[]' <$directory/etcd.env | grep -qF {{ _etcd_patterns | join(' ') }} ||
-          refuse "$directory has the credentials of another cluster. Give the application another name or, if that cluster is gone, delete the directory."
+          refuse "$directory names no member of this cluster. If it has the credentials of another cluster, give the application another name." \
+            "If this cluster has moved or was rebuilt, delete etcd.env there."
       delegate_to: "{{ item.1 }}"
       loop: "{{ _etcd_copies }}"
       vars:
