@@ -119,12 +119,13 @@ if [ -x %{_libexecdir}/etcd/etcd ] && [ ! -e /var/lib/etcd-package ]; then
         install -D -m 0600 "${source:-$file}" /var/lib/etcd-package$file
         source=
     done
-    # Those that were kept from an earlier package belong to none now, so rpm may overwrite them.
-    install -d -m 0700 /var/lib/etcd-package/settings
-    grep -s '^/etc/' /var/lib/etcd-package.kept/settings | grep -v '^/etc/systemd/' | while read -r file; do
-        [ -e "/var/lib/etcd-package$file" ] || [ ! -e "$file" ] || cp -a --parents "$file" /var/lib/etcd-package/settings
-    done
 fi
+# The files that were kept from an earlier package belong to none now, so rpm may overwrite them too.
+kept=/var/lib/etcd-package.kept
+rm -rf $kept/overwritable
+grep -s '^/etc/' $kept/settings | grep -v '^/etc/systemd/' | grep -vxE '/etc/(default/etcd|sysconfig/etcd|etcd/etcd.conf)' | while read -r file; do
+    [ ! -e "$file" ] || { install -d -m 0700 $kept/overwritable && cp -a --parents "$file" $kept/overwritable; }
+done
 
 %post
 # The removal of 0.3.0 or of another etcd package has renamed the settings, without which the member may not find its data.
@@ -166,7 +167,7 @@ done | head -n 1)
 [ $1 -ge 1 ] && [ -z "$next" ] || ! rm %{upgrade_drop_in} 2>/dev/null || systemctl daemon-reload || :
 # Upstream etcd or an earlier release has been unpacked. A later release has its own %%posttrans.
 if [ -n "$next" ]; then
-    (cd /var/lib/etcd-package/settings 2>/dev/null && find . ! -type d -exec cp -a --remove-destination {} /{} ';') || :
+    (cd /var/lib/etcd-package.kept/overwritable 2>/dev/null && find . ! -type d -exec cp -a --remove-destination {} /{} ';') || :
     mkdir -p /var/lib/etcd-package.kept
     echo "$next" >/var/lib/etcd-package.kept/server
     version=$("$next" --version | sed -n 's/^etcd Version: //p; s/^Release: .*(Rust)$/+rs/p' | tr -d '\n')
@@ -183,6 +184,7 @@ if [ -n "$next" ]; then
     esac
     rm -rf /var/lib/etcd-package /var/lib/etcd-package.kept/server
 fi
+rm -rf /var/lib/etcd-package.kept/overwritable
 # rpm deletes these if they are links or empty, but the next package or another etcd needs them.
 for path in %{directories}; do
     if [ -L $path ]; then

@@ -3,7 +3,7 @@
 
 use super::Stop;
 use etcd_base::disk::RealDisk;
-use etcd_config::Config;
+use etcd_config::{Config, Tls};
 use etcd_datadir::migration::summarize;
 use etcd_platform::net::Url;
 use etcd_storage::store::Store;
@@ -48,17 +48,23 @@ fn change_of_meaning(config: &Config) -> Option<String> {
             ));
         }
     }
-    let tls = &config.client_tls;
-    let becomes_mandatory = tls.trusted_ca_file.is_some()
-        && !tls.client_cert_auth
-        && settings.text("ca-file").is_empty()
-        && config.listen.client_urls.iter().any(Url::is_tls);
-    becomes_mandatory.then(|| {
-        let trusted = settings.spelling("trusted-ca-file");
-        format!(
-            "which admits clients without a certificate although {trusted} is set, whereas this server rejects them: remove that \
+    let becomes_mandatory = |tls: &Tls, old, urls: &[Url]| {
+        let was_optional = !tls.client_cert_auth && settings.text(old).is_empty();
+        was_optional && tls.trusted_ca_file.is_some() && urls.iter().any(Url::is_tls)
+    };
+    if becomes_mandatory(&config.client_tls, "ca-file", &config.listen.client_urls) {
+        return Some(format!(
+            "which admits clients without a certificate although {} is set, whereas this server rejects them: remove that \
              setting or, if all clients have a certificate, {}",
+            settings.spelling("trusted-ca-file"),
             settings.instruction("client-cert-auth", "true")
+        ));
+    }
+    becomes_mandatory(&config.peer_tls, "peer-ca-file", &config.listen.peer_urls).then(|| {
+        format!(
+            "which does not verify the certificates of connecting peers, whereas this server does: {} on every member, and \
+             check that etcd 3.3 works with it",
+            settings.instruction("peer-client-cert-auth", "true")
         )
     })
 }
@@ -76,8 +82,12 @@ mod tests {
             ("--client-cert-auth", ""),
             ("--ca-file=./LICENSE", ""),
             ("--ca-file=README.md", "the CAs of both"),
+            (
+                "--client-cert-auth --listen-peer-urls=https://localhost:2 --peer-trusted-ca-file=LICENSE",
+                "connecting peers",
+            ),
         ] {
-            let flags = Vec::from_iter(tls.split(' ').chain([flags]).map(str::to_owned));
+            let flags = Vec::from_iter(tls.split(' ').chain(flags.split(' ')).map(str::to_owned));
             let change = change_of_meaning(&config(&flags)).unwrap_or_default();
             assert!(
                 change.contains(expected) && change.is_empty() == expected.is_empty(),

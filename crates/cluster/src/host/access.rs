@@ -1,10 +1,10 @@
 //! Whether the member's user can reach the files that the commands write.
 
-use std::os::unix::process::CommandExt;
+use std::ffi::CString;
 use std::path::Path;
 use std::process::Command;
 
-use nix::unistd::User;
+use nix::unistd::{User, getgrouplist};
 
 use super::service::MEMBER;
 use super::{Host, Outcome};
@@ -19,16 +19,27 @@ impl Host {
         else {
             return Ok(());
         };
+        let listed = getgrouplist(&CString::new(&*user.name)?, user.gid)?;
+        let mut groups = Vec::from_iter(listed.iter().map(ToString::to_string));
+        groups.extend([unit.group].into_iter().chain(unit.supplementary_groups));
+        groups.retain(|group| !group.is_empty());
         // The commands create the directories that are missing.
         let parents = self.store.directory().ancestors().skip(1);
         for parent in Vec::from_iter(parents.filter(|it| it.exists()))
             .into_iter()
             .rev()
         {
-            let mut test = Command::new("test");
-            test.arg("-x").arg(parent);
-            test.uid(user.uid.as_raw()).gid(user.gid.as_raw());
-            if test.status().is_ok_and(|status| status.code() == Some(1)) {
+            let mut test = Command::new("setpriv");
+            test.args([
+                "--reuid",
+                &user.name,
+                "--regid",
+                &user.gid.to_string(),
+                "--groups",
+                &groups.join(","),
+            ]);
+            test.args(["test", "!", "-x"]).arg(parent);
+            if test.output().is_ok_and(|it| it.status.success()) {
                 let (name, path) = (user.name, parent.display());
                 return Err(format!(
                     "the member's user {name} cannot enter {path}, where its certificates will be: run chgrp {name} {path} && chmod g+x {path}"

@@ -183,7 +183,10 @@ async fn check_unit(
             is_migration || needs_migration(&config),
             Box::pin(check(host, unit, &process, &config)).await,
         ),
-        Err(error) => (is_migration, Err(error)),
+        Err(error) => {
+            let error = format!("{error}. It may not start again until that is corrected");
+            (is_migration, Err(error.into()))
+        }
     };
     match checked {
         Ok(next) => Ok(Some(next)),
