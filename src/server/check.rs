@@ -207,7 +207,9 @@ fn after_start(check: &Check, config: &Config) -> (Vec<Problem>, Option<MemberSt
     found.extend(pitfalls::find(config, stored, &check.unread_files));
     if let Ok((loaded, bytes)) = store::peek_with_size(&RealDisk, &config.member.member_dir()) {
         let has_alarm = loaded.buckets.iter().any(|it| it.bucket == Bucket::Alarm);
-        found.extend(quota::problem(config, bytes, has_alarm));
+        let own = stored.and_then(|(id, membership)| membership.member(id));
+        let is_standby = own.is_some_and(|it| it.is_learner && !it.awaits_promotion);
+        found.extend(quota::problem(config, bytes, has_alarm || is_standby));
     }
     let state = summary.and_then(|stored| {
         let cluster_id = wal::metadata(&RealDisk, &config.member.wal_dir())

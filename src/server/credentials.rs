@@ -45,20 +45,10 @@ impl Credentials {
         let Some(sources) = unit.credential_sources(path) else {
             return Ok(());
         };
-        // While the unit runs, systemd has the credentials that it has decrypted.
-        let mut candidates = sources.into_iter().chain([path.clone()]);
-        let Some((copy, source)) = candidates.find_map(|it| Some((copy_of(&it)?, it))) else {
-            return Err(Problem {
-                fix: Some(
-                    "run this as root, and check the source of that credential in the unit"
-                        .to_owned(),
-                ),
-                ..Problem::warning(format!(
-                    "files, ports and data are not checked: the credential {} cannot be read",
-                    path.display()
-                ))
-            });
-        };
+        let copied = sources
+            .iter()
+            .find_map(|it| Some((copy_of(it)?, it.clone())));
+        let (copy, source) = copied.ok_or_else(|| unavailable(path, &sources))?;
         *path = path_of(&copy).into();
         self.0.push((copy, source));
         Ok(())
@@ -73,6 +63,29 @@ impl Credentials {
             }
         }
         problem
+    }
+}
+
+fn unavailable(path: &Path, sources: &[PathBuf]) -> Problem {
+    let shown = path.display();
+    let is_missing = |it: &PathBuf| it != path && matches!(it.try_exists(), Ok(false));
+    match sources.last() {
+        None => Problem::error(
+            &format!("the unit declares no credential for {shown}"),
+            None,
+            "correct the path, or add LoadCredential= to the unit",
+        ),
+        Some(source) if sources.iter().all(is_missing) => Problem::error(
+            &format!(
+                "{}, the source of {shown}, does not exist",
+                source.display()
+            ),
+            None,
+            "put the file there, or correct LoadCredential= in the unit",
+        ),
+        Some(_) => Problem::warning(format!(
+            "files, ports and data are not checked: the credential {shown} can only be read as root, or while the unit runs"
+        )),
     }
 }
 

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -158,13 +157,7 @@ fn foreign_address(config: &Config, host: &str) -> String {
     let mut own = listed
         .chain(&cluster.advertise_peer_urls)
         .chain(&cluster.advertise_client_urls);
-    let local = addresses::local_addresses();
-    let reachable = Vec::from_iter(local.iter().filter(|it| !it.is_loopback()));
-    let only = match reachable[..] {
-        [only] => Url::parse(&format!("http://{}", SocketAddr::new(*only, 0))).ok(),
-        _ => None,
-    };
-    let new = own.find(|url| is_local(url)).or(only.as_ref());
+    let new = own.find(|url| is_local(url));
     let step = if config.is_enrolled() {
         Some(addresses::move_instruction(
             new.map_or("ADDRESS", Url::host),
@@ -172,7 +165,7 @@ fn foreign_address(config: &Config, host: &str) -> String {
     } else {
         new.and_then(|url| addresses::replace_host(config, host, url))
     };
-    let local = Vec::from_iter(local.iter().map(ToString::to_string));
+    let local = Vec::from_iter(addresses::local_addresses().iter().map(ToString::to_string));
     format!(
         "{host} is not an address of this host, which has {}; unless its interface is still down, {}",
         local.join(", "),

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::Stop;
 use etcd_base::disk::RealDisk;
+use etcd_base::types::RestoreId;
 use etcd_config::diagnostics::{Pitfall, ProblemKind};
 use etcd_config::{Config, Problem, host_root};
 use etcd_datadir::migration::summarize;
@@ -76,24 +77,25 @@ fn nested_names() -> impl Iterator<Item = &'static str> {
     NESTED.into_iter().filter(move |name| !is_instance(name))
 }
 
-/// The member directories that `etcd.service` has without a setting, unless the configured one
-/// continues their data, as after a move.
+/// The member directories that `etcd.service` has without a setting, unless the configured one has
+/// replaced them on purpose: it was restored, is in another cluster, or has come further.
 fn packaged_directories(config: &Config) -> impl Iterator<Item = PathBuf> {
-    let progress = |member_dir: &Path, wal_dir: &Path| {
+    let read = |member_dir: &Path, wal_dir: &Path| {
         let stored = summarize(&RealDisk, member_dir, wal_dir, config.learners_max()).ok()??;
-        let cluster_id = wal::metadata(&RealDisk, wal_dir).ok()?.cluster_id;
-        Some((cluster_id, stored.last_entry.0))
+        Some((stored, wal::metadata(&RealDisk, wal_dir).ok()?))
+    };
+    let is_replaced = move |member_dir: &Path| {
+        let (old, old_metadata) = read(member_dir, &member_dir.join("wal"))?;
+        let (own, metadata) = read(&config.member.member_dir(), &config.member.wal_dir())?;
+        let is_restored = metadata.restore_id.is_some_and(RestoreId::is_of_snapshot);
+        let is_successor =
+            metadata.cluster_id != old_metadata.cluster_id || own.last_entry.0 >= old.last_entry.0;
+        Some(is_restored || is_successor && !own.is_unused)
     };
     let names = [""].into_iter().chain(nested_names());
     let directories = names.map(|it| host_root().join("var/lib/etcd").join(it).join("member"));
     let is_packaged_unit = config.settings.unit() == Some("etcd");
-    directories.filter(move |member_dir| {
-        let other = is_packaged_unit.then(|| progress(member_dir, &member_dir.join("wal")));
-        other.flatten().is_some_and(|(cluster_id, index)| {
-            let own = progress(&config.member.member_dir(), &config.member.wal_dir());
-            own.is_none_or(|own| own.0 != cluster_id || own.1 < index)
-        })
-    })
+    directories.filter(move |it| is_packaged_unit && is_replaced(it) != Some(true))
 }
 
 /// Refuses to bootstrap in a unit's default directory beside the data, as after `systemctl revert`

@@ -189,9 +189,9 @@ fn a_quota_below_the_size_of_the_data_is_an_error_with_a_value_that_works() {
     assert!(put.unwrap().status.success());
     let with = |quota: &str| first_problem(directory, &[&flags[..], &[quota.to_owned()]].concat());
     until("a checkpoint", || {
-        with("--quota-backend-bytes=90000")["level"] == "error"
+        with("--quota-backend-bytes=60000")["level"] == "error"
     });
-    let problem = with("--quota-backend-bytes=90000");
+    let problem = with("--quota-backend-bytes=60000");
     assert_eq!(with("--quota-backend-bytes=110000")["level"], "warning");
     let advised = problem["fix"].as_str().unwrap().split('`').nth(1).unwrap();
     assert!(!with(advised).to_string().contains("quota"), "{problem}");

@@ -249,7 +249,7 @@ fn keys_that_are_passed_as_credentials_are_checked_at_their_source() {
     };
     assert!(!run(&made.key_file, "").contains("not checked"));
     run(&made.cert_file, &made.cert_file.to_string_lossy());
-    assert!(run("/missing".as_ref(), "").contains("not checked"));
+    run("/missing".as_ref(), "/missing, the source of");
 }
 
 #[test]

@@ -113,7 +113,7 @@ pub struct Unit {
     namespace_settings: Vec<String>,
     /// The assignments of the section `[Unit]`, one for each word.
     dependencies: Vec<(String, String)>,
-    /// The names and sources of `LoadCredential=`.
+    /// The settings that pass credentials, such as `LoadCredential=`, with their values.
     credentials: Vec<(String, String)>,
 }
 
@@ -280,9 +280,6 @@ impl Unit {
             if section != "Service" {
                 continue;
             }
-            if key == "LoadCredential" {
-                self.load_credential(&names.expand(value));
-            }
             self.unknown_specifiers.extend(names.unknown(value));
             if NAMESPACE_SETTINGS.contains(&key) {
                 self.namespace_settings
@@ -325,6 +322,7 @@ impl Unit {
                 | "SetCredential"
                 | "SetCredentialEncrypted"
                 | "ImportCredential" => {
+                    self.add_credential(key, names.expand(value));
                     set(
                         &mut self.directory_variables,
                         "CREDENTIALS_DIRECTORY",

@@ -105,15 +105,14 @@ pub(crate) async fn problems(
         return vec![problem];
     }
     let mut problems = Vec::new();
-    for url in dialed_urls(config, state) {
-        let unserved = Box::pin(unserved(config, &url, PEER_OPTIONS, released)).await;
-        // A name or another address may lead to a proxy, or to this host by NAT.
-        let is_error = is_local(&url) && state.is_some();
-        let unserved = unserved.map(|problem| Problem {
-            is_error,
-            ..problem
-        });
-        problems.extend(unserved.or_else(|| left_behind(config, &url)));
+    let dialed = dialed_urls(config, state);
+    for url in &dialed {
+        let unserved = Box::pin(unserved(config, url, PEER_OPTIONS, released)).await;
+        problems.extend(unserved.or_else(|| left_behind(config, url)));
+    }
+    // One URL is enough. A name or another address may lead to a proxy, or to this host by NAT.
+    if state.is_some() && problems.len() == dialed.len() && dialed.iter().all(is_local) {
+        problems.iter_mut().for_each(|it| it.is_error = true);
     }
     let options @ [advertise, _] = CLIENT_OPTIONS;
     let urls = config.settings.urls(advertise).iter();
@@ -192,6 +191,8 @@ async fn unserved(
             |listener: &Url| port(listener) == Some(number) && listener.is_tls() == url.is_tls();
         if is_local(url) && listening.iter().all(is_alike) {
             settings.instruction(listen, &format!("{url},{}", url::join(listening)))
+        } else if !settings.urls(advertise).contains(url) {
+            format!("add that URL to --{listen}, or change it with etcdctl member update")
         } else {
             format!(
                 "give --{advertise} and --{listen} the same scheme and port, on an address that other hosts can reach"

@@ -21,6 +21,7 @@ use super::serving::Serving;
 use super::status;
 use super::tokens::TokenKind;
 use etcd_base::pb::etcdserverpb::ResponseHeader;
+use etcd_base::pb::inspectpb::HostsResponse;
 use etcd_core::auth::Caller;
 use etcd_core::machine::{Command, Response};
 use etcd_http::grpc::Context;
@@ -101,6 +102,8 @@ pub(super) struct Server {
     pub(super) login_rounds: LoginRounds,
     pub(super) sampler: Sampler,
     pub(super) diagnose: OnceLock<Diagnose>,
+    /// The latest response to `Hosts`, and when it was made.
+    pub(super) hosts: tokio::sync::Mutex<Option<(std::time::Instant, HostsResponse)>>,
     pub(super) audit: OnceLock<Arc<Audit>>,
 }
 
@@ -131,6 +134,7 @@ impl Server {
             login_rounds: LoginRounds::default(),
             sampler: Sampler::default(),
             diagnose: OnceLock::new(),
+            hosts: tokio::sync::Mutex::default(),
             audit: OnceLock::new(),
         }
     }

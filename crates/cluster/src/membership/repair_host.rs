@@ -101,7 +101,7 @@ pub(crate) async fn plan(host: &Host, options: &Repair) -> Outcome<Option<HostRe
     let mut settings = None;
     if is_misconfigured {
         if !host.is_configured(&config) {
-            require_room(&config)?;
+            require_room(&config, own.is_learner)?;
             host.report.note("other settings that were overwritten, such as compaction, quota and metrics, are not restored: compare with another host");
         }
         let moved = moved(&config, &details)?;
@@ -220,11 +220,11 @@ impl HostRepair {
 }
 
 /// Fails if the quota has been lost with the other settings, and the data exceeds the default.
-fn require_room(config: &Config) -> Outcome {
+fn require_room(config: &Config, is_learner: bool) -> Outcome {
     let peeked = store::peek_with_size(&RealDisk, &config.member.member_dir());
     let problem = peeked
         .ok()
-        .and_then(|(_, bytes)| quota::problem(config, bytes, false));
+        .and_then(|(_, bytes)| quota::problem(config, bytes, is_learner));
     match problem.filter(|it| it.is_error) {
         Some(problem) => Err(format!("{problem}, and repeat this command").into()),
         None => Ok(()),

@@ -8,7 +8,7 @@ use crate::sources::{Sources, lookup};
 const DROP_IN: &str = "/usr/local/lib/systemd/system/etcd.service.d/local.conf";
 
 impl Unit {
-    /// The dependencies, conditions and variables of `replaced` that this unit lacks.
+    /// The dependencies, conditions, credentials and variables of `replaced` that this unit lacks.
     pub(crate) fn lost_from(&self, replaced: &Self, sources: &Sources<'_>) -> Vec<Problem> {
         let problem = |section: &str, line: String, is_error: bool| {
             let text = format!(
@@ -23,14 +23,21 @@ impl Unit {
         };
         let mut problems = Vec::new();
         for assignment @ (key, word) in &replaced.dependencies {
-            // Such targets only order the boot, and the packaged unit follows a later one.
+            // The packaged unit follows the usual targets of the boot.
             let is_irrelevant = key.starts_with("StartLimit")
                 || ["Description", "Documentation"].contains(&&**key)
-                || ["After", "Wants"].contains(&&**key) && word.starts_with("network");
+                || ["After", "Wants"].contains(&&**key) && word.ends_with(".target");
             if !is_irrelevant && !self.dependencies.contains(assignment) {
                 // Without its disk, a member would start empty.
                 let guards_data = key.contains("Mount") || word.ends_with(".mount");
                 problems.push(problem("Unit", format!("{key}={word}"), guards_data));
+            }
+        }
+        for credential @ (key, value) in &replaced.credentials {
+            if !self.credentials.contains(credential) {
+                // The rest may be the secret itself.
+                let name = value.split(':').next().unwrap_or_default();
+                problems.push(problem("Service", format!("{key}= for {name}"), true));
             }
         }
         let [own, others] = [self, replaced].map(|it| it.environment(sources).unwrap_or_default());

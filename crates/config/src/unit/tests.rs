@@ -188,7 +188,7 @@ fn protect_home_takes_every_boolean() {
 
 #[test]
 fn a_replacement_must_wait_for_the_same_disks() {
-    let old = "Environment=SSL_CERT_FILE=/ca ETCD_NAME=a\n[Unit]\nDescription=a\nAfter=network.target data.mount\n\
+    let old = "Environment=SSL_CERT_FILE=/ca ETCD_NAME=a\nSetCredential=key:secret\n[Unit]\nDescription=a\nAfter=network.target data.mount\n\
                RequiresMountsFor=/data /log\nBefore=patroni.service";
     let new = unit_of("[Unit]\nRequiresMountsFor=/log");
     let lost = new.lost_from(&unit_of(old), &crate::process::sources());
@@ -202,6 +202,7 @@ fn a_replacement_must_wait_for_the_same_disks() {
             ("After=data.mount", true),
             ("RequiresMountsFor=/data", true),
             ("Before=patroni.service", false),
+            ("SetCredential= for key", true),
             ("the variable SSL_CERT_FILE", false)
         ]
     );

@@ -20,6 +20,6 @@ pub(super) async fn failed_backup() -> Option<Finding> {
         code: "backup-service-failed",
         subject: "this host".to_owned(),
         problem: format!("{UNIT} has failed"),
-        fix: "see `journalctl -u etcd-backup`, remove the cause, and run `systemctl start etcd-backup`".to_owned(),
+        fix: "see `journalctl -u etcd-backup`, remove the cause, and run `systemctl start etcd-backup`; if the service is no longer used, run `systemctl reset-failed etcd-backup`".to_owned(),
     })
 }

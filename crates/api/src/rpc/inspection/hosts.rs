@@ -1,6 +1,6 @@
 //! The members' releases and certificates, from the metrics in their reports.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tonic::Status;
 
@@ -10,8 +10,11 @@ use etcd_http::grpc::Context;
 
 /// How long a member may take to report.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a response is cached for all visitors.
+const FRESH: Duration = Duration::from_secs(5);
 const RELEASE: &str = "etcd_server_build_info{release=\"";
 const EXPIRY: &str = "etcd_tls_certificate_expiry_timestamp_seconds{";
+const OWN_USAGES: [&str; 2] = ["usage=\"client\"}", "usage=\"peer\"}"];
 
 impl Server {
     pub(in crate::rpc) async fn hosts(
@@ -20,11 +23,16 @@ impl Server {
         _: HostsRequest,
     ) -> Result<HostsResponse, Status> {
         self.inspection_caller(context).await?;
+        let mut latest = self.hosts.lock().await;
+        if let Some((_, response)) = latest.as_ref().filter(|it| it.0.elapsed() < FRESH) {
+            return Ok(response.clone());
+        }
         let mut response = HostsResponse::default();
         for (member, report) in self.node.reports(TIMEOUT).await {
             let state = report.map(|report| describe(member.name, &report.metrics));
             response.hosts.extend(state);
         }
+        *latest = Some((Instant::now(), response.clone()));
         Ok(response)
     }
 }
@@ -36,7 +44,9 @@ fn describe(name: String, metrics: &str) -> HostState {
             .filter_map(move |it| it.strip_prefix(prefix))
     };
     let release = samples(RELEASE).find_map(|rest| Some(rest.split_once('"')?.0));
-    let seconds = samples(EXPIRY).filter_map(|rest| rest.rsplit(' ').next()?.parse().ok());
+    // A bundle of CAs may contain an expired one that nothing needs.
+    let own = samples(EXPIRY).filter(|rest| OWN_USAGES.iter().any(|usage| rest.contains(usage)));
+    let seconds = own.filter_map(|rest| rest.rsplit(' ').next()?.parse().ok());
     let mut state = HostState::default();
     state.name = name;
     state.release = release.unwrap_or_default().to_owned();
@@ -50,9 +60,14 @@ mod tests {
 
     #[test]
     fn the_first_expiry_counts() {
-        let metrics = format!(
-            "{RELEASE}0.7.0\"}} 1\n{EXPIRY}subject=\"CN=a 1\"}} 2e+09\n{EXPIRY}subject=\"b\"}} 1900000000\n"
-        );
+        let mut metrics = format!("{RELEASE}0.7.0\"}} 1\n");
+        for (usage, time) in [
+            ("client", "2e+09"),
+            ("peer", "1900000000"),
+            ("peer-ca", "1"),
+        ] {
+            metrics += &format!("{EXPIRY}subject=\"CN=a 1\",usage=\"{usage}\"}} {time}\n");
+        }
         let state = describe("a".to_owned(), &metrics);
         assert_eq!(state.release, "0.7.0");
         assert_eq!(state.certificate_expiry, 1_900_000_000_000);
