@@ -189,12 +189,10 @@ fn a_witness_that_fails_a_later_test_stays_unavailable() {
     let at = wait_for("a verdict", || pair.members.iter().position(is_unfit));
     let findings = pair.members[at].ctl("doctor").text();
     assert!(findings.contains("[witness-unavailable]"), "{findings}");
-    let verdicts = |member: &Member| member.log().matches("are not atomic").count();
-    let before = verdicts(&pair.members[at]);
     pair.members[at].kill();
     pair.members[at].restart();
     wait_for("the recorded verdict", || {
-        (verdicts(&pair.members[at]) > before).then_some(())
+        is_unfit(&pair.members[at]).then_some(())
     });
 }
 
