@@ -52,7 +52,8 @@ fn change_of_meaning(config: &Config) -> Option<String> {
         let was_optional = !tls.client_cert_auth && settings.text(old).is_empty();
         was_optional && tls.trusted_ca_file.is_some() && urls.iter().any(Url::is_tls)
     };
-    if becomes_mandatory(&config.client_tls, "ca-file", &config.listen.client_urls) {
+    let client_urls = [&config.listen.client_urls[..], &config.listen.metrics_urls].concat();
+    if becomes_mandatory(&config.client_tls, "ca-file", &client_urls) {
         return Some(format!(
             "which admits clients without a certificate although {} is set, whereas this server rejects them: remove that \
              setting or, if all clients have a certificate, {}",

@@ -4,7 +4,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use etcd_config::replacement::{DROP_IN, VENDOR_UNIT};
 use etcd_harness::{Capture, Member, wait_for};
@@ -118,6 +118,57 @@ fn settings_of_a_package_that_never_ran_do_not_hide_the_data() {
     host.write("/var/lib/etcd/member/snap/db", "");
     host.package("install", "/var/lib/etcd/member has data");
     assert!(host.path(UNFINISHED).exists());
+}
+
+#[test]
+fn the_data_of_a_removed_package_with_an_unknown_unit_is_not_left_behind() {
+    let (host, member) = (Host::new(), used_member());
+    host.write("/var/lib/etcd-package/debian", "");
+    host.write("/var/lib/etcd/vendor/member/snap/db", "");
+    host.write(
+        "/etc/default/etcd",
+        "ETCD_DATA_DIR=/var/lib/etcd/never-used",
+    );
+    host.package("install", "/var/lib/etcd/vendor/member has data");
+    assert!(host.path(UNFINISHED).exists());
+    host.write("/etc/default/etcd", &setting(&member));
+    host.package("install", "");
+}
+
+#[test]
+fn corrected_settings_count_although_the_process_still_has_the_old_ones() {
+    let (host, member) = (Host::new(), used_member());
+    host.run_as_service(&member);
+    let unit = "[Service]\nUser=etcd\nEnvironmentFile=-/etc/default/etcd\nExecStart=/usr/bin/etcd";
+    host.write(SAVED_UNIT, unit);
+    // Damaged data ends the checks before those that depend on this machine's users and ports.
+    let data_dir = format!("ETCD_DATA_DIR={}", host.path("/data").display());
+    host.write("/etc/default/etcd", &data_dir);
+    host.write("/data/member/snap/db", "not a database");
+    host.write(
+        "/data/member/wal/0000000000000000-0000000000000000.wal",
+        "not a log",
+    );
+    let program = host.path("/usr/bin/etcd");
+    Command::new("install")
+        .args(["-D", "/bin/cat"])
+        .arg(&program)
+        .capture()
+        .expect_success();
+    // It ends when this test closes its input.
+    let mut previous = Command::new(&program)
+        .env("ETCD_CA_FILE", "/ca.crt")
+        .env("ETCD_LISTEN_METRICS_URLS", "https://127.0.0.1:1")
+        .stdin(Stdio::piped())
+        .spawn()
+        .unwrap();
+    fs::remove_file(&program).unwrap();
+    symlink(ETCD, &program).unwrap();
+    let properties = format!("MainPID={} ActiveState=active", previous.id());
+    host.write("/show", &format!("{properties}; eval echo \\$$3"));
+    let text = host.package("install", "/data/member");
+    assert!(!text.contains("ca-file"), "{text}");
+    assert!(previous.wait().unwrap().success());
 }
 
 #[test]

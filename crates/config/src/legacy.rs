@@ -69,7 +69,11 @@ fn check_ca_files(settings: &Settings) -> Result<(), ConfigError> {
         (
             "ca-file",
             "trusted-ca-file",
-            &["listen-client-urls", "listen-client-http-urls"],
+            &[
+                "listen-client-urls",
+                "listen-client-http-urls",
+                "listen-metrics-urls",
+            ],
             "to require client certificates, set trusted-ca-file (ETCD_TRUSTED_CA_FILE) to the same file; if your clients have none, remove it",
         ),
         (

@@ -354,7 +354,7 @@ scenario_ansible_own_play_with_dnf() {
     site='' play 0 -e etcd_create=true
     assert_eq "$(changed_hosts)" m5 "changed hosts"
     assert_eq "$(run m2 etcdctl member list | wc -l) $(run m5 etcdctl member list | wc -l)" "3 1" "the sizes of the clusters"
-    assert_eq "$(permissions_of web) $(hosts=(5) && permissions_of web)" "/prod/ /staging/" "the permissions"
+    assert_eq "$(permissions_of web) $(hosts=(5); permissions_of web)" "/prod/ /staging/" "the permissions"
 
     version=$(run m1 bash -c "rpm -qp --queryformat '%{VERSION}' /packages/etcd-*.rpm")
     wipe 4

@@ -50,6 +50,13 @@ pub(super) fn installation(host: &Host) -> Outcome<Installation> {
     Ok(former)
 }
 
+/// Whether a removed .deb has left no unit, so that [`installation`] has Debian's. Other vendors'
+/// packages have the same name.
+pub(super) fn is_debian_unit_assumed(host: &Host) -> bool {
+    host.path(STATE).join("debian").exists()
+        && !host.path(&format!("{STATE}{VENDOR_UNIT}")).exists()
+}
+
 /// Returns the evidence of an unpackaged etcd that `preinst` found during a first installation, if
 /// any.
 pub(super) fn other_etcd(host: &Host) -> Outcome<Option<String>> {

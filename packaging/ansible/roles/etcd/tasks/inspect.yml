@@ -53,7 +53,8 @@
 - name: Check the applications
   when: inventory_hostname == _etcd_issuer.host
   block:
-    - name: Inspect the hosts of the applications
+    - name: Inspect the hosts of the applications # noqa: risky-shell-pipe
+      # If tr fails, so does grep.
       ansible.builtin.shell: |
         refuse() { echo "Nothing was changed. $*" >&2; exit 1; }
         directory=/etc/etcd/clients/{{ item.0 }} owner={{ 'root' if _etcd_may_lack_owner or _etcd_owner == omit else _etcd_owner | quote }}
