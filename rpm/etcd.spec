@@ -119,6 +119,7 @@ if [ -x %{_libexecdir}/etcd/etcd ] && [ ! -e /var/lib/etcd-package ]; then
         install -D -m 0600 "${source:-$file}" /var/lib/etcd-package$file
         source=
     done
+    [ -e /etc/systemd/system/etcd.service ] || touch /var/lib/etcd-package/had-no-own-unit
 fi
 # The files that were kept from an earlier package belong to none now, so rpm may overwrite them too.
 kept=/var/lib/etcd-package.kept

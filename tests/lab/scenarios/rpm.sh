@@ -128,3 +128,20 @@ scenario_rpm_takes_over() {
     assert_value own 3
     assert_eq "$(run m1 etcdctl member list | cut -d' ' -f3)" "own," "name of the member"
 }
+
+# The other package has its unit in /etc, where it overrides ours, and names another data directory.
+scenario_rpm_returns_to_its_unit() {
+    local unit=/etc/systemd/system/etcd.service
+    copy_upstream_files
+    quietly m1 "$rpm_install; systemctl enable --now etcd"
+    put kept 1
+    upstream_unit --data-dir=/var/lib/etcd/vendor | quietly m1 'cat >/tmp/etcd.service'
+    printf '%s\n' '%global __os_install_post %{nil}' '%global _build_id_links none' '%global _binary_payload w0.gzdio' 'Name: etcd' \
+        'Version: 3.5' 'Release: 1' 'Summary: none' 'License: none' 'AutoReqProv: no' %description %install \
+        'install -D /tmp/upstream/etcd %{buildroot}/usr/bin/etcd' "install -D -m 0644 /tmp/etcd.service %{buildroot}$unit" \
+        %files /usr/bin/etcd $unit |
+        quietly m1 'cat >/tmp/vendor.spec; rpmbuild -bb --quiet -D "_rpmdir /tmp/upstream" -D "_build_name_fmt etcd.rpm" /tmp/vendor.spec'
+    assert_refused 1 "$rpm_rollback"
+    quietly m1 "$rpm_install; systemctl daemon-reload; systemctl restart etcd"
+    assert_value kept 1
+}
