@@ -92,8 +92,16 @@ interrupt_at() {
     kill_playbook
 }
 
+# Since ansible-core 2.19, each worker has a session of its own. A stopped parent starts no further one.
+kill_tree() {
+    local child
+    kill -STOP "$1" 2>/dev/null || return 0
+    for child in $(pgrep -P "$1"); do kill_tree "$child"; done
+    kill -KILL "$1" 2>/dev/null || :
+}
+
 kill_playbook() {
-    pkill -KILL -s "$playbook" || :
+    kill_tree "$playbook"
     wait "$playbook" || :
 }
 
