@@ -298,7 +298,8 @@ scenario_ansible_recovers() {
     add_host 8
     converge -e '{etcd_replace: {m7: m5, m8: m6}}'
 
-    quietly m4 "for number in 2 3 7 8; do ip route add blackhole $network.1\$number; done"
+    # From the client too: its writes to a member without a leader would look like a lost quorum.
+    quietly m4 "for number in 1 2 3 7 8; do ip route add blackhole $network.1\$number; done"
     play 2
     grep -q 'member on m4 has not become healthy' "$play_log" || fail "the running member is not named"
     quietly m4 'systemctl stop etcd'
