@@ -96,7 +96,7 @@ interrupt_at() {
 kill_tree() {
     local child
     kill -STOP "$1" 2>/dev/null || return 0
-    for child in $(pgrep -P "$1"); do kill_tree "$child"; done
+    for child in $(pgrep -P "$1" || :); do kill_tree "$child"; done
     kill -KILL "$1" 2>/dev/null || :
 }
 
