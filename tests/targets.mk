@@ -1,6 +1,6 @@
 ### Long tests and benchmarks; see tests/README.md
 
-LONG_TARGETS += samples witness-model sim failovers workloads archive-sim operator x509 crash syscalls power-cuts bit-flips watch lock doctor \
+LONG_TARGETS += samples witness-model sim failovers workloads archive-sim operator mistakes x509 crash syscalls power-cuts bit-flips watch lock doctor \
 	load soak fleet chaos chaos-control clients suites robustness fuzz bench agents cloud sweep diff compat compat-record lab-test lab-matrix \
 	interface-record lab-vm lab-installers lab-podman lab-soak namespaces upstream-archive
 
@@ -85,6 +85,12 @@ upstream-archive: deps
 operator: export OPERATOR_SEEDS ?= 0..200
 operator: deps
 	$(TEST) --test it setup::operator -- --nocapture
+
+## mistakes   change a setting, file, mode or address at random, and follow the check's advice; MISTAKE_SEEDS=first..end
+mistakes: export MISTAKE_SEEDS ?= 0..200
+mistakes: deps
+	@packaging/deps network
+	$(TEST) --test it setup::mistakes -- --nocapture --test-threads 1
 
 ## x509       compare the verdicts on $(CHAINS) generated certificate chains with Go's; SEED=number of the first
 CHAINS ?= 100000

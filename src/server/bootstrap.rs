@@ -5,11 +5,13 @@
 
 use std::time::Duration;
 
-use super::diagnosis::{addresses, joining, peers};
+use super::diagnosis::{addresses, host, joining, peers};
 use super::running_cluster::{RunningCluster, ask_members};
 use crate::discovery::{self, Query, members_in_dns};
 use etcd_base::types::{MemberId, RestoreId};
-use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE, InitialCluster, Mismatch, same_addresses};
+use etcd_config::{
+    Config, EXIT_CONFIG, EXIT_FAILURE, Fix, InitialCluster, Mismatch, same_addresses,
+};
 use etcd_core::membership::{Member, cluster_id};
 use etcd_member::node::Bootstrap;
 use etcd_platform::logging;
@@ -20,6 +22,9 @@ use etcd_platform::tls;
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a joining member waits for the others.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const LIST: &[&str] = &["initial-cluster"];
+/// The options that have to agree on this member.
+const OWN_ENTRY: [&str; 3] = ["initial-cluster", "name", "initial-advertise-peer-urls"];
 /// What to do about a member without data that the cluster counts on.
 const REPLACE: &str = "mount its data directory; if too few members are left for a quorum, run etcd cluster recover on one \
                        that has data; otherwise replace it with etcdctl member replace";
@@ -30,7 +35,9 @@ pub(super) struct StartRejection {
     /// etcd's text.
     pub(super) text: String,
     /// What to do.
-    pub(super) fix: String,
+    pub(super) fix: Box<Fix>,
+    /// The options that are involved.
+    pub(super) options: &'static [&'static str],
     /// [`EXIT_CONFIG`] if restarting cannot help, [`EXIT_FAILURE`] if the problem may be temporary.
     pub(super) exit_code: u8,
     pub(super) is_from_discovery: bool,
@@ -39,6 +46,10 @@ pub(super) struct StartRejection {
 }
 
 impl StartRejection {
+    fn about(self, options: &'static [&'static str]) -> Self {
+        Self { options, ..self }
+    }
+
     fn changing_members(self) -> Self {
         Self {
             changes_members: true,
@@ -51,24 +62,28 @@ impl StartRejection {
 fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> StartRejection {
     let fix = copied_settings(config).unwrap_or_else(|| {
         let is_known = joining::reserved_entry(config, members).is_none();
-        let replace = joining::admission_instruction(config, members).filter(|_| is_known);
-        format!(
-            "this member belongs to a running cluster but has no data. First stop etcd, because it must not restart with \
-             these settings during a repair. Then: {}, and start it with the settings that the command prints",
-            replace.as_deref().unwrap_or(REPLACE)
-        )
+        let replace = joining::admission(config, members).filter(|_| is_known);
+        replace
+            .unwrap_or_else(|| config.settings.stop().then(REPLACE))
+            .explained(
+                "this member belongs to a running cluster but has no data, and must not restart with these settings during a repair;",
+            )
+            .remarking("after a replacement, start it with the settings that the command prints")
     });
-    failure(format!("member {own} has already been bootstrapped"), fix).changing_members()
+    failure(format!("member {own} has already been bootstrapped"), fix)
+        .about(&["data-dir"])
+        .changing_members()
 }
 
-fn copied_settings(config: &Config) -> Option<String> {
+fn copied_settings(config: &Config) -> Option<Fix> {
     let problem = addresses::copied_settings(config)?;
-    Some(format!("{}; {}", problem.text, problem.fix?))
+    Some(problem.fix?.explained(format!("{};", problem.text)))
 }
 
 /// What to do if no entry of the initial cluster has both this member's name and its peer URLs.
-fn own_entry_fix(config: &Config, cluster: &InitialCluster) -> String {
+fn own_entry_fix(config: &Config, cluster: &InitialCluster) -> Fix {
     let (settings, name) = (&config.settings, &config.member.name);
+    let [list, name_option, urls_option] = OWN_ENTRY.map(|option| settings.spelling(option));
     let advertised = &config.cluster.advertise_peer_urls;
     let by_urls = cluster
         .members()
@@ -78,29 +93,31 @@ fn own_entry_fix(config: &Config, cluster: &InitialCluster) -> String {
         (Some(fix), ..) => fix,
         // Otherwise the URLs may have been copied from that member.
         (_, Some((listed, _)), own)
-            if own.is_err() || advertised.iter().any(addresses::is_local) =>
+            if own.is_err() || advertised.iter().any(host::is_local) =>
         {
-            format!(
-                "--initial-cluster has this member's peer URLs under another --name; if this host is {listed}, {}; otherwise correct --initial-advertise-peer-urls",
-                settings.instruction("name", listed)
-            )
+            settings
+                .assign("name", listed)
+                .only(format!("if this host is {listed}"))
+                .explained(format!("{list} has this member's peer URLs under another {name_option};"))
+                .remarking(format!("otherwise correct {urls_option}"))
         }
-        (_, _, Ok(urls)) if settings.is_set("initial-cluster") => format!(
-            "if the entry for {name} in --initial-cluster is right, {}; otherwise correct that entry on every member",
-            settings.instruction("initial-advertise-peer-urls", &url::join(urls))
-        ),
+        (_, _, Ok(urls)) if settings.is_set("initial-cluster") => settings
+            .assign("initial-advertise-peer-urls", &url::join(urls))
+            .only(format!("if the entry for {name} in {list} is right"))
+            .remarking("otherwise correct that entry on every member"),
         _ => format!(
-            "--initial-cluster must have an entry with this member's --name and --initial-advertise-peer-urls, which is now {}",
+            "{list} must have an entry with this member's {name_option} and {urls_option}, which is now {}",
             InitialCluster::of(name, advertised)
-        ),
+        ).into(),
     }
 }
 
 /// An error that requires another configuration.
-fn mistake(text: impl Into<String>, fix: impl Into<String>) -> StartRejection {
+fn mistake(text: impl Into<String>, fix: impl Into<Fix>) -> StartRejection {
     StartRejection {
         text: text.into(),
-        fix: fix.into(),
+        fix: Box::new(fix.into()),
+        options: &[],
         exit_code: EXIT_CONFIG,
         is_from_discovery: false,
         changes_members: false,
@@ -108,7 +125,7 @@ fn mistake(text: impl Into<String>, fix: impl Into<String>) -> StartRejection {
 }
 
 /// An error that may be temporary.
-fn failure(text: impl Into<String>, fix: impl Into<String>) -> StartRejection {
+fn failure(text: impl Into<String>, fix: impl Into<Fix>) -> StartRejection {
     StartRejection {
         exit_code: EXIT_FAILURE,
         ..mistake(text, fix)
@@ -135,8 +152,12 @@ pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, S
             )
         })
     } else {
+        let list = config.settings.spelling("initial-cluster");
+        let fix = format!(
+            "write {list} like n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380, without blanks"
+        );
         InitialCluster::parse(&cluster.initial_cluster)
-            .map_err(|error| mistake(text(error), "write --initial-cluster like n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380, without blanks"))
+            .map_err(|error| mistake(text(error), fix).about(LIST))
     }
 }
 
@@ -150,26 +171,31 @@ pub(super) async fn check_cluster(
     cluster: &InitialCluster,
 ) -> Result<(), StartRejection> {
     let name = &config.member.name;
+    let spelling = |option| config.settings.spelling(option);
     cluster
         .urls_of(name)
-        .map_err(|text| mistake(text, own_entry_fix(config, cluster)))?;
+        .map_err(|text| mistake(text, own_entry_fix(config, cluster)).about(&OWN_ENTRY))?;
     if !config.cluster.join_existing {
         check_advertised(config, cluster.clone()).await?;
     }
-    cluster.check_duplicates().map_err(|text| {
-        mistake(
-            text,
-            "give each member its own peer URLs in --initial-cluster",
-        )
-    })?;
+    cluster
+        .check_duplicates()
+        .map_err(|text| shared_urls(config, text))?;
     if let Some(url) = &config.cluster.discovery_url {
         ForwardProxies::only(&url.proxy)
-            .map_err(|text| mistake(text, "correct --discovery-proxy"))?;
+            .map_err(|text| mistake(text, format!("correct {}", spelling("discovery-proxy"))))?;
     }
     if config.cluster.join_existing && uses_discovery_service(config) {
+        let options = [
+            "discovery",
+            "discovery-token",
+            "discovery-endpoints",
+            "initial-cluster",
+        ];
+        let [url, token, endpoints, list] = options.map(spelling);
         return Err(mistake(
             "discovery URL should not be set when joining existing initial cluster",
-            "remove --discovery, or --discovery-token and --discovery-endpoints, and list the members in --initial-cluster",
+            format!("remove {url}, or {token} and {endpoints}, and list the members in {list}"),
         ));
     }
     Ok(())
@@ -194,15 +220,19 @@ pub(super) async fn bootstrap(
     }
 }
 
+fn shared_urls(config: &Config, text: String) -> StartRejection {
+    let list = config.settings.spelling("initial-cluster");
+    mistake(
+        text,
+        format!("give each member its own peer URLs in {list}"),
+    )
+    .about(LIST)
+}
+
 /// The members with the ids they get in the new cluster.
 fn with_ids(config: &Config, cluster: &InitialCluster) -> Result<Vec<Member>, StartRejection> {
     let members = cluster.with_ids(config.cluster.id_token());
-    members.map_err(|text| {
-        mistake(
-            text,
-            "give each member its own peer URLs in --initial-cluster",
-        )
-    })
+    members.map_err(|text| shared_urls(config, text))
 }
 
 /// Checks that both lists of URLs lead to the same addresses. Resolving host names may take a
@@ -219,7 +249,7 @@ async fn check_advertised(config: &Config, cluster: InitialCluster) -> Result<()
                 "every member must be able to resolve the others' names",
             )
         } else {
-            mistake(mismatch.text, fix)
+            mistake(mismatch.text, fix).about(&OWN_ENTRY)
         }
     })
 }
@@ -310,8 +340,11 @@ async fn join(
     others: &[Url],
     http: &HttpClient,
 ) -> Result<Bootstrap, StartRejection> {
-    const COMPARE: &str = "--initial-cluster must have exactly the members and peer URLs that etcdctl member list shows; a new \
-                           member is added with etcdctl member add before its first start";
+    let compare = format!(
+        "{} must have exactly the members and peer URLs that etcdctl member list shows; a new member is added with \
+         etcdctl member add before its first start",
+        config.settings.spelling("initial-cluster")
+    );
     let running = ask_members(http, others, JOIN_TIMEOUT, true).await;
     let running = match running {
         Ok(running) => running,
@@ -326,13 +359,17 @@ async fn join(
     };
     let invalid = |reason: &str| {
         let step = match joining::reserved_entry(config, &running.members) {
-            Some(_) => Some(joining::settings_instruction(config, &running.members)),
-            None => joining::admission_instruction(config, &running.members),
+            Some(_) => Some(joining::use_entry(config, &running.members)),
+            None => joining::admission(config, &running.members),
         };
         failure(
             format!("error validating peerURLs {running}: {reason}"),
-            step.map_or(COMPARE.to_owned(), |step| format!("{COMPARE}: {step}")),
+            step.map_or_else(
+                || compare.as_str().into(),
+                |step| step.explained(format!("{compare}:")),
+            ),
         )
+        .about(LIST)
         .changing_members()
     };
     if running.members.len() != members.len() {
@@ -373,7 +410,10 @@ async fn join(
     if learners.count() as i64 > config.cluster.learners_max {
         return Err(failure(
             "membership: too many learner members in cluster",
-            "set --max-learners to the same value as on the other members",
+            format!(
+                "set {} to the same value as on the other members",
+                config.settings.spelling("max-learners")
+            ),
         ));
     }
     Ok(Bootstrap {
@@ -395,10 +435,11 @@ async fn unreachable_cluster_fix(config: &Config, members: &[Member], http: &Htt
         .iter()
         .filter_map(|peer| Some(format!("; {}", peer.connection_problem()?.text)));
     format!(
-        "--initial-cluster-state is existing, so another member in --initial-cluster must be running{}. Only if this \
-         cluster has never run, {} on all members",
+        "{} is existing, so another member in {} must be running{}. Only if this cluster has never run, {} on all members",
+        config.settings.spelling("initial-cluster-state"),
+        config.settings.spelling("initial-cluster"),
         String::from_iter(reasons),
-        config.settings.instruction("initial-cluster-state", "new")
+        config.settings.assign("initial-cluster-state", "new")
     )
 }
 
@@ -659,7 +700,7 @@ pub(super) mod tests {
                 }
                 Err(rejection) => {
                     assert_eq!(rejection.text, "member 6 has already been bootstrapped");
-                    assert!(rejection.fix.contains("etcd cluster recover"));
+                    assert!(rejection.fix.to_string().contains("etcd cluster recover"));
                     assert_eq!((rejection.exit_code, is_rejected), (EXIT_FAILURE, true));
                 }
             }

@@ -26,8 +26,8 @@ use super::{
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
 use etcd_base::types::{ClusterId, MemberId};
-use etcd_config::diagnostics::{ProblemKind, pitfalls, quota};
-use etcd_config::{self as config, Check, Config, Done, Problem, Unit};
+use etcd_config::diagnostics::{Pitfall, ProblemKind, pitfalls, quota};
+use etcd_config::{self as config, Check, Config, Diagnostic, Done, Problem, Unit};
 use etcd_core::membership::Membership;
 use etcd_datadir::migration::{has_every_entry, may_have_keys, summarize};
 use etcd_member::node::has_begun;
@@ -42,7 +42,7 @@ pub(super) fn run(mut check: Check) -> Done {
         (&check.replaced_unit, &check.unit, &check.config)
     {
         let found = replacement_problems(&check, replaced, unit, config);
-        return check.done(found);
+        return check.finish(found);
     }
     let mut found = Vec::from_iter(check.unit.as_ref().and_then(load_problem));
     // The settings of a unit that does not load mean nothing.
@@ -55,14 +55,14 @@ pub(super) fn run(mut check: Check) -> Done {
                 return if hidden.is_empty() {
                     hardened_check::run_in_sandbox(unit)
                 } else {
-                    check.done(hidden)
+                    check.finish(hidden)
                 };
             }
             found.extend(hardened_check::read_only_paths(unit, &config, &outputs));
         }
         found.extend(find_problems(&check, config));
     }
-    check.done(found)
+    check.finish(found)
 }
 
 /// The checks of `--packaged`. The running member has shown that its settings and its data work.
@@ -71,7 +71,7 @@ fn replacement_problems(
     replaced: &str,
     unit: &Unit,
     config: &Config,
-) -> Vec<Problem> {
+) -> Vec<Diagnostic> {
     let mut found = move_check::differences(replaced, unit, config);
     if !found.is_empty() {
         return found;
@@ -128,7 +128,7 @@ pub(super) fn open_log(
     })
 }
 
-fn find_problems(check: &Check, mut config: Config) -> Vec<Problem> {
+fn find_problems(check: &Check, mut config: Config) -> Vec<Diagnostic> {
     let warnings = Warnings::collect();
     // Before the user changes: only root can see the descriptors of a sandboxed process.
     let running = check.unit.as_ref().map(RunningUnit::of).unwrap_or_default();
@@ -155,7 +155,7 @@ fn find_problems(check: &Check, mut config: Config) -> Vec<Problem> {
         .worker_threads(1)
         .enable_all()
         .build();
-    let (mut found, of_peers) = match runtime {
+    let (mut found, mut of_peers) = match runtime {
         Ok(runtime) => runtime.block_on(startup_errors(check, config, state, &running)),
         Err(error) => (
             vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
@@ -163,14 +163,19 @@ fn find_problems(check: &Check, mut config: Config) -> Vec<Problem> {
         ),
     };
     found.dedup();
+    // Each alone may have another explanation.
+    let is_rejected =
+        |it: &Diagnostic| it.kind == ProblemKind::Pitfall(Pitfall::CertificateRejected);
+    if after_start.iter().any(is_rejected) {
+        let rejections = of_peers
+            .iter_mut()
+            .filter(|it| it.kind == ProblemKind::Pitfall(Pitfall::PeerRejected));
+        rejections.for_each(|it| it.is_error = true);
+    }
     let found = found.into_iter().map(|stop| stop.into_problem(&host));
     found
-        .chain(
-            after_start
-                .into_iter()
-                .chain(of_peers)
-                .map(|problem| host.settings.advise(problem)),
-        )
+        .chain(after_start)
+        .chain(of_peers)
         .chain(warnings.map(Warnings::finish).unwrap_or_default())
         .chain(abandoned)
         .chain(SecondDirectory::find(&host).map(|it| it.problem))
@@ -179,7 +184,7 @@ fn find_problems(check: &Check, mut config: Config) -> Vec<Problem> {
 }
 
 /// What would go wrong once the member has started, and what its data says.
-fn after_start(check: &Check, config: &Config) -> (Vec<Problem>, Option<MemberState>) {
+fn after_start(check: &Check, config: &Config) -> (Vec<Diagnostic>, Option<MemberState>) {
     let mut found = Vec::new();
     let summary = summarize(
         &RealDisk,
@@ -189,22 +194,15 @@ fn after_start(check: &Check, config: &Config) -> (Vec<Problem>, Option<MemberSt
     );
     let summary = summary.unwrap_or_else(|error| {
         let text = format!("the settings are not compared with the stored membership: {error}");
-        found.push(Problem::warning(text));
+        found.push(Diagnostic::warning(text));
         None
     });
     let stored = summary.as_ref().map(|it| (it.member_id, &it.membership));
     // Everything else would be a consequence.
     if stored.is_some_and(|(id, membership)| pitfalls::is_locked_out(config, id, membership)) {
-        return (
-            vec![Problem::error(
-                pitfalls::LOST_SETTINGS,
-                None,
-                pitfalls::REPAIR,
-            )],
-            None,
-        );
+        return (vec![pitfalls::lost_settings()], None);
     }
-    found.extend(pitfalls::find(config, stored, &check.unread_files));
+    found.extend(pitfalls::diagnose(config, stored, &check.unread_files));
     if let Ok((loaded, bytes)) = store::peek_with_size(&RealDisk, &config.member.member_dir()) {
         let has_alarm = loaded.buckets.iter().any(|it| it.bucket == Bucket::Alarm);
         let own = stored.and_then(|(id, membership)| membership.member(id));
@@ -252,7 +250,7 @@ async fn startup_errors(
     mut config: Config,
     mut state: Option<MemberState>,
     running: &RunningUnit,
-) -> (Vec<Stop>, Vec<Problem>) {
+) -> (Vec<Stop>, Vec<Diagnostic>) {
     let trace = CreatedPaths::of(&config);
     let mut found = Vec::new();
     let mut step = |result: Result<(), Stop>| found.extend(result.err());
@@ -269,12 +267,16 @@ async fn startup_errors(
                 .map_err(Stop::Configuration),
         );
     }
+    let is_handed_over = check
+        .unit
+        .as_ref()
+        .is_some_and(|unit| is_made_by_systemd(&config.member.data_dir, unit));
     match &check.unit {
         Some(unit) => {
             let data_dir = &config.member.data_dir;
             step(settings::check_persistence(unit, &config));
             in_sandbox(unit, &config).into_iter().for_each(&mut step);
-            if unit.can_write(data_dir) && !is_made_by_systemd(data_dir, unit) {
+            if unit.can_write(data_dir) && !is_handed_over {
                 step(settings::check_data_dir(&config));
             }
         }
@@ -319,7 +321,8 @@ async fn startup_errors(
         .map(|state| peer_urls(state.member_id, &state.membership));
     let mut peers = stored_peers.unwrap_or_default();
     match has_begun {
-        Ok(true) => {}
+        Ok(true) if is_handed_over => {}
+        Ok(true) => step(settings::check_access(&config)),
         Ok(false) => step(
             cluster(&config, &mut options, &mut peers)
                 .await
@@ -352,6 +355,7 @@ async fn startup_errors(
             .await,
         );
         if let Some(state) = &state {
+            of_peers.extend(addresses::unverified_client_url(&config, state));
             of_peers.extend(diagnosis::diagnose(&config, &http, state, false).await);
         }
     }
@@ -393,7 +397,7 @@ async fn cluster(
 const DYNAMIC_USERS: std::ops::RangeInclusive<u32> = 61_184..=65_519;
 
 /// Switches to the user and groups of a unit, whose permissions decide what a member can read.
-fn become_user(unit: &Unit) -> Result<(), Problem> {
+fn become_user(unit: &Unit) -> Result<(), Diagnostic> {
     let user = unit.user.as_str();
     let known = match user.parse() {
         Ok(id) => User::from_uid(Uid::from_raw(id)),
@@ -406,15 +410,12 @@ fn become_user(unit: &Unit) -> Result<(), Problem> {
     // sandbox.
     if unit.has_dynamic_user && !is_static {
         let text = "files, ports and data are not checked: the unit has DynamicUser=yes";
-        return Err(Problem::warning(text.to_owned()));
+        return Err(Diagnostic::warning(text.to_owned()));
     }
     let missing = |what: &str, name: &str| {
         let text = format!("the unit's {what} {name} does not exist");
-        Problem::error(
-            &text,
-            None,
-            "create it with systemd-sysusers, or set a different one in a drop-in",
-        )
+        Diagnostic::error(text)
+            .with_fix("create it with systemd-sysusers, or set a different one in a drop-in")
     };
     let known = known.ok().flatten().ok_or_else(|| missing("user", user))?;
     if known.uid == geteuid() {
@@ -441,12 +442,12 @@ fn become_user(unit: &Unit) -> Result<(), Problem> {
         setgid(gid)?;
         setuid(known.uid)
     };
-    change(gid).map_err(|_| Problem {
-        fix: Some("run it as root".to_owned()),
-        ..Problem::warning(format!(
+    change(gid).map_err(|_| {
+        Diagnostic::warning(format!(
             "files, ports and data are not checked: only root can check them as {}",
             known.name
         ))
+        .with_fix("run it as root")
     })
 }
 
@@ -523,7 +524,7 @@ fn is_made_by_systemd(directory: &Path, unit: &Unit) -> bool {
 
 /// Whether a restart would leave the data of the running member behind, as after a typo. It is an
 /// error if an empty store would replace its keys.
-fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Option<Problem> {
+fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Option<Diagnostic> {
     let (unit, open_wal) = (check.unit.as_ref()?, running.wal_dir.as_ref()?);
     let base = match unit.working_directory.as_deref() {
         // The user's home directory.
@@ -562,24 +563,26 @@ fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Opti
         // An earlier start may have founded an empty cluster there.
         true => (!may_have_keys(&RealDisk, &next_wal)).then_some(true)?,
     };
-    let (open, kind, configured) = match running.member_dir.as_ref().filter(|it| **it != member_dir)
-    {
-        Some(open) => (open.parent()?, "data", &config.member.data_dir),
-        None => (open_wal.as_path(), "WAL", &wal_dir),
-    };
+    let (open, kind, option, configured) =
+        match running.member_dir.as_ref().filter(|it| **it != member_dir) {
+            Some(open) => (open.parent()?, "data", "data-dir", &config.member.data_dir),
+            None => (open_wal.as_path(), "WAL", "wal-dir", &wal_dir),
+        };
     let text = format!(
         "the running member has its data in {}, but the configured {kind} directory {} has none",
         open.display(),
         configured.display()
     );
-    let fix = "correct data-dir and wal-dir, or stop the member and move its data there; to start empty, stop it first";
-    Some(Problem {
-        kind: ProblemKind::AbandonedData,
-        is_error: is_empty
-            && check.is_data_dir_known
-            && may_have_keys(&RealDisk, &running.resolve(open_wal)),
-        ..Problem::error(&text, None, fix)
-    })
+    let fix = config.settings.assign(option, &open.to_string_lossy());
+    let fix = fix.remarking("to move the data or to start empty, stop the member first");
+    let is_error =
+        is_empty && check.is_data_dir_known && may_have_keys(&RealDisk, &running.resolve(open_wal));
+    let problem = Diagnostic::of_kind(ProblemKind::AbandonedData, text, fix);
+    Some(
+        problem
+            .about(&config.settings, &[option])
+            .error_if(is_error),
+    )
 }
 
 fn sockets_and_logs(config: &Config) -> Vec<PathBuf> {
@@ -638,7 +641,7 @@ impl Warnings {
         Some(Self(file))
     }
 
-    fn finish(mut self) -> Vec<Problem> {
+    fn finish(mut self) -> Vec<Diagnostic> {
         logging::flush();
         let mut text = String::new();
         let read = self
@@ -651,7 +654,7 @@ impl Warnings {
 }
 
 /// A line of the log as a warning.
-fn warning(line: &str) -> Option<Problem> {
+fn warning(line: &str) -> Option<Diagnostic> {
     let line: serde_json::Map<String, serde_json::Value> = serde_json::from_str(line).ok()?;
     let text = |key: &str| line.get(key).and_then(serde_json::Value::as_str);
     if text("level") != Some("warn") {
@@ -668,5 +671,5 @@ fn warning(line: &str) -> Option<Problem> {
             warning.with(key.clone(), value)
         },
     );
-    Some(Problem::of_line(&warning))
+    Some(Problem::of_line(&warning).into())
 }

@@ -10,7 +10,7 @@ use super::diagnosis::{self, LeaderHistory, MemberState, addresses};
 use super::drills;
 use super::problems::{ProblemSource, Problems};
 use etcd_base::types::MemberId;
-use etcd_config::{Config, Problem};
+use etcd_config::{Config, Diagnostic};
 use etcd_core::membership::Member;
 use etcd_member::node::NodeHandle;
 use etcd_platform::net::{ConnectErrorKind, HttpClient};
@@ -96,7 +96,7 @@ pub(super) async fn run(
                 );
             }
             found.extend(drills);
-            found.sort_by_key(Problem::rank);
+            found.sort_by_key(Diagnostic::rank);
             let is_healthy = found.is_empty() && state.unconnected.is_empty();
             due = (!is_healthy).then(|| Instant::now() + DIAGNOSIS_INTERVAL);
             problems.replace(ProblemSource::Cluster, found);
@@ -107,16 +107,18 @@ pub(super) async fn run(
 }
 
 /// A member of the same cluster that responds, but accepts no Raft stream.
-fn rejected_by(node: &NodeHandle, id: MemberId) -> Option<Problem> {
+fn rejected_by(node: &NodeHandle, id: MemberId) -> Option<Diagnostic> {
     let error = node
         .peers()
         .dial_error(id)
         .filter(|error| error.kind == ConnectErrorKind::Other)?;
     let name = node.view().membership.member(id)?.name.clone();
-    Some(Problem {
-        fix: Some(format!(
+    Some(
+        Diagnostic::warning(format!(
+            "this member has no Raft connection to {name}: {error}"
+        ))
+        .with_fix(format!(
             "check the status and the journal of etcd on {name}"
         )),
-        ..Problem::warning(format!("{name} rejects this member: {error}"))
-    })
+    )
 }

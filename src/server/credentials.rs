@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
-use etcd_config::{Config, Problem, Unit};
+use etcd_config::{Config, Diagnostic, Unit};
 
 /// Copies in memory, which stay readable after the switch to the unit's user.
 #[derive(Default)]
@@ -14,7 +14,7 @@ pub(super) struct Credentials(Vec<(File, PathBuf)>);
 
 impl Credentials {
     /// Points the configuration at the copies. Fails if a credential cannot be had.
-    pub(super) fn substitute(unit: &Unit, config: &mut Config) -> Result<Self, Problem> {
+    pub(super) fn substitute(unit: &Unit, config: &mut Config) -> Result<Self, Diagnostic> {
         let mut copies = Self::default();
         for tls in [&mut config.client_tls, &mut config.peer_tls] {
             let paths = [
@@ -41,7 +41,7 @@ impl Credentials {
         Ok(copies)
     }
 
-    fn replace(&mut self, unit: &Unit, path: &mut PathBuf) -> Result<(), Problem> {
+    fn replace(&mut self, unit: &Unit, path: &mut PathBuf) -> Result<(), Diagnostic> {
         let Some(sources) = unit.credential_sources(path) else {
             return Ok(());
         };
@@ -55,35 +55,31 @@ impl Credentials {
     }
 
     /// Names the sources instead of the copies.
-    pub(super) fn name_sources(&self, mut problem: Problem) -> Problem {
+    pub(super) fn name_sources(&self, mut problem: Diagnostic) -> Diagnostic {
         // The highest descriptor first, because the path of a lower one may be a prefix of it.
         for (copy, source) in self.0.iter().rev() {
-            for text in [&mut problem.text].into_iter().chain(&mut problem.fix) {
-                *text = text.replace(&path_of(copy), &source.to_string_lossy());
+            let (copy, source) = (path_of(copy), source.to_string_lossy());
+            problem.text = problem.text.replace(&copy, &source);
+            if let Some(fix) = &mut problem.fix {
+                fix.replace(&copy, &source);
             }
         }
         problem
     }
 }
 
-fn unavailable(path: &Path, sources: &[PathBuf]) -> Problem {
+fn unavailable(path: &Path, sources: &[PathBuf]) -> Diagnostic {
     let shown = path.display();
     let is_missing = |it: &PathBuf| it != path && matches!(it.try_exists(), Ok(false));
     match sources.last() {
-        None => Problem::error(
-            &format!("the unit declares no credential for {shown}"),
-            None,
-            "correct the path, or add LoadCredential= to the unit",
-        ),
-        Some(source) if sources.iter().all(is_missing) => Problem::error(
-            &format!(
-                "{}, the source of {shown}, does not exist",
-                source.display()
-            ),
-            None,
-            "put the file there, or correct LoadCredential= in the unit",
-        ),
-        Some(_) => Problem::warning(format!(
+        None => Diagnostic::error(format!("the unit declares no credential for {shown}"))
+            .with_fix("correct the path, or add LoadCredential= to the unit"),
+        Some(source) if sources.iter().all(is_missing) => Diagnostic::error(format!(
+            "{}, the source of {shown}, does not exist",
+            source.display()
+        ))
+        .with_fix("put the file there, or correct LoadCredential= in the unit"),
+        Some(_) => Diagnostic::warning(format!(
             "files, ports and data are not checked: the credential {shown} can only be read as root, or while the unit runs"
         )),
     }

@@ -2,11 +2,12 @@
 //!
 //! `etcd config check` and the running member both call [`diagnose`], so the check, the status line
 //! and the journal name the same cause. `peers` asks the other members, `rules` draws conclusions,
-//! and `addresses` compares the member's own URLs with its host.
+//! and `addresses` compares the member's own URLs with those of its `host`.
 //!
 //! Invariant: the diagnosis only gives advice, and no advice deletes data.
 
 pub(super) mod addresses;
+pub(super) mod host;
 pub(super) mod joining;
 pub(super) mod peers;
 mod rules;
@@ -17,7 +18,7 @@ mod tests;
 use futures_util::future::join_all;
 
 use etcd_base::disk::RealDisk;
-use etcd_config::{Config, Problem};
+use etcd_config::{Config, Diagnostic};
 use etcd_datadir::migration::may_have_client_data;
 use etcd_platform::net::HttpClient;
 use rules::Situation;
@@ -30,7 +31,7 @@ pub(super) async fn diagnose(
     http: &HttpClient,
     state: &MemberState,
     has_keys: bool,
-) -> Vec<Problem> {
+) -> Vec<Diagnostic> {
     let situation = Situation::new(config, state);
     let asked = situation.members_to_ask().into_iter();
     let mut peers = join_all(asked.map(|member| peers::ask(http, member))).await;

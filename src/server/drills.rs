@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use super::diagnosis::MemberState;
 use super::diagnosis::peers::DIAGNOSIS_TIMEOUT;
 use etcd_base::types::MemberId;
-use etcd_config::{Config, Problem};
+use etcd_config::{Config, Diagnostic};
 use etcd_core::membership::Member;
 use etcd_peer::question;
 use etcd_pki::names;
@@ -18,7 +18,7 @@ const METRICS_BYTES_MAX: usize = 4 << 20;
 
 /// Exports the drills, and returns a problem for each. Their members no longer count as
 /// unconnected.
-pub(super) async fn diagnose(config: &Config, state: &mut MemberState) -> Vec<Problem> {
+pub(super) async fn diagnose(config: &Config, state: &mut MemberState) -> Vec<Diagnostic> {
     let asked = state.membership.members().map(async |member| {
         let is_absent = member.is_learner && state.unconnected.contains(&MemberId(member.id));
         let is_found =
@@ -32,14 +32,14 @@ pub(super) async fn diagnose(config: &Config, state: &mut MemberState) -> Vec<Pr
     for (id, name) in found {
         gauge.with(&[&id.to_string()]).set(1);
         state.unconnected.retain(|other| *other != id);
-        problems.push(Problem {
-            fix: Some(format!(
-                "to end the drill, run `etcd cluster end-drill` on {name}"
-            )),
-            ..Problem::warning(format!(
+        problems.push(
+            Diagnostic::warning(format!(
                 "the standby {name} is in a DRILL, and receives no writes from production"
             ))
-        });
+            .with_fix(format!(
+                "to end the drill, run `etcd cluster end-drill` on {name}"
+            )),
+        );
     }
     problems
 }

@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::bootstrap::StartRejection;
+use super::diagnosis::joining;
 use super::remedy;
 use etcd_api::rpc::TokenOptionError;
-use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE, Problem};
+use etcd_config::{Config, Diagnostic, EXIT_CONFIG, EXIT_FAILURE, Fix};
 use etcd_member::node::{Exclusion, Failure, StartError};
 use etcd_platform::logging::{self, Line, message_id};
 use etcd_platform::systemd::Notifier;
@@ -18,12 +19,6 @@ use etcd_platform::tls::TlsError;
 
 const NOT_STARTED: &str = "the server cannot start";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
-/// The remedies on enrolled hosts.
-const REPLACE: &str = "if this member's data is lost or has diverged, run `etcd cluster repair --replace`; to finish a join, repeat \
-                       `etcd cluster join`; if the members with data are too few for a quorum, run `etcd cluster recover` on one \
-                       of them; if the cluster was recovered without this member, run `etcd cluster leave --force`; to roll \
-                       back the whole cluster, run `etcd cluster restore`";
-const REJOIN: &str = "to rejoin, run etcd cluster leave --force, then etcd cluster join TOKEN";
 
 /// Why a member stopped or did not start.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,6 +31,8 @@ pub(super) enum Stop {
     Failure(String),
     /// A running member failed: exits with status 1, like [`Stop::Failure`].
     Ended(String),
+    /// A check has found a problem with its fix. With the exit status.
+    Found(Box<Diagnostic>, u8),
     /// The member does not match its cluster.
     Rejected(StartRejection),
     /// Its data cannot take part in the cluster any more; like [`Stop::Configuration`].
@@ -93,7 +90,9 @@ struct ExitReport {
     heading: &'static str,
     error: String,
     /// What to do, unless the error says it.
-    fix: Option<String>,
+    fix: Option<Fix>,
+    /// The options that are involved, if they are known.
+    options: &'static [&'static str],
     exit_code: u8,
 }
 
@@ -120,17 +119,21 @@ impl Stop {
     fn for_enrolled_host(self) -> Self {
         match self {
             Self::Removed(_) | Self::Excluded(Exclusion::Removed(_)) => {
-                Self::Configuration(format!("{REMOVED}: {REJOIN}"))
+                let fix = joining::rejoin_enrolled();
+                Self::Found(
+                    Box::new(Diagnostic::error(REMOVED).with_fix(fix)),
+                    EXIT_CONFIG,
+                )
             }
             Self::Excluded(Exclusion::Diverged { cause, .. }) => {
-                Self::Configuration(format!("{cause}{REPLACE}"))
+                let problem = Diagnostic::error(cause.trim_end_matches([';', ':', '.', ' ']));
+                Self::Found(Box::new(problem.with_fix(replacement())), EXIT_CONFIG)
             }
-            Self::Rejected(rejection) if rejection.changes_members => {
-                Self::Rejected(StartRejection {
-                    fix: REPLACE.to_owned(),
-                    ..rejection
-                })
+            Self::Rejected(rejection) if rejection.changes_members => StartRejection {
+                fix: Box::new(replacement()),
+                ..rejection
             }
+            .into(),
             other => other,
         }
     }
@@ -140,6 +143,7 @@ impl Stop {
             heading,
             error,
             fix: None,
+            options: &[],
             exit_code,
         };
         match self {
@@ -147,6 +151,10 @@ impl Stop {
             Self::Excluded(exclusion) => account(NOT_STARTED, exclusion.to_string(), EXIT_CONFIG),
             Self::Failure(error) => account(NOT_STARTED, error, EXIT_FAILURE),
             Self::Ended(error) => account("the server has failed", error, EXIT_FAILURE),
+            Self::Found(problem, exit_code) => ExitReport {
+                fix: problem.fix,
+                ..account(NOT_STARTED, problem.text, exit_code)
+            },
             Self::Rejected(rejection) => {
                 let heading = if rejection.is_from_discovery {
                     "discovery failed"
@@ -154,17 +162,13 @@ impl Stop {
                     NOT_STARTED
                 };
                 ExitReport {
-                    fix: Some(rejection.fix),
+                    fix: Some(*rejection.fix),
+                    options: rejection.options,
                     ..account(heading, rejection.text, rejection.exit_code)
                 }
             }
             Self::Removed(member_dir) => ExitReport {
-                fix: Some(format!(
-                    "if --force-new-cluster on another member was a mistake, stop that one and start this one again; \
-                     otherwise, to rejoin as a new member, move {} away, run etcdctl member add, and start it with the \
-                     settings that the command prints",
-                    member_dir.display()
-                )),
+                fix: Some(joining::rejoin(&member_dir)),
                 ..account(
                     "the server has stopped permanently",
                     REMOVED.to_owned(),
@@ -175,8 +179,8 @@ impl Stop {
     }
 
     /// The error with its setting and its fix, as a start would report it.
-    pub(super) fn into_problem(self, config: &Config) -> Problem {
-        remedy::explain(config, self.for_host(config).account().problem())
+    pub(super) fn into_problem(self, config: &Config) -> Diagnostic {
+        self.for_host(config).account().explained(config)
     }
 
     /// Reports to log and service manager why the member stopped or did not start. Returns the exit
@@ -186,23 +190,39 @@ impl Stop {
             logging::emit(Line::error("bootstrap failed").with("error", rejection.text.as_str()));
         }
         let account = self.for_host(config).account();
-        let problem = remedy::explain(config, account.problem());
-        let status = problem.with_possible_cause(config.settings.misread_lines());
+        let problem = account.explained(config);
+        let status = problem.status_of_exit(config.settings.misread_lines());
         Notifier::default().failed(errno(&account.error), &status);
         let id = match account.exit_code {
             EXIT_CONFIG => message_id::CONFIGURATION_WRONG,
             _ => message_id::FAILED,
         };
         let line = Line::fatal(account.heading).with("error", account.error);
-        logging::emit(problem.add_advice_to(line).exit_reason(id));
+        logging::emit(problem.to_problem().add_advice_to(line).exit_reason(id));
         ExitCode::from(account.exit_code)
     }
 }
 
 impl ExitReport {
-    fn problem(&self) -> Problem {
-        Problem::error(&self.error, None, self.fix.as_deref().unwrap_or_default())
+    fn explained(&self, config: &Config) -> Diagnostic {
+        remedy::explain(config, self.problem().about(&config.settings, self.options))
     }
+
+    fn problem(&self) -> Diagnostic {
+        let mut problem = Diagnostic::error(&*self.error);
+        problem.fix.clone_from(&self.fix);
+        problem
+    }
+}
+
+/// The remedies for an enrolled host whose data does not fit its cluster. They are alternatives, of
+/// which some discard data, so a person has to choose.
+fn replacement() -> Fix {
+    "if this member's data is lost or has diverged, run `etcd cluster repair --replace`; to finish a join, repeat \
+     `etcd cluster join`; if the members with data are too few for a quorum, run `etcd cluster recover` on one \
+     of them; if the cluster was recovered without this member, run `etcd cluster leave --force`; to roll \
+     back the whole cluster, run `etcd cluster restore`"
+        .into()
 }
 
 /// The errno to report to the service manager.
@@ -222,7 +242,8 @@ mod tests {
         let text = str::to_owned;
         let rejection = |exit_code| StartRejection {
             text: text("member 1 has already been bootstrapped"),
-            fix: text("replace it"),
+            fix: Box::new("replace it".into()),
+            options: &[],
             is_from_discovery: false,
             changes_members: false,
             exit_code,
@@ -283,7 +304,8 @@ mod tests {
     fn an_enrolled_host_is_never_advised_to_change_members_by_hand() {
         let rejection = StartRejection {
             text: "member 1 has already been bootstrapped".to_owned(),
-            fix: "run etcdctl member replace".to_owned(),
+            fix: Box::new("run etcdctl member replace".into()),
+            options: &[],
             is_from_discovery: false,
             changes_members: true,
             exit_code: EXIT_CONFIG,

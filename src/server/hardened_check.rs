@@ -10,7 +10,7 @@ use std::{env, io};
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 
-use etcd_config::{Config, Done, EXIT_CONFIG, EXIT_FAILURE, Problem, Unit};
+use etcd_config::{Config, Diagnostic, Done, EXIT_CONFIG, EXIT_FAILURE, Unit};
 use etcd_platform::logging::AuditOutput;
 
 /// Set in the transient unit.
@@ -70,7 +70,7 @@ fn systemd_run(unit: &Unit) -> io::Result<Output> {
 
 /// What the member could not see, or would create in its private `/tmp`. In the sandbox, such a
 /// path just seems to be missing.
-pub(super) fn hidden_paths(unit: &Unit, config: &Config, outputs: &[PathBuf]) -> Vec<Problem> {
+pub(super) fn hidden_paths(unit: &Unit, config: &Config, outputs: &[PathBuf]) -> Vec<Diagnostic> {
     let mut paths = written_paths(config, outputs);
     paths.extend(
         unit.own_paths()
@@ -87,18 +87,18 @@ pub(super) fn hidden_paths(unit: &Unit, config: &Config, outputs: &[PathBuf]) ->
             "move it, or add {setting}no with systemctl edit {}",
             unit.stem
         );
-        Some(Problem::error(
-            &format!("{setting} hides {}", path.display()),
-            None,
-            &fix,
-        ))
+        Some(Diagnostic::error(format!("{setting} hides {}", path.display())).with_fix(fix))
     };
     paths.into_iter().filter_map(problem).collect()
 }
 
 /// In the sandbox: what the member could not write. The ordinary check leaves the files of a
 /// running member alone.
-pub(super) fn read_only_paths(unit: &Unit, config: &Config, outputs: &[PathBuf]) -> Vec<Problem> {
+pub(super) fn read_only_paths(
+    unit: &Unit,
+    config: &Config,
+    outputs: &[PathBuf],
+) -> Vec<Diagnostic> {
     let paths = written_paths(config, outputs).into_iter();
     // systemd creates these before the first start.
     let made = || unit.state_directories.iter().chain(&unit.logs_directories);
@@ -118,11 +118,7 @@ pub(super) fn read_only_paths(unit: &Unit, config: &Config, outputs: &[PathBuf])
         unit.stem
     );
     let problem = |path: &PathBuf| {
-        Problem::error(
-            &format!("{} would be read-only", path.display()),
-            None,
-            &fix,
-        )
+        Diagnostic::error(format!("{} would be read-only", path.display())).with_fix(fix.as_str())
     };
     existing.iter().filter(is_read_only).map(problem).collect()
 }

@@ -15,7 +15,7 @@ use etcd_api::endpoints::client::{Endpoints, Traffic, serve_clients, serve_metri
 use etcd_api::endpoints::peer::{PeerEndpoints, serve_peers, serve_proofs};
 use etcd_api::rpc;
 use etcd_base::disk::RealDisk;
-use etcd_config::{self as config, Config, Tls};
+use etcd_config::{self as config, Config, Diagnostic, EXIT_CONFIG, Tls};
 use etcd_http::json_api::{Backend, CallBody, TRANSLATED, json_api};
 use etcd_http::listener::{self, Access, Bound, ConnectionLimits, Http2Settings};
 use etcd_member::node::NodeHandle;
@@ -478,7 +478,14 @@ fn load_tls(
         }
         _ => {
             let text = no_certificate(usage, secured, &config.listen.metrics_urls);
-            return Err(Stop::Configuration(text));
+            let files = match usage {
+                "peer" => ["peer-cert-file", "peer-key-file"],
+                _ => ["cert-file", "key-file"],
+            };
+            let [certificate, key] = files.map(|option| config.settings.spelling(option));
+            let problem =
+                Diagnostic::error(text).with_fix(format!("set both {certificate} and {key}"));
+            return Err(Stop::Found(Box::new(problem), EXIT_CONFIG));
         }
     };
     let server = tls::Server::load(options.server_options(usage, (cert_file, key_file)));

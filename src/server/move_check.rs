@@ -13,14 +13,14 @@ use etcd_base::disk::{RealDisk, capacity};
 use etcd_base::go::HumanBytes;
 use etcd_config::replacement::Installation;
 use etcd_config::table::OPTIONS;
-use etcd_config::{Config, Problem, SETTINGS_FILE, Unit, shell_word};
+use etcd_config::{Config, Diagnostic, Fix, SETTINGS_FILE, Unit, shell_word};
 use etcd_storage::{store, wal};
 
 /// The first only says where the others come from. The second must apply to one start alone.
 const NOT_COMPARED: [&str; 2] = ["config-file", "force-new-cluster"];
 
-fn error(text: impl AsRef<str>, fix: impl AsRef<str>) -> Problem {
-    Problem::error(text.as_ref(), None, fix.as_ref())
+fn error(text: impl Into<String>, fix: impl Into<Fix>) -> Diagnostic {
+    Diagnostic::error(text).with_fix(fix)
 }
 
 fn word(path: &Path) -> String {
@@ -34,7 +34,7 @@ fn is_same_directory(one: &Path, other: &Path) -> bool {
 
 /// How the `packaged` unit with `config` differs from the running member. The files of the
 /// `replaced` unit are no evidence, because they may have changed since its start.
-pub(super) fn differences(replaced: &str, packaged: &Unit, config: &Config) -> Vec<Problem> {
+pub(super) fn differences(replaced: &str, packaged: &Unit, config: &Config) -> Vec<Diagnostic> {
     let running = RunningUnit::named(replaced.trim_end_matches(".service"));
     let (Some(member_dir), Some(wal_dir)) = (&running.member_dir, &running.wal_dir) else {
         return vec![error(
@@ -44,7 +44,7 @@ pub(super) fn differences(replaced: &str, packaged: &Unit, config: &Config) -> V
     };
     let current = match Installation::current(Path::new("/")).config_of_process(running.pid) {
         Ok(current) => current,
-        Err(reason) => return vec![error(reason, "")],
+        Err(reason) => return vec![Diagnostic::error(reason)],
     };
     let mut problems = Vec::new();
     let rows = current.settings.rows().iter().zip(config.settings.rows());
@@ -71,9 +71,9 @@ pub(super) fn differences(replaced: &str, packaged: &Unit, config: &Config) -> V
                 format!("the running member has {} {wanted:?}, but the packaged unit would have {found:?}", option.name),
                 match current.settings.yaml_file() {
                     Some(file) if config.settings.yaml_file().is_none() => {
-                        format!("set ETCD_CONFIG_FILE={} in {SETTINGS_FILE}", word(&running.working_directory.join(file)))
+                        format!("set ETCD_CONFIG_FILE={} in {SETTINGS_FILE}", word(&running.working_directory.join(file))).into()
                     }
-                    _ => config.settings.instruction(option.name, &wanted),
+                    _ => config.settings.assign(option.name, &wanted),
                 },
             ));
         }
@@ -102,7 +102,7 @@ pub(super) fn differences(replaced: &str, packaged: &Unit, config: &Config) -> V
 
 /// What this process, as the packaged unit's user, cannot use. The data changes its owner only
 /// after the stop.
-pub(super) fn access_problems(config: &Config, user: &str) -> Vec<Problem> {
+pub(super) fn access_problems(config: &Config, user: &str) -> Vec<Diagnostic> {
     let mut problems = Vec::new();
     let files = OPTIONS
         .iter()
@@ -143,22 +143,22 @@ pub(super) fn access_problems(config: &Config, user: &str) -> Vec<Problem> {
                     "the user {user} cannot enter {}, which contains the data",
                     parent.display()
                 ),
-                format!("run chmod o+x {}", word(parent)),
+                Fix::run(&["chmod", "o+x", &parent.to_string_lossy()]),
             ));
         } else if access(&directory.join("member"), AccessFlags::W_OK)
             .and(access(&directory, AccessFlags::W_OK))
             .is_err()
         {
-            problems.push(Problem {
-                fix: Some(format!(
-                    "after you have stopped the member, run chown -R {user}: {}",
-                    word(&directory.join(""))
-                )),
-                ..Problem::warning(format!(
+            problems.push(
+                Diagnostic::warning(format!(
                     "{} must belong to the user {user}",
                     directory.display()
                 ))
-            });
+                .with_fix(format!(
+                    "after you have stopped the member, run chown -R {user}: {}",
+                    word(&directory.join(""))
+                )),
+            );
         }
     }
     problems.dedup();
@@ -172,7 +172,7 @@ pub(super) fn data_dir_problem(
     running: &RunningUnit,
     config: &Config,
     new: &Path,
-) -> Option<Problem> {
+) -> Option<Diagnostic> {
     let (old, shown) = (config.member.member_dir(), new.display());
     let has_data = store::locate(&RealDisk, &old).exists()
         && matches!(wal::exists(&RealDisk, &config.member.wal_dir()), Ok(true));
@@ -201,7 +201,7 @@ pub(super) fn data_dir_problem(
             ),
         )
     } else if !is_configured && new.join("member").exists() {
-        let instruction = config.settings.instruction("data-dir", &shown.to_string());
+        let instruction = config.settings.assign("data-dir", &shown.to_string());
         (
             format!(
                 "{shown} has data, but the member would use {}",

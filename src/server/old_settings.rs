@@ -58,14 +58,14 @@ fn change_of_meaning(config: &Config) -> Option<String> {
             "which admits clients without a certificate although {} is set, whereas this server rejects them: remove that \
              setting or, if all clients have a certificate, {}",
             settings.spelling("trusted-ca-file"),
-            settings.instruction("client-cert-auth", "true")
+            settings.assign("client-cert-auth", "true")
         ));
     }
     becomes_mandatory(&config.peer_tls, "peer-ca-file", &config.listen.peer_urls).then(|| {
         format!(
             "which does not verify the certificates of connecting peers, whereas this server does: {} on every member, and \
              check that etcd 3.3 works with it",
-            settings.instruction("peer-client-cert-auth", "true")
+            settings.assign("peer-client-cert-auth", "true")
         )
     })
 }

@@ -20,8 +20,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use etcd_base::types::MemberId;
-use etcd_config::Config;
-use etcd_config::diagnostics::{Pitfall, Problem, ProblemKind};
+use etcd_config::diagnostics::{Pitfall, ProblemKind};
+use etcd_config::{Config, Diagnostic};
 use etcd_core::membership::Membership;
 use etcd_http::listener::verify_client_address;
 use etcd_platform::net::{ConnectErrorKind, HttpClient, HttpOptions, Stream, Url};
@@ -50,14 +50,8 @@ pub(super) fn peer_urls(own: MemberId, membership: &Membership) -> Vec<Url> {
     texts.flat_map(|text| Url::parse(text)).collect()
 }
 
-fn rejection(is_certain: bool, text: String, fix: &str) -> Problem {
-    Problem {
-        kind: ProblemKind::Pitfall(Pitfall::PeerRejected),
-        is_error: is_certain,
-        text,
-        set_by: None,
-        fix: Some(fix.to_owned()),
-    }
+fn rejection(is_certain: bool, text: String, fix: &str) -> Diagnostic {
+    Diagnostic::of_kind(ProblemKind::Pitfall(Pitfall::PeerRejected), text, fix).error_if(is_certain)
 }
 
 impl PeerCheck {
@@ -77,7 +71,7 @@ impl PeerCheck {
     }
 
     /// Checks all peers at the same time. Those that do not respond are left to `diagnosis`.
-    pub(super) async fn problems(&self, urls: &[Url]) -> Vec<Problem> {
+    pub(super) async fn problems(&self, urls: &[Url]) -> Vec<Diagnostic> {
         let checks: Vec<_> = urls
             .iter()
             .filter(|url| url.is_tls())
@@ -86,7 +80,7 @@ impl PeerCheck {
         join_all(checks).await.into_iter().flatten().collect()
     }
 
-    async fn check(&self, url: &Url) -> Vec<Problem> {
+    async fn check(&self, url: &Url) -> Vec<Diagnostic> {
         let mut stream = match bounded(Box::pin(self.http.connect(url))).await {
             Ok(stream) => stream,
             Err(error) => return Vec::from_iter(failed(url, &error)),
@@ -113,7 +107,7 @@ impl PeerCheck {
         &'a self,
         url: &'a Url,
         stream: &Stream,
-    ) -> impl Future<Output = Option<Problem>> + use<'a> {
+    ) -> impl Future<Output = Option<Diagnostic>> + use<'a> {
         let chain = match stream {
             Stream::Tls(secure) => secure.get_ref().1.peer_certificates().map(<[_]>::to_vec),
             _ => None,
@@ -127,14 +121,14 @@ impl PeerCheck {
         url: &Url,
         chain: &[CertificateDer<'static>],
         address: Option<IpAddr>,
-    ) -> Option<Problem> {
+    ) -> Option<Diagnostic> {
         let listener = self.listener.as_ref()?;
         let own = chain.first()?;
         let text = |reason: &str| {
             format!("this member will reject connections from the peer {url}: {reason}")
         };
         if let Err(reason) = listener.check_client(chain)? {
-            let fix = "replace the peer's certificate, unless it connects with another one (--peer-client-cert-file)";
+            let fix = "replace the peer's certificate, unless it connects with a separate client certificate";
             return Some(rejection(tls::is_for_clients(own), text(&reason), fix));
         }
         let address = address.filter(|_| listener.verifies_client_address())?;
@@ -191,7 +185,7 @@ async fn ask_version(url: &Url, stream: &mut Stream) -> io::Result<()> {
 }
 
 /// `None` if the peer is down and has nothing to verify.
-fn failed(url: &Url, error: &io::Error) -> Option<Problem> {
+fn failed(url: &Url, error: &io::Error) -> Option<Diagnostic> {
     let reason = tls::handshake_error_text(error);
     // The kind of all errors of TLS itself, and of none of the network.
     if error.kind() == io::ErrorKind::InvalidData {
@@ -204,7 +198,7 @@ fn failed(url: &Url, error: &io::Error) -> Option<Problem> {
         } else {
             (
                 format!("this member rejects the peer {url}: {reason}"),
-                "replace the peer's certificate, or correct --peer-trusted-ca-file and the allowed names",
+                "replace the peer's certificate, or correct the CA file and the allowed names for peers",
             )
         };
         return Some(rejection(true, text, fix));

@@ -40,13 +40,14 @@ pub(super) async fn run(
         let id = node.identity().member_id;
         let membership = node.view().membership.clone();
         let is_auth_enabled = node.is_auth_enabled();
-        let open_port = pitfalls::unauthenticated_peer_port(&config).filter(|_| is_auth_enabled);
+        let open_port =
+            pitfalls::peer_port_without_authentication(&config).filter(|_| is_auth_enabled);
         let mut rejections = peers.problems(&peer_urls(id, &membership)).await;
         rejections.retain(|it| it.is_error);
         let check = {
             let (config, membership) = (config.clone(), membership.clone());
             move || {
-                pitfalls::find(
+                pitfalls::diagnose(
                     &config,
                     Some((id, &membership)),
                     &unread_files_of_this_process(),
@@ -76,10 +77,7 @@ pub(super) async fn run(
         } else {
             INTERVAL
         };
-        let found = found
-            .into_iter()
-            .map(|problem| config.settings.advise(problem));
-        problems.replace(ProblemSource::Pitfalls, found.collect());
+        problems.replace(ProblemSource::Pitfalls, found);
         let checked = Instant::now();
         while checked.elapsed() < interval
             && node.is_auth_enabled() == is_auth_enabled

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-use etcd_config::Problem;
+use etcd_config::Diagnostic;
 use etcd_config::diagnostics::{Pitfall, ProblemKind};
 use etcd_platform::logging::{self, Line, message_id};
 
@@ -17,15 +17,15 @@ pub(super) enum ProblemSource {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Problems(watch::Sender<BTreeMap<ProblemSource, Vec<Problem>>>);
+pub(super) struct Problems(watch::Sender<BTreeMap<ProblemSource, Vec<Diagnostic>>>);
 
 impl Problems {
     /// Logs the problems that are new.
-    pub(super) fn replace(&self, source: ProblemSource, found: Vec<Problem>) {
+    pub(super) fn replace(&self, source: ProblemSource, found: Vec<Diagnostic>) {
         self.0.send_modify(|all| {
             let known = all.entry(source).or_default();
             // A text may contain the time or a local port.
-            let is_new = |new: &&Problem| {
+            let is_new = |new: &&Diagnostic| {
                 !known
                     .iter()
                     .any(|old| (old.kind, &old.fix) == (new.kind, &new.fix))
@@ -46,7 +46,7 @@ impl Problems {
                         .with("problem", text)
                         .message_id(message_id::PROBLEM_FOUND),
                 };
-                logging::emit(problem.add_advice_to(line));
+                logging::emit(problem.to_problem().add_advice_to(line));
             }
             *known = found;
         });
@@ -54,7 +54,7 @@ impl Problems {
 
     /// The problems in the order of `etcd config check`, without risks that an operator may have
     /// accepted.
-    pub(super) fn current(&self) -> Vec<Problem> {
+    pub(super) fn current(&self) -> Vec<Diagnostic> {
         let mut problems = Vec::from_iter(self.0.borrow().values().flatten().cloned());
         let risks = [
             Pitfall::PeerPortOpen,
@@ -62,12 +62,12 @@ impl Problems {
             Pitfall::SystemCasTrusted,
         ];
         problems.retain(|problem| !risks.map(ProblemKind::Pitfall).contains(&problem.kind));
-        problems.sort_by_key(Problem::rank);
+        problems.sort_by_key(Diagnostic::rank);
         problems
     }
 
     /// Those that can keep the member from reaching a quorum.
-    pub(super) fn obstacles(&self) -> Vec<Problem> {
+    pub(super) fn obstacles(&self) -> Vec<Diagnostic> {
         let mut problems = self.current();
         problems.retain(|problem| match problem.kind {
             ProblemKind::Pitfall(pitfall) => matches!(

@@ -3,7 +3,7 @@
 
 use super::listeners::Serving;
 use super::problems::{ProblemSource, Problems};
-use etcd_config::{Config, Problem, SavedSettings};
+use etcd_config::{Config, Diagnostic, Problem, SavedSettings};
 use etcd_platform::systemd::ReloadFiles;
 
 pub(super) struct Reloader {
@@ -39,8 +39,10 @@ impl Reloader {
                 None => check,
             });
         }
-        self.problems
-            .replace(ProblemSource::Reload, Vec::from_iter(pending));
+        self.problems.replace(
+            ProblemSource::Reload,
+            Vec::from_iter(pending.map(Diagnostic::from)),
+        );
         if let Some(files) = &self.files {
             files.report(&errors);
         }

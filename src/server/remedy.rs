@@ -3,7 +3,6 @@
 //! The layers that open files and ports do not know the settings. Their errors contain the path or
 //! the address and the system's reason, which is enough to find the option.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -12,8 +11,8 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, Gid, Group, User, access, getegid, geteuid};
 
-use super::diagnosis::addresses::{self, is_local};
-use etcd_config::{Config, InitialCluster, Problem, shell_word};
+use super::diagnosis::addresses;
+use etcd_config::{Config, Diagnostic, Fix};
 use etcd_platform::net::Url;
 
 const LISTEN_OPTIONS: [&str; 4] = [
@@ -60,7 +59,7 @@ pub(super) fn errno(text: &str) -> Option<Errno> {
 
 /// Adds the setting and the fix to the reason for a failed start. It has to run as the member's
 /// user.
-pub(super) fn explain(config: &Config, mut problem: Problem) -> Problem {
+pub(super) fn explain(config: &Config, mut problem: Diagnostic) -> Diagnostic {
     let text = &problem.text;
     let found = listener(config, text)
         .or_else(|| tls_file(config, text))
@@ -74,13 +73,13 @@ pub(super) fn explain(config: &Config, mut problem: Problem) -> Problem {
             given.unwrap_or_else(|| format!("the default of {}", settings.spelling(option)))
         });
         problem.set_by = Some(Vec::from_iter(places).join(", "));
-        problem.fix = Some(fix);
+        problem.fix = fix;
     }
-    config.settings.advise(problem)
+    problem
 }
 
-/// The options that are involved, and what to do.
-type Remedy = (Vec<&'static str>, String);
+/// The options that are involved, and what to do unless the error says it.
+type Remedy = (Vec<&'static str>, Option<Fix>);
 
 fn listener(config: &Config, text: &str) -> Option<Remedy> {
     let all = LISTEN_OPTIONS.iter().flat_map(|option| {
@@ -114,63 +113,29 @@ fn listener(config: &Config, text: &str) -> Option<Remedy> {
             };
             let mut urls = config.settings.urls(option).to_vec();
             urls.retain(|url| url != covered);
-            let step = config
+            config
                 .settings
-                .instruction(option, &etcd_platform::net::url::join(&urls));
-            format!("{kept} already includes the address of {covered}, so {step}")
+                .assign(option, &etcd_platform::net::url::join(&urls))
+                .explained(format!("{kept} already includes the address of {covered}, so"))
         }
         (Errno::EADDRINUSE, Some((other_option, _))) => {
+            let [one, other] = [option, other_option].map(|it| config.settings.spelling(it));
             let fix = format!(
-                "--{option} and --{other_option} need different ports; the usual ones are 2379 for clients, 2380 for peers and 2381 for metrics"
+                "{one} and {other} need different ports; the usual ones are 2379 for clients, 2380 for peers and 2381 for metrics"
             );
-            return Some((vec![option, other_option], fix));
+            return Some((vec![option, other_option], Some(fix.into())));
         }
         (Errno::EADDRINUSE, None) => format!(
             "another program has port {port}, and `ss -Hltnp sport = :{port}` names it; stop that program (for systemd, \
              its socket unit), or choose another port here and in the advertised URL"
-        ),
-        (Errno::EADDRNOTAVAIL, _) => foreign_address(config, host),
+        ).into(),
+        (Errno::EADDRNOTAVAIL, _) => addresses::foreign_address(config, host),
         (Errno::EACCES, _) => {
-            "use a port above 1023, or add AmbientCapabilities=CAP_NET_BIND_SERVICE to the unit"
-                .to_owned()
+            "use a port above 1023, or add AmbientCapabilities=CAP_NET_BIND_SERVICE to the unit".into()
         }
         _ => return None,
     };
-    Some((vec![option], fix))
-}
-
-fn foreign_address(config: &Config, host: &str) -> String {
-    if let Some(Problem {
-        text,
-        fix: Some(fix),
-        ..
-    }) = addresses::copied_settings(config)
-    {
-        return format!("{text}; {fix}");
-    }
-    let cluster = &config.cluster;
-    let listed = InitialCluster::parse(&cluster.initial_cluster);
-    let listed = listed
-        .iter()
-        .flat_map(|listed| listed.urls_of(&config.member.name))
-        .flatten();
-    let mut own = listed
-        .chain(&cluster.advertise_peer_urls)
-        .chain(&cluster.advertise_client_urls);
-    let new = own.find(|url| is_local(url));
-    let step = if config.is_enrolled() {
-        Some(addresses::move_instruction(
-            new.map_or("ADDRESS", Url::host),
-        ))
-    } else {
-        new.and_then(|url| addresses::replace_host(config, host, url))
-    };
-    let local = Vec::from_iter(addresses::local_addresses().iter().map(ToString::to_string));
-    format!(
-        "{host} is not an address of this host, which has {}; unless its interface is still down, {}",
-        local.join(", "),
-        step.as_deref().unwrap_or("listen on one of these")
-    )
+    Some((vec![option], Some(fix)))
 }
 
 fn tls_file(config: &Config, text: &str) -> Option<Remedy> {
@@ -192,29 +157,29 @@ fn tls_file(config: &Config, text: &str) -> Option<Remedy> {
             let files = given.map(|option| Path::new(path(option)));
             let denied = files.filter(|file| error(file) == Some(ErrorKind::PermissionDenied));
             let commands: Option<Vec<_>> = denied.map(grant_reading).collect();
-            let step = commands.map(|commands| {
-                let commands = BTreeSet::from_iter(commands.concat());
-                format!("run `{}`", Vec::from_iter(commands).join(" && "))
-            });
-            let copy = || {
-                format!(
+            let mut unique = Vec::new();
+            for command in commands.iter().flatten().flatten() {
+                if !unique.contains(command) {
+                    unique.push(command.clone());
+                }
+            }
+            let fix = match commands {
+                Some(_) => Fix::from_iter(unique),
+                None => format!(
                     "copy the TLS files to /etc/etcd/pki, with the group {} and the mode 0640, and correct their paths",
                     group(getegid())
                 )
+                .into(),
             };
-            format!(
-                "the user {} may not read it; {}",
-                user(),
-                step.unwrap_or_else(copy)
-            )
+            fix.explained(format!("the user {} may not read it;", user()))
         }
-        Some(_) => missing_file(file),
+        Some(_) => missing_file(file).into(),
         None => {
             "correct the path, or replace the file; a certificate and its key must belong together"
-                .to_owned()
+                .into()
         }
     };
-    Some((options, fix))
+    Some((options, Some(fix)))
 }
 
 fn missing_file(file: &Path) -> String {
@@ -238,7 +203,7 @@ fn missing_file(file: &Path) -> String {
 
 /// The commands that let this process's user read a file. Returns `None` if that would open a home
 /// directory, or take access from another service.
-fn grant_reading(file: &Path) -> Option<Vec<String>> {
+fn grant_reading(file: &Path) -> Option<Vec<Fix>> {
     if file.starts_with("/root") || file.starts_with("/home") {
         return None;
     }
@@ -246,30 +211,32 @@ fn grant_reading(file: &Path) -> Option<Vec<String>> {
     let target =
         fs::read_link(&file).map_or(file.clone(), |target| file.with_file_name("").join(target));
     let directories = Vec::from_iter(target.ancestors().skip(1));
-    let closed = directories
-        .into_iter()
-        .rfind(|path| access(*path, AccessFlags::X_OK).is_err());
+    // What is below a closed directory cannot be seen, and has probably been closed with it.
+    let is_open = |path: &&Path| access(*path, AccessFlags::X_OK).is_ok();
+    let closed = directories.into_iter().rev().skip_while(is_open);
+    let paths = closed.map(|path| (path, "g+x", "u+rwx", 0o010));
     let mut commands = Vec::new();
-    for (path, right, group_bit) in closed
-        .map(|path| (path, 'x', 0o010))
-        .into_iter()
-        .chain([(&*file, 'r', 0o040)])
-    {
+    for (path, for_group, for_owner, group_bit) in paths.chain([(&*file, "g+r", "u+r", 0o040)]) {
+        let name = path.to_string_lossy();
         match path.metadata() {
+            Ok(found) if found.uid() == geteuid().as_raw() => {
+                commands.push(Fix::run(&["chmod", for_owner, &name]));
+                break;
+            }
             Ok(found)
                 if ![0, getegid().as_raw()].contains(&found.gid())
                     && found.mode() & group_bit != 0 =>
             {
                 let is_for_keys = group(Gid::from_raw(found.gid())) == KEY_READERS;
-                commands
-                    .push(is_for_keys.then(|| format!("usermod -aG {KEY_READERS} {}", user()))?);
+                commands.push(
+                    is_for_keys.then(|| Fix::run(&["usermod", "-aG", KEY_READERS, &user()]))?,
+                );
                 break;
             }
-            _ => commands.push(format!(
-                "chgrp {} {1} && chmod g+{right} {1}",
-                group(getegid()),
-                word(path)
-            )),
+            _ => commands.extend([
+                Fix::run(&["chgrp", &group(getegid()), &name]),
+                Fix::run(&["chmod", for_group, &name]),
+            ]),
         }
     }
     Some(commands)
@@ -279,34 +246,59 @@ fn directory(config: &Config, text: &str) -> Option<Remedy> {
     let mut options = ["wal-dir", "data-dir"].into_iter();
     let is_named = |path: &str| !path.is_empty() && text.contains(path);
     let option = options.find(|option| is_named(config.settings.text(option)))?;
-    errno(text).filter(|errno| *errno == Errno::EACCES)?;
+    if errno(text) != Some(Errno::EACCES) {
+        return config
+            .settings
+            .is_explicit(option)
+            .then(|| (vec![option], None));
+    }
     let directory = std::path::absolute(config.settings.text(option)).ok()?;
-    let (path, user, group) = (word(&directory), user(), group(getegid()));
+    let (path, user, group) = (&*directory.to_string_lossy(), user(), group(getegid()));
+    let owner = format!("{user}:{group}");
+    let take_over = |tree: &str| {
+        Fix::run(&["chown", "-RH", &owner, tree]).then(Fix::run(&["chmod", "-R", "u+rwX", tree]))
+    };
+    let take_directory =
+        Fix::run(&["chown", &owner, path]).then(Fix::run(&["chmod", "0700", path]));
     let is_closed = |path: &&Path| access(*path, AccessFlags::X_OK) == Err(Errno::EACCES);
     let fix = if let Some(parent) = directory.ancestors().skip(1).filter(is_closed).last() {
         format!(
             "the user {user} may not enter {}: choose a directory elsewhere, or allow that",
             parent.display()
         )
+        .into()
     } else if !directory.exists() {
-        format!(
-            "a member that finds no data starts empty, so check the path and that its disk is mounted; to create the \
-             directory, run `install -d -o {user} -g {group} -m 0700 {path}`"
-        )
-    } else if fs::read_dir(&directory).is_err() && option == "data-dir" {
-        format!(
-            "if it is this member's own directory, run `chown {user}:{group} {path} && chmod 0700 {path}; chown -fRH {user}:{group} {path}/member`"
-        )
+        Fix::run(&[
+            "install", "-d", "-o", &user, "-g", &group, "-m", "0700", path,
+        ])
+        .only("if the path is right and its disk is mounted")
+        .remarking("a member that finds no data starts empty")
+    } else if (fs::read_dir(&directory).is_err() || is_closed(&&*directory)) && option == "data-dir"
+    {
+        // The member directory may not exist, and cannot be seen from here.
+        let member = [
+            "find",
+            "-H",
+            path,
+            "-maxdepth",
+            "1",
+            "-name",
+            "member",
+            "-exec",
+        ];
+        take_directory
+            .then(Fix::run(
+                &[&member[..], &["chown", "-RH", &owner, "{}", "+"]].concat(),
+            ))
+            .only("if it is this member's own directory")
     } else if entries(&directory).all(|path| is_members_file(&path)) {
-        format!(
-            "if its disk is mounted and it holds only this member's data, run `chown -RH {user}:{group} {path}`"
-        )
+        take_over(path).only("if its disk is mounted and it holds only this member's data")
     } else if directory.join("member").exists() {
-        format!("run `chown {user}:{group} {path} && chown -RH {user}:{group} {path}/member`")
+        take_directory.then(take_over(&format!("{path}/member")))
     } else {
-        format!("{path} has other files: give the member a directory of its own")
+        format!("{path} has other files: give the member a directory of its own").into()
     };
-    Some((vec![option], fix))
+    Some((vec![option], Some(fix)))
 }
 
 fn is_members_file(path: &Path) -> bool {
@@ -327,16 +319,12 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> {
         .map(|entry| entry.path())
 }
 
-fn word(path: &Path) -> String {
-    shell_word(&path.to_string_lossy())
-}
-
 fn user() -> String {
     let found = User::from_uid(geteuid()).ok().flatten();
-    found.map_or(geteuid().to_string(), |user| shell_word(&user.name))
+    found.map_or(geteuid().to_string(), |user| user.name)
 }
 
 fn group(id: Gid) -> String {
     let found = Group::from_gid(id).ok().flatten();
-    found.map_or(id.to_string(), |group| shell_word(&group.name))
+    found.map_or(id.to_string(), |group| group.name)
 }

@@ -11,7 +11,7 @@ use std::process::Command;
 use procfs::process::{FDTarget, Process};
 
 use super::listeners::CLIENT_SOCKET_NAME;
-use etcd_config::{Problem, Unit};
+use etcd_config::{Diagnostic, Fix, Unit};
 
 /// Empty if the unit is stopped, or systemd does not run.
 #[derive(Default)]
@@ -87,24 +87,16 @@ fn is_wal_file(path: &Path) -> bool {
 }
 
 /// Whether systemd cannot load the unit, or has loaded other files than those that are checked.
-pub(super) fn load_problem(unit: &Unit) -> Option<Problem> {
+pub(super) fn load_problem(unit: &Unit) -> Option<Diagnostic> {
     let service = format!("{}.service", unit.stem);
     let state = show(&service, "LoadState");
     let error = |reason: &str, fix: &str| {
         let text = format!("systemd cannot load {service}: {reason}");
-        Problem::error(
-            &text,
-            None,
-            &format!("{fix}, then run systemctl daemon-reload"),
-        )
+        Diagnostic::error(text).with_fix(format!("{fix}, then run systemctl daemon-reload"))
     };
     if let Some((reason, fix)) = unit.load_error() {
-        return Some(Problem {
-            // No restart depends on a unit that systemd does not manage, as while an image is
-            // built.
-            is_error: !matches!(&*state, "" | "not-found"),
-            ..error(reason, fix)
-        });
+        // No restart depends on a unit that systemd does not manage, as while an image is built.
+        return Some(error(reason, fix).error_if(!matches!(&*state, "" | "not-found")));
     }
     let has_failed = matches!(&*state, "bad-setting" | "error" | "masked");
     // For a unit that has failed to load, NeedDaemonReload does not say whether its files have
@@ -116,12 +108,9 @@ pub(super) fn load_problem(unit: &Unit) -> Option<Problem> {
     };
     // The state is that of the previous files, and a script may reload after the check.
     if is_outdated {
-        return Some(Problem {
-            fix: Some("run systemctl daemon-reload, and check again".to_owned()),
-            ..Problem::warning(format!(
+        return Some(Diagnostic::warning(format!(
                 "the files of {service} have changed, but a restart would still use the previous ones"
-            ))
-        });
+            )).with_fix(Fix::run(&["systemctl", "daemon-reload"]).remarking("then check again")));
     }
     has_failed.then(|| {
         let fix = format!("correct what systemd-analyze verify {service} reports");

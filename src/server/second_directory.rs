@@ -11,7 +11,7 @@ use super::Stop;
 use etcd_base::disk::RealDisk;
 use etcd_base::types::RestoreId;
 use etcd_config::diagnostics::{Pitfall, ProblemKind};
-use etcd_config::{Config, Problem, host_root};
+use etcd_config::{Config, Diagnostic, EXIT_FAILURE, host_root};
 use etcd_datadir::migration::summarize;
 use etcd_storage::store::database_path;
 use etcd_storage::wal;
@@ -22,7 +22,7 @@ const NESTED: [&str; 2] = ["default", "default.etcd"];
 pub(super) struct SecondDirectory {
     pub(super) member_dir: PathBuf,
     pub(super) contents: String,
-    pub(super) problem: Problem,
+    pub(super) problem: Diagnostic,
 }
 
 impl SecondDirectory {
@@ -50,19 +50,20 @@ impl SecondDirectory {
                 ))
             })?;
         let text = format!(
-            "the configured {} has {}, but {} has {contents}",
+            "there are two data directories: the configured {} has {}, but {} has {contents}",
             own.display(),
             describe(config, &own, &wal_dir).map_or("no data".to_owned(), |it| it.0),
             other.display()
         );
-        let fix = format!(
-            "to serve the second, set the data directory to {}; rename the member directory that is obsolete",
-            other.parent()?.display()
-        );
+        let fix = config
+            .settings
+            .assign("data-dir", &other.parent()?.to_string_lossy())
+            .only("to serve the second")
+            .remarking("rename the member directory that is obsolete");
         Some(Self {
             member_dir: other,
             contents,
-            problem: Problem::of_kind(
+            problem: Diagnostic::of_kind(
                 ProblemKind::Pitfall(Pitfall::SecondDataDirectory),
                 text,
                 fix,
@@ -104,9 +105,9 @@ pub(super) fn reject_bootstrap(config: &Config) -> Result<(), Stop> {
     if config.member.member_dir().exists() || config.settings.is_explicit("data-dir") {
         return Ok(());
     }
+    // The data directory may not be mounted yet.
     SecondDirectory::find(config).map_or(Ok(()), |it| {
-        // The data directory may not be mounted yet.
-        Err(Stop::Failure(it.problem.to_string()))
+        Err(Stop::Found(Box::new(it.problem), EXIT_FAILURE))
     })
 }
 
@@ -123,6 +124,6 @@ fn describe(config: &Config, member_dir: &Path, wal_dir: &Path) -> Option<(Strin
     let usage = if stored.is_unused { "no" } else { "with" };
     let (cluster, index) = (metadata.cluster_id, stored.last_entry.0);
     let text =
-        format!("cluster {cluster} up to Raft index {index} ({usage} client writes; {database})");
+        format!("cluster {cluster} up to Raft index {index} ({usage} client writes, {database})");
     Some((text, !stored.is_unused))
 }

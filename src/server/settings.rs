@@ -3,9 +3,12 @@
 use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
 
 use super::{Stop, bootstrap, memory_budget, second_directory};
 use etcd_api::rpc::Audit;
@@ -158,6 +161,36 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), Stop> {
     }
     node::reject_foreign_data(&RealDisk, &config.member.member_dir())?;
     second_directory::reject_bootstrap(config)
+}
+
+/// Whether the files that a start writes are writable, without opening those of a running member.
+pub(super) fn check_access(config: &Config) -> Result<(), Stop> {
+    let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+    let segments = wal_dir.read_dir().into_iter().flatten().flatten();
+    let segments = segments.map(|entry| entry.path());
+    let last = segments
+        .filter(|path| path.extension().is_some_and(|it| it == "wal"))
+        .max();
+    let files = last
+        .into_iter()
+        .chain([etcd_storage::store::locate(&RealDisk, &member_dir)]);
+    let directories = [member_dir.join("snap"), member_dir, wal_dir];
+    let mut paths = directories.into_iter().chain(files);
+    let is_denied = |path: &PathBuf| {
+        let enter = if path.is_dir() {
+            AccessFlags::X_OK
+        } else {
+            AccessFlags::empty()
+        };
+        access(path, AccessFlags::R_OK | AccessFlags::W_OK | enter) == Err(Errno::EACCES)
+    };
+    match paths.find(is_denied) {
+        Some(path) => Err(Stop::Failure(format!(
+            "open {}: permission denied",
+            path.display()
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Rejects directories that systemd deletes when the unit stops, because the next start would serve

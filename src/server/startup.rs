@@ -15,7 +15,7 @@ use super::{announce, bootstrap, downgrade, listeners, memory, old_peers, settin
 use etcd_api::rpc::{Audit, TokenKind};
 use etcd_base::disk::{self, RealDisk};
 use etcd_config::diagnostics::pitfalls;
-use etcd_config::{Config, InitialCluster, host_root};
+use etcd_config::{Config, EXIT_CONFIG, InitialCluster, host_root};
 use etcd_member::node::{
     self, Bootstrap, ProofKey, RepairRequest, Repairer, Running, Settings, StartError,
 };
@@ -231,8 +231,7 @@ impl Startup<'_> {
         }
         let (id, view) = (running.handle.identity().member_id, running.handle.view());
         if pitfalls::is_locked_out(self.config, id, &view.membership) {
-            let text = format!("{}: {}", pitfalls::LOST_SETTINGS, pitfalls::REPAIR);
-            return Err(Stop::Configuration(text).into());
+            return Err(Stop::Found(Box::new(pitfalls::lost_settings()), EXIT_CONFIG).into());
         }
         Ok(running)
     }

@@ -14,12 +14,14 @@ use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::types::MemberId;
 use etcd_config::diagnostics::contradictions::Expected;
 use etcd_config::diagnostics::{Pitfall, ProblemKind};
-use etcd_config::{Config, Problem};
+use etcd_config::{Config, Diagnostic, IN_THE_JOURNAL, Problem};
 use etcd_core::membership::Membership;
 use etcd_member::node::{NodeHandle, Role};
 use etcd_platform::logging;
 use etcd_platform::metrics::{self, HistogramSnapshot, Metrics, Runtime};
-use etcd_platform::systemd::{Finding, Notifier, StatusText, Urgency};
+use etcd_platform::systemd::{
+    Finding, Notifier, STATUS_WORDS_MAX, StatusText, Urgency, word_count,
+};
 use etcd_platform::tls;
 
 /// Update interval of the status line.
@@ -41,7 +43,7 @@ pub(super) struct Line {
     /// TLS configurations of the listeners.
     tls: Vec<Arc<tls::Server>>,
     problems: Problems,
-    misread_lines: Vec<Problem>,
+    summary: ProblemLine,
     /// Fsync latencies at the start of the window.
     fsyncs_before: HistogramSnapshot,
     catch_up: CatchUp,
@@ -65,7 +67,7 @@ impl Line {
             }),
             tls,
             problems,
-            misread_lines: misread_lines(config),
+            summary: ProblemLine::of(config),
             catch_up: CatchUp::new(true),
             fsyncs_before: metrics::global().wal_fsync.snapshot(),
         }
@@ -116,12 +118,12 @@ impl Line {
             alarms: raised.map(|(_, name)| name.to_owned()).collect(),
             ..StatusText::default()
         };
-        text.show(self.findings(status.leader != 0));
-        text
+        text.show(self.findings(status.leader != 0, text.words_left()));
+        text.fitted()
     }
 
     /// What an administrator should change.
-    fn findings(&self, has_leader: bool) -> impl Iterator<Item = Finding> {
+    fn findings(&self, has_leader: bool, words_max: usize) -> impl Iterator<Item = Finding> {
         // Only the status line shows that a reload did not help.
         let rejected = self.tls.iter().filter_map(|tls| tls.rejected());
         let rejected = rejected.map(|reason| Finding {
@@ -143,7 +145,7 @@ impl Line {
                     } | ProblemKind::Pitfall(Pitfall::PeerRejected)
                 )
             });
-        let diagnosis = summary(&problems, &self.misread_lines).map(|text| Finding {
+        let diagnosis = self.summary.text(&problems, words_max).map(|text| Finding {
             urgency: if is_urgent {
                 Urgency::Misdirected
             } else {
@@ -157,6 +159,10 @@ impl Line {
             .chain(rejected)
             .chain(self.quota_warning.finding())
             .chain(disk_findings::findings(&self.node))
+            .map(move |finding| Finding {
+                text: shortened(finding.text, words_max),
+                ..finding
+            })
             .chain(diagnosis)
     }
 
@@ -222,41 +228,56 @@ pub(super) async fn keep_waiting(
     problems: &Problems,
     config: &Config,
 ) {
-    let mut catch_up = CatchUp::new(false);
+    let (mut catch_up, summary) = (CatchUp::new(false), ProblemLine::of(config));
     loop {
         let replaced = problems.replaced();
-        let parts = [
-            catch_up
-                .text(node)
-                .or_else(|| Some("waiting for a leader".to_owned())),
-            summary(&problems.obstacles(), &misread_lines(config))
-                .filter(|_| node.status().leader == 0),
-            witness::finding(node).map(|finding| finding.text),
-        ];
-        notifier.status(&Vec::from_iter(parts.into_iter().flatten()).join("; "));
+        let state = catch_up.text(node);
+        let state = state.unwrap_or_else(|| "waiting for a leader".to_owned());
+        let words_max = STATUS_WORDS_MAX.saturating_sub(word_count(&state));
+        let of_witness = witness::finding(node).map(|it| shortened(it.text, words_max));
+        let obstacle = summary.text(&problems.obstacles(), words_max);
+        let cause = of_witness.or(obstacle.filter(|_| node.status().leader == 0));
+        notifier.status(&Vec::from_iter([state].into_iter().chain(cause)).join("; "));
         let _ = tokio::time::timeout(INTERVAL, replaced).await;
     }
 }
 
-/// The member runs although these lines have no effect, so correcting one may do harm.
-fn misread_lines(config: &Config) -> Vec<Problem> {
-    let mut lines = config.settings.misread_lines().to_vec();
-    for fix in lines.iter_mut().flat_map(|line| &mut line.fix) {
-        *fix = format!("{fix}; then {}", config.settings.check_instruction());
-    }
-    lines
+fn shortened(text: String, words_max: usize) -> String {
+    Diagnostic::warning(text).summary(words_max, IN_THE_JOURNAL)
 }
 
-/// The first problem with its fix, and the other ones without. A misread line always has its fix,
-/// because it may be the cause of the rest.
-fn summary(problems: &[Problem], misread_lines: &[Problem]) -> Option<String> {
-    if let Some(quote) = misread_lines.iter().find(|line| line.is_open_quote()) {
-        return Some(quote.to_string());
+/// Chooses the one problem that the status line has room for.
+struct ProblemLine {
+    /// Its consequences must stay out of the line, because they may quote the rest of the file.
+    open_quote: Option<Diagnostic>,
+    misread_line: Option<Diagnostic>,
+    /// The next step if the fix is too long.
+    referral: String,
+}
+
+impl ProblemLine {
+    fn of(config: &Config) -> Self {
+        let settings = &config.settings;
+        // The member runs although these lines have no effect, so correcting one may do harm.
+        let with_check = |line: &Problem| {
+            let fix = line.fix.as_deref().unwrap_or_default();
+            let fix = format!("{fix}; then {}", settings.check_instruction());
+            Diagnostic::from(line.clone()).with_fix(fix)
+        };
+        let lines = settings.misread_lines();
+        let check = settings.check_command();
+        Self {
+            open_quote: lines.iter().find(|it| it.is_open_quote()).map(with_check),
+            misread_line: lines.first().map(with_check),
+            referral: check.map_or(IN_THE_JOURNAL.to_owned(), |it| format!("for the fix, {it}")),
+        }
     }
-    let with_fix = problems.first().into_iter().chain(misread_lines.first());
-    let mut parts = Vec::from_iter(with_fix.map(Problem::to_string));
-    parts.extend(problems.iter().skip(1).map(|problem| problem.text.clone()));
-    (!parts.is_empty()).then(|| parts.join(". Also: "))
+
+    fn text(&self, problems: &[Diagnostic], words_max: usize) -> Option<String> {
+        let first = self.open_quote.as_ref().or(problems.first());
+        let first = first.or(self.misread_line.as_ref())?;
+        Some(first.summary(words_max, &self.referral))
+    }
 }
 
 /// Registers metrics that are read from the member when they are gathered.
@@ -359,7 +380,7 @@ fn gather(node: &NodeHandle, expected: &Expected, problems: &Problems, metrics: 
         let short = version.rsplit_once('.').map_or(version, |(short, _)| short);
         metrics.cluster_version.set_only(&[short]);
     }
-    let contradictions = expected.contradictions(node.identity(), &view.membership);
+    let contradictions = expected.diagnose(node.identity(), &view.membership);
     let contradicted = contradictions
         .into_iter()
         .chain(problems.current())

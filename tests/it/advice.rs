@@ -13,6 +13,16 @@ fn etcd(directory: &Path) -> Command {
     isolated_command(Path::new(env!("CARGO_BIN_EXE_etcd")), directory)
 }
 
+fn etcdctl(directory: &Path, member: &Bootstrap, arguments: &[&str]) -> bool {
+    let mut command = isolated_command(Path::new(env!("CARGO_BIN_EXE_etcdctl")), directory);
+    command.arg(format!("--endpoints=127.0.0.1:{}", member.client_port));
+    command.args(arguments).output().unwrap().status.success()
+}
+
+fn put(directory: &Path, member: &Bootstrap, value: &str) {
+    assert!(etcdctl(directory, member, &["put", "key", value]));
+}
+
 fn first_problem(directory: &Path, flags: &[String]) -> Value {
     let output = etcd(directory)
         .args(["config", "check", "--write-out=json"])
@@ -42,7 +52,8 @@ fn a_corrected_peer_url_is_explained_everywhere_and_its_advice_works() {
         "{problem}"
     );
     let mut member = start(&flags);
-    assert!(member.notification(text, TIMEOUT).unwrap().contains(fix));
+    let status = member.notification(text, TIMEOUT).unwrap();
+    assert!(status.ends_with("the journal has the details"), "{status}");
     until("the log has the advice", || member.stderr().contains(fix));
     drop(member);
 
@@ -164,15 +175,55 @@ fn a_data_directory_that_is_one_level_too_deep_is_reported() {
     let start = |data| Process::spawn(etcd(directory).args(member.flags(Path::new(data))));
     let mut first = start("data");
     first.wait_until_ready(TIMEOUT).unwrap();
-    let put = isolated_command(Path::new(env!("CARGO_BIN_EXE_etcdctl")), directory)
-        .arg(format!("--endpoints=127.0.0.1:{}", member.client_port))
-        .args(["put", "key", "value"])
-        .output();
-    assert!(put.unwrap().status.success());
+    put(directory, member, "value");
     drop(first);
     start("data/member")
-        .notification("to serve the second", TIMEOUT)
+        .notification("two data directories", TIMEOUT)
         .unwrap();
+}
+
+#[test]
+fn keys_that_a_changed_setting_leaves_in_the_packaged_directory_are_reported() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, member) = (directory.path(), &Bootstrap::cluster(1)[0]);
+    let packaged = directory.join("var/lib/etcd");
+    let mut process = Process::spawn(etcd(directory).args(member.flags(&packaged)));
+    process.wait_until_ready(TIMEOUT).unwrap();
+    put(directory, member, "value");
+    drop(process);
+    let user = nix::unistd::geteuid();
+    let unit = format!("[Service]\nUser={user}\nExecStart=/absent/etcd\n");
+    fs::write(directory.join("etcd.service"), unit).unwrap();
+    let mut flags = member.flags(&directory.join("typo"));
+    flags.insert(0, format!("--unit={}/etcd.service", directory.display()));
+    let problem = first_problem(directory, &flags);
+    assert_eq!(
+        problem["steps"][0]["value"].as_str(),
+        packaged.to_str(),
+        "{problem}"
+    );
+}
+
+#[test]
+fn a_member_that_was_removed_while_it_was_stopped_fails_the_check() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, members) = (directory.path(), Bootstrap::cluster(3));
+    let flags = |member: &Bootstrap| member.flags(Path::new(&member.name));
+    let start = |member| Process::spawn(etcd(directory).args(flags(member)));
+    let mut processes = Vec::from_iter(members.iter().map(start));
+    for process in &mut processes {
+        process.wait_until_ready(TIMEOUT).unwrap();
+    }
+    put(directory, &members[2], "value");
+    processes.pop();
+    assert_eq!(first_problem(directory, &flags(&members[2])), Value::Null);
+    until("the removal", || {
+        etcdctl(directory, &members[0], &["member", "remove", "m2"])
+    });
+    until("the error", || {
+        let problem = first_problem(directory, &flags(&members[2]));
+        problem["level"] == "error" && problem["text"].to_string().contains("removed")
+    });
 }
 
 #[test]
@@ -182,11 +233,7 @@ fn a_quota_below_the_size_of_the_data_is_an_error_with_a_value_that_works() {
     let flags = member.flags(Path::new("data"));
     let mut process = Process::spawn(etcd(directory).args(&flags));
     process.wait_until_ready(TIMEOUT).unwrap();
-    let put = isolated_command(Path::new(env!("CARGO_BIN_EXE_etcdctl")), directory)
-        .arg(format!("--endpoints=127.0.0.1:{}", member.client_port))
-        .args(["put", "key", &"x".repeat(100_000)])
-        .output();
-    assert!(put.unwrap().status.success());
+    put(directory, member, &"x".repeat(100_000));
     let with = |quota: &str| first_problem(directory, &[&flags[..], &[quota.to_owned()]].concat());
     until("a checkpoint", || {
         with("--quota-backend-bytes=60000")["level"] == "error"

@@ -327,9 +327,13 @@ fn difference(seed: u64) -> Option<String> {
     let errors: Vec<_> = errors
         .filter_map(|problem| problem["text"].as_str())
         .collect();
+    let is_same = |status: &str, error: &str| match status.split_once("; the journal has") {
+        Some((shortened, _)) => error.starts_with(shortened.trim_end_matches('…')),
+        None => status.contains(error),
+    };
     match rejection(&flags, directory) {
         None if errors.is_empty() && checked.status.success() => None,
-        Some(status) if errors.iter().any(|error| status.contains(error)) => None,
+        Some(status) if errors.iter().any(|error| is_same(&status, error)) => None,
         started => Some(format!("{text}\nthe start: {started:?}")),
     }
 }

@@ -123,13 +123,16 @@ fn settings_of_a_package_that_never_ran_do_not_hide_the_data() {
 #[test]
 fn the_data_of_a_removed_package_with_an_unknown_unit_is_not_left_behind() {
     let (host, member) = (Host::new(), used_member());
-    host.write("/var/lib/etcd-package/debian", "");
-    host.write("/var/lib/etcd/vendor/member/snap/db", "");
+    host.write(
+        "/var/lib/etcd-package/debian",
+        "/renamed/member\n/srv/vendor/member\n",
+    );
+    host.write("/srv/vendor/member/snap/db", "");
     host.write(
         "/etc/default/etcd",
         "ETCD_DATA_DIR=/var/lib/etcd/never-used",
     );
-    host.package("install", "/var/lib/etcd/vendor/member has data");
+    host.package("install", "/srv/vendor/member has data");
     assert!(host.path(UNFINISHED).exists());
     host.write("/etc/default/etcd", &setting(&member));
     host.package("install", "");
@@ -350,14 +353,15 @@ fn data_that_an_earlier_package_has_moved_is_reported() {
     };
     for nested in ["default", "default.etcd"] {
         assert!(
-            check("ETCD_DEFAULT_DATA_DIR", &data.join(nested)).contains("error: the configured")
+            check("ETCD_DEFAULT_DATA_DIR", &data.join(nested))
+                .contains("error: there are two data directories")
         );
     }
     fs::create_dir(data.join("default")).unwrap();
     fs::rename(data.join("member"), data.join("default/member")).unwrap();
     let text = check("ETCD_DEFAULT_DATA_DIR", &data);
     assert!(
-        text.contains("error: the configured") && text.contains("has no data"),
+        text.contains("error: there are two data directories") && text.contains("has no data"),
         "{text}"
     );
 
@@ -376,4 +380,17 @@ fn data_that_an_earlier_package_has_moved_is_reported() {
         found.contains("at revision 1,") && found.contains("/default/member, with cluster"),
         "{found}"
     );
+}
+
+#[test]
+fn a_rollback_does_not_take_the_next_unit_in_etc_for_that_of_the_stopped_member() {
+    let (host, mut member) = (Host::new(), used_member());
+    member.kill();
+    host.write(SETTINGS, &setting(&member));
+    host.write("/var/lib/etcd-package/had-no-own-unit", "");
+    host.write(
+        "/etc/systemd/system/etcd.service",
+        "[Service]\nUser=etcd\nExecStart=/usr/bin/etcd --data-dir=/absent",
+    );
+    host.package("rollback --unpacked 3.5.0", "data-dir would change");
 }

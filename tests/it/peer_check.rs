@@ -140,7 +140,7 @@ fn config_check_verifies_a_running_peer_in_both_directions() {
         ),
         (
             "--peer-client-key-file=@key --peer-client-cert-file=@elsewhere.crt",
-            false,
+            true,
             "closes the connection",
         ),
     ] {
@@ -157,7 +157,10 @@ fn config_check_verifies_a_running_peer_in_both_directions() {
     // It may well connect with another certificate.
     let _peer = start(directory, &url, "--peer-cert-file=@server.crt");
     let (passes, text) = check(directory, &url, "");
-    assert!(passes && text.contains("--peer-client-cert-file"), "{text}");
+    assert!(
+        passes && text.contains("separate client certificate"),
+        "{text}"
+    );
 }
 
 /// Before a migration, the member that is running is upstream etcd.

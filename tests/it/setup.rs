@@ -5,6 +5,8 @@ mod automation;
 mod day_two;
 mod host;
 mod keys;
+mod mistakes;
+mod network;
 mod operator;
 mod permissions;
 mod restores;

@@ -1,11 +1,11 @@
-//! Words advice in the operator's terms.
+//! Fixes in the operator's terms.
 //!
-//! Messages name options as flags, as etcd does. An operator who edits a file of variables needs
-//! the variable, the file and the line instead, and commands that name the right unit. Whatever is
-//! to be copied stands between backticks.
+//! An operator who edits a file of variables needs the variable, the file and the line, and
+//! commands that name the right unit.
 
 use std::path::{Path, PathBuf};
 
+use crate::fix::{Fix, Step};
 use crate::model::Config;
 use crate::options::Opt;
 use crate::problem::Problem;
@@ -38,13 +38,15 @@ impl Settings {
 
     /// The advice to check edited settings before they take effect.
     pub fn check_instruction(&self) -> String {
-        let command = match self.unit() {
-            Some(unit) => format!("`etcd config check --unit={}`", shell_word(unit)),
-            None => "etcd config check".to_owned(),
-        };
-        format!(
-            "run {command}, follow its warnings, and only then restart etcd, one member at a time"
-        )
+        let check = self.check_command();
+        let check = check.unwrap_or_else(|| "run etcd config check".into());
+        format!("{check}, follow its warnings, and only then restart etcd, one member at a time")
+    }
+
+    /// The command that checks these settings, if they are those of a unit.
+    pub fn check_command(&self) -> Option<Fix> {
+        let unit = format!("--unit={}", self.unit()?);
+        Some(Fix::run(&["etcd", "config", "check", &unit]))
     }
 
     /// The lines of the settings that do not do what their author meant.
@@ -66,50 +68,39 @@ impl Settings {
         self.provenance.yaml_file.as_deref()
     }
 
-    /// The advice to give an option a value, such as ``set `ETCD_NAME=n1` in /etc/default/etcd``.
-    pub fn instruction(&self, option: &'static str, value: &str) -> String {
-        let (name, word) = (self.spelling(option), shell_word(value));
-        match self.place(option) {
-            Place::Yaml(file) => format!("set `{name}: {word}` in {}", file.display()),
-            Place::Variable(Some(file)) => format!("set `{name}={word}` in {}", file.display()),
-            Place::Variable(None) | Place::CommandLine => format!("set `{name}={word}`"),
-        }
+    /// The step that gives an option a value, such as ``set `ETCD_NAME=n1` in /etc/default/etcd``.
+    pub fn assign(&self, option: &'static str, value: &str) -> Fix {
+        let place = self.place(option);
+        Fix::of(Step::Set {
+            name: self.spelling(option),
+            value: value.to_owned(),
+            is_yaml: matches!(place, Place::Yaml(_)),
+            file: match place {
+                Place::Yaml(file) | Place::Variable(Some(file)) => Some(file.to_owned()),
+                Place::Variable(None) | Place::CommandLine => None,
+            },
+        })
     }
 
-    /// Respells the flags in a problem's fix, and adds where the options that it names are set.
-    pub fn advise(&self, mut problem: Problem) -> Problem {
-        let mut named = Vec::new();
-        // The text stays as it is, because operators and scripts search for it.
-        self.respell(&problem.text, &mut named);
-        problem.fix = problem.fix.map(|fix| self.respell(&fix, &mut named));
-        named.retain(|option| self.is_explicit(option));
-        let places = Vec::from_iter(named.iter().filter_map(|option| self.set_by(option)));
-        if problem.set_by.is_none() && !places.is_empty() {
-            problem.set_by = Some(places.join(", "));
-        }
-        problem
+    /// The step that starts the member.
+    pub fn start(&self) -> Fix {
+        self.service_step("start")
     }
 
-    /// Adds the options that it finds to `named`. Flags between backticks belong to other commands.
-    fn respell(&self, text: &str, named: &mut Vec<&'static str>) -> String {
-        let mut is_quoted = false;
-        let words = text.split_inclusive(|c: char| !c.is_alphanumeric() && !"-/".contains(c));
-        let respelled = words.map(|word| {
-            let flag = word.trim_end_matches(|c: char| !c.is_alphanumeric());
-            let option = flag
-                .strip_prefix("--")
-                .and_then(find)
-                .filter(|_| !is_quoted);
-            is_quoted ^= word.ends_with('`');
-            let Some(option) = option else {
-                return word.to_owned();
-            };
-            if !named.contains(&option.name) {
-                named.push(option.name);
-            }
-            self.spelling(option.name) + &word[flag.len()..]
-        });
-        respelled.collect()
+    /// The step that stops the member.
+    pub fn stop(&self) -> Fix {
+        let by_systemd = |unit| Fix::run(&["systemctl", "stop", unit]);
+        self.unit().map_or_else(|| "stop etcd".into(), by_systemd)
+    }
+
+    /// The step that restarts the member.
+    pub fn restart(&self) -> Fix {
+        self.service_step("restart")
+    }
+
+    fn service_step(&self, verb: &'static str) -> Fix {
+        let unit = self.provenance.unit.clone();
+        Fix::of(Step::Service { verb, unit })
     }
 
     /// An option that is not set belongs where the others are.
@@ -127,10 +118,18 @@ impl Settings {
     }
 }
 
+/// An `etcdctl member` command for an endpoint. It sets a variable, because `etcdctl` rejects the
+/// flag if the operator has exported that variable.
+pub fn member_command(endpoint: &str, arguments: &[&str], peer_urls: &str) -> Fix {
+    let endpoint = format!("ETCDCTL_ENDPOINTS={endpoint}");
+    let peer_urls = format!("--peer-urls={peer_urls}");
+    let program = ["env", &endpoint, "etcdctl", "member"];
+    Fix::run(&[&program, arguments, &[&peer_urls]].concat())
+}
+
 impl Config {
-    /// The beginning of an `etcdctl` command that reaches this member and no other. It sets a
-    /// variable, because `etcdctl` rejects the flag if the operator has exported that variable.
-    pub fn etcdctl(&self) -> String {
+    /// The URL at which `etcdctl` reaches this member and no other.
+    pub fn own_endpoint(&self) -> String {
         let advertised = self.cluster.advertise_client_urls.iter();
         let mut listening = self.listen.client_urls.iter();
         // A certificate is valid for the advertised address, but perhaps for no other.
@@ -140,74 +139,48 @@ impl Config {
             .chain(advertised)
             .next();
         let url = url.map(ToString::to_string).unwrap_or_default();
-        let url = url.replace("//0.0.0.0:", "//127.0.0.1:");
-        format!("ETCDCTL_ENDPOINTS={} etcdctl", shell_word(&url))
+        url.replace("//0.0.0.0:", "//127.0.0.1:")
     }
 
-    /// The advice to start this member again without its data. The data is renamed, not deleted.
-    pub fn reset_instruction(&self) -> String {
+    /// The steps that start this member again without its data. The data is renamed, not deleted.
+    pub fn reset(&self) -> Fix {
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
-        let word = |path: &Path| shell_word(&path.to_string_lossy());
         let (member, wal) = (
             absolute(self.member.member_dir()),
             absolute(self.member.wal_dir()),
         );
         let mut names = (1..).map(|number| member.with_extension(format!("old-{number}")));
-        let old = word(&names.find(|path| !path.exists()).unwrap_or_default());
-        let mut moves = format!("mv -T {} {old}", word(&member));
+        let old = names.find(|path| !path.exists()).unwrap_or_default();
+        let old = &*old.to_string_lossy();
+        let mut moves = Fix::run(&["mv", "-T", &member.to_string_lossy(), old]);
         if !wal.starts_with(&member) {
             // The directory itself may be a mount point.
-            moves += &format!(" && mv {}/*.wal {old}", word(&wal));
+            let wal = wal.to_string_lossy();
+            let files = ["find", "-H", &wal, "-maxdepth", "1", "-name", "*.wal"];
+            let command = [&files[..], &["-exec", "mv", "-t", old, "{}", "+"]].concat();
+            moves = moves.then(Fix::run(&command));
         }
-        let Some(unit) = self.settings.unit().map(shell_word) else {
-            return format!("stop etcd, run `{moves}`, and start etcd");
+        let Some(unit) = self.settings.unit() else {
+            return self.settings.stop().then(moves).then(self.settings.start());
         };
         // Through a socket unit, any client would start the member again.
         let socket = format!("{unit}.socket");
-        let units = if Path::new("/etc/systemd/system/sockets.target.wants")
-            .join(&socket)
-            .exists()
-        {
-            format!("{socket} {unit}")
-        } else {
-            unit
-        };
-        format!(
-            "run `test ! -e {old} && systemctl stop {units} && {moves} && systemctl start --no-block {units}`"
-        )
+        let enabled = Path::new("/etc/systemd/system/sockets.target.wants").join(&socket);
+        let units = Vec::from_iter(
+            enabled
+                .exists()
+                .then_some(&*socket)
+                .into_iter()
+                .chain([unit]),
+        );
+        let systemctl = |verb: &[&str]| Fix::run(&[&["systemctl"], verb, &units].concat());
+        Fix::run(&["test", "!", "-e", old])
+            .then(systemctl(&["stop"]))
+            .then(moves)
+            .then(systemctl(&["start", "--no-block"]))
     }
 }
 
-fn find(name: &str) -> Option<&'static Opt> {
+pub(crate) fn find(name: &str) -> Option<&'static Opt> {
     OPTIONS.get(position(name)?)
-}
-
-/// Quotes a word for a shell, unless that is unnecessary.
-pub fn shell_word(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=:/.,+@%".contains(c);
-    if word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_shell_reads_words_back_as_they_were() {
-        for word in [
-            "--name=a",
-            "--data-dir=/my data/it's $HOME `x`",
-            "--from=http://[::1]:1/*",
-        ] {
-            let echo = format!("printf %s {}", shell_word(word));
-            let output = std::process::Command::new("sh")
-                .args(["-c", &echo])
-                .output();
-            assert_eq!(output.unwrap().stdout, word.as_bytes());
-        }
-    }
 }

@@ -12,7 +12,8 @@ use super::suggestion;
 use super::table::OPTIONS;
 use super::validate::ConfigError;
 use super::value::Kind;
-use crate::problem::Problem;
+use crate::diagnostic::Diagnostic;
+use crate::fix::Fix;
 use etcd_base::go::quote;
 use etcd_platform::logging::{Line, message_id};
 
@@ -61,7 +62,7 @@ impl Misconfiguration {
             Some(FileError::Open { .. }) => (EXIT_FAILURE, message_id::FAILED),
             _ => (EXIT_CONFIG, message_id::CONFIGURATION_WRONG),
         };
-        lines.push(problem.add_advice_to(line).exit_reason(id));
+        lines.push(problem.to_problem().add_advice_to(line).exit_reason(id));
         if let Self::Config(error) = &self
             && error.option == "advertise-client-urls"
             && settings.urls(error.option).is_empty()
@@ -71,7 +72,7 @@ impl Misconfiguration {
         }
         Done {
             lines,
-            status: problem.with_possible_cause(settings.misread_lines()),
+            status: problem.status_of_exit(settings.misread_lines()),
             stderr: match file_error {
                 Some(FileError::Urls { .. }) => format!("{text}\n"),
                 _ => String::new(),
@@ -82,13 +83,17 @@ impl Misconfiguration {
     }
 
     /// The mistake, where it is, and how to fix it.
-    pub(super) fn problem(&self, settings: &Settings) -> Problem {
+    pub(super) fn problem(&self, settings: &Settings) -> Diagnostic {
         let (set_by, fix) = self.advice(settings);
-        Problem::error(&self.to_string(), set_by, &fix)
+        Diagnostic {
+            set_by,
+            fix,
+            ..Diagnostic::error(self.to_string())
+        }
     }
 
     /// The flag, variable or file at fault, if known, and what to do.
-    fn advice(&self, settings: &Settings) -> (Option<String>, String) {
+    fn advice(&self, settings: &Settings) -> (Option<String>, Option<Fix>) {
         match self {
             Self::Positional(word) => {
                 let fix = match (word.strip_prefix('-'), word.split_once('=')) {
@@ -101,45 +106,48 @@ impl Misconfiguration {
                                      --pre-vote=false"
                         .to_owned(),
                 };
-                (Some("command line".to_owned()), fix)
+                (Some("command line".to_owned()), Some(fix.into()))
             }
             Self::Environment(EnvironmentError::Conflict { variable }) => {
-                let fix = "unset the variable or remove the flag".to_owned();
-                (Some(settings.provenance.describe(variable)), fix)
+                let fix = "unset the variable or remove the flag".into();
+                (Some(settings.provenance.describe(variable)), Some(fix))
             }
             Self::Environment(EnvironmentError::Value {
                 variable, value, ..
             }) => {
                 let option = OPTIONS.iter().find(|option| option.variable() == *variable);
-                let fix = option.map_or_else(String::new, |option| {
+                let fix = option.map(|option| {
                     let suggested = suggestion::for_invalid_value(option, value, settings);
                     with_example(&expects(option.kind), settings, option.name, suggested)
                 });
                 (Some(settings.provenance.describe(variable)), fix)
             }
-            Self::File(rejection) => rejection_advice(rejection),
+            Self::File(rejection) => {
+                let (set_by, fix) = rejection_advice(rejection);
+                (set_by, Some(fix.into()))
+            }
             Self::Config(error) => {
                 let suggested = suggestion::for_rejected_option(error.option, settings);
                 let fix = with_example(error.fix, settings, error.option, suggested);
-                (settings.set_by(error.option), fix)
+                (settings.set_by(error.option), Some(fix))
             }
         }
     }
 }
 
 /// An invalid command line. The packaged units take its flags from variables.
-pub(super) fn usage_problem(reason: &str, sources: &Sources<'_>) -> Problem {
+pub(super) fn usage_problem(reason: &str, sources: &Sources<'_>) -> Diagnostic {
     let provenance = Provenance::of(sources);
     let given = FLAGS
         .iter()
         .filter(|name| !lookup(&sources.variables, name).is_empty());
     let places = Vec::from_iter(given.map(|name| provenance.describe(name)));
     let set_by = (!places.is_empty()).then(|| places.join(" or "));
-    Problem::error(
-        reason,
+    let fix = "correct or remove the flag; `etcd --help` lists all flags";
+    Diagnostic {
         set_by,
-        "correct or remove the flag; `etcd --help` lists all flags",
-    )
+        ..Diagnostic::error(reason).with_fix(fix)
+    }
 }
 
 fn with_example(
@@ -147,13 +155,12 @@ fn with_example(
     settings: &Settings,
     option: &'static str,
     value: Option<String>,
-) -> String {
+) -> Fix {
     match value {
-        Some(value) => format!(
-            "{fix}; for example, {}",
-            settings.instruction(option, &value)
-        ),
-        None => fix.to_owned(),
+        Some(value) => settings
+            .assign(option, &value)
+            .explained(format!("{fix}; for example,")),
+        None => fix.into(),
     }
 }
 
@@ -204,9 +211,13 @@ pub fn log_rejected(settings: &Settings, error: impl fmt::Display) -> Done {
         Some(set_by) => line.with("set-by", set_by.as_str()),
         None => line.with("option", option),
     };
+    let problem = Diagnostic {
+        set_by,
+        ..Diagnostic::error(error.to_string()).with_fix(fix)
+    };
     Done {
         lines: vec![line.with("fix", fix).exit_reason(message_id::FAILED)],
-        status: Problem::error(&error.to_string(), set_by, fix).to_string(),
+        status: problem.status_of_exit(&[]),
         exit_code: EXIT_FAILURE,
         ..Done::default()
     }

@@ -25,6 +25,8 @@ use super::table::OPTIONS;
 use super::unit::{self, Unit};
 use super::value::Kind;
 use super::{command_line, sample};
+use crate::diagnostic::Diagnostic;
+use crate::fix::Fix;
 use crate::problem::Problem;
 use etcd_platform::logging::{Level, Line};
 
@@ -162,7 +164,12 @@ impl Check {
         };
         report.read = given.names(&report.read);
         if let Some(config) = &mut config {
-            config.settings.provenance.unit = given.unit.as_ref().map(|unit| unit.stem.clone());
+            // A unit may be given by its path, which systemctl does not accept.
+            let name = given
+                .unit
+                .as_ref()
+                .and_then(|it| it.stem.rsplit('/').next());
+            config.settings.provenance.unit = name.map(str::to_owned);
         }
         if let Some(unit) = &given.unit {
             report
@@ -176,7 +183,7 @@ impl Check {
         // Whether the drop-in fits cannot be told from a part of the settings.
         if let Some(problem) = unknown.as_mut().filter(|_| is_hardened) {
             problem.is_error = true;
-            problem.fix = Some("pass the member's real flags after --unit; if this remains the only error, the drop-in fits".to_owned());
+            problem.fix = Some("pass the member's real flags after --unit; if this remains the only error, the drop-in fits".into());
         }
         report.problems.splice(0..0, unknown);
         if let Some(unit) = given.unit.as_ref().filter(|_| is_hardened) {
@@ -204,10 +211,10 @@ impl Check {
     }
 
     /// The output, including what was found on this host.
-    pub fn done(mut self, found: Vec<Problem>) -> Done {
+    pub fn finish(mut self, found: Vec<Diagnostic>) -> Done {
         self.report.problems.extend(found);
         if self.report.verdict.is_none() {
-            self.report.problems.sort_by_key(Problem::rank);
+            self.report.problems.sort_by_key(Diagnostic::rank);
         }
         if self.replaced_unit.is_some() || self.new_data_dir.is_some() {
             self.report.verdict = Some(match self.report.exit_code() {
@@ -296,7 +303,7 @@ impl<'a> MemberSources<'a> {
     }
 
     /// A check without any setting was probably meant for the service, if that has settings.
-    fn unchecked_service(&self, config: Option<&Config>) -> Option<Problem> {
+    fn unchecked_service(&self, config: Option<&Config>) -> Option<Diagnostic> {
         let sources = &self.sources;
         let is_set = |row: &Setting| row.is_set;
         if config?.settings.rows().iter().any(is_set) || !sources.environment_files.is_empty() {
@@ -306,13 +313,13 @@ impl<'a> MemberSources<'a> {
             .ok()?
             .environment_files(sources)
             .pop()?;
-        Some(Problem {
-            fix: Some("run `etcd config check --unit`".to_owned()),
-            ..Problem::warning(format!(
+        Some(
+            Diagnostic::warning(format!(
                 "the settings of etcd.service, in {}, were not read",
                 file.display()
             ))
-        })
+            .with_fix(Fix::run(&["etcd", "config", "check", "--unit"])),
+        )
     }
 
     /// For commands whose output has no place for problems.
@@ -323,21 +330,20 @@ impl<'a> MemberSources<'a> {
     }
 
     /// What cannot be known about the unit.
-    fn problem(&self) -> Option<Problem> {
+    fn problem(&self) -> Option<Diagnostic> {
         let unit = self.unit.as_ref()?;
         if let Some(what) = unit.unresolved(&self.sources.variables, |_| true) {
-            return Some(Problem {
-                fix: Some("write the value itself in the unit".to_owned()),
-                ..Problem::warning(format!("{what}, so the member's settings may differ"))
-            });
+            return Some(
+                Diagnostic::warning(format!("{what}, so the member's settings may differ"))
+                    .with_fix("write the value itself in the unit"),
+            );
         }
         let is_hidden = unit.flags(&self.sources.variables).is_none();
-        is_hidden.then(|| Problem {
-            fix: Some("pass etcd's flags after --unit".to_owned()),
-            ..Problem::warning(
-                "the unit starts etcd through a wrapper program, so etcd's flags are not checked"
-                    .to_owned(),
+        is_hidden.then(|| {
+            Diagnostic::warning(
+                "the unit starts etcd through a wrapper program, so etcd's flags are not checked",
             )
+            .with_fix("pass etcd's flags after --unit")
         })
     }
 }
@@ -376,7 +382,12 @@ pub(super) fn examine(sources: &Sources<'_>) -> (Report, Option<Config>) {
     };
     let config = config.filter(|_| !problems.iter().any(|problem| problem.is_error));
     let warned = |line: &&Line| line.level >= Level::Warn;
-    problems.extend(notes.iter().filter(warned).map(Problem::of_line));
+    problems.extend(
+        notes
+            .iter()
+            .filter(warned)
+            .map(|line| Problem::of_line(line).into()),
+    );
     let report = Report {
         values: shown(&settings),
         problems,
@@ -393,7 +404,7 @@ pub(super) fn examine(sources: &Sources<'_>) -> (Report, Option<Config>) {
 
 /// Settings that are ignored: all others if there is a configuration file, and flags without
 /// effect.
-fn ignored(sources: &Sources<'_>, flags: &Settings) -> Vec<Problem> {
+fn ignored(sources: &Sources<'_>, flags: &Settings) -> Vec<Diagnostic> {
     let path = file_path(sources, flags);
     let beside = format!("only the file {path} is used");
     let mut problems = Vec::new();
@@ -411,14 +422,14 @@ fn ignored(sources: &Sources<'_>, flags: &Settings) -> Vec<Problem> {
                 "--{} is ignored: etcd no longer has this option",
                 option.name
             );
-            problems.push(Problem::warning(text));
+            problems.push(Diagnostic::warning(text));
         } else if !path.is_empty() && !holds {
             let text = format!(
                 "--{}={} is ignored: {beside}",
                 option.name,
                 option.shown(&row.value)
             );
-            problems.push(Problem::warning(text));
+            problems.push(Diagnostic::warning(text));
         }
     }
     if !path.is_empty() {
@@ -426,7 +437,7 @@ fn ignored(sources: &Sources<'_>, flags: &Settings) -> Vec<Problem> {
         let ours =
             |name: &str| name.starts_with("ETCD_") && name != "ETCD_CONFIG_FILE" && !is_units(name);
         for (name, _) in sources.variables.iter().filter(|(name, _)| ours(name)) {
-            problems.push(Problem::warning(format!("{name} is ignored: {beside}")));
+            problems.push(Diagnostic::warning(format!("{name} is ignored: {beside}")));
         }
     }
     problems

@@ -32,6 +32,7 @@ mod announce;
 mod audit;
 mod command_line;
 mod commands;
+mod diagnostic;
 pub mod diagnostics;
 mod edit;
 mod environment;
@@ -40,6 +41,7 @@ mod exit;
 mod failure;
 mod file;
 mod file_duplicates;
+mod fix;
 pub mod gates;
 mod gather;
 mod help;
@@ -73,10 +75,12 @@ mod value;
 mod yaml;
 mod yaml_events;
 
-pub use advice::shell_word;
+pub use advice::member_command;
+pub use diagnostic::{Diagnostic, IN_THE_JOURNAL};
 pub use edit::edit;
 pub use exit::{Done, EXIT_CONFIG, EXIT_FAILURE, EXIT_USAGE};
 pub use failure::log_rejected;
+pub use fix::{Fix, shell_word};
 pub use help::{COMPATIBLE_VERSION, COMPILER, RELEASE, release_text, version_text};
 pub use initial_cluster::{InitialCluster, Mismatch, same_addresses};
 pub use inspect::Check;
@@ -202,7 +206,7 @@ fn start_member(sources: &Sources<'_>, before_validation: &dyn Fn(&mut Settings)
         }
         Err(reason) => {
             return Start::Done(Done {
-                status: failure::usage_problem(&reason, sources).to_string(),
+                status: failure::usage_problem(&reason, sources).status_of_exit(&[]),
                 ..Done::failed(EXIT_USAGE, format!("{reason}\n{}", help::USAGE))
             });
         }

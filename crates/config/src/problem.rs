@@ -1,4 +1,4 @@
-//! The result of every check of the settings.
+//! The kinds of problems that the checks of the settings find, and a problem as text.
 
 use std::fmt;
 
@@ -120,7 +120,7 @@ impl ProblemKind {
     }
 }
 
-/// A mistake, or a setting without effect.
+/// A [`Diagnostic`](crate::Diagnostic) as text, as it is printed and logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub kind: ProblemKind,
@@ -146,28 +146,6 @@ impl Problem {
         }
     }
 
-    /// A sort key that puts causes before their consequences, and those before lasting risks.
-    pub fn rank(&self) -> impl Ord + use<> {
-        match self.kind {
-            // The peers reject a member because of its certificate.
-            ProblemKind::Pitfall(Pitfall::CertificateRejected) => 2,
-            ProblemKind::Pitfall(Pitfall::PeerRejected) => 3,
-            _ if self.is_error => 0,
-            ProblemKind::Contradiction {
-                urgency: Urgency::Misdirected,
-                ..
-            } => 1,
-            ProblemKind::Pitfall(
-                Pitfall::PeerPortOpen
-                | Pitfall::PeerPortUnauthenticated
-                | Pitfall::SystemCasTrusted
-                | Pitfall::SharedClientUrl,
-            ) => 5,
-            ProblemKind::Pitfall(_) | ProblemKind::Contradiction { .. } => 3,
-            ProblemKind::Setting | ProblemKind::AbandonedData => 4,
-        }
-    }
-
     /// Adds the fields `set-by` and `fix` to a log line, as far as they are known.
     pub fn add_advice_to(&self, mut line: Line) -> Line {
         for (name, value) in [("set-by", &self.set_by), ("fix", &self.fix)] {
@@ -184,35 +162,6 @@ impl Problem {
         self.fix
             .as_ref()
             .is_some_and(|fix| fix.contains(CLOSE_QUOTE))
-    }
-
-    /// The status line for a failed start, which a misread line of the settings may explain.
-    pub fn with_possible_cause(&self, misread_lines: &[Self]) -> String {
-        if let Some(quote) = misread_lines.iter().find(|line| line.is_open_quote()) {
-            return quote.to_string();
-        }
-        match misread_lines.first() {
-            Some(line) => format!("{self}. This may be the cause: {line}"),
-            None => self.to_string(),
-        }
-    }
-
-    pub fn error(text: &str, set_by: Option<String>, fix: &str) -> Self {
-        Self {
-            kind: ProblemKind::Setting,
-            is_error: true,
-            text: text.to_owned(),
-            set_by,
-            fix: Some(fix.to_owned()).filter(|fix| !fix.is_empty()),
-        }
-    }
-
-    pub fn of_kind(kind: ProblemKind, text: String, fix: String) -> Self {
-        Self {
-            kind,
-            fix: Some(fix),
-            ..Self::warning(text)
-        }
     }
 
     pub fn warning(text: String) -> Self {

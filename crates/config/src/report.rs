@@ -6,13 +6,15 @@ use serde_json::json;
 
 use super::exit::{EXIT_CONFIG, EXIT_USAGE};
 use super::options::Opt;
-use crate::problem::{Pitfall, Problem, ProblemKind};
+use crate::diagnostic::Diagnostic;
+use crate::fix::Fix;
+use crate::problem::{Pitfall, ProblemKind};
 
 /// The result of examining a configuration.
 #[derive(Debug, Default)]
 pub(super) struct Report {
     pub(super) values: Vec<Shown>,
-    pub(super) problems: Vec<Problem>,
+    pub(super) problems: Vec<Diagnostic>,
     /// The command line itself is invalid.
     pub(super) is_usage: bool,
     /// The files and other sources of the settings.
@@ -92,7 +94,15 @@ impl Report {
     pub(super) fn problems_json(&self) -> serde_json::Value {
         let problems = self.problems.iter().map(|problem| {
             let level = if problem.is_error { "error" } else { "warning" };
-            json!({"level": level, "text": problem.text, "set-by": problem.set_by, "fix": problem.fix})
+            let fix = problem.fix.as_ref();
+            json!({
+                "level": level,
+                "text": problem.text,
+                "set-by": problem.set_by,
+                "fix": fix.map(Fix::to_string),
+                "condition": fix.and_then(Fix::condition),
+                "steps": fix.map(Fix::steps_json).unwrap_or_default(),
+            })
         });
         let starts = !self.problems.iter().any(|problem| problem.is_error);
         json!({"starts": starts, "problems": problems.collect::<Vec<_>>(), "read": self.read})

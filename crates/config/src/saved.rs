@@ -7,6 +7,7 @@
 use std::io;
 use std::path::Path;
 
+use crate::diagnostic::Diagnostic;
 use crate::inspect::examine;
 use crate::problem::Problem;
 use crate::settings::Settings;
@@ -42,11 +43,9 @@ impl SavedSettings {
             }
         }
         let (report, config) = examine(&sources);
-        let quote = report
-            .problems
-            .iter()
-            .find(|problem| problem.is_open_quote());
-        let error = report.problems.iter().find(|problem| problem.is_error);
+        let problems = Vec::from_iter(report.problems.iter().map(Diagnostic::to_problem));
+        let quote = problems.iter().find(|problem| problem.is_open_quote());
+        let error = problems.iter().find(|problem| problem.is_error);
         let error = error.map(|error| quote.unwrap_or(error).clone());
         let is_enrolled = config.as_ref().is_some_and(|config| config.is_enrolled());
         let settings = config.map_or_else(Settings::defaults, |config| config.settings);
@@ -54,7 +53,7 @@ impl SavedSettings {
             settings: error.map_or(Ok(settings), Err),
             is_wrapped,
             is_enrolled,
-            warnings: report.problems,
+            warnings: problems,
         })
     }
 

@@ -62,14 +62,14 @@ impl UrlError {
                  etcdctl member replace for a member that has lost its data"
             }
             Self::DuplicateName => {
-                "give each member a unique --name; if both have registered, use a new discovery URL"
+                "give each member a unique name; if both have registered, use a new discovery URL"
             }
             Self::InvalidPeerUrl(_) => {
                 "give each member unique, valid peer URLs, and use a new discovery URL"
             }
-            Self::BadProxy(_) => "correct --discovery-proxy",
+            Self::BadProxy(_) => "correct the URL of the discovery proxy",
             Self::Unavailable(_) => {
-                "check the network, and --discovery-proxy if this host needs a proxy"
+                "check the network, and set a discovery proxy if this host needs one"
             }
         }
     }

@@ -3,10 +3,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use super::host::{ip, is_local, local_addresses};
+use super::joining;
 use super::peers::DIAGNOSIS_TIMEOUT;
 use super::state::MemberState;
-use etcd_config::diagnostics::ProblemKind;
-use etcd_config::{Config, InitialCluster, Problem};
+use etcd_base::disk::RealDisk;
+use etcd_config::{Config, Diagnostic, Fix, InitialCluster};
+use etcd_datadir::migration::summarize;
 use etcd_platform::net::{Url, dial, url};
 
 const PEER_OPTIONS: [&str; 2] = ["initial-advertise-peer-urls", "listen-peer-urls"];
@@ -14,53 +17,110 @@ const CLIENT_OPTIONS: [&str; 2] = ["advertise-client-urls", "listen-client-urls"
 /// Each option that advertises URLs, with the option that has to serve them.
 const URL_OPTIONS: [[&str; 2]; 2] = [PEER_OPTIONS, CLIENT_OPTIONS];
 
-/// The addresses of this host's interfaces, except for link-local ones.
-pub(crate) fn local_addresses() -> Vec<IpAddr> {
-    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let addresses = interfaces.filter_map(|interface| {
-        let address = interface.address?;
-        let v6 = address.as_sockaddr_in6().map(|address| address.ip());
-        let v6 = v6
-            .filter(|address| !address.is_unicast_link_local())
-            .map(IpAddr::V6);
-        v6.or_else(|| Some(IpAddr::V4(address.as_sockaddr_in()?.ip())))
-    });
-    addresses.collect()
-}
-
-/// Whether the URL has an IP address at which other hosts reach this one. Names are not resolved.
-pub(crate) fn is_local(url: &Url) -> bool {
-    !url.is_loopback() && ip(url).is_some_and(|address| local_addresses().contains(&address))
-}
-
-fn ip(url: &Url) -> Option<IpAddr> {
-    url.host().parse().ok()
-}
-
 fn port(url: &Url) -> Option<u16> {
     url.host_port().filter(|_| !url.is_unix())?.1.parse().ok()
 }
 
-/// The advice to replace the host `old` with that of `new` in all of the member's own URLs.
-pub(crate) fn replace_host(config: &Config, old: &str, new: &Url) -> Option<String> {
-    let (host, _) = new.authority().rsplit_once(':')?;
+/// `new` is written as in a URL.
+fn with_new_host(urls: &[Url], old: &str, new: &str) -> Option<String> {
+    let replaced = Vec::from_iter(urls.iter().map(|url| match url.host_port() {
+        Some((current, port)) if current == old => url.with_host(new, port),
+        _ => url.clone(),
+    }));
+    (replaced != urls).then(|| url::join(&replaced))
+}
+
+/// The steps that replace the host `old` in all of the member's own URLs.
+fn replace_host(config: &Config, old: &str, new: &str) -> Fix {
     let options = URL_OPTIONS
         .as_flattened()
         .iter()
         .chain(&["listen-client-http-urls", "listen-metrics-urls"]);
     let steps = options.filter_map(|option| {
-        let urls = config.settings.urls(option);
-        let replaced = Vec::from_iter(urls.iter().map(|url| match url.host_port() {
-            Some((current, port)) if current == old => url.with_host(host, port),
-            _ => url.clone(),
-        }));
-        (replaced != urls).then(|| config.settings.instruction(option, &url::join(&replaced)))
+        let urls = with_new_host(config.settings.urls(option), old, new)?;
+        Some(config.settings.assign(option, &urls))
     });
-    Some(Vec::from_iter(steps).join(", "))
+    steps.collect()
+}
+
+fn in_url(address: IpAddr) -> String {
+    match address {
+        IpAddr::V4(address) => address.to_string(),
+        IpAddr::V6(address) => format!("[{address}]"),
+    }
+}
+
+/// The fix for a member that is to listen on `old`, which its host does not have.
+pub(crate) fn foreign_address(config: &Config, old: &str) -> Fix {
+    if let Some(Diagnostic {
+        text,
+        fix: Some(fix),
+        ..
+    }) = copied_settings(config)
+    {
+        return fix.explained(format!("{text};"));
+    }
+    let (cluster, local) = (&config.cluster, local_addresses());
+    let listed = InitialCluster::parse(&cluster.initial_cluster);
+    let listed = listed.iter().flat_map(|it| it.urls_of(&config.member.name));
+    let own = listed
+        .flatten()
+        .chain(&cluster.advertise_peer_urls)
+        .chain(&cluster.advertise_client_urls);
+    let named = own.filter(|url| is_local(url)).find_map(ip);
+    let is_alike = |it: &&IpAddr| !it.is_loopback() && it.is_ipv6() == old.contains(':');
+    let new = match Vec::from_iter(local.iter().filter(is_alike))[..] {
+        [only] => named.or(Some(*only)),
+        _ => named,
+    };
+    let has_moved = cluster
+        .advertise_peer_urls
+        .iter()
+        .any(|url| url.host() == old);
+    let fix = match new {
+        Some(new) if config.is_enrolled() && has_moved => move_enrolled(&new.to_string()),
+        Some(new) => move_manually(config, old, &in_url(new)),
+        None if config.is_enrolled() && has_moved => {
+            "run etcd cluster repair --address with one of these".into()
+        }
+        None => {
+            format!("replace {old} with one of these in the member's URLs, and check again").into()
+        }
+    };
+    let local = Vec::from_iter(local.iter().map(ToString::to_string)).join(", ");
+    fix.only(format!("unless the interface of {old} is still down"))
+        .explained(format!(
+            "{old} is not an address of this host, which has {local};"
+        ))
+}
+
+/// The update comes last, because the quorum for it may need this member.
+fn move_manually(config: &Config, old: &str, new: &str) -> Fix {
+    let update = || {
+        let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+        let stored = summarize(&RealDisk, &member_dir, &wal_dir, config.learners_max()).ok()??;
+        let own = stored.membership.member(stored.member_id)?;
+        let urls = Vec::from_iter(own.peer_urls.iter().flat_map(|url| Url::parse(url)));
+        let members = Vec::from_iter(stored.membership.members().cloned());
+        let arguments = ["update", &stored.member_id.to_string()];
+        joining::at_other_member(
+            config,
+            &members,
+            &arguments,
+            &with_new_host(&urls, old, new)?,
+        )
+    };
+    replace_host(config, old, new)
+        .then(config.settings.restart())
+        .then(update().unwrap_or_default())
+}
+
+fn move_enrolled(address: &str) -> Fix {
+    Fix::run(&["etcd", "cluster", "repair", "--address", address])
 }
 
 /// The finding that the settings were copied from another member.
-pub(crate) fn copied_settings(config: &Config) -> Option<Problem> {
+pub(crate) fn copied_settings(config: &Config) -> Option<Diagnostic> {
     let listed = InitialCluster::parse(&config.cluster.initial_cluster).ok()?;
     let [advertised] = &config.cluster.advertise_peer_urls[..] else {
         return None;
@@ -79,15 +139,16 @@ pub(crate) fn copied_settings(config: &Config) -> Option<Problem> {
     let text = format!(
         "--initial-advertise-peer-urls has the address of {other}, but this host has that of {own}"
     );
-    let fix = format!(
-        "{}, {}, and restart etcd",
-        config.settings.instruction("name", own),
-        replace_host(config, advertised.host(), own_urls.first()?)?
-    );
+    let settings = &config.settings;
+    let new = in_url(ip(own_urls.first()?)?);
+    let fix = settings
+        .assign("name", own)
+        .then(replace_host(config, advertised.host(), &new))
+        .then(settings.restart());
     Some(
-        config
-            .settings
-            .advise(Problem::of_kind(ProblemKind::Setting, text, fix)),
+        Diagnostic::warning(text)
+            .with_fix(fix)
+            .about(settings, &[PEER_OPTIONS[0]]),
     )
 }
 
@@ -96,7 +157,7 @@ pub(crate) async fn problems(
     config: &Config,
     state: Option<&MemberState>,
     released: &[SocketAddr],
-) -> Vec<Problem> {
+) -> Vec<Diagnostic> {
     // In a container, the advertised ports are often mapped to others.
     if config.settings.unit().is_none() {
         return Vec::new();
@@ -107,7 +168,14 @@ pub(crate) async fn problems(
     let mut problems = Vec::new();
     let dialed = dialed_urls(config, state);
     for url in &dialed {
-        let unserved = Box::pin(unserved(config, url, PEER_OPTIONS, released)).await;
+        let unserved = Box::pin(unserved(
+            config,
+            url,
+            PEER_OPTIONS,
+            released,
+            state.is_some(),
+        ))
+        .await;
         problems.extend(unserved.or_else(|| left_behind(config, url)));
     }
     // One URL is enough. A name or another address may lead to a proxy, or to this host by NAT.
@@ -115,11 +183,36 @@ pub(crate) async fn problems(
         problems.iter_mut().for_each(|it| it.is_error = true);
     }
     let options @ [advertise, _] = CLIENT_OPTIONS;
+    let own = state.and_then(|it| it.membership.member(it.member_id));
     let urls = config.settings.urls(advertise).iter();
     for url in urls.filter(|_| config.settings.is_set(advertise)) {
-        problems.extend(Box::pin(unserved(config, url, options, released)).await);
+        // Otherwise the URL may never have worked, and no client may depend on it.
+        let is_in_use = own.is_some_and(|it| it.client_urls.contains(&url.to_string()))
+            && is_local(url)
+            && is_released(url, released);
+        let problem = Box::pin(unserved(config, url, options, released, is_in_use)).await;
+        problems.extend(problem.map(|it| it.error_if(is_in_use)));
     }
     problems
+}
+
+/// A new client URL of which the check cannot tell whether it leads to this member. A start stores
+/// it, so a URL behind NAT or a name is reported only once.
+pub(crate) fn unverified_client_url(config: &Config, state: &MemberState) -> Option<Diagnostic> {
+    let ([option, _], settings) = (CLIENT_OPTIONS, &config.settings);
+    let stored = &state.membership.member(state.member_id)?.client_urls;
+    let is_reachable = |url: &String| Url::parse(url).is_ok_and(|url| !url.is_loopback());
+    let is_known =
+        |url: &&Url| stored.contains(&url.to_string()) || is_local(url) && port(url).is_some();
+    let url = settings.urls(option).iter().find(|url| !is_known(url))?;
+    stored.iter().any(is_reachable).then(|| {
+        let text = format!(
+            "--{option} has the new URL {url}, and the check cannot tell whether that leads other hosts to this member"
+        );
+        let fix = settings.assign(option, &stored.join(","));
+        let fix = fix.only("unless the change is intended");
+        Diagnostic::warning(text).with_fix(fix).about(settings, &[option])
+    })
 }
 
 /// The peer URLs to which other members connect. If none does, the port is safer closed.
@@ -136,31 +229,31 @@ fn dialed_urls(config: &Config, state: Option<&MemberState>) -> Vec<Url> {
 
 /// The finding that an enrolled host listens on a new address, which the cluster does not know.
 /// Behind NAT, `etcd cluster` would have made it listen on all addresses.
-fn left_behind(config: &Config, url: &Url) -> Option<Problem> {
+fn left_behind(config: &Config, url: &Url) -> Option<Diagnostic> {
     let listener = config.listen.peer_urls.iter().find(|it| is_local(it))?;
     let is_gone = ip(url).is_some_and(|address| !local_addresses().contains(&address));
     (config.is_enrolled() && is_gone).then(|| {
         let text =
             format!("the other members connect to {url}, but this host no longer has that address");
-        Problem::of_kind(
-            ProblemKind::Setting,
-            text,
-            move_instruction(listener.host()),
-        )
+        Diagnostic::warning(text).with_fix(move_enrolled(listener.host()))
     })
 }
 
-/// The advice for an enrolled host that has a new address.
-pub(crate) fn move_instruction(address: &str) -> String {
-    format!("run `etcd cluster repair --address {address}`")
+fn is_released(url: &Url, released: &[SocketAddr]) -> bool {
+    released.iter().any(|address| {
+        Some(address.port()) == port(url)
+            && (address.ip().is_unspecified() || Some(address.ip()) == ip(url))
+    })
 }
 
+/// `is_in_use` says that the URL is right, because others already connect to it.
 async fn unserved(
     config: &Config,
     url: &Url,
     [advertise, listen]: [&'static str; 2],
     released: &[SocketAddr],
-) -> Option<Problem> {
+    is_in_use: bool,
+) -> Option<Diagnostic> {
     let (settings, number) = (&config.settings, port(url)?);
     let listening = settings.urls(listen);
     let covers = |listener: &&Url| {
@@ -171,45 +264,43 @@ async fn unserved(
             && (is_wildcard || listener.host() == url.host() || may_lead_here)
     };
     let covering = Vec::from_iter(listening.iter().filter(covers));
-    let fix = if covering.is_empty() {
+    let is_served = if covering.is_empty() {
         // A proxy may serve the URL, and the peer port as a client URL has a finding of its own.
-        let is_released = released.iter().any(|address| {
-            address.port() == number
-                && (address.ip().is_unspecified() || Some(address.ip()) == ip(url))
-        });
-        if config
+        let mut others = config
             .listen
             .peer_urls
             .iter()
-            .chain(&config.listen.client_http_urls)
-            .any(|listener| covers(&listener))
-            || !is_released && !is_refused(url).await
-        {
-            return None;
-        }
-        let is_alike =
-            |listener: &Url| port(listener) == Some(number) && listener.is_tls() == url.is_tls();
-        if is_local(url) && listening.iter().all(is_alike) {
-            settings.instruction(listen, &format!("{url},{}", url::join(listening)))
-        } else if !settings.urls(advertise).contains(url) {
-            format!("add that URL to --{listen}, or change it with etcdctl member update")
-        } else {
-            format!(
-                "give --{advertise} and --{listen} the same scheme and port, on an address that other hosts can reach"
-            )
-        }
-    } else if is_local(url)
-        && covering
-            .iter()
-            .all(|listener| listener.is_tls() != url.is_tls())
-    {
-        format!(
-            "use the same scheme in --{advertise} and --{listen}, which is https if the member has certificates"
-        )
+            .chain(&config.listen.client_http_urls);
+        others.any(|listener| covers(&listener))
+            || !is_released(url, released) && !is_refused(url).await
     } else {
-        return None;
+        !is_local(url)
+            || covering
+                .iter()
+                .any(|listener| listener.is_tls() == url.is_tls())
     };
-    let origin = if settings.urls(advertise).contains(url) {
+    if is_served {
+        return None;
+    }
+    let is_advertised = settings.urls(advertise).contains(url);
+    let is_alike =
+        |listener: &Url| port(listener) == Some(number) && listener.is_tls() == url.is_tls();
+    let [advertise_name, listen_name] = [advertise, listen].map(|option| settings.spelling(option));
+    let fix = if is_local(url) && (is_in_use && is_advertised || listening.iter().all(is_alike)) {
+        // A default in plaintext must not open a way around TLS.
+        let kept = listening
+            .iter()
+            .filter(|it| !covers(it) && (settings.is_set(listen) || is_alike(it)));
+        let urls = Vec::from_iter([url].into_iter().chain(kept).cloned());
+        settings.assign(listen, &url::join(&urls))
+    } else if !covering.is_empty() {
+        format!("use the same scheme in {advertise_name} and {listen_name}, which is https if the member has certificates").into()
+    } else if is_advertised {
+        format!("give {advertise_name} and {listen_name} the same scheme and port, on an address that other hosts can reach").into()
+    } else {
+        format!("add that URL to {listen_name}, or change it with etcdctl member update").into()
+    };
+    let origin = if is_advertised {
         format!(" of --{advertise}")
     } else {
         ", to which the other members connect".to_owned()
@@ -218,11 +309,8 @@ async fn unserved(
         "nothing serves {url}{origin}, because --{listen} is {}",
         url::join(listening)
     );
-    Some(settings.advise(Problem::of_kind(
-        ProblemKind::Setting,
-        text,
-        fix + ", and restart etcd",
-    )))
+    let problem = Diagnostic::warning(text).with_fix(fix.then(settings.restart()));
+    Some(problem.about(settings, &[advertise, listen]))
 }
 
 async fn is_refused(url: &Url) -> bool {

@@ -1,7 +1,9 @@
 //! The next step for a member that is to join a running cluster, given that cluster's members.
 
-use super::addresses::is_local;
-use etcd_config::{Config, InitialCluster, shell_word};
+use std::path::Path;
+
+use super::host::is_local;
+use etcd_config::{Config, Fix, InitialCluster, member_command};
 use etcd_core::membership::Member;
 use etcd_platform::net::{Url, url};
 
@@ -50,68 +52,101 @@ pub(super) fn initial_cluster<'a>(
 }
 
 /// The settings with which this member uses its [`reserved_entry`].
-pub(crate) fn settings_instruction(config: &Config, members: &[Member]) -> String {
+pub(crate) fn use_entry(config: &Config, members: &[Member]) -> Fix {
     let settings = &config.settings;
-    let list = settings.instruction("initial-cluster", &initial_cluster(config, members));
+    let list = settings.assign("initial-cluster", &initial_cluster(config, members));
     if config.cluster.join_existing {
         return list;
     }
-    format!(
-        "{list}, {}",
-        settings.instruction("initial-cluster-state", "existing")
-    )
+    list.then(settings.assign("initial-cluster-state", "existing"))
+}
+
+/// The `etcdctl member` command with this member's `peer_urls`, for another member of its cluster.
+pub(super) fn at_other_member(
+    config: &Config,
+    members: &[Member],
+    arguments: &[&str],
+    peer_urls: &str,
+) -> Option<Fix> {
+    let host = members
+        .iter()
+        .find(|member| member.is_published() && !member.is_learner && !is_own(config, member))?;
+    let endpoint = host.client_urls.first()?;
+    let command = member_command(endpoint, arguments, peer_urls);
+    // Only if necessary, because the other host may have upstream's etcdctl, which lacks some of
+    // these commands.
+    let is_loopback = Url::parse(endpoint)
+        .is_ok_and(|url| url.is_loopback() || matches!(url.host(), "0.0.0.0" | "::"));
+    Some(if is_loopback {
+        format!("on {}, {command}", host.name).into()
+    } else {
+        command
+    })
+}
+
+fn is_own(config: &Config, member: &Member) -> bool {
+    member.name == config.member.name || has_own_url(config, member)
 }
 
 /// How to get a [`reserved_entry`]. Returns `None` if the cluster has never had a leader.
-pub(crate) fn admission_instruction(config: &Config, members: &[Member]) -> Option<String> {
-    let name = &config.member.name;
-    let is_own = |member: &&Member| member.name == *name || has_own_url(config, member);
-    let host = members
-        .iter()
-        .find(|member| member.is_published() && !member.is_learner && !is_own(member))?;
-    let (endpoint, word) = (shell_word(host.client_urls.first()?), shell_word(name));
-    let urls = shell_word(&url::join(&config.cluster.advertise_peer_urls));
-    // The other host may have upstream's etcdctl, which lacks some of these commands.
-    let is_loopback = Url::parse(&host.client_urls[0])
-        .is_ok_and(|url| url.is_loopback() || matches!(url.host(), "0.0.0.0" | "::"));
-    let place = if is_loopback { &host.name } else { "this host" };
-    let run = |arguments: String| {
-        format!(
-            "on {place}, run `ETCDCTL_ENDPOINTS={endpoint} etcdctl member {arguments} --peer-urls={urls}`"
-        )
-    };
-    let Some(known) = members.iter().find(is_own) else {
+pub(crate) fn admission(config: &Config, members: &[Member]) -> Option<Fix> {
+    let (name, settings) = (&config.member.name, &config.settings);
+    let urls = url::join(&config.cluster.advertise_peer_urls);
+    let run = |arguments: &[&str]| at_other_member(config, members, arguments, &urls);
+    let add = run(&["add", name, "--promote"])?;
+    let Some(known) = members.iter().find(|member| is_own(config, member)) else {
         // By default, a cluster accepts one learner at a time.
         let pending = members
             .iter()
             .find(|member| member.name.is_empty() || member.awaits_promotion);
-        return Some(match pending {
-            Some(added) => format!(
+        return Some(pending.map_or(add, |added| {
+            format!(
                 "first the member that was added at {} has to join; if that URL is wrong, correct it with etcdctl member update {:x} --peer-urls=URL",
                 added.peer_urls.join(","),
                 added.id
-            ),
-            None => run(format!("add {word} --promote")),
-        });
+            ).into()
+        }));
     };
-    let known_urls = known.peer_urls.join(",");
+    let (id, known_urls) = (format!("{:x}", known.id), known.peer_urls.join(","));
     let is_here = Url::parse(&known_urls).is_ok_and(|url| is_local(&url));
     Some(if known.is_published() {
-        format!(
-            "{} has already run at {known_urls}; if that is another host, correct --name and the URLs here; if its data \
-             still exists, mount it or correct --data-dir; if too few members are left for a quorum, run etcd cluster \
-             recover on one that has data; otherwise, to replace it {}",
-            known.name,
-            run(format!("replace {:x} {word}", known.id))
-        )
+        let [name_option, data_dir] = ["name", "data-dir"].map(|option| settings.spelling(option));
+        let known = &known.name;
+        settings
+            .stop()
+            .then(run(&["replace", &id, name])?)
+            .only(format!("if the data that {known} had in that cluster is lost for good, and the others have a quorum"))
+            .explained(format!(
+                "{known} has already run at {known_urls}; if that is another host, correct {name_option} and the URLs here; if its \
+                 data still exists, mount it or correct {data_dir}; if too few members are left for a quorum, run etcd cluster \
+                 recover on one that has data;"
+            ))
     } else if is_here && !config.cluster.advertise_peer_urls.iter().any(is_local) {
-        format!(
-            "the cluster expects {name} at {known_urls}, so write that in --initial-advertise-peer-urls and --initial-cluster, and restart etcd"
-        )
+        settings
+            .assign("initial-advertise-peer-urls", &known_urls)
+            .then(settings.assign("initial-cluster", &initial_cluster(config, members)))
+            .then(settings.restart())
+            .explained(format!("the cluster expects {name} at {known_urls}, so"))
     } else {
-        format!(
-            "the cluster expects {name} at {known_urls}; to correct that, {}",
-            run(format!("update {:x}", known.id))
-        )
+        run(&["update", &id])?.explained(format!(
+            "the cluster expects {name} at {known_urls}; to correct that,"
+        ))
     })
+}
+
+/// For a member with this directory that has been removed from its cluster.
+pub(crate) fn rejoin(member_dir: &Path) -> Fix {
+    format!(
+        "if force-new-cluster on another member was a mistake, stop that one and start this one again; otherwise, to rejoin \
+         as a new member, move {} away, run etcdctl member add, and start it with the settings that the command prints",
+        member_dir.display()
+    )
+    .into()
+}
+
+/// The same on an enrolled host, where `etcdctl member` would leave the PKI behind.
+pub(crate) fn rejoin_enrolled() -> Fix {
+    Fix::run(&["etcd", "cluster", "leave", "--force"])
+        .then("run etcd cluster join with a new token")
+        .only("to rejoin")
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use etcd_base::types::ClusterId;
-use etcd_config::Problem;
+use etcd_config::Diagnostic;
 use etcd_core::membership::Member;
 use etcd_peer::question;
 use etcd_platform::net::{ConnectError, ConnectErrorKind, HttpClient, Url};
@@ -59,7 +59,7 @@ async fn ask_url(http: &HttpClient, url: &Url) -> Response {
 
 impl Peer {
     /// Why it has not responded as a member, if it has not.
-    pub(crate) fn connection_problem(&self) -> Option<Problem> {
+    pub(crate) fn connection_problem(&self) -> Option<Diagnostic> {
         let (name, urls) = (&self.member.name, self.member.peer_urls.join(","));
         let (text, fix) = match &self.response {
             Response::Cluster(..) => return None,
@@ -96,9 +96,6 @@ impl Peer {
                 ),
             },
         };
-        Some(Problem {
-            fix: Some(fix),
-            ..Problem::warning(text)
-        })
+        Some(Diagnostic::warning(text).with_fix(fix))
     }
 }

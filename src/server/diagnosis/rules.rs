@@ -9,7 +9,7 @@ use super::state::{LeaderHistory, MemberState};
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_config::diagnostics::ProblemKind;
 use etcd_config::diagnostics::contradictions::Expected;
-use etcd_config::{Config, InitialCluster, Problem, shell_word};
+use etcd_config::{Config, Diagnostic, Fix, InitialCluster, member_command};
 use etcd_core::membership::{Member, cluster_id};
 use etcd_platform::net::ConnectErrorKind;
 use etcd_platform::systemd::Urgency;
@@ -23,7 +23,7 @@ const MEMBER_OPTIONS: [&str; 4] = [
 ];
 /// Contradictions of these options follow from being in the wrong cluster.
 const CONSEQUENCES: [&str; 2] = ["initial-advertise-peer-urls", "initial-cluster-token"];
-const THEN_STATUS: &str = "then this member's status shows the next step";
+const THEN_CHECK: &str = "then etcd config check --unit shows the next step";
 
 pub(super) struct Situation<'a> {
     config: &'a Config,
@@ -31,8 +31,8 @@ pub(super) struct Situation<'a> {
     /// The members of `--initial-cluster`, with the IDs that a first start would give them.
     listed: Vec<Member>,
     /// The finding that the settings name members which the cluster has never had.
-    unknown_members: Option<Problem>,
-    other_contradictions: Vec<Problem>,
+    unknown_members: Option<Diagnostic>,
+    other_contradictions: Vec<Diagnostic>,
 }
 
 impl<'a> Situation<'a> {
@@ -41,7 +41,7 @@ impl<'a> Situation<'a> {
             .and_then(|cluster| cluster.with_ids(config.cluster.id_token()));
         // `etcd cluster` manages the membership of an enrolled host, and has its own remedies.
         let applies = config.settings.is_set("initial-cluster") && !config.is_enrolled();
-        let found = Expected::of(config).contradictions(&state.identity(), &state.membership);
+        let found = Expected::of(config).diagnose(&state.identity(), &state.membership);
         let (mut unknown, other_contradictions): (Vec<_>, _) = found
             .into_iter()
             .partition(|problem| MEMBER_OPTIONS.contains(&problem.kind.label()));
@@ -86,13 +86,14 @@ impl<'a> Situation<'a> {
             || self.other_clusters(peers).next().is_some()
     }
 
-    pub(super) fn problems(&self, peers: &[Peer], has_keys: bool) -> Vec<Problem> {
+    pub(super) fn problems(&self, peers: &[Peer], has_keys: bool) -> Vec<Diagnostic> {
         let mut others = self.other_contradictions.clone();
-        let cause = self.wrong_cluster(peers, has_keys);
+        let cause = self
+            .removed(peers)
+            .or_else(|| self.wrong_cluster(peers, has_keys));
         if cause.is_some() || self.is_alone_by_mistake() {
             others.retain(|problem| !CONSEQUENCES.contains(&problem.kind.label()));
         }
-        let advise = |problem| self.config.settings.advise(problem);
         let mut problems = Vec::from_iter(cause.clone().or_else(|| self.unknown_members.clone()));
         problems.extend(others);
         if cause.is_none() {
@@ -104,11 +105,32 @@ impl<'a> Situation<'a> {
             problems.extend(awaited.filter_map(|peer| self.peer_problem(peer)));
         }
         problems.sort_by_key(|problem| problem.kind == ProblemKind::Setting);
-        problems.into_iter().map(advise).collect()
+        problems
+    }
+
+    /// One peer may be too far behind to know this member, but a majority is not.
+    fn removed(&self, peers: &[Peer]) -> Option<Diagnostic> {
+        let (state, own) = (self.state, self.state.member_id);
+        let lacks_this_member = |peer: &&Peer| {
+            matches!(&peer.response, Response::Cluster(id, members) if *id == state.cluster_id
+                && members.iter().any(|it| it.id == peer.member.id)
+                && members.iter().all(|it| it.id != own.0))
+        };
+        let others = state.membership.voters().filter(|it| it.id != own.0);
+        let is_dropped = state.history == LeaderHistory::HadLeader
+            && peers.iter().filter(lacks_this_member).count() > others.count() / 2;
+        (is_dropped || state.membership.is_removed(own)).then(|| {
+            let fix = if self.config.is_enrolled() {
+                joining::rejoin_enrolled()
+            } else {
+                joining::rejoin(&self.config.member.member_dir())
+            };
+            Diagnostic::error("this member has been removed from the cluster").with_fix(fix)
+        })
     }
 
     /// The finding that this member's data has to make way.
-    fn wrong_cluster(&self, peers: &[Peer], has_keys: bool) -> Option<Problem> {
+    fn wrong_cluster(&self, peers: &[Peer], has_keys: bool) -> Option<Diagnostic> {
         if self.config.is_enrolled() || self.config.cluster.force_new {
             return None;
         }
@@ -143,15 +165,17 @@ impl<'a> Situation<'a> {
             .or_else(|| self.changed_after_first_start(has_keys))
     }
 
-    fn join(&self, peer: &str, members: &[Member], has_keys: bool) -> Option<Problem> {
+    fn join(&self, peer: &str, members: &[Member], has_keys: bool) -> Option<Diagnostic> {
         let entry = joining::reserved_entry(self.config, members);
         // Only a restore gives keys to a member that has never had a leader.
         if has_keys && entry.is_none() && self.state.history == LeaderHistory::NeverHadLeader {
-            return Some(contradiction(
-                format!("this member has been restored, but {peer} runs another cluster"),
-                "to restore the whole cluster, stop the other members, and restore the same snapshot with the same token on each; \
-                 to rejoin that cluster instead, run etcdctl member replace there for this member".to_owned(),
-            ));
+            let fix = format!(
+                "to restore the whole cluster, stop the other members, and restore the same snapshot with the same token on each. \
+                 To discard the restored data and rejoin instead: {}; {THEN_CHECK}",
+                joining::admission(self.config, members)?
+            );
+            let text = format!("this member has been restored, but {peer} runs another cluster");
+            return Some(self.contradiction(text, fix));
         }
         let reason = match entry {
             _ if self.is_alone_by_mistake() => {
@@ -163,54 +187,44 @@ impl<'a> Situation<'a> {
             _ => self.difference(peer, members),
         };
         let mut fix = match entry {
-            Some(_) => format!(
-                "{}, and {}",
-                joining::settings_instruction(self.config, members),
-                self.reset()
-            ),
-            None => format!(
-                "{}; {THEN_STATUS}",
-                joining::admission_instruction(self.config, members)?
-            ),
+            Some(_) => joining::use_entry(self.config, members).then(self.reset()),
+            None => joining::admission(self.config, members)?.remarking(THEN_CHECK),
         };
         if has_keys {
-            fix = format!(
-                "clients have written to this member, and two clusters cannot be merged. Only if this member's data is not needed, {fix}"
-            );
-            let grow = self
-                .unknown_members
-                .as_ref()
-                .and_then(|problem| problem.fix.as_ref());
-            fix.extend(
-                grow.map(|grow| {
-                    format!(". Only if the data of {peer} is not needed instead: {grow}")
-                }),
-            );
+            fix = fix
+                .only("only if this member's data is not needed")
+                .explained(
+                    "clients have written to this member, and two clusters cannot be merged;",
+                );
+            if let Some(grow) = self.unknown_members.as_ref().and_then(|it| it.fix.as_ref()) {
+                fix = fix.remarking(format!(
+                    "only if the data of {peer} is not needed instead: {grow}"
+                ));
+            }
         }
-        Some(contradiction(
+        Some(self.contradiction(
             format!("this member is not in the cluster of {peer}: {reason}"),
             fix,
         ))
     }
 
     /// A member with keys keeps the advice of [`Expected`], which is to add the other members.
-    fn started_alone(&self, peers: &[Peer], has_keys: bool) -> Option<Problem> {
+    fn started_alone(&self, peers: &[Peer], has_keys: bool) -> Option<Diagnostic> {
         let problem = self.unknown_members.clone().filter(|_| {
             self.is_alone_by_mistake() && self.state.membership.members().count() == 1 && !has_keys
         })?;
-        let fix = format!(
-            "the setting applies only at the first start, and this member has no keys. If another of these hosts has \
-             keys, follow its status first{}. Otherwise {}",
-            silent_peers_caveat(peers),
-            self.reset()
-        );
-        Some(Problem {
-            fix: Some(fix),
-            ..problem
-        })
+        let fix = self
+            .reset()
+            .only(format!(
+                "if none of these hosts has keys{}",
+                silent_peers_caveat(peers)
+            ))
+            .explained("the setting applies only at the first start, and this member has no keys;")
+            .remarking("if another host has keys, follow its status first");
+        Some(problem.with_fix(fix))
     }
 
-    fn changed_after_first_start(&self, has_keys: bool) -> Option<Problem> {
+    fn changed_after_first_start(&self, has_keys: bool) -> Option<Diagnostic> {
         let state = self.state;
         let own = self
             .listed
@@ -241,17 +255,15 @@ impl<'a> Situation<'a> {
         };
         let fix = if has_keys {
             "if the member uses the right URLs, start the other members; otherwise repeat the restore on every member"
-                .to_owned()
+                .into()
         } else {
-            format!(
-                "the member has never had a leader or keys, so {}",
-                self.reset()
-            )
+            self.reset()
+                .explained("the member has never had a leader or keys, so")
         };
-        Some(contradiction(text, fix))
+        Some(self.contradiction(text, fix))
     }
 
-    fn peer_problem(&self, peer: &Peer) -> Option<Problem> {
+    fn peer_problem(&self, peer: &Peer) -> Option<Diagnostic> {
         let (name, urls) = (&peer.member.name, peer.member.peer_urls.join(","));
         let mut problem = match &peer.response {
             Response::Cluster(id, members) if *id == self.state.cluster_id => {
@@ -293,48 +305,51 @@ impl<'a> Situation<'a> {
             let text = format!(
                 "--initial-cluster has {name}={new_urls}, but applies only at the first start"
             );
-            let update = format!(
-                "if {new_urls} is right, run `{} member update {:x} --peer-urls={}`, which needs a quorum",
-                self.config.etcdctl(),
-                peer.member.id,
-                shell_word(&new_urls)
-            );
+            let arguments = ["update", &format!("{:x}", peer.member.id)];
+            let update = member_command(&self.config.own_endpoint(), &arguments, &new_urls)
+                .only(format!("if {new_urls} is right"))
+                .remarking("that needs a quorum");
             // Otherwise the member has worked at its stored URLs.
             if !peer.member.is_published() {
-                return Some(contradiction(
-                    format!("{text}, and {}", problem.text),
-                    update,
-                ));
+                return Some(self.contradiction(format!("{text}, and {}", problem.text), update));
             }
-            *problem.fix.as_mut()? += &format!(". {text}; {update}");
+            problem.fix = Some(problem.fix?.remarking(format!("{text}; {update}")));
         } else if !peer.member.is_published() && !matches!(peer.response, Response::Cluster(..)) {
-            *problem.fix.as_mut()? +=
-                "; if the URL is wrong, correct --initial-cluster and restart this member";
+            let list = self.config.settings.spelling("initial-cluster");
+            let remark = format!("if the URL is wrong, correct {list} and restart this member");
+            problem.fix = Some(problem.fix?.remarking(remark));
         }
         Some(problem)
     }
 
-    fn foreign_peer(&self, text: String, name: &str, members: &[Member]) -> Problem {
+    fn foreign_peer(&self, text: String, name: &str, members: &[Member]) -> Diagnostic {
         let its_status = format!("follow the status of etcd on {name}");
+        let options = ["initial-cluster", "initial-cluster-token"];
+        let [list, token] = options.map(|option| self.config.settings.spelling(option));
         let (text, fix) = match members {
-            _ if self.state.history == LeaderHistory::HadLeader || self.config.is_enrolled() => {
-                (text, format!("{its_status}, and check that it has its own settings and data directory; after a restore, every member needs the same snapshot"))
-            }
+            _ if self.state.history == LeaderHistory::HadLeader || self.config.is_enrolled() => (
+                text,
+                format!(
+                    "{its_status}, and check that it has its own settings and data directory; after a restore, every member needs the same snapshot"
+                ),
+            ),
             [_] => {
-                let admission = joining::admission_instruction(self.config, members);
-                let admission = admission.map(|step| format!("; if that shows no warning, then {step}"));
-                (format!("{text}: it was first started as a single-member cluster"), its_status + &admission.unwrap_or_default())
+                let admission = joining::admission(self.config, members);
+                let admission =
+                    admission.map(|step| format!("; if that shows no warning, then {step}"));
+                (
+                    format!("{text}: it was first started as a single-member cluster"),
+                    its_status + &admission.unwrap_or_default(),
+                )
             }
             _ => (
                 format!("{text}: {}", self.difference(name, members)),
-                "--initial-cluster and --initial-cluster-token must be the same on all members: correct them where they \
-                 are wrong, restart that member, and follow its status".to_owned(),
+                format!(
+                    "{list} and {token} must be the same on all members: correct them where they are wrong, restart that member, and follow its status"
+                ),
             ),
         };
-        Problem {
-            fix: Some(fix),
-            ..Problem::warning(text)
-        }
+        Diagnostic::warning(text).with_fix(fix)
     }
 
     /// Why a cluster with these members has another ID.
@@ -395,11 +410,20 @@ impl<'a> Situation<'a> {
             .any(|stored| stored.peer_urls == member.peer_urls)
     }
 
-    fn reset(&self) -> String {
+    fn reset(&self) -> Fix {
         match self.state.history {
-            LeaderHistory::NeverStarted => "start etcd".to_owned(),
-            _ => self.config.reset_instruction(),
+            LeaderHistory::NeverStarted => self.config.settings.start(),
+            _ => self.config.reset(),
         }
+    }
+
+    fn contradiction(&self, text: String, fix: impl Into<Fix>) -> Diagnostic {
+        let option = "initial-cluster";
+        let kind = ProblemKind::Contradiction {
+            option,
+            urgency: Urgency::Misdirected,
+        };
+        Diagnostic::of_kind(kind, text, fix).about(&self.config.settings, &[option])
     }
 }
 
@@ -411,15 +435,7 @@ fn silent_peers_caveat(peers: &[Peer]) -> String {
     match Vec::from_iter(silent.map(|peer| &*peer.member.name)).join(" and ") {
         names if names.is_empty() => names,
         names => format!(
-            ". If this cluster has run before, first start {names}, from which there is no response"
+            ", and if either this cluster has never run or you have first started {names}, from which there is no response"
         ),
     }
-}
-
-fn contradiction(text: String, fix: String) -> Problem {
-    let kind = ProblemKind::Contradiction {
-        option: "initial-cluster",
-        urgency: Urgency::Misdirected,
-    };
-    Problem::of_kind(kind, text, fix)
 }

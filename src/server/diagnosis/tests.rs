@@ -14,7 +14,7 @@ use super::rules::Situation;
 use super::{LeaderHistory, MemberState, joining};
 use crate::server::bootstrap::tests::config;
 use etcd_base::types::{ClusterId, MemberId};
-use etcd_config::{Config, InitialCluster, Problem};
+use etcd_config::{Config, Diagnostic, InitialCluster};
 use etcd_core::membership::{Member, cluster_id};
 use etcd_platform::net::{ConnectError, ConnectErrorKind};
 
@@ -148,7 +148,7 @@ impl World {
         &mut self.clusters[self.hosts[host].data.unwrap().0]
     }
 
-    fn diagnose(&self, host: usize) -> Vec<Problem> {
+    fn diagnose(&self, host: usize) -> Vec<Diagnostic> {
         let (index, own) = self.hosts[host].data.unwrap();
         let Cluster {
             id,
@@ -187,11 +187,13 @@ impl World {
             return false;
         };
         self.advice.push(format!("n{host}: {problem}"));
-        let fix = problem.fix.unwrap();
+        let fix = problem.fix.unwrap().to_string();
         // The keys are needed.
         let fix = fix.rsplit("is not needed instead").next().unwrap();
         // The other host does show a warning in this model.
         let fix = fix.split("if that shows no warning").next().unwrap();
+        // The settings are right.
+        let fix = fix.split("; otherwise set").next().unwrap();
         for command in fix
             .split('`')
             .skip(1)
@@ -210,7 +212,7 @@ impl World {
                 self.hosts[host].data = None;
                 self.first_start(host);
             }
-            [endpoint, "etcdctl", "member", verb, target, .., urls] => {
+            ["env", endpoint, "etcdctl", "member", verb, target, .., urls] => {
                 let peer_urls = vec![urls.strip_prefix("--peer-urls=").unwrap().to_owned()];
                 let (id, advice) = (self.advice.len() as u64, self.advice.join("\n"));
                 let members = &mut self
@@ -300,12 +302,12 @@ fn following_the_advice_ends_with_one_cluster_that_has_the_keys() {
         "this member has no keys",
         "keys and add",
         "is not needed instead",
-        "First the member that was added",
+        "first the member that was added",
         "--initial-cluster has changed",
         "--initial-cluster-token has changed",
         "another --initial-cluster-token",
         "the cluster expects",
-        "which needs a quorum",
+        "that needs a quorum",
         "--initial-cluster-state=existing",
         "belongs to another cluster",
     ] {

@@ -12,7 +12,7 @@ use etcd_harness::free_port;
 use serde_json::Value;
 
 const SYSTEMCTL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/setup/systemctl");
-const SETTINGS: &str = "etc/etcd/config/etcd.conf";
+pub const SETTINGS: &str = "etc/etcd/config/etcd.conf";
 /// More interruptions mean that a command makes no progress.
 const STEPS_MAX: usize = 40;
 
@@ -20,6 +20,8 @@ pub struct Host {
     root: tempfile::TempDir,
     pub client_port: u16,
     pub peer_port: u16,
+    /// The words in front of each command, such as those that enter a network namespace.
+    pub prefix: Vec<String>,
 }
 
 pub fn text(output: &Output) -> String {
@@ -35,6 +37,7 @@ impl Host {
             root,
             client_port,
             peer_port,
+            prefix: Vec::new(),
         };
         for directory in [
             "etc/etcd/config",
@@ -74,13 +77,21 @@ impl Host {
         fs::write(self.path(SETTINGS), format!("{before}{lines}\n")).unwrap();
     }
 
+    /// Replaces a variable, or removes it.
+    pub fn assign(&self, name: &str, value: Option<&str>) {
+        let edited = etcd_config::edit(self.settings().as_bytes(), &[(name, value)]);
+        fs::write(self.path(SETTINGS), edited.unwrap()).unwrap();
+    }
+
     pub fn settings(&self) -> String {
         fs::read_to_string(self.path(SETTINGS)).unwrap()
     }
 
     pub fn command(&self, program: &str, arguments: &str) -> Command {
-        let mut command = Command::new(program);
+        let mut words = self.prefix.iter().map(String::as_str).chain([program]);
+        let mut command = Command::new(words.next().unwrap());
         command
+            .args(words)
             .args(shlex::split(arguments).unwrap())
             .env_clear()
             .envs(etcd_harness::SYSTEM_CAS)

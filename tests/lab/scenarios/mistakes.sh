@@ -18,11 +18,17 @@ static_settings() {
 # restart NUMBER…: does not wait for a quorum.
 restart() { at_once 'systemctl stop etcd; systemctl start --no-block etcd' "$@"; }
 
-# await_advice NUMBER PATTERN: leaves the status line in $work/status.
+# The status line, and the first problem of the check if the line refers to that.
+read_advice='systemctl show -P StatusText etcd | tee /tmp/line
+    ! grep -q "for the fix, run" /tmp/line || etcd config check --unit | awk "/^(error|warning|read):/ { n++ } n == 1"'
+
+# await_advice NUMBER PATTERN: leaves the advice in $work/status.
 await_advice() {
-    until_in "m$1" "systemctl show -P StatusText etcd | grep -e '$2' >/tmp/status" 60 || fail "the status of m$1 lacks '$2'"
+    until_in "m$1" "{ $read_advice; } | tr '\n' ' ' | sed 's/for the fix, run .[^\`]*.//' | grep -e '$2' >/tmp/status" 60 ||
+        fail "the status of m$1 lacks '$2'"
     run "m$1" cat /tmp/status >"$work/status"
     note "m$1: $(<"$work/status")"
+    [[ $(run "m$1" cat /tmp/line | wc -w) -le 40 ]] || fail "the status line of m$1 is too long"
 }
 
 # assert_first NUMBER PATTERN COMMAND…: the first line of the output matches.
@@ -194,7 +200,7 @@ scenario_mistake_drop_ins() {
     # Nor must the advice about a line that has never applied.
     assign 1 ETCD_DATA_DIR=/var/lib/etcd ETCD_LOG_FORMAT=json 'export ETCD_DATA_DIR=/var/lib/etcd/typo'
     run m1 systemctl restart etcd
-    await_advice 1 'write ETCD_DATA_DIR=.*config check.*only then restart'
+    await_advice 1 'first stop etcd and move.*write ETCD_DATA_DIR='
 
     # Any user can read the status line.
     assign 1 'ETCD_SNAPSHOT_COUNT="5000' ETCD_DISCOVERY_PASSWORD=secret

@@ -24,6 +24,7 @@ pub(super) const UNFINISHED: &str = "/var/lib/etcd-package/unfinished";
 /// The directory that keeps the operator's replaced files until the package is removed.
 const KEPT: &str = "/var/lib/etcd-package.kept";
 pub(super) const PROGRAM: &str = "/usr/bin/etcd";
+const OWN_UNIT: &str = "/etc/systemd/system/etcd.service";
 /// Overrides the packaged unit. It is a copy of the previous one if it starts with [`COPY_HEADER`].
 const LOCAL_UNIT: &str = "/usr/local/lib/systemd/system/etcd.service";
 const COPY_HEADER: &[u8] = b"# Temporary copy by the etcd package";
@@ -50,11 +51,25 @@ pub(super) fn installation(host: &Host) -> Outcome<Installation> {
     Ok(former)
 }
 
-/// Whether a removed .deb has left no unit, so that [`installation`] has Debian's. Other vendors'
-/// packages have the same name.
-pub(super) fn is_debian_unit_assumed(host: &Host) -> bool {
-    host.path(STATE).join("debian").exists()
-        && !host.path(&format!("{STATE}{VENDOR_UNIT}")).exists()
+/// The member directories on the host, if a removed .deb has left no unit, so that [`installation`]
+/// has Debian's. Other vendors' packages have the same name.
+pub(super) fn members_of_unknown_unit(host: &Host) -> Outcome<Vec<PathBuf>> {
+    let listed = files::read_text(&host.path(STATE).join("debian"))?;
+    let listed = listed.filter(|_| !host.path(&format!("{STATE}{VENDOR_UNIT}")).exists());
+    let members = listed.iter().flat_map(|it| it.lines());
+    Ok(members
+        .map(|it| host.path(it))
+        .filter(|it| it.exists())
+        .collect())
+}
+
+/// The same as [`installation`], but without a unit in `/etc` that the next package has brought.
+pub(super) fn installation_before_rollback(host: &Host) -> Outcome<Installation> {
+    let mut former = installation(host)?;
+    if host.path(STATE).join("had-no-own-unit").exists() {
+        former = former.with(OWN_UNIT, "");
+    }
+    Ok(former)
 }
 
 /// Returns the evidence of an unpackaged etcd that `preinst` found during a first installation, if
@@ -97,7 +112,7 @@ pub(super) fn member_units(host: &Host) -> Outcome<Vec<String>> {
 
 /// Whether `etcd.service` is the operator's file, which no package replaces.
 pub(super) fn has_own_unit(host: &Host) -> bool {
-    ["/etc/systemd/system/etcd.service", LOCAL_UNIT]
+    [OWN_UNIT, LOCAL_UNIT]
         .iter()
         .any(|it| host.path(it).is_file())
 }

@@ -1,6 +1,5 @@
 //! An installation or upgrade, after unpacking.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use etcd_base::disk::RealDisk;
@@ -137,10 +136,7 @@ async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<Stri
             member_dir.display()
         ).into());
     }
-    if is_unused
-        && former::is_debian_unit_assumed(host)
-        && let Some(member) = member_in_subdirectory(host)
-    {
+    if is_unused && let Some(member) = former::members_of_unknown_unit(host)?.first() {
         return Err(format!(
             "the previous package was removed, so its unit is unknown. /etc/default/etcd leads to {}, but {} has data: write all of \
              that member's settings to /etc/default/etcd, or rename that directory",
@@ -163,13 +159,6 @@ async fn plan_drop_in(host: &Host, former: &Installation) -> Outcome<Option<Stri
         Err(differences) => return Err(format!("{differences}. {way_out}").into()),
     };
     Ok(Some(drop_in))
-}
-
-fn member_in_subdirectory(host: &Host) -> Option<PathBuf> {
-    let entries = host.path("/var/lib/etcd").read_dir().ok()?.flatten();
-    entries
-        .map(|entry| entry.path().join("member"))
-        .find(|member| member.exists())
 }
 
 /// Returns the next configuration of a member that can be restarted. A failed check is an error
@@ -200,9 +189,8 @@ async fn check_unit(
     };
     // The process keeps the settings of its start, also after the operator has corrected them.
     let config = process.config(host).or_else(|error| {
-        let next = Installation::current(&host.root).service(unit);
-        let next = next.ok().filter(|it| it.program.is_some());
-        next.map(|it| it.config).ok_or(error)
+        let next = Installation::current(&host.root).service(unit)?;
+        next.program.map(|_| next.config).ok_or(error)
     });
     let (is_migration, checked) = match config {
         Ok(config) => (

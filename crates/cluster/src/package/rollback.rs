@@ -23,7 +23,7 @@ const FEDORA_SETTINGS: &str = "/etc/etcd/etcd.conf";
 
 pub(super) async fn run(host: &Host, version: &str, is_unpacked: bool) -> Outcome {
     let (former, current) = (
-        former::installation(host)?,
+        former::installation_before_rollback(host)?,
         Installation::current(&host.root),
     );
     let is_upstream = !version.contains("+rs");

@@ -9,10 +9,13 @@
 
 use std::net::IpAddr;
 
-use crate::advice::shell_word;
+use crate::advice::member_command;
+use crate::diagnostic::Diagnostic;
+use crate::fix::Fix;
 use crate::initial_cluster::InitialCluster;
 use crate::model::Config;
-use crate::problem::{Problem, ProblemKind};
+use crate::problem::ProblemKind;
+use crate::settings::Settings;
 use etcd_base::settings::Identity;
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership, cluster_id, member_id};
@@ -39,15 +42,12 @@ pub struct Expected {
     reported_version: &'static str,
     /// Where the data is, for advice.
     member_dir: String,
-    /// See [`Config::etcdctl`].
-    etcdctl: String,
+    /// See [`Config::own_endpoint`].
+    endpoint: String,
+    settings: Settings,
     is_enrolled: bool,
     /// The advice to listen at the listed peer URLs, if the member only listens on loopback.
-    listen_instruction: Option<String>,
-}
-
-fn contradiction(option: &'static str, urgency: Urgency, text: String, fix: String) -> Problem {
-    Problem::of_kind(ProblemKind::Contradiction { option, urgency }, text, fix)
+    listen_fix: Option<Fix>,
 }
 
 impl Expected {
@@ -69,7 +69,7 @@ impl Expected {
         let unserved = own_urls.filter(|urls| {
             listening.iter().all(Url::is_loopback) && !urls.iter().any(Url::is_loopback)
         });
-        let listen_instruction = unserved.map(|urls| {
+        let listen_fix = unserved.map(|urls| {
             // A member cannot listen on a name.
             let bound = urls.iter().map(|url| match url.host_port() {
                 Some((host, port)) if host.parse::<IpAddr>().is_err() => {
@@ -78,10 +78,10 @@ impl Expected {
                 _ => url.clone(),
             });
             let bound = url::join(&Vec::from_iter(bound));
-            config.settings.instruction("listen-peer-urls", &bound)
+            config.settings.assign("listen-peer-urls", &bound)
         });
         Self {
-            listen_instruction,
+            listen_fix,
             name: config.member.name.clone(),
             peer_urls: is_set("initial-advertise-peer-urls").then(|| {
                 let urls = cluster.advertise_peer_urls.iter();
@@ -94,13 +94,14 @@ impl Expected {
             force_new_cluster: cluster.force_new,
             reported_version: cluster.reported_version,
             member_dir: config.member.member_dir().display().to_string(),
-            etcdctl: config.etcdctl(),
+            endpoint: config.own_endpoint(),
+            settings: config.settings.clone(),
             is_enrolled: config.is_enrolled(),
         }
     }
 
     /// Compares the settings with the members as they are now.
-    pub fn contradictions(&self, identity: &Identity, members: &Membership) -> Vec<Problem> {
+    pub fn diagnose(&self, identity: &Identity, members: &Membership) -> Vec<Diagnostic> {
         let Some(own) = members.member(identity.member_id) else {
             return Vec::new();
         };
@@ -108,27 +109,42 @@ impl Expected {
             self.force_new_cluster(),
             self.cluster(identity, members, own),
             self.token(identity, members, own),
-            self.peer_urls(own),
+            self.advertised_urls(own),
             self.name(members, own),
             self.cluster_version(members),
         ];
         found.into_iter().flatten().collect()
     }
 
-    fn force_new_cluster(&self) -> Option<Problem> {
+    fn contradiction(
+        &self,
+        option: &'static str,
+        urgency: Urgency,
+        text: String,
+        fix: impl Into<Fix>,
+    ) -> Diagnostic {
+        Diagnostic::of_kind(ProblemKind::Contradiction { option, urgency }, text, fix)
+            .about(&self.settings, &[option])
+    }
+
+    fn force_new_cluster(&self) -> Option<Diagnostic> {
         self.force_new_cluster.then(|| {
-            contradiction(
+            self.contradiction(
                 "force-new-cluster",
                 Urgency::Misdirected,
                 "every start with --force-new-cluster removes all other members".to_owned(),
-                "use --force-new-cluster for one start only, after a majority is lost; remove it before members are added"
-                    .to_owned(),
+                format!("use {} for one start only, after a majority is lost; remove it before members are added", self.settings.spelling("force-new-cluster")),
             )
         })
     }
 
     /// Detects configured members that have never been in the cluster.
-    fn cluster(&self, identity: &Identity, members: &Membership, own: &Member) -> Option<Problem> {
+    fn cluster(
+        &self,
+        identity: &Identity,
+        members: &Membership,
+        own: &Member,
+    ) -> Option<Diagnostic> {
         let foreign_members = self.foreign_members(identity, members);
         let has_always_been_alone = members.members().count() == 1 && members.removed_count() == 0;
         let (option, problem) = if !foreign_members.is_empty() {
@@ -147,45 +163,50 @@ impl Expected {
             let problem = format!("--{option} is set, but this member is a single-member cluster");
             (option, problem)
         };
-        Some(contradiction(
+        Some(self.contradiction(
             option,
             Urgency::Misdirected,
             problem,
             if self.is_enrolled {
-                "add members with etcd cluster invite and etcd cluster join; if the membership is as intended, correct the setting".to_owned()
+                "add members with etcd cluster invite and etcd cluster join; if the membership is as intended, correct the setting".into()
             } else if let Some(step) = self.next_addition(&foreign_members, members, own) {
-                format!(
-                    "the setting applies only at the first start. {step}. If the membership is as intended, correct the setting"
-                )
+                step.explained("the setting applies only at the first start;")
+                    .remarking("if the membership is as intended, correct the setting")
             } else {
                 format!(
                     "to bootstrap with the other members, stop etcd, move {} away and start it; to keep the data and add \
                      members, use etcdctl member add; if the membership is as intended, correct the setting",
                     self.member_dir
-                )
+                ).into()
             },
         ))
     }
 
     /// The next step in adding the listed members, one at a time.
-    fn next_addition(&self, names: &[&str], members: &Membership, own: &Member) -> Option<String> {
-        let (name, etcdctl) = (names.first()?, &self.etcdctl);
+    fn next_addition(&self, names: &[&str], members: &Membership, own: &Member) -> Option<Fix> {
+        let name = names.first()?;
         if let Some(added) = members
             .members()
             .find(|member| member.name.is_empty() || member.awaits_promotion)
         {
             let urls = added.peer_urls.join(",");
-            return Some(format!(
-                "First the member that was added at {urls} has to join: start it, and follow its status. If that URL is wrong, \
-                 correct it with etcdctl member update {:x} --peer-urls=URL",
+            let start = format!(
+                "first the member that was added at {urls} has to join: start it, and follow its status"
+            );
+            return Some(Fix::from(start).remarking(format!(
+                "if that URL is wrong, correct it with etcdctl member update {:x} --peer-urls=URL",
                 added.id
-            ));
+            )));
         }
-        if let Some(listen) = &self.listen_instruction {
-            return Some(format!(
-                "To keep this member's keys and add {name}, first {listen} and restart etcd, so that {name} can reach it; then this \
-                 member's status shows the next step"
-            ));
+        let purpose = format!("to keep this member's keys and add {name}");
+        if let Some(listen) = self.listen_fix.clone() {
+            let next = format!("then {name} can reach it, and its status shows the next step");
+            return Some(
+                listen
+                    .then(self.settings.restart())
+                    .only(purpose)
+                    .remarking(next),
+            );
         }
         let urls_of = |name| self.listed.as_ref()?.urls_of(name).ok().map(url::join);
         let own_urls = urls_of(&self.name)?;
@@ -195,21 +216,20 @@ impl Expected {
             _ => "once all members have been connected for five seconds",
         };
         // A member that was started with the defaults is registered at localhost.
-        let update = if members.members().count() == 1 && own.peer_urls.join(",") != own_urls {
-            format!(
-                "{etcdctl} member update {:x} --peer-urls={} && ",
-                own.id,
-                shell_word(&own_urls)
-            )
-        } else {
-            String::new()
-        };
-        Some(format!(
-            "To keep this member's keys and add {name}, {condition}, run `{update}{etcdctl} member add \
-             {} --promote --peer-urls={}`; then start etcd on {name}, and follow its status",
-            shell_word(name),
-            shell_word(&urls_of(name)?)
-        ))
+        let mut fix = Fix::default();
+        if members.members().count() == 1 && own.peer_urls.join(",") != own_urls {
+            fix = self.update(own, &own_urls);
+        }
+        let add = member_command(&self.endpoint, &["add", name, "--promote"], &urls_of(name)?);
+        Some(
+            fix.then(add)
+                .only(format!("{purpose}, {condition}"))
+                .remarking(format!("then start etcd on {name}, and follow its status")),
+        )
+    }
+
+    fn update(&self, own: &Member, urls: &str) -> Fix {
+        member_command(&self.endpoint, &["update", &format!("{:x}", own.id)], urls)
     }
 
     /// The names in the initial cluster of which some cannot ever have been members.
@@ -251,13 +271,13 @@ impl Expected {
     }
 
     /// A token can only be recognised in the IDs of initial members, together with their URLs.
-    fn token(&self, identity: &Identity, members: &Membership, own: &Member) -> Option<Problem> {
+    fn token(&self, identity: &Identity, members: &Membership, own: &Member) -> Option<Diagnostic> {
         let ids = members.members().map(|member| MemberId(member.id));
         let is_as_bootstrapped = cluster_id(ids) == identity.cluster_id;
         let has_default = member_id(&own.peer_urls, DEFAULT_TOKEN).0 == own.id;
         let is_initial_member = !self.join_existing && self.discovery.is_none();
         let differs = is_initial_member && self.token != DEFAULT_TOKEN;
-        (differs && is_as_bootstrapped && has_default).then(|| contradiction("initial-cluster-token", Urgency::Ineffective, format!(
+        (differs && is_as_bootstrapped && has_default).then(|| self.contradiction("initial-cluster-token", Urgency::Ineffective, format!(
                 "this cluster was bootstrapped without a token, not with --initial-cluster-token={}",
                 self.token
             ), format!(
@@ -266,7 +286,7 @@ impl Expected {
             )))
     }
 
-    pub fn peer_urls(&self, own: &Member) -> Option<Problem> {
+    pub(crate) fn advertised_urls(&self, own: &Member) -> Option<Diagnostic> {
         let sorted = |urls: &[String]| {
             let mut urls = urls.to_vec();
             urls.sort_unstable();
@@ -277,7 +297,7 @@ impl Expected {
         if sorted(given) == sorted(&own.peer_urls) || self.bootstrapped(own) {
             return None;
         }
-        Some(contradiction(
+        Some(self.contradiction(
             "initial-advertise-peer-urls",
             Urgency::Ineffective,
             format!(
@@ -286,27 +306,29 @@ impl Expected {
                 given.join(",")
             ),
             if self.is_enrolled {
-                "run etcd cluster repair, with --address if this host has moved".to_owned()
+                Fix::run(&["etcd", "cluster", "repair"])
+                    .remarking("if this host has moved, add --address")
             } else {
-                format!(
-                    "if the setting is right, run `{} member update {:x} --peer-urls={}`; otherwise correct it",
-                    self.etcdctl,
-                    own.id,
-                    shell_word(&given.join(","))
-                )
+                self.update(own, &given.join(","))
+                    .only("if the setting is right")
+                    .remarking(format!(
+                        "otherwise {}",
+                        self.settings
+                            .assign("initial-advertise-peer-urls", &own.peer_urls.join(","))
+                    ))
             },
         ))
     }
 
     /// The cluster's version never falls by itself.
-    fn cluster_version(&self, members: &Membership) -> Option<Problem> {
+    fn cluster_version(&self, members: &Membership) -> Option<Diagnostic> {
         let minor = |text: &str| text.split('.').nth(1)?.parse::<u64>().ok();
         let now = members.version()?;
         let (now_minor, limit) = (minor(now)?, minor(self.reported_version)?);
         if now_minor <= limit {
             return None;
         }
-        Some(contradiction(
+        Some(self.contradiction(
             "cluster-version-max",
             Urgency::Ineffective,
             format!(
@@ -321,14 +343,17 @@ impl Expected {
     }
 
     /// A copy of another member's settings.
-    fn name(&self, members: &Membership, own: &Member) -> Option<Problem> {
+    fn name(&self, members: &Membership, own: &Member) -> Option<Diagnostic> {
         let mut others = members.members().filter(|member| member.id != own.id);
         let other = others.find(|member| member.name == self.name)?;
-        Some(contradiction(
+        Some(self.contradiction(
             "name",
             Urgency::Ineffective,
             format!("member {:x} is also named {}", other.id, self.name),
-            "give each member a unique --name".to_owned(),
+            format!(
+                "give each member a unique {}",
+                self.settings.spelling("name")
+            ),
         ))
     }
 }
@@ -380,7 +405,7 @@ mod tests {
         if !flags.iter().any(|flag| flag.starts_with("--name")) {
             expected.name = "a".to_owned();
         }
-        let found = expected.contradictions(identity, members).into_iter();
+        let found = expected.diagnose(identity, members).into_iter();
         found
             .map(|contradiction| contradiction.kind.label())
             .collect()
@@ -399,7 +424,7 @@ mod tests {
         let discovery = ["--discovery-srv=example.org", OWN_URL];
         assert_eq!(found(&alone, &discovery), ["discovery-srv", urls]);
         let text = Expected::of(&config(&["--name=a", LIST, OWN_URL].map(str::to_owned)));
-        let first = text.contradictions(&alone.0, &alone.1).remove(0);
+        let first = text.diagnose(&alone.0, &alone.1).remove(0);
         assert_eq!(
             first.text,
             "--initial-cluster lists b, c, but this member is a single-member cluster"

@@ -2,9 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::advice::member_command;
+use crate::diagnostic::Diagnostic;
+use crate::fix::Fix;
 use crate::model::{Config, Tls};
-use crate::problem::{Pitfall, Problem, ProblemKind};
+use crate::problem::{Pitfall, ProblemKind};
 use crate::process::host_root;
+pub use crate::released::{REPAIR, find_pitfalls as find, unauthenticated_peer_port};
+use crate::settings::Settings;
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership};
 use etcd_pki::PkiStore;
@@ -12,27 +17,34 @@ use etcd_platform::net::Url;
 use etcd_platform::tls::{self, Roots, ServerOptions};
 
 pub const LOST_SETTINGS: &str = "this host was set up with etcd cluster, but the member's settings no longer have its certificates";
-pub const REPAIR: &str =
-    "run etcd cluster repair, and keep configuration management from overwriting the settings";
 
-fn pitfall(kind: Pitfall, text: String, fix: String) -> Problem {
-    Problem::of_kind(ProblemKind::Pitfall(kind), text, fix)
+fn pitfall(kind: Pitfall, text: String, fix: impl Into<Fix>) -> Diagnostic {
+    Diagnostic::of_kind(ProblemKind::Pitfall(kind), text, fix)
+}
+
+fn repair() -> Fix {
+    Fix::run(&["etcd", "cluster", "repair"])
+}
+
+/// The error of a member that [`is_locked_out`].
+pub fn lost_settings() -> Diagnostic {
+    let fix = repair().remarking("keep configuration management from overwriting the settings");
+    Diagnostic::error(LOST_SETTINGS).with_fix(fix)
 }
 
 /// `stored`: this member's ID and the membership, if it has data. `unread`: files with settings
 /// that its unit does not read.
-pub fn find(
+pub fn diagnose(
     config: &Config,
     stored: Option<(MemberId, &Membership)>,
     unread: &[PathBuf],
-) -> Vec<Problem> {
+) -> Vec<Diagnostic> {
     let own = stored.and_then(|(id, membership)| membership.member(id));
     if own.is_some_and(|own| has_lost_tls_settings(config, own)) {
-        return vec![pitfall(
-            Pitfall::PeerScheme,
-            LOST_SETTINGS.to_owned(),
-            REPAIR.to_owned(),
-        )];
+        return vec![Diagnostic {
+            kind: ProblemKind::Pitfall(Pitfall::PeerScheme),
+            ..lost_settings().error_if(false)
+        }];
     }
     let members = stored
         .into_iter()
@@ -91,31 +103,47 @@ fn listener(usage: &'static str, tls: &Tls, urls: &[Url]) -> Option<ServerOption
     Some(tls.server_options(usage, files))
 }
 
-fn rejected(by: &str, option: &str, file: &Path, reasons: &[String]) -> Option<Problem> {
+fn rejected(
+    settings: &Settings,
+    by: &str,
+    option: &'static str,
+    file: &Path,
+    reasons: &[String],
+) -> Option<Diagnostic> {
     let has = |part| reasons.iter().any(|reason| reason.contains(part));
+    let mut options = vec![option];
     let alternative = if has("unknown authority") && option.starts_with("peer-") {
-        ", unless --peer-trusted-ca-file names the wrong CA"
+        options.push("peer-trusted-ca-file");
+        format!(
+            ", unless {} names the wrong CA",
+            settings.spelling(options[1])
+        )
     } else if has("is valid for") || has("SANs") {
-        ", or correct the advertised URLs"
+        ", or correct the advertised URLs".to_owned()
     } else {
-        ""
+        String::new()
     };
     let text = format!(
         "{by} will reject {}: {}",
         file.display(),
         reasons.join("; ")
     );
-    let fix = format!("replace the certificate of --{option}{alternative}");
-    (!reasons.is_empty()).then(|| pitfall(Pitfall::CertificateRejected, text, fix))
+    let fix = format!(
+        "replace the certificate of {}{alternative}",
+        settings.spelling(option)
+    );
+    let problem = pitfall(Pitfall::CertificateRejected, text, fix);
+    (!reasons.is_empty()).then(|| problem.about(settings, &options))
 }
 
-fn client_certificate(config: &Config) -> Vec<Problem> {
+fn client_certificate(config: &Config) -> Vec<Diagnostic> {
     let Some(options) = listener("client", &config.client_tls, &config.listen.client_urls) else {
         return Vec::new();
     };
     let hosts = tls_hosts(&config.cluster.advertise_client_urls);
     let reasons = tls::server_rejections(&options, &hosts, Roots::Unknown);
     Vec::from_iter(rejected(
+        &config.settings,
         "clients",
         "cert-file",
         &options.cert_file,
@@ -124,7 +152,7 @@ fn client_certificate(config: &Config) -> Vec<Problem> {
 }
 
 /// Assumes that the other members have the same CA file and restrictions.
-fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Problem> {
+fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Diagnostic> {
     let Some(options) = listener("peer", &config.peer_tls, &config.listen.peer_urls) else {
         return Vec::new();
     };
@@ -139,7 +167,13 @@ fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Problem> {
         tls::client_rejections(separate.unwrap_or(&options.cert_file), &options, &hosts);
     let by = "the other members";
     let of_client = match separate {
-        Some(file) => rejected(by, "peer-client-cert-file", file, &as_client),
+        Some(file) => rejected(
+            &config.settings,
+            by,
+            "peer-client-cert-file",
+            file,
+            &as_client,
+        ),
         None => {
             let more: Vec<_> = as_client
                 .into_iter()
@@ -149,13 +183,19 @@ fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Problem> {
             None
         }
     };
-    let of_server = rejected(by, "peer-cert-file", &options.cert_file, &as_server);
+    let of_server = rejected(
+        &config.settings,
+        by,
+        "peer-cert-file",
+        &options.cert_file,
+        &as_server,
+    );
     of_server.into_iter().chain(of_client).collect()
 }
 
-/// For a member whose clients need credentials. [`find`] cannot know whether authentication is
+/// For a member whose clients need credentials. [`diagnose`] cannot know whether authentication is
 /// enabled.
-pub fn unauthenticated_peer_port(config: &Config) -> Option<Problem> {
+pub fn peer_port_without_authentication(config: &Config) -> Option<Diagnostic> {
     let (url, kind) = (
         config.unauthenticated_peer_url()?,
         Pitfall::PeerPortUnauthenticated,
@@ -163,12 +203,22 @@ pub fn unauthenticated_peer_port(config: &Config) -> Option<Problem> {
     let text = format!(
         "clients need credentials, but {url} accepts anyone; the peer port bypasses all permissions"
     );
-    Some(pitfall(kind, text, kind.advice().to_owned()))
+    let fix = format!(
+        "run etcd cluster secure, or {} and use only https:// peer URLs",
+        set_peer_files(&config.settings)
+    );
+    Some(pitfall(kind, text, fix))
 }
 
-fn open_peer_port(config: &Config) -> Option<Problem> {
+fn set_peer_files(settings: &Settings) -> String {
+    let options = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"];
+    let [certificate, key, ca] = options.map(|option| settings.spelling(option));
+    format!("set {certificate}, {key} and {ca}")
+}
+
+fn open_peer_port(config: &Config) -> Option<Diagnostic> {
     if config.clients_need_certificates()
-        && let Some(problem) = unauthenticated_peer_port(config)
+        && let Some(problem) = peer_port_without_authentication(config)
     {
         return Some(problem);
     }
@@ -182,33 +232,38 @@ fn open_peer_port(config: &Config) -> Option<Problem> {
          permissions",
         tls::shared_authority(&options, client_ca)?
     );
-    let fix = "use a separate CA for --peer-trusted-ca-file, or list the members in --peer-cert-allowed-cn";
-    Some(pitfall(Pitfall::PeerPortOpen, text, fix.to_owned()))
+    let options = ["peer-trusted-ca-file", "peer-cert-allowed-cn"];
+    let [ca, names] = options.map(|option| config.settings.spelling(option));
+    let fix = format!("use a separate CA for {ca}, or list the members in {names}");
+    Some(pitfall(Pitfall::PeerPortOpen, text, fix).about(&config.settings, &options))
 }
 
 /// Listeners that require certificates but have no CA file.
-fn system_cas(config: &Config) -> Vec<Problem> {
+fn system_cas(config: &Config) -> Vec<Diagnostic> {
     let listen = &config.listen;
     let client_urls = [&listen.client_urls[..], &listen.client_http_urls[..]].concat();
     let sides = [
-        ("", listener("client", &config.client_tls, &client_urls)),
         (
-            "peer-",
+            ["client-cert-auth", "trusted-ca-file"],
+            listener("client", &config.client_tls, &client_urls),
+        ),
+        (
+            ["peer-client-cert-auth", "peer-trusted-ca-file"],
             listener("peer", &config.peer_tls, &listen.peer_urls),
         ),
     ];
-    let problem = |(prefix, options): (&str, Option<ServerOptions>)| {
+    let problem = |([auth, ca], options): ([&'static str; 2], Option<ServerOptions>)| {
         options.filter(|it| it.client_cert_auth && it.trusted_ca_file.is_none())?;
         let text = format!(
-            "--{prefix}client-cert-auth without a CA file accepts the certificates of every CA that this host trusts, including public ones"
+            "--{auth} without a CA file accepts the certificates of every CA that this host trusts, including public ones"
         );
-        let fix = format!("set --{prefix}trusted-ca-file to your own CA");
-        Some(pitfall(Pitfall::SystemCasTrusted, text, fix))
+        let fix = format!("set {} to your own CA", config.settings.spelling(ca));
+        Some(pitfall(Pitfall::SystemCasTrusted, text, fix).about(&config.settings, &[auth]))
     };
     sides.into_iter().filter_map(problem).collect()
 }
 
-fn client_url_on_peer_port(config: &Config) -> Option<Problem> {
+fn client_url_on_peer_port(config: &Config) -> Option<Diagnostic> {
     let port = |url: &Url| Some(url.host_port().filter(|_| !url.is_unix())?.1.to_owned());
     let has_port = |urls: &[Url], url: &Url| {
         port(url).is_some() && urls.iter().any(|it| port(it) == port(url))
@@ -229,57 +284,68 @@ fn client_url_on_peer_port(config: &Config) -> Option<Problem> {
             urls.map(|other| if other == url { &served } else { other })
                 .cloned(),
         );
-        Some(config.settings.instruction(
+        Some(config.settings.assign(
             "advertise-client-urls",
             &etcd_platform::net::url::join(&urls),
         ))
     });
-    Some(pitfall(
-        Pitfall::ClientUrlOnPeerPort,
+    let settings = &config.settings;
+    let text = format!(
+        "--advertise-client-urls contains {url}, which is the peer port and serves no clients"
+    );
+    let fix = corrected.unwrap_or_else(|| {
         format!(
-            "--advertise-client-urls contains {url}, which is the peer port and serves no clients"
-        ),
-        corrected.unwrap_or_else(|| "advertise a URL of --listen-client-urls".to_owned())
-            + ", and restart etcd",
-    ))
+            "advertise a URL of {}",
+            settings.spelling("listen-client-urls")
+        )
+        .into()
+    });
+    let problem = pitfall(
+        Pitfall::ClientUrlOnPeerPort,
+        text,
+        fix.then(settings.restart()),
+    );
+    Some(problem.about(settings, &["advertise-client-urls"]))
 }
 
-fn peer_scheme(config: &Config, own: &Member) -> Option<Problem> {
+fn peer_scheme(config: &Config, own: &Member) -> Option<Diagnostic> {
     let listening = &config.listen.peer_urls;
     let is_served = |url: &Url| listening.iter().any(|it| it.is_tls() == url.is_tls());
     if urls(&own.peer_urls).iter().any(is_served) {
         return None;
     }
     let join = etcd_platform::net::url::join;
-    Some(pitfall(
-        Pitfall::PeerScheme,
-        format!(
-            "the other members connect to {}, but this member listens on {}",
-            own.peer_urls.join(","),
-            join(listening)
-        ),
-        if config.is_enrolled() {
-            "run etcd cluster repair; if etcd cluster secure was interrupted, repeat it".to_owned()
-        } else if !listening.iter().any(Url::is_tls)
-            && own.peer_urls.join(",") == join(&config.cluster.advertise_peer_urls)
-        {
-            "write https:// in --listen-peer-urls, and restart etcd".to_owned()
+    let text = format!(
+        "the other members connect to {}, but this member listens on {}",
+        own.peer_urls.join(","),
+        join(listening)
+    );
+    let (settings, advertised) = (&config.settings, join(&config.cluster.advertise_peer_urls));
+    let has_tls = listening.iter().any(Url::is_tls);
+    let fix = if config.is_enrolled() {
+        repair().remarking("if etcd cluster secure was interrupted, repeat it")
+    } else if !has_tls && own.peer_urls.join(",") == advertised {
+        let secure = join(listening).replace("http:", "https:");
+        settings
+            .assign("listen-peer-urls", &secure)
+            .then(settings.restart())
+    } else {
+        let urls = if has_tls {
+            advertised.replace("http:", "https:")
         } else {
-            format!(
-                "before the restart, run etcdctl member update {:x} --peer-urls={}; to enable TLS without losing quorum, use etcd \
-                 cluster secure",
-                own.id,
-                if listening.iter().any(Url::is_tls) {
-                    join(&config.cluster.advertise_peer_urls).replace("http:", "https:")
-                } else {
-                    join(&config.cluster.advertise_peer_urls)
-                }
-            )
-        },
-    ))
+            advertised
+        };
+        // The running member may not serve the scheme of the new settings yet.
+        let endpoint = own.client_urls.first().cloned();
+        let endpoint = endpoint.unwrap_or_else(|| config.own_endpoint());
+        member_command(&endpoint, &["update", &format!("{:x}", own.id)], &urls)
+            .only("if the change is intended, and before the restart")
+            .remarking("to enable TLS without losing quorum, use etcd cluster secure")
+    };
+    Some(pitfall(Pitfall::PeerScheme, text, fix).about(settings, &["listen-peer-urls"]))
 }
 
-fn tls_peers(config: &Config, others: &[&Member]) -> Option<Problem> {
+fn tls_peers(config: &Config, others: &[&Member]) -> Option<Diagnostic> {
     let tls = &config.peer_tls;
     let is_prepared = tls.auto_tls || tls.cert_file.is_some() || tls.trusted_ca_file.is_some();
     let needs_tls = |member: &&&Member| urls(&member.peer_urls).iter().all(Url::is_tls);
@@ -290,11 +356,11 @@ fn tls_peers(config: &Config, others: &[&Member]) -> Option<Problem> {
             "{} requires TLS, but this member has no peer certificate or CA",
             member.peer_urls.join(",")
         ),
-        "set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file".to_owned(),
+        set_peer_files(&config.settings),
     ))
 }
 
-fn shared_client_urls(config: &Config, others: &[&Member]) -> Option<Problem> {
+fn shared_client_urls(config: &Config, others: &[&Member]) -> Option<Diagnostic> {
     let mut own = config
         .cluster
         .advertise_client_urls
@@ -304,17 +370,22 @@ fn shared_client_urls(config: &Config, others: &[&Member]) -> Option<Problem> {
         let other = others.iter().find(|it| it.client_urls.contains(&url))?;
         Some((url, other))
     })?;
-    Some(pitfall(
+    let option = "advertise-client-urls";
+    let problem = pitfall(
         Pitfall::SharedClientUrl,
         format!(
             "member {} also advertises {url}, so clients and health checks cannot tell the two apart",
             other.name
         ),
-        "set --advertise-client-urls to each member's own address".to_owned(),
-    ))
+        format!(
+            "set {} to each member's own address",
+            config.settings.spelling(option)
+        ),
+    );
+    Some(problem.about(&config.settings, &[option]))
 }
 
-fn unread_file(path: &Path) -> Problem {
+fn unread_file(path: &Path) -> Diagnostic {
     let path = path.display();
     pitfall(
         Pitfall::SettingsNotRead,
@@ -408,7 +479,7 @@ mod tests {
                     .map(str::to_owned)
                     .collect::<Vec<_>>(),
             );
-            let found = find(&config, Some((MemberId(1), &membership)), &[]);
+            let found = diagnose(&config, Some((MemberId(1), &membership)), &[]);
             found
                 .iter()
                 .map(|it| format!("{}: {}", it.kind.label(), it.text))

@@ -1,7 +1,7 @@
 //! Compares the storage quota with the size of a member's data.
 
+use crate::diagnostic::Diagnostic;
 use crate::model::Config;
-use crate::problem::Problem;
 use etcd_base::go::HumanBytes;
 
 const OPTION: &str = "quota-backend-bytes";
@@ -13,7 +13,7 @@ const GIB: u64 = 1 << 30;
 
 /// `content_bytes` is the size of the stored keys and values. `is_harmless` says that a start
 /// cannot stop any more writes, as for a standby or after an alarm.
-pub fn problem(config: &Config, content_bytes: u64, is_harmless: bool) -> Option<Problem> {
+pub fn problem(config: &Config, content_bytes: u64, is_harmless: bool) -> Option<Diagnostic> {
     let quota = config.storage.quota_bytes?;
     if content_bytes < quota / 100 * WARNING_PERCENT {
         return None;
@@ -26,12 +26,9 @@ pub fn problem(config: &Config, content_bytes: u64, is_harmless: bool) -> Option
         if is_certain { "would" } else { "may" }
     );
     let enough = content_bytes.saturating_mul(2).div_ceil(GIB).max(2) * GIB;
-    let fix = format!(
-        "compact the history, or raise the quota, which is in bytes and should be equal on all members; for example, {}",
-        config.settings.instruction(OPTION, &enough.to_string())
+    let fix = config.settings.assign(OPTION, &enough.to_string()).explained(
+        "compact the history, or raise the quota, which is in bytes and should be equal on all members; for example,",
     );
-    Some(Problem {
-        is_error: is_certain,
-        ..Problem::error(&text, config.settings.set_by(OPTION), &fix)
-    })
+    let problem = Diagnostic::warning(text).with_fix(fix).error_if(is_certain);
+    Some(problem.about(&config.settings, &[OPTION]))
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{MANAGED_DIRECTORIES, Unit, split_prefixes};
-use crate::problem::Problem;
+use crate::diagnostic::Diagnostic;
 use crate::sources::Sources;
 
 const NAME: &str = "50-hardening.conf";
@@ -73,7 +73,7 @@ impl Unit {
     }
 
     /// What the drop-in may break, and a check cannot try.
-    pub(crate) fn hardening_risks(&self) -> Vec<Problem> {
+    pub(crate) fn hardening_risks(&self) -> Vec<Diagnostic> {
         let is_root = !self.has_dynamic_user && matches!(&*self.user, "" | "root" | "0");
         let is_sandboxed =
             |hook: &String| !self.has_privileged_hooks && !split_prefixes(hook).0.contains('+');
@@ -88,7 +88,7 @@ impl Unit {
         [root, hooks]
             .into_iter()
             .flatten()
-            .map(|(text, fix)| Problem::error(text, None, fix))
+            .map(|(text, fix)| Diagnostic::error(text).with_fix(fix))
             .collect()
     }
 }

@@ -1,7 +1,7 @@
 //! What a unit gives a member besides etcd's options, and its replacement does not.
 
 use super::Unit;
-use crate::problem::Problem;
+use crate::diagnostic::Diagnostic;
 use crate::sources::{Sources, lookup};
 
 /// `systemctl edit` would write to the directory of a replaced `etcd.service`, which is removed.
@@ -9,17 +9,14 @@ const DROP_IN: &str = "/usr/local/lib/systemd/system/etcd.service.d/local.conf";
 
 impl Unit {
     /// The dependencies, conditions, credentials and variables of `replaced` that this unit lacks.
-    pub(crate) fn lost_from(&self, replaced: &Self, sources: &Sources<'_>) -> Vec<Problem> {
+    pub(crate) fn lost_from(&self, replaced: &Self, sources: &Sources<'_>) -> Vec<Diagnostic> {
         let problem = |section: &str, line: String, is_error: bool| {
             let text = format!(
                 "{}.service has {line}, but the packaged unit does not",
                 replaced.stem
             );
             let fix = format!("add it under [{section}] in {DROP_IN}");
-            Problem {
-                is_error,
-                ..Problem::error(&text, None, &fix)
-            }
+            Diagnostic::warning(text).with_fix(fix).error_if(is_error)
         };
         let mut problems = Vec::new();
         for assignment @ (key, word) in &replaced.dependencies {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::Unit;
 use super::syntax::split_prefixes;
-use crate::problem::Problem;
+use crate::diagnostic::Diagnostic;
 use crate::sources::Sources;
 
 /// Programs that do not pass systemd's watchdog on to the command that they run.
@@ -22,7 +22,7 @@ const GO_BUILD_INFO: &[u8] = b" Go buildinf:\x08";
 
 impl Unit {
     /// The settings with which systemd would kill a healthy etcd, or not stop it in order.
-    pub(crate) fn supervision_problems(&self, sources: &Sources<'_>) -> Vec<Problem> {
+    pub(crate) fn supervision_problems(&self, sources: &Sources<'_>) -> Vec<Diagnostic> {
         let program = self
             .command
             .first()
@@ -55,10 +55,7 @@ impl Unit {
             let stem = &self.stem;
             let fix =
                 format!("add `{setting}` to the section [Service] with `systemctl edit {stem}`");
-            problems.push(Problem {
-                fix: Some(fix),
-                ..Problem::warning(text)
-            });
+            problems.push(Diagnostic::warning(text).with_fix(fix));
         };
         let isolating = ISOLATING.into_iter().find(|name| runs(name)).map(Path::new);
         if self.has_watchdog

@@ -22,5 +22,5 @@ mod watchdog;
 pub use notify::Notifier;
 pub use reload::ReloadFiles;
 pub use sockets::{InheritedListener, inherited_sockets, sockets_named};
-pub use status::{Finding, StatusText, Urgency, human_bytes};
+pub use status::{Finding, STATUS_WORDS_MAX, StatusText, Urgency, human_bytes, word_count};
 pub use watchdog::{Progress, feed_watchdog, feed_watchdog_while_running};

@@ -3,6 +3,13 @@
 use std::fmt;
 use std::time::Duration;
 
+/// A longer line is not read at a glance.
+pub const STATUS_WORDS_MAX: usize = 40;
+
+pub fn word_count(text: &str) -> usize {
+    text.split_whitespace().count()
+}
+
 /// Something that an administrator should change although the member works.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
@@ -64,6 +71,36 @@ impl StatusText {
             }
         });
         self.warning = worst.map(|finding| finding.text);
+    }
+
+    /// How many words a warning may have.
+    pub fn words_left(&self) -> usize {
+        let bare = Self {
+            warning: Some(String::new()),
+            ..self.essentials()
+        };
+        STATUS_WORDS_MAX.saturating_sub(word_count(&bare.to_string()))
+    }
+
+    /// Omits the routine figures if a warning needs their room.
+    #[must_use]
+    pub fn fitted(self) -> Self {
+        if self.warning.is_some() && word_count(&self.to_string()) > STATUS_WORDS_MAX {
+            self.essentials()
+        } else {
+            self
+        }
+    }
+
+    fn essentials(&self) -> Self {
+        let troubled = self.peers.iter().filter(|peer| word_count(peer) > 1);
+        Self {
+            peers: troubled.take(2).cloned().collect(),
+            db_bytes: None,
+            fsync_p99: None,
+            certificate_days: self.certificate_days.filter(|days| *days < 0),
+            ..self.clone()
+        }
     }
 }
 
@@ -208,6 +245,25 @@ mod tests {
         assert_eq!(status.to_string(), "leader term 0 rev 0; WARNING: five");
         status.show([]);
         assert_eq!(status.to_string(), "leader term 0 rev 0");
+    }
+
+    #[test]
+    fn figures_make_room_for_a_warning() {
+        let status = StatusText {
+            role: "leader".into(),
+            peers: vec!["n2".into(), "n3 DOWN".into()],
+            db_bytes: Some((1, 0)),
+            ..StatusText::default()
+        };
+        let with = |words: usize| {
+            let warning = Some("word ".repeat(words));
+            let status = status.clone();
+            StatusText { warning, ..status }.fitted().to_string()
+        };
+        assert!(with(1).contains("(n2, n3 DOWN), db 1B; WARNING"));
+        let longest = with(status.words_left());
+        assert!(longest.contains("(n3 DOWN); WARNING"), "{longest}");
+        assert_eq!(word_count(&longest), STATUS_WORDS_MAX);
     }
 
     #[test]
