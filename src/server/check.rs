@@ -26,7 +26,7 @@ use super::{
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
 use etcd_base::types::{ClusterId, MemberId};
-use etcd_config::diagnostics::{Pitfall, ProblemKind, pitfalls, quota};
+use etcd_config::diagnostics::{ProblemKind, pitfalls, quota};
 use etcd_config::{self as config, Check, Config, Diagnostic, Done, Problem, Unit};
 use etcd_core::membership::Membership;
 use etcd_datadir::migration::{has_every_entry, may_have_keys, summarize};
@@ -155,7 +155,7 @@ fn find_problems(check: &Check, mut config: Config) -> Vec<Diagnostic> {
         .worker_threads(1)
         .enable_all()
         .build();
-    let (mut found, mut of_peers) = match runtime {
+    let (mut found, of_peers) = match runtime {
         Ok(runtime) => runtime.block_on(startup_errors(check, config, state, &running)),
         Err(error) => (
             vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
@@ -163,15 +163,6 @@ fn find_problems(check: &Check, mut config: Config) -> Vec<Diagnostic> {
         ),
     };
     found.dedup();
-    // Each alone may have another explanation.
-    let is_rejected =
-        |it: &Diagnostic| it.kind == ProblemKind::Pitfall(Pitfall::CertificateRejected);
-    if after_start.iter().any(is_rejected) {
-        let rejections = of_peers
-            .iter_mut()
-            .filter(|it| it.kind == ProblemKind::Pitfall(Pitfall::PeerRejected));
-        rejections.for_each(|it| it.is_error = true);
-    }
     let found = found.into_iter().map(|stop| stop.into_problem(&host));
     found
         .chain(after_start)
@@ -573,8 +564,12 @@ fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Opti
         open.display(),
         configured.display()
     );
-    let fix = config.settings.assign(option, &open.to_string_lossy());
-    let fix = fix.remarking("to move the data or to start empty, stop the member first");
+    let fix = if open == configured {
+        "its files have been deleted: before you stop the member, save its keys with etcdctl snapshot save".into()
+    } else {
+        let fix = config.settings.assign(option, &open.to_string_lossy());
+        fix.remarking("to move the data or to start empty, stop the member first")
+    };
     let is_error =
         is_empty && check.is_data_dir_known && may_have_keys(&RealDisk, &running.resolve(open_wal));
     let problem = Diagnostic::of_kind(ProblemKind::AbandonedData, text, fix);

@@ -126,7 +126,11 @@ impl Stop {
                 )
             }
             Self::Excluded(Exclusion::Diverged { cause, .. }) => {
-                let problem = Diagnostic::error(cause.trim_end_matches([';', ':', '.', ' ']));
+                let problem = Diagnostic::error(
+                    cause
+                        .trim_end_matches("Otherwise, ")
+                        .trim_end_matches([';', ':', '.', ' ']),
+                );
                 Self::Found(Box::new(problem.with_fix(replacement())), EXIT_CONFIG)
             }
             Self::Rejected(rejection) if rejection.changes_members => StartRejection {

@@ -84,8 +84,8 @@ impl QuotaWarning {
         self.finding = Some(Finding {
             urgency: Urgency::Filling,
             text: format!(
-                "the database is {percent} % full and has grown since {since}; the largest share is in {prefix} ({live}, \
-                 and {history} of history): see etcdctl usage, or raise --quota-backend-bytes"
+                "the database is {percent} % full; the largest share is in {prefix} ({live}, and {history} of history): see \
+                 etcdctl usage, or raise --quota-backend-bytes"
             ),
         });
     }

@@ -258,8 +258,7 @@ fn directory(config: &Config, text: &str) -> Option<Remedy> {
     let take_over = |tree: &str| {
         Fix::run(&["chown", "-RH", &owner, tree]).then(Fix::run(&["chmod", "-R", "u+rwX", tree]))
     };
-    let take_directory =
-        Fix::run(&["chown", &owner, path]).then(Fix::run(&["chmod", "0700", path]));
+    let take_directory = Fix::run(&["chown", &owner, path]);
     let is_closed = |path: &&Path| access(*path, AccessFlags::X_OK) == Err(Errno::EACCES);
     let fix = if let Some(parent) = directory.ancestors().skip(1).filter(is_closed).last() {
         format!(
@@ -287,6 +286,7 @@ fn directory(config: &Config, text: &str) -> Option<Remedy> {
             "-exec",
         ];
         take_directory
+            .then(Fix::run(&["chmod", "0700", path]))
             .then(Fix::run(
                 &[&member[..], &["chown", "-RH", &owner, "{}", "+"]].concat(),
             ))

@@ -140,7 +140,7 @@ fn config_check_verifies_a_running_peer_in_both_directions() {
         ),
         (
             "--peer-client-key-file=@key --peer-client-cert-file=@elsewhere.crt",
-            true,
+            false,
             "closes the connection",
         ),
     ] {

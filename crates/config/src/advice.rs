@@ -156,7 +156,17 @@ impl Config {
         if !wal.starts_with(&member) {
             // The directory itself may be a mount point.
             let wal = wal.to_string_lossy();
-            let files = ["find", "-H", &wal, "-maxdepth", "1", "-name", "*.wal"];
+            let files = [
+                "find",
+                "-H",
+                &wal,
+                "-maxdepth",
+                "1",
+                "-type",
+                "f",
+                "-name",
+                "*.wal",
+            ];
             let command = [&files[..], &["-exec", "mv", "-t", old, "{}", "+"]].concat();
             moves = moves.then(Fix::run(&command));
         }

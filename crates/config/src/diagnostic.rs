@@ -121,7 +121,7 @@ impl Diagnostic {
         let quote = misread_lines.iter().find(|line| line.is_open_quote());
         let cause = match (quote, misread_lines.first()) {
             (Some(quote), _) => quote.clone().into(),
-            (None, Some(line)) if self.set_by.is_none() => Self {
+            (None, Some(line)) if self.set_by.is_none() && self.fix.is_none() => Self {
                 text: format!("{}. This may be the cause: {}", self.text, line.text),
                 ..line.clone().into()
             },

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::host::{ip, is_local, local_addresses};
 use super::joining;
 use super::peers::DIAGNOSIS_TIMEOUT;
-use super::state::MemberState;
+use super::state::{LeaderHistory, MemberState};
 use etcd_base::disk::RealDisk;
 use etcd_config::{Config, Diagnostic, Fix, InitialCluster};
 use etcd_datadir::migration::summarize;
@@ -88,10 +88,17 @@ pub(crate) fn foreign_address(config: &Config, old: &str) -> Fix {
         }
     };
     let local = Vec::from_iter(local.iter().map(ToString::to_string)).join(", ");
-    fix.only(format!("unless the interface of {old} is still down"))
-        .explained(format!(
-            "{old} is not an address of this host, which has {local};"
-        ))
+    // `etcd cluster repair` recognizes a clone by itself.
+    let condition = if has_moved && !config.is_enrolled() {
+        format!(
+            "if this host has left {old} for good, and is no clone of a host that still has that address"
+        )
+    } else {
+        format!("unless the interface of {old} is still down")
+    };
+    fix.only(condition).explained(format!(
+        "{old} is not an address of this host, which has {local};"
+    ))
 }
 
 /// The update comes last, because the quorum for it may need this member.
@@ -167,21 +174,17 @@ pub(crate) async fn problems(
     }
     let mut problems = Vec::new();
     let dialed = dialed_urls(config, state);
+    let has_worked = state.is_some_and(|it| it.history == LeaderHistory::HadLeader);
     for url in &dialed {
-        let unserved = Box::pin(unserved(
-            config,
-            url,
-            PEER_OPTIONS,
-            released,
-            state.is_some(),
-        ))
-        .await;
+        let unserved = Box::pin(unserved(config, url, PEER_OPTIONS, released, has_worked)).await;
         problems.extend(unserved.or_else(|| left_behind(config, url)));
     }
     // One URL is enough. A name or another address may lead to a proxy, or to this host by NAT.
-    if state.is_some() && problems.len() == dialed.len() && dialed.iter().all(is_local) {
-        problems.iter_mut().for_each(|it| it.is_error = true);
-    }
+    let is_unreachable =
+        state.is_some() && problems.len() == dialed.len() && dialed.iter().all(is_local);
+    problems
+        .iter_mut()
+        .for_each(|it| it.is_error = is_unreachable);
     let options @ [advertise, _] = CLIENT_OPTIONS;
     let own = state.and_then(|it| it.membership.member(it.member_id));
     let urls = config.settings.urls(advertise).iter();
@@ -190,8 +193,7 @@ pub(crate) async fn problems(
         let is_in_use = own.is_some_and(|it| it.client_urls.contains(&url.to_string()))
             && is_local(url)
             && is_released(url, released);
-        let problem = Box::pin(unserved(config, url, options, released, is_in_use)).await;
-        problems.extend(problem.map(|it| it.error_if(is_in_use)));
+        problems.extend(Box::pin(unserved(config, url, options, released, is_in_use)).await);
     }
     problems
 }
@@ -283,11 +285,14 @@ async fn unserved(
         return None;
     }
     let is_advertised = settings.urls(advertise).contains(url);
+    // A stored URL in plaintext may never have worked, and serving it would open a way around TLS.
+    let is_downgrade = !url.is_tls() && listening.iter().any(Url::is_tls);
     let is_alike =
         |listener: &Url| port(listener) == Some(number) && listener.is_tls() == url.is_tls();
     let [advertise_name, listen_name] = [advertise, listen].map(|option| settings.spelling(option));
-    let fix = if is_local(url) && (is_in_use && is_advertised || listening.iter().all(is_alike)) {
-        // A default in plaintext must not open a way around TLS.
+    let is_right = covering.is_empty() && is_in_use && is_advertised && !is_downgrade;
+    let fix = if is_local(url) && (is_right || listening.iter().all(is_alike)) {
+        // The default is in plaintext.
         let kept = listening
             .iter()
             .filter(|it| !covers(it) && (settings.is_set(listen) || is_alike(it)));
@@ -310,7 +315,11 @@ async fn unserved(
         url::join(listening)
     );
     let problem = Diagnostic::warning(text).with_fix(fix.then(settings.restart()));
-    Some(problem.about(settings, &[advertise, listen]))
+    Some(
+        problem
+            .about(settings, &[advertise, listen])
+            .error_if(is_right && is_local(url)),
+    )
 }
 
 async fn is_refused(url: &Url) -> bool {

@@ -2,8 +2,9 @@
 //! `etcd config check`, and takes the steps of its first fix without thinking.
 //!
 //! If the check reports no error, the member must start, have its keys, be reachable by its peers,
-//! and stop nobody's writes. If it reports nothing at all, clients must reach the member too. Two
-//! rounds of advice must be enough. A fix that needs a person is counted, and the mistake undone.
+//! and stop nobody's writes. If it reports nothing at all, clients must reach the member too. A
+//! member that works must pass the check. Two rounds of advice must be enough, and must not add a
+//! listener without TLS. A fix that needs a person is counted, and the mistake undone.
 //!
 //! `MISTAKE_SEEDS=0..200` selects the mistakes.
 
@@ -16,7 +17,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::Value;
 
-use super::network::Namespace;
+use super::network::{Namespace, SUBNET};
 use crate::skip::skip;
 use changes::{Kind, Mistake};
 use cluster::Cluster;
@@ -31,7 +32,8 @@ const KINDS: [Kind; 6] = [
     Kind::Address,
 ];
 /// The beginnings of the conditions that the operator of these clusters knows to be true.
-const TRUE_CONDITIONS: [&str; 5] = [
+const TRUE_CONDITIONS: [&str; 6] = [
+    "if this host has left",
     "unless the interface of",
     "unless the change is intended",
     "if it is this member's own directory",
@@ -63,10 +65,14 @@ fn applicable_steps(problem: &Value) -> Option<&Vec<Value>> {
 fn follow_advice(cluster: &Cluster, host: usize, mut skips_check: bool) -> Result<Outcome, String> {
     for rounds in 0..=ROUNDS_MAX {
         let problems = cluster.check(host);
-        let has_error = problems.iter().any(|problem| problem["level"] == "error");
+        let is_error = |problem: &Value| problem["level"] == "error";
+        let has_error = problems.iter().any(is_error);
         if !has_error {
             cluster.restart(host);
             cluster.await_member(host)?;
+            if let Some(error) = cluster.check(host).into_iter().find(is_error) {
+                return Err(format!("a member that works fails the check: {error}"));
+            }
         } else if std::mem::take(&mut skips_check) {
             // For the status line of a failed start.
             cluster.restart(host);
@@ -93,12 +99,20 @@ fn follow_advice(cluster: &Cluster, host: usize, mut skips_check: bool) -> Resul
     Err(format!("{ROUNDS_MAX} rounds were not enough"))
 }
 
-fn search(set_up: fn(&Namespace) -> Cluster) {
-    let Some(switch) = Namespace::switch() else {
-        return skip(
+fn switch() -> Option<Namespace> {
+    let switch = Namespace::switch();
+    if switch.is_none() {
+        skip(
             "the search for mistakes",
             "install iproute2, and allow unprivileged user namespaces",
         );
+    }
+    switch
+}
+
+fn search(set_up: fn(&Namespace) -> Cluster) {
+    let Some(switch) = switch() else {
+        return;
     };
     let seeds = std::env::var("MISTAKE_SEEDS").unwrap_or("0..12".to_owned());
     let (first, end) = seeds.split_once("..").unwrap();
@@ -147,6 +161,17 @@ fn search(set_up: fn(&Namespace) -> Cluster) {
 #[test]
 fn the_advice_repairs_a_manual_cluster() {
     search(Cluster::manual);
+}
+
+#[test]
+fn a_stored_client_url_in_plaintext_is_no_reason_to_drop_tls() {
+    let Some(switch) = switch() else {
+        return;
+    };
+    let cluster = Cluster::manual(&switch);
+    let url = format!("http://{SUBNET}1:2379");
+    cluster.hosts[0].assign("ETCD_ADVERTISE_CLIENT_URLS", Some(&url));
+    assert_eq!(follow_advice(&cluster, 0, false), Ok(Outcome::Warning));
 }
 
 #[test]

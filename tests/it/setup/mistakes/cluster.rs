@@ -188,7 +188,15 @@ impl Cluster {
         let Some(words) = step["command"].as_array() else {
             let host = &self.hosts[host];
             assert_eq!(step["file"].as_str(), host.path(SETTINGS).to_str());
-            host.assign(step["setting"].as_str().unwrap(), step["value"].as_str());
+            let (name, value) = (step["setting"].as_str().unwrap(), step["value"].as_str());
+            let count = || {
+                let variables = etcd_config::variables(host.settings().as_bytes()).unwrap();
+                let listeners = variables.iter().filter(|it| it.0.contains("LISTEN"));
+                listeners.flat_map(|it| it.1.matches("http:")).count()
+            };
+            let before = count();
+            host.assign(name, value);
+            assert!(count() <= before, "{step}");
             return Ok(());
         };
         let words = words.iter().map(|word| match word.as_str().unwrap() {
