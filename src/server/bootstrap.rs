@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::diagnosis::{addresses, host, joining, peers};
 use super::running_cluster::{RunningCluster, ask_members};
 use crate::discovery::{self, Query, members_in_dns};
+use etcd_base::disk::RealDisk;
 use etcd_base::types::{MemberId, RestoreId};
 use etcd_config::{
     Config, EXIT_CONFIG, EXIT_FAILURE, Fix, InitialCluster, Mismatch, same_addresses,
@@ -17,6 +18,7 @@ use etcd_member::node::Bootstrap;
 use etcd_platform::logging;
 use etcd_platform::net::{ForwardProxies, HttpClient, Resolver, Url, url};
 use etcd_platform::tls;
+use etcd_storage::wal;
 
 /// How long a bootstrapping member waits for a response that shows that the cluster already exists.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,6 +62,10 @@ impl StartRejection {
 
 /// The data directory may not be mounted yet.
 fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> StartRejection {
+    let text = format!("member {own} has already been bootstrapped");
+    if let Some(fix) = misplaced_wal(config) {
+        return failure(text, fix).about(&["wal-dir"]);
+    }
     let fix = copied_settings(config).unwrap_or_else(|| {
         let is_known = joining::reserved_entry(config, members).is_none();
         let replace = joining::admission(config, members).filter(|_| is_known);
@@ -70,9 +76,24 @@ fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> S
             )
             .remarking("after a replacement, start it with the settings that the command prints")
     });
-    failure(format!("member {own} has already been bootstrapped"), fix)
-        .about(&["data-dir"])
-        .changing_members()
+    failure(text, fix).about(&["data-dir"]).changing_members()
+}
+
+/// For a WAL directory that was set without moving the WAL.
+fn misplaced_wal(config: &Config) -> Option<Fix> {
+    let (usual, configured) = (
+        config.member.member_dir().join("wal"),
+        config.member.wal_dir(),
+    );
+    matches!(wal::exists(&RealDisk, &usual), Ok(true)).then(|| {
+        let [usual, configured] = [usual.display(), configured.display()];
+        Fix::from(format!(
+            "stop etcd, move the files from {usual} to {configured}, and start etcd"
+        ))
+        .only("if the member has never run with its present WAL directory")
+        .explained(format!("a WAL is still in {usual};"))
+        .remarking("otherwise mount that directory")
+    })
 }
 
 fn copied_settings(config: &Config) -> Option<Fix> {

@@ -151,6 +151,8 @@ fn tls_file(config: &Config, text: &str) -> Option<Remedy> {
     let options = Vec::from_iter(given.clone().filter(is_named));
     let file = Path::new(path(options.first()?));
     let error = |file: &Path| File::open(file).err().map(|error| error.kind());
+    let is_managed =
+        config.is_enrolled() && file.parent() == Path::new(path("peer-cert-file")).parent();
     let fix = match error(file) {
         // A start stops at the first file, but one command is to repair all of them.
         Some(ErrorKind::PermissionDenied) => {
@@ -173,6 +175,9 @@ fn tls_file(config: &Config, text: &str) -> Option<Remedy> {
             };
             fix.explained(format!("the user {} may not read it;", user()))
         }
+        _ if is_managed => Fix::run(&["etcd", "cluster", "repair"])
+            .only("if the path is the one that etcd cluster has set")
+            .remarking("otherwise correct the path"),
         Some(_) => missing_file(file).into(),
         None => {
             "correct the path, or replace the file; a certificate and its key must belong together"

@@ -205,6 +205,36 @@ fn keys_that_a_changed_setting_leaves_in_the_packaged_directory_are_reported() {
 }
 
 #[test]
+fn a_wal_that_was_left_behind_and_a_member_that_never_started_are_named() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, members) = (directory.path(), Bootstrap::cluster(2));
+    let flags = |member: &Bootstrap| member.flags(Path::new(&member.name));
+    let start = |member| Process::spawn(etcd(directory).args(flags(member)));
+    let mut processes = Vec::from_iter(members.iter().map(start));
+    for process in &mut processes {
+        process.wait_until_ready(TIMEOUT).unwrap();
+    }
+    let url = format!("--peer-urls=http://127.0.0.1:{}", free_port());
+    until("the addition", || {
+        etcdctl(
+            directory,
+            &members[0],
+            &["member", "add", "x", "--learner", &url],
+        )
+    });
+    processes[0]
+        .notification("has never started", TIMEOUT)
+        .unwrap();
+    processes.pop();
+    let moved = [flags(&members[1]), vec!["--wal-dir=empty".to_owned()]].concat();
+    let problem = first_problem(directory, &moved);
+    assert!(
+        problem["fix"].to_string().contains("is still in"),
+        "{problem}"
+    );
+}
+
+#[test]
 fn a_member_that_was_removed_while_it_was_stopped_fails_the_check() {
     let directory = tempfile::tempdir().unwrap();
     let (directory, members) = (directory.path(), Bootstrap::cluster(3));

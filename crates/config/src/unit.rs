@@ -11,6 +11,7 @@
 mod credentials;
 mod hardening;
 mod lost;
+mod missing_paths;
 mod supervision;
 mod syntax;
 
@@ -85,6 +86,8 @@ pub struct Unit {
     is_read_only: bool,
     /// Paths that are writable despite `ProtectSystem=strict`.
     writable: Vec<PathBuf>,
+    /// Those of `ReadWritePaths=` without which systemd does not start the unit.
+    required: Vec<PathBuf>,
     /// `PrivateTmp=`
     has_private_tmp: bool,
     /// `WatchdogSec=`
@@ -394,6 +397,11 @@ impl Unit {
                     let path =
                         |word: String| Path::new(parent).join(word.trim_start_matches(['-', '+']));
                     self.writable.extend(words().map(path));
+                    if key == "ReadWritePaths" {
+                        self.required.retain(|_| !value.is_empty());
+                        let required = words().filter(|word| word.starts_with('/'));
+                        self.required.extend(required.map(PathBuf::from));
+                    }
                 }
                 "WorkingDirectory" if value.is_empty() => self.working_directory = None,
                 "WorkingDirectory" => {

@@ -354,12 +354,15 @@ fn respond(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector)
                 format!("the server rejects the certificate in {file}: {connection}"),
             ),
         };
-        collector.critical(
-            code,
-            problem,
-            "pass --cert and --key of a certificate signed by the CA in the server's \
-             --trusted-ca-file",
-        );
+        let is_accepted = |it: &EndpointFacts| it.connection_error.is_none() && it.error.is_none();
+        let fix = if connection.text.contains("revoked") {
+            "get a new certificate; in a cluster of `etcd cluster`, repeat the application's `etcd cert issue` command"
+        } else if all.client_certificate.is_some() && all.endpoints.iter().any(is_accepted) {
+            "other members accept this certificate, so compare this member's --trusted-ca-file and allowed names with theirs"
+        } else {
+            "pass --cert and --key of a certificate signed by the CA in the server's --trusted-ca-file"
+        };
+        collector.critical(code, problem, fix);
     } else if let Some(rejection) = rejection(facts) {
         collector.critical(
             "credentials-rejected",

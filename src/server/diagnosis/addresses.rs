@@ -68,15 +68,16 @@ pub(crate) fn foreign_address(config: &Config, old: &str) -> Fix {
         .chain(&cluster.advertise_peer_urls)
         .chain(&cluster.advertise_client_urls);
     let named = own.filter(|url| is_local(url)).find_map(ip);
-    let is_alike = |it: &&IpAddr| !it.is_loopback() && it.is_ipv6() == old.contains(':');
-    let new = match Vec::from_iter(local.iter().filter(is_alike))[..] {
-        [only] => named.or(Some(*only)),
-        _ => named,
-    };
     let has_moved = cluster
         .advertise_peer_urls
         .iter()
         .any(|url| url.host() == old);
+    let is_alike = |it: &&IpAddr| !it.is_loopback() && it.is_ipv6() == old.contains(':');
+    // A mistyped listener must not move to an address that may be public.
+    let new = match Vec::from_iter(local.iter().filter(is_alike))[..] {
+        [only] if has_moved => named.or(Some(*only)),
+        _ => named,
+    };
     let fix = match new {
         Some(new) if config.is_enrolled() && has_moved => move_enrolled(&new.to_string()),
         Some(new) => move_manually(config, old, &in_url(new)),
@@ -89,12 +90,11 @@ pub(crate) fn foreign_address(config: &Config, old: &str) -> Fix {
     };
     let local = Vec::from_iter(local.iter().map(ToString::to_string)).join(", ");
     // `etcd cluster repair` recognizes a clone by itself.
-    let condition = if has_moved && !config.is_enrolled() {
-        format!(
-            "if this host has left {old} for good, and is no clone of a host that still has that address"
-        )
-    } else {
-        format!("unless the interface of {old} is still down")
+    let condition = match new {
+        Some(new) if has_moved && !config.is_enrolled() => format!(
+            "if this host has changed from {old} to {new} for good, and is no clone of a host that still has the old address"
+        ),
+        _ => format!("unless the interface of {old} is still down"),
     };
     fix.only(condition).explained(format!(
         "{old} is not an address of this host, which has {local};"
@@ -148,10 +148,15 @@ pub(crate) fn copied_settings(config: &Config) -> Option<Diagnostic> {
     );
     let settings = &config.settings;
     let new = in_url(ip(own_urls.first()?)?);
-    let fix = settings
+    let mut fix = settings
         .assign("name", own)
         .then(replace_host(config, advertised.host(), &new))
         .then(settings.restart());
+    if config.member.member_dir().exists() {
+        fix = fix.only(format!(
+            "if only the settings are copied from {other}, and not its data"
+        ));
+    }
     Some(
         Diagnostic::warning(text)
             .with_fix(fix)
@@ -297,7 +302,10 @@ async fn unserved(
             .iter()
             .filter(|it| !covers(it) && (settings.is_set(listen) || is_alike(it)));
         let urls = Vec::from_iter([url].into_iter().chain(kept).cloned());
-        settings.assign(listen, &url::join(&urls))
+        let serve = settings.assign(listen, &url::join(&urls));
+        serve
+            .only("if other hosts are to connect there")
+            .remarking(format!("otherwise change {advertise_name}"))
     } else if !covering.is_empty() {
         format!("use the same scheme in {advertise_name} and {listen_name}, which is https if the member has certificates").into()
     } else if is_advertised {

@@ -91,7 +91,7 @@ impl Peer {
                 ConnectErrorKind::NoResponse | ConnectErrorKind::Other => (
                     format!("{name} does not respond at {urls}: {error}"),
                     format!(
-                        "check that the host of {name} runs, and that no firewall blocks this port"
+                        "check that the host of {name} runs, the routes of both hosts, and that no firewall blocks this port"
                     ),
                 ),
             },

@@ -113,7 +113,7 @@ impl<'a> Situation<'a> {
         let (state, own) = (self.state, self.state.member_id);
         let lacks_this_member = |peer: &&Peer| {
             matches!(&peer.response, Response::Cluster(id, members) if *id == state.cluster_id
-                && members.iter().any(|it| it.id == peer.member.id)
+                && members.len() > 1
                 && members.iter().all(|it| it.id != own.0))
         };
         let others = state.membership.voters().filter(|it| it.id != own.0);
@@ -125,7 +125,8 @@ impl<'a> Situation<'a> {
             } else {
                 joining::rejoin(&self.config.member.member_dir())
             };
-            Diagnostic::error("this member has been removed from the cluster").with_fix(fix)
+            let text = "the cluster does not list this member: it was removed, or the others have lost their data";
+            Diagnostic::error(text).with_fix(fix.only("only if the other members still have the keys"))
         })
     }
 
@@ -293,6 +294,17 @@ impl<'a> Situation<'a> {
         };
         let is_handshake = matches!(&peer.response, Response::Failed(error) if matches!(error.kind, ConnectErrorKind::Tls(_)));
         let listed = self.listed.iter().find(|member| member.name == *name);
+        let is_absent = matches!(peer.response, Response::Failed(_)) && !is_handshake;
+        let was_added =
+            self.state.history == LeaderHistory::HadLeader && !peer.member.is_published();
+        if is_absent && was_added && listed.is_none() {
+            let text = format!("the member that was added at {urls} has never started");
+            let fix = format!(
+                "start it, or run etcdctl member remove {:x}",
+                peer.member.id
+            );
+            return Some(Diagnostic::warning(text).with_fix(fix));
+        }
         let Some(listed) = listed.filter(|_| !is_handshake) else {
             return Some(problem);
         };

@@ -32,8 +32,9 @@ const KINDS: [Kind; 6] = [
     Kind::Address,
 ];
 /// The beginnings of the conditions that the operator of these clusters knows to be true.
-const TRUE_CONDITIONS: [&str; 6] = [
-    "if this host has left",
+const TRUE_CONDITIONS: [&str; 7] = [
+    "if this host has changed from",
+    "if other hosts are to connect there",
     "unless the interface of",
     "unless the change is intended",
     "if it is this member's own directory",

@@ -128,10 +128,19 @@ fn rejected(
         file.display(),
         reasons.join("; ")
     );
-    let fix = format!(
+    let mut fix = format!(
         "replace the certificate of {}{alternative}",
         settings.spelling(option)
     );
+    // The list is this member's own, and is more often wrong than the certificate.
+    if has("none of the allowed") {
+        let lists = ["peer-cert-allowed-cn", "peer-cert-allowed-hostname"];
+        let [names, hosts] = lists.map(|it| settings.spelling(it));
+        fix = format!(
+            "list the names that the members' certificates have in {names} or {hosts}, or {fix}"
+        );
+        options.extend(lists);
+    }
     let problem = pitfall(Pitfall::CertificateRejected, text, fix);
     (!reasons.is_empty()).then(|| problem.about(settings, &options))
 }

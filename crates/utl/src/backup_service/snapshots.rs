@@ -382,8 +382,8 @@ fn download(settings: &BackupSettings, to: &Path) -> Result<(), Failure> {
         }
     }
     Err(Failure::error(
-        "etcdctl snapshot save failed (see its message above; endpoints and certificates are set in /etc/etcd/backup.conf). If the \
-         cluster has authentication, backups need a user with the root role: set ETCDCTL_USER=NAME:PASSWORD there, or ETCDCTL_CERT \
+        "etcdctl snapshot save failed (see its message above; endpoints and certificates are set in /etc/etcd/backup.conf). If it \
+         cannot open a file, put that in /etc/etcd/pki with the group etcd and the mode 0640. If the cluster rejects its user, backups need a user with the root role: set ETCDCTL_USER=NAME:PASSWORD there, or ETCDCTL_CERT \
          and ETCDCTL_KEY to a certificate whose common name is that user's",
     ))
 }
