@@ -223,7 +223,7 @@ fn a_wal_that_was_left_behind_and_a_member_that_never_started_are_named() {
         )
     });
     processes[0]
-        .notification("has never started", TIMEOUT)
+        .notification("has never joined", TIMEOUT)
         .unwrap();
     processes.pop();
     let moved = [flags(&members[1]), vec!["--wal-dir=empty".to_owned()]].concat();

@@ -294,13 +294,15 @@ impl<'a> Situation<'a> {
         };
         let is_handshake = matches!(&peer.response, Response::Failed(error) if matches!(error.kind, ConnectErrorKind::Tls(_)));
         let listed = self.listed.iter().find(|member| member.name == *name);
-        let is_absent = matches!(peer.response, Response::Failed(_)) && !is_handshake;
+        let is_absent = matches!(&peer.response, Response::Failed(error) if error.kind == ConnectErrorKind::Refused);
         let was_added =
             self.state.history == LeaderHistory::HadLeader && !peer.member.is_published();
         if is_absent && was_added && listed.is_none() {
-            let text = format!("the member that was added at {urls} has never started");
+            let text = format!(
+                "the member that was added at {urls} refuses connections, and has never joined"
+            );
             let fix = format!(
-                "start it, or run etcdctl member remove {:x}",
+                "start it or, if it is not wanted, run etcdctl member remove {:x}",
                 peer.member.id
             );
             return Some(Diagnostic::warning(text).with_fix(fix));
