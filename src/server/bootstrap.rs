@@ -14,10 +14,11 @@ use etcd_config::{
     Config, EXIT_CONFIG, EXIT_FAILURE, Fix, InitialCluster, Mismatch, same_addresses,
 };
 use etcd_core::membership::{Member, cluster_id};
-use etcd_member::node::Bootstrap;
+use etcd_member::node::{Bootstrap, RepairRequest};
 use etcd_platform::logging;
 use etcd_platform::net::{ForwardProxies, HttpClient, Resolver, Url, url};
 use etcd_platform::tls;
+use etcd_storage::store::{Store, database_path};
 use etcd_storage::wal;
 
 /// How long a bootstrapping member waits for a response that shows that the cluster already exists.
@@ -79,6 +80,23 @@ fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> S
     failure(text, fix).about(&["data-dir"]).changing_members()
 }
 
+/// Predicts the error with which a member that has bootstrapped opens a database without a WAL.
+pub(super) fn check_no_database(config: &Config) -> Result<(), StartRejection> {
+    let member_dir = config.member.member_dir();
+    let awaits_repair = !matches!(RepairRequest::load(&RealDisk, &member_dir), Ok(None));
+    if awaits_repair || !Store::exists(&RealDisk, &member_dir) {
+        return Ok(());
+    }
+    let text = format!(
+        "the log directory {} is missing or empty, but {} exists",
+        config.member.wal_dir().display(),
+        database_path(&member_dir).display()
+    );
+    let fix = misplaced_wal(config)
+        .unwrap_or_else(|| "mount that directory, or put its files back".into());
+    Err(failure(text, fix).about(&["wal-dir"]))
+}
+
 /// For a WAL directory that was set without moving the WAL.
 fn misplaced_wal(config: &Config) -> Option<Fix> {
     let (usual, configured) = (
@@ -88,7 +106,7 @@ fn misplaced_wal(config: &Config) -> Option<Fix> {
     matches!(wal::exists(&RealDisk, &usual), Ok(true)).then(|| {
         let [usual, configured] = [usual.display(), configured.display()];
         Fix::from(format!(
-            "stop etcd, move the files from {usual} to {configured}, and start etcd"
+            "stop etcd, create {configured} for the member's user, move the files from {usual} into it, and start etcd"
         ))
         .only("if the member has never run with its present WAL directory")
         .explained(format!("a WAL is still in {usual};"))

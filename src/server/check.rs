@@ -45,6 +45,7 @@ pub(super) fn run(mut check: Check) -> Done {
         return check.finish(found);
     }
     let mut found = Vec::from_iter(check.unit.as_ref().and_then(load_problem));
+    found.extend(check.unit.iter().flat_map(Unit::missing_paths));
     // The settings of a unit that does not load mean nothing.
     let is_loadable = !found.iter().any(|it| it.is_error);
     if let Some(config) = check.config.take().filter(|_| is_loadable) {
@@ -317,7 +318,8 @@ async fn startup_errors(
         Ok(false) => step(
             cluster(&config, &mut options, &mut peers)
                 .await
-                .map(|new| state = new),
+                .map(|new| state = new)
+                .and_then(|()| Ok(bootstrap::check_no_database(&config)?)),
         ),
         Err(stop) => step(Err(stop)),
     }

@@ -227,11 +227,15 @@ fn a_wal_that_was_left_behind_and_a_member_that_never_started_are_named() {
         .unwrap();
     processes.pop();
     let moved = [flags(&members[1]), vec!["--wal-dir=empty".to_owned()]].concat();
-    let problem = first_problem(directory, &moved);
-    assert!(
-        problem["fix"].to_string().contains("is still in"),
-        "{problem}"
-    );
+    // With a peer that responds, and without.
+    for _ in 0..2 {
+        let problem = first_problem(directory, &moved);
+        assert!(
+            problem["fix"].to_string().contains("is still in"),
+            "{problem}"
+        );
+        processes.clear();
+    }
 }
 
 #[test]

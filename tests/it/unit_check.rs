@@ -312,7 +312,12 @@ fn the_hardened_check_runs_with_the_merged_restrictions_or_fails() {
 
 #[test]
 fn a_missing_path_of_the_sandbox_is_reported_unless_it_is_optional() {
-    for (line, is_reported) in [("/absent", true), ("-/absent", false), ("/usr", false)] {
+    for (line, is_reported) in [
+        ("/absent/etcd", true),
+        ("-/absent", false),
+        ("/usr", false),
+        ("/run/absent\nRuntimeDirectory=absent", false),
+    ] {
         let client = format!("127.0.0.1:{}", free_port());
         let text = check_with(&format!("ReadWritePaths={line}"), "", &client, "", "");
         assert_eq!(text.contains("does not exist"), is_reported, "{text}");

@@ -175,7 +175,6 @@ impl Check {
             report
                 .problems
                 .extend(unit.supervision_problems(&given.sources));
-            report.problems.extend(unit.missing_paths(&given.sources));
         } else if let Some(problem) = given.unchecked_service(config.as_ref()) {
             report.problems.insert(0, problem);
             report.verdict = Some("only the defaults were checked");

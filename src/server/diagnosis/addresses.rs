@@ -82,19 +82,22 @@ pub(crate) fn foreign_address(config: &Config, old: &str) -> Fix {
         Some(new) if config.is_enrolled() && has_moved => move_enrolled(&new.to_string()),
         Some(new) => move_manually(config, old, &in_url(new)),
         None if config.is_enrolled() && has_moved => {
-            "run etcd cluster repair --address with one of these".into()
+            "run etcd cluster repair --address with an address of this host".into()
         }
-        None => {
-            format!("replace {old} with one of these in the member's URLs, and check again").into()
-        }
+        None => format!(
+            "replace {old} with an address of this host in the member's URLs, and check again"
+        )
+        .into(),
     };
     let local = Vec::from_iter(local.iter().map(ToString::to_string)).join(", ");
     // `etcd cluster repair` recognizes a clone by itself.
-    let condition = match new {
-        Some(new) if has_moved && !config.is_enrolled() => format!(
+    let condition = if has_moved && !config.is_enrolled() {
+        let new = new.map_or("another address".to_owned(), |it| it.to_string());
+        format!(
             "if this host has changed from {old} to {new} for good, and is no clone of a host that still has the old address"
-        ),
-        _ => format!("unless the interface of {old} is still down"),
+        )
+    } else {
+        format!("unless the interface of {old} is still down")
     };
     fix.only(condition).explained(format!(
         "{old} is not an address of this host, which has {local};"

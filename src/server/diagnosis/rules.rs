@@ -113,7 +113,7 @@ impl<'a> Situation<'a> {
         let (state, own) = (self.state, self.state.member_id);
         let lacks_this_member = |peer: &&Peer| {
             matches!(&peer.response, Response::Cluster(id, members) if *id == state.cluster_id
-                && members.len() > 1
+                && members.iter().any(|it| it.id == peer.member.id)
                 && members.iter().all(|it| it.id != own.0))
         };
         let others = state.membership.voters().filter(|it| it.id != own.0);
@@ -126,7 +126,7 @@ impl<'a> Situation<'a> {
                 joining::rejoin(&self.config.member.member_dir())
             };
             let text = "the cluster does not list this member: it was removed, or the others have lost their data";
-            Diagnostic::error(text).with_fix(fix.only("only if the other members still have the keys"))
+            Diagnostic::error(text).with_fix(fix.explained("if the others have lost their keys, keep this member's data, which may be the only copy;").only("only if the other members still have the keys"))
         })
     }
 
@@ -297,12 +297,12 @@ impl<'a> Situation<'a> {
         let is_absent = matches!(&peer.response, Response::Failed(error) if error.kind == ConnectErrorKind::Refused);
         let was_added =
             self.state.history == LeaderHistory::HadLeader && !peer.member.is_published();
-        if is_absent && was_added && listed.is_none() {
+        if is_absent && was_added && listed.is_none() && !self.config.is_enrolled() {
             let text = format!(
                 "the member that was added at {urls} refuses connections, and has never joined"
             );
             let fix = format!(
-                "start it or, if it is not wanted, run etcdctl member remove {:x}",
+                "start it or, if it is not wanted and the cluster has a leader, run etcdctl member remove {:x}",
                 peer.member.id
             );
             return Some(Diagnostic::warning(text).with_fix(fix));

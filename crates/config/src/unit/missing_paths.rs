@@ -1,23 +1,19 @@
 //! Paths of a unit's sandbox without which systemd does not start it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use super::Unit;
+use super::{MANAGED_DIRECTORIES, Unit};
 use crate::diagnostic::Diagnostic;
-use crate::sources::Sources;
 
 impl Unit {
     /// Only warnings, because the start of the unit may mount or create these paths.
-    pub(crate) fn missing_paths(&self, sources: &Sources<'_>) -> Vec<Diagnostic> {
+    pub fn missing_paths(&self) -> Vec<Diagnostic> {
         let is_missing = |path: &&PathBuf| {
-            let mut made = self.state_directories.iter().chain(&self.logs_directories);
-            // Reading would block on a pipe, and a directory that cannot be listed proves nothing.
-            let names = (sources.list_directory)(path.parent().unwrap_or(path));
-            let is_listed = |name: &String| path.ends_with(name);
-            path.file_name().is_some()
-                && !names.is_empty()
-                && !names.iter().any(is_listed)
-                && !made.any(|it| it == *path)
+            let mut made = MANAGED_DIRECTORIES
+                .iter()
+                .flat_map(|(_, variable, _)| self.managed(variable));
+            matches!(path.try_exists(), Ok(false))
+                && !made.any(|it| Path::new(it).starts_with(path))
         };
         let problem = |path: &PathBuf| {
             let text = format!(
