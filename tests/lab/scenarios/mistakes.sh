@@ -208,7 +208,7 @@ scenario_mistake_drop_ins() {
     for action in reload 'restart --no-block'; do
         sh_in m1 "systemctl $action etcd; sleep 1"
         await_advice 1 'is not closed'
-        ! grep secret "$work/status" || fail "the status has the password"
+        ! run m1 grep secret /tmp/line || fail "the status has the password"
     done
     sh_in m1 "sed -i '/^export/,\$d' $settings_file"
     run m1 systemctl restart etcd
