@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
+use super::hardened_check::is_in_sandbox;
 use etcd_config::{Config, Diagnostic, Unit};
 
 /// Copies in memory, which stay readable after the switch to the unit's user.
@@ -70,7 +71,7 @@ impl Credentials {
 
 fn unavailable(path: &Path, sources: &[PathBuf]) -> Diagnostic {
     let shown = path.display();
-    let is_missing = |it: &PathBuf| it != path && matches!(it.try_exists(), Ok(false));
+    let is_missing = |it: &PathBuf| it != path && matches!(on_host(it).try_exists(), Ok(false));
     match sources.last() {
         None => Diagnostic::error(format!("the unit declares no credential for {shown}"))
             .with_fix("correct the path, or add LoadCredential= to the unit"),
@@ -85,9 +86,17 @@ fn unavailable(path: &Path, sources: &[PathBuf]) -> Diagnostic {
     }
 }
 
+/// systemd reads a source outside of the unit's sandbox, which may hide it.
+fn on_host(source: &Path) -> PathBuf {
+    match source.strip_prefix("/") {
+        Ok(relative) if is_in_sandbox() => Path::new("/proc/1/root").join(relative),
+        _ => source.to_owned(),
+    }
+}
+
 fn copy_of(source: &Path) -> Option<File> {
     let mut copy = File::from(memfd_create("credential", MFdFlags::MFD_CLOEXEC).ok()?);
-    std::io::copy(&mut File::open(source).ok()?, &mut copy).ok()?;
+    std::io::copy(&mut File::open(on_host(source)).ok()?, &mut copy).ok()?;
     Some(copy)
 }
 
