@@ -451,7 +451,7 @@ fn tls_that_is_enabled_by_hand_without_member_update_is_reported() {
     let is_reported = (0..30).any(|_| {
         let length = notifications.recv(&mut message).unwrap();
         let status = String::from_utf8_lossy(&message[..length]);
-        status.contains("handshake with b FAILED") && status.contains("unknown authority")
+        status.contains("requires TLS, but this member has no peer certificate")
     });
     assert!(is_reported);
 }

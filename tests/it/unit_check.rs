@@ -131,7 +131,7 @@ fn a_restart_must_not_replace_keys_with_an_empty_store() {
     check("", "", EMPTY);
     check("User=etcd-dynamic\nDynamicUser=yes", "", EMPTY);
     check("", &own, "");
-    check("", &format!("{own} --wal-dir=typo"), EMPTY);
+    check("", &format!("{own} --wal-dir=typo"), "is missing or empty");
     check(
         &format!("WorkingDirectory={}", member.data_dir().display()),
         "--data-dir=.",

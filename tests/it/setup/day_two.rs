@@ -100,7 +100,7 @@ fn overwritten_settings_a_new_address_and_a_clone_take_one_command_each() {
         c.path(SETTINGS).display()
     ));
     assert!(
-        !checked.status.success() && text(&checked).contains("fix: run etcd cluster repair"),
+        !checked.status.success() && text(&checked).contains("fix: run `etcd cluster repair`"),
         "{checked:?}"
     );
     std::thread::scope(|scope| {
