@@ -84,7 +84,11 @@ fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> S
 pub(super) fn check_no_database(config: &Config) -> Result<(), StartRejection> {
     let member_dir = config.member.member_dir();
     let awaits_repair = !matches!(RepairRequest::load(&RealDisk, &member_dir), Ok(None));
-    if awaits_repair || !Store::exists(&RealDisk, &member_dir) {
+    // In this order, because the member may be making its first start.
+    if awaits_repair
+        || !Store::exists(&RealDisk, &member_dir)
+        || !matches!(wal::exists(&RealDisk, &config.member.wal_dir()), Ok(false))
+    {
         return Ok(());
     }
     let text = format!(
@@ -93,7 +97,11 @@ pub(super) fn check_no_database(config: &Config) -> Result<(), StartRejection> {
         database_path(&member_dir).display()
     );
     let fix = misplaced_wal(config)
-        .unwrap_or_else(|| "mount that directory, or put its files back".into());
+        .unwrap_or_else(|| format!(
+        "mount that directory; if this member was removed and added again, move {} away; if the files are lost, replace the \
+         member, and never use an older copy of them",
+        member_dir.display()
+    ).into());
     Err(failure(text, fix).about(&["wal-dir"]))
 }
 
