@@ -23,6 +23,20 @@ fn put(directory: &Path, member: &Bootstrap, value: &str) {
     assert!(etcdctl(directory, member, &["put", "key", value]));
 }
 
+/// With a data directory that is named after the member.
+fn own_flags(member: &Bootstrap) -> Vec<String> {
+    member.flags(Path::new(&member.name))
+}
+
+fn start_all(directory: &Path, members: &[Bootstrap]) -> Vec<Process> {
+    let start = |member| Process::spawn(etcd(directory).args(own_flags(member)));
+    let mut processes = Vec::from_iter(members.iter().map(start));
+    for process in &mut processes {
+        process.wait_until_ready(TIMEOUT).unwrap();
+    }
+    processes
+}
+
 fn first_problem(directory: &Path, flags: &[String]) -> Value {
     let output = etcd(directory)
         .args(["config", "check", "--write-out=json"])
@@ -208,12 +222,7 @@ fn keys_that_a_changed_setting_leaves_in_the_packaged_directory_are_reported() {
 fn a_wal_that_was_left_behind_and_a_member_that_never_started_are_named() {
     let directory = tempfile::tempdir().unwrap();
     let (directory, members) = (directory.path(), Bootstrap::cluster(2));
-    let flags = |member: &Bootstrap| member.flags(Path::new(&member.name));
-    let start = |member| Process::spawn(etcd(directory).args(flags(member)));
-    let mut processes = Vec::from_iter(members.iter().map(start));
-    for process in &mut processes {
-        process.wait_until_ready(TIMEOUT).unwrap();
-    }
+    let mut processes = start_all(directory, &members);
     let url = format!("--peer-urls=http://127.0.0.1:{}", free_port());
     until("the addition", || {
         etcdctl(
@@ -226,7 +235,7 @@ fn a_wal_that_was_left_behind_and_a_member_that_never_started_are_named() {
         .notification("has never joined", TIMEOUT)
         .unwrap();
     processes.pop();
-    let moved = [flags(&members[1]), vec!["--wal-dir=empty".to_owned()]].concat();
+    let moved = [own_flags(&members[1]), vec!["--wal-dir=empty".to_owned()]].concat();
     // With a peer that responds, and without.
     for _ in 0..2 {
         let problem = first_problem(directory, &moved);
@@ -242,20 +251,18 @@ fn a_wal_that_was_left_behind_and_a_member_that_never_started_are_named() {
 fn a_member_that_was_removed_while_it_was_stopped_fails_the_check() {
     let directory = tempfile::tempdir().unwrap();
     let (directory, members) = (directory.path(), Bootstrap::cluster(3));
-    let flags = |member: &Bootstrap| member.flags(Path::new(&member.name));
-    let start = |member| Process::spawn(etcd(directory).args(flags(member)));
-    let mut processes = Vec::from_iter(members.iter().map(start));
-    for process in &mut processes {
-        process.wait_until_ready(TIMEOUT).unwrap();
-    }
+    let mut processes = start_all(directory, &members);
     put(directory, &members[2], "value");
     processes.pop();
-    assert_eq!(first_problem(directory, &flags(&members[2])), Value::Null);
+    assert_eq!(
+        first_problem(directory, &own_flags(&members[2])),
+        Value::Null
+    );
     until("the removal", || {
         etcdctl(directory, &members[0], &["member", "remove", "m2"])
     });
     until("the error", || {
-        let problem = first_problem(directory, &flags(&members[2]));
+        let problem = first_problem(directory, &own_flags(&members[2]));
         problem["level"] == "error" && problem["text"].to_string().contains("removed")
     });
 }

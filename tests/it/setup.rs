@@ -454,6 +454,14 @@ fn tls_that_is_enabled_by_hand_without_member_update_is_reported() {
         status.contains("requires TLS, but this member has no peer certificate")
     });
     assert!(is_reported);
+    // The status line has room only for the cause.
+    wait_for("the failed handshake in the log", || {
+        let log = fs::read_to_string(a.path("run/etcd.service.log")).unwrap();
+        let is_failure = |line: &str| {
+            line.contains("handshake with b FAILED") && line.contains("unknown authority")
+        };
+        log.lines().any(is_failure).then_some(())
+    });
 }
 
 #[test]
