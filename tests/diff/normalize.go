@@ -22,6 +22,8 @@ func normalize(request proto.Message, outcome result) result {
 		switch response := message.(type) {
 		case *pb.RangeResponse:
 			normalizeRange(request.(*pb.RangeRequest), response)
+		case *pb.RangeStreamResponse:
+			dropLeases(request.(streamedRange).RangeRequest, response.GetRangeResponse())
 		case *pb.TxnResponse:
 			walkTxn(request.(*pb.TxnRequest), response, 1, func(op *pb.RequestOp, response *pb.ResponseOp, _ int) {
 				if op.GetRequestRange() != nil && response.GetResponseRange() != nil {
@@ -62,7 +64,17 @@ func walkTxn(request *pb.TxnRequest, response *pb.TxnResponse, depth int, visit 
 	}
 }
 
+// dropLeases removes the leases that etcd 3.7 omits with keys_only, unlike its predecessors and this server.
+func dropLeases(request *pb.RangeRequest, response *pb.RangeResponse) {
+	if request.KeysOnly && request.SortTarget != pb.RangeRequest_VALUE {
+		for _, kv := range response.GetKvs() {
+			kv.Lease = 0
+		}
+	}
+}
+
 func normalizeRange(request *pb.RangeRequest, response *pb.RangeResponse) {
+	dropLeases(request, response)
 	hasFilters := request.MinModRevision|request.MaxModRevision|request.MinCreateRevision|request.MaxCreateRevision != 0
 	sorted := response.Count
 	// Without a sort order, etcd applies the limit plus one before sorting.

@@ -5,7 +5,6 @@ use super::keys::{KeyRef, Keys, separator};
 use super::leaf::{Head, Leaf};
 use super::limits::StoreLimits;
 use super::tree::{Child, Inner, Node, Tree};
-use etcd_base::types::Revision;
 
 /// A new node is not quite full, so that the next put does not split it.
 fn initial_size(size_max: usize) -> usize {
@@ -36,10 +35,9 @@ impl Builder {
     }
 
     /// Adds the next older revision of the last key.
-    pub(super) fn older(&mut self, revision: Revision, tombstone: bool, record_bytes: u32) {
+    pub(super) fn older(&mut self, older: Head) {
         let tag = self.heads.len().saturating_sub(1) as u32;
-        let row = Row::new(tag, revision, tombstone, record_bytes);
-        self.older.push(row);
+        self.older.push(older.row(tag));
     }
 
     /// Adds what was built from greater keys.

@@ -32,12 +32,15 @@ const BLOCK_ROWS_MAX: usize = 4096;
 pub(super) struct Row {
     main: i64,
     sub: u32,
-    /// The key's tag; the top bit marks a tombstone.
+    /// The key's tag, with the bits [`TOMBSTONE`] and [`LEASED`].
     tag: u32,
     record_bytes: u32,
 }
 
 const TOMBSTONE: u32 = 1 << 31;
+const LEASED: u32 = 1 << 30;
+/// All tags are below this.
+pub(super) const TAGS_END: u32 = LEASED;
 
 impl Row {
     pub(super) fn new(tag: u32, revision: Revision, tombstone: bool, record_bytes: u32) -> Self {
@@ -51,6 +54,18 @@ impl Row {
         }
     }
 
+    /// Notes whether the revision has a lease. Its ID would make each row eight bytes longer.
+    pub(super) fn with_lease(mut self, lease: i64) -> Self {
+        if lease != 0 {
+            self.tag |= LEASED;
+        }
+        self
+    }
+
+    pub(super) fn is_leased(self) -> bool {
+        self.tag & LEASED != 0
+    }
+
     pub(super) fn main(self) -> i64 {
         self.main
     }
@@ -60,7 +75,7 @@ impl Row {
     }
 
     pub(super) fn tag(self) -> u32 {
-        self.tag & !TOMBSTONE
+        self.tag & (TAGS_END - 1)
     }
 
     pub(super) fn is_tombstone(self) -> bool {
@@ -72,7 +87,8 @@ impl Row {
     }
 
     pub(super) fn with_tag(self, tag: u32) -> Self {
-        Self::new(tag, self.revision(), self.is_tombstone(), self.record_bytes)
+        let tag = tag | self.tag & (TOMBSTONE | LEASED);
+        Self { tag, ..self }
     }
 }
 

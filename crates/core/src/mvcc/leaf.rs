@@ -6,7 +6,7 @@
 
 use std::ops::ControlFlow;
 
-use super::history::{History, Row};
+use super::history::{History, Row, TAGS_END};
 use super::keys::{KeyRef, Keys};
 use super::limits::StoreLimits;
 use etcd_base::pb::inspectpb::Usage;
@@ -41,6 +41,11 @@ impl Head {
 
     pub(super) fn is_tombstone(&self) -> bool {
         self.version == 0
+    }
+
+    /// What remains of it once it is superseded.
+    pub(super) fn row(&self, tag: u32) -> Row {
+        Row::new(tag, self.revision, self.is_tombstone(), self.record_bytes).with_lease(self.lease)
     }
 }
 
@@ -163,6 +168,8 @@ pub(super) struct Found<'a> {
     pub(super) record_bytes: u32,
     /// Its metadata; `None` for an older revision.
     pub(super) head: Option<Head>,
+    /// `None` for an older revision that has one.
+    pub(super) lease: Option<i64>,
     latest: &'a Entry,
     history: &'a History,
 }
@@ -241,12 +248,19 @@ impl Leaf {
     /// A key at a main revision, if it existed.
     pub(super) fn found(&self, at: usize, main: i64) -> Option<Found<'_>> {
         let entry = &self.entries[at];
-        let (revision, record_bytes, head) = if entry.main <= main {
-            let head = entry.head();
-            (!entry.is_tombstone()).then_some((head.revision, head.record_bytes, Some(head)))?
+        let (revision, record_bytes, head, lease) = if entry.main <= main {
+            let head = Some(entry.head()).filter(|head| !head.is_tombstone())?;
+            (
+                head.revision,
+                head.record_bytes,
+                Some(head),
+                Some(head.lease),
+            )
         } else if entry.has_older() {
-            let row = self.history.find(entry.tag(), main)?;
-            (!row.is_tombstone()).then(|| (row.revision(), row.record_bytes(), None))?
+            let row = self.history.find(entry.tag(), main);
+            let row = row.filter(|row| !row.is_tombstone())?;
+            let lease = (!row.is_leased()).then_some(0);
+            (row.revision(), row.record_bytes(), None, lease)
         } else {
             return None;
         };
@@ -255,6 +269,7 @@ impl Leaf {
             revision,
             record_bytes,
             head,
+            lease,
             latest: entry,
             history: &self.history,
         })
@@ -305,8 +320,7 @@ impl Leaf {
         let tag = entry.tag();
         let old = entry.head();
         *entry = Entry::new(&head, tag | HAS_OLDER);
-        let row = Row::new(tag, old.revision, old.is_tombstone(), old.record_bytes);
-        self.history.push(row, limits);
+        self.history.push(old.row(tag), limits);
     }
 
     /// Inserts a key at the index returned by [`Keys::search`].
@@ -357,7 +371,7 @@ impl Leaf {
             return false;
         };
         let shift = self.tag_next;
-        if shift.saturating_add(right.tag_next) >= HAS_OLDER {
+        if shift.saturating_add(right.tag_next) >= TAGS_END {
             return false;
         }
         rows.extend(right_rows.iter().map(|row| row.with_tag(row.tag() + shift)));
@@ -398,13 +412,7 @@ impl Leaf {
         }
         for (at, entry) in self.entries.iter().enumerate() {
             if work.gone[at] {
-                let head = entry.head();
-                removed(Row::new(
-                    entry.tag(),
-                    head.revision,
-                    true,
-                    head.record_bytes,
-                ));
+                removed(entry.head().row(entry.tag()));
             }
         }
         let stays = |at: &usize| !work.gone[*at];
@@ -478,7 +486,7 @@ impl Leaf {
             "duplicate tag"
         );
         for entry in &self.entries {
-            assert!(entry.tag() < self.tag_next);
+            assert!(entry.tag() < self.tag_next.min(TAGS_END));
             let mut newer = entry.head().revision;
             let _: ControlFlow<()> = self.history.visit(entry.tag(), i64::MAX, |row| {
                 assert!(entry.has_older(), "unreachable history");

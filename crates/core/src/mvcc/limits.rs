@@ -67,7 +67,7 @@ impl StoreLimits {
         changes_bytes_max: 1 << 20,
         // A page, which a sweep reads anyway.
         hash_segment_bytes: 4 << 10,
-        verified_bytes_min: 32 << 20,
+        verified_bytes_min: 4 << 20,
         catch_up_changes_max: 1024,
         catch_up_rows_max: 1024,
         catch_up_reads_max: 4,

@@ -135,7 +135,7 @@ impl Loader {
                         built.leased.push((key, LeaseId(head.lease)));
                     }
                 }
-                _ => (built.tree).older(head.revision, tombstone, head.record_bytes),
+                _ => built.tree.older(head),
             }
             built.stored_bytes += stored_bytes(head.record_bytes, tombstone);
         }

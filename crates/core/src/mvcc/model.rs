@@ -118,9 +118,6 @@ impl Model {
         }
         for pair in pairs.iter_mut().filter(|_| request.keys_only) {
             pair.value = Bytes::new();
-            if target != SortTarget::Value {
-                pair.lease = 0;
-            }
         }
         Ok(RangeResponse {
             header: header(self.now()),

@@ -1,8 +1,8 @@
 //! Reads from the index and the records it refers to, at any revision not yet compacted.
 //!
 //! A range is read in two phases. *Picking* selects, filters and orders the pairs from the index,
-//! and reads the database only for what that lacks: the metadata of deleted keys, and values to
-//! sort by. The records of the picked pairs are read afterwards, in batches. The size of a response
+//! and reads the database only for what that lacks: the metadata of deleted keys, the leases of
+//! older revisions, and values to sort by. The records of the picked pairs are read afterwards, in batches. The size of a response
 //! is thus known before its values are read.
 //!
 //! Views and writes share this code. A write also sees its own changes, whose records are nowhere
@@ -127,7 +127,8 @@ struct Item<'a> {
     stored: StoredPair,
     create_revision: i64,
     version: i64,
-    /// Whether the index lacks the create revision and the version.
+    lease: i64,
+    /// Whether the index lacks one of these three numbers that the request needs.
     lacks_metadata: bool,
     /// Position in key order.
     place: u64,
@@ -184,8 +185,7 @@ impl<'a> StateReader<'a> {
         })
     }
 
-    /// Finds the pairs of a range request. Uses only the index, except for what it lacks: the
-    /// metadata of deleted keys, and values to sort by.
+    /// Finds the pairs of a range request. Uses only the index, except for what it lacks.
     pub(super) fn pick(&self, request: &RangeRequest, at: i64) -> Result<Picked, MvccError> {
         let range = KeyRange::new(&request.key, &request.range_end);
         if range.is_point() && !request.count_only && !request.keys_only && !has_filters(request) {
@@ -241,7 +241,7 @@ impl<'a> StateReader<'a> {
         let skip = if reverse { left } else { 0 };
         let pairs = if request.keys_only {
             let mut pairs = Vec::new();
-            self.items(range, at, (skip, take), |items| {
+            self.items(range, at, (skip, take), true, |items| {
                 self.number(items, at)?;
                 keys_only(items, &mut pairs);
                 items.clear();
@@ -283,7 +283,7 @@ impl<'a> StateReader<'a> {
         let order = Order::of(request);
         let mut first = Vec::new();
         let mut more = false;
-        self.items(range, at, (0, take), |items| {
+        self.items(range, at, (0, take), request.keys_only, |items| {
             if order.needs_numbers || request.keys_only {
                 self.number(items, at)?;
             }
@@ -306,8 +306,6 @@ impl<'a> StateReader<'a> {
         first.sort_unstable_by(|a, b| order.compare(a, b));
         let pairs = if !request.keys_only {
             Pairs::Stored(first.iter().map(|item| item.stored).collect())
-        } else if order.target == SortTarget::Value {
-            Pairs::Made(self.without_values(&first, at)?)
         } else {
             let mut pairs = Vec::new();
             keys_only(&first, &mut pairs);
@@ -322,6 +320,7 @@ impl<'a> StateReader<'a> {
         range: &KeyRange<'_>,
         at: i64,
         (skip, take): (u64, usize),
+        needs_leases: bool,
         mut filter_batch: impl FnMut(&mut Vec<Item<'a>>) -> Result<(), MvccError>,
     ) -> Result<(), MvccError> {
         let mut items = Vec::new();
@@ -334,7 +333,8 @@ impl<'a> StateReader<'a> {
                 key: found.key,
                 create_revision,
                 version,
-                lacks_metadata: metadata.is_none(),
+                lease: found.lease.unwrap_or_default(),
+                lacks_metadata: metadata.is_none() || needs_leases && found.lease.is_none(),
                 place,
                 rank: 0,
                 value: Bytes::new(),
@@ -357,12 +357,12 @@ impl<'a> StateReader<'a> {
         let revisions = Vec::from_iter(items.iter().map(|item| item.stored.revision()));
         for (item, row) in items.into_iter().zip(self.values.durable_rows(&revisions)?) {
             let revision = item.stored.revision();
-            (item.create_revision, item.version) = match row {
-                Some(row) => (row.create_revision, row.version),
+            (item.create_revision, item.version, item.lease) = match row {
+                Some(row) => (row.create_revision, row.version, row.lease),
                 // The record is still in memory, or a compaction has retained it for this read.
                 None => {
                     let fields = fields(revision, &self.record(revision, at)?)?;
-                    (fields.create_revision, fields.version)
+                    (fields.create_revision, fields.version, fields.lease)
                 }
             };
         }
@@ -375,20 +375,6 @@ impl<'a> StateReader<'a> {
             item.value = fields(item.stored.revision(), &record)?.value;
         }
         Ok(())
-    }
-
-    /// Builds pairs from their records, which contain the lease where the index does not.
-    fn without_values(&self, items: &[Item<'_>], at: i64) -> Result<Vec<KeyValue>, MvccError> {
-        let mut pairs = Vec::with_capacity(items.len());
-        for batch in batches(items, |item| item.stored.record_bytes) {
-            let revisions: Vec<_> = batch.iter().map(|item| item.stored.revision()).collect();
-            for (record, revision) in self.records(&revisions, at)?.into_iter().zip(revisions) {
-                let mut fields = fields(revision, &record)?;
-                fields.value = Bytes::new();
-                pairs.push(fields.into());
-            }
-        }
-        Ok(pairs)
     }
 
     /// Calls `visit` with the keys of a range in order, `take` of them after the first `skip`.
@@ -547,11 +533,17 @@ impl Order {
     }
 }
 
-/// Builds pairs from the index alone, which does not know the lease.
+/// Builds pairs without reading their records.
 fn keys_only(items: &[Item<'_>], pairs: &mut Vec<KeyValue>) {
     let mut encoder = KeysOnly::default();
     pairs.extend(items.iter().map(|item| {
         let main = item.stored.main;
-        encoder.pair(item.key, item.create_revision, main, item.version)
+        encoder.pair(
+            item.key,
+            item.create_revision,
+            main,
+            item.version,
+            item.lease,
+        )
     }));
 }

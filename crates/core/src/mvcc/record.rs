@@ -39,7 +39,7 @@ pub(super) fn fields(revision: Revision, record: &Bytes) -> Result<KeyValueField
     })
 }
 
-/// `mvccpb.KeyValue` without the fields the index lacks.
+/// `mvccpb.KeyValue` without the value.
 #[derive(Clone, PartialEq, Message)]
 struct IndexPair {
     #[prost(bytes = "vec", tag = "1")]
@@ -50,9 +50,11 @@ struct IndexPair {
     mod_revision: i64,
     #[prost(int64, tag = "4")]
     version: i64,
+    #[prost(int64, tag = "6")]
+    lease: i64,
 }
 
-/// Encodes pairs without value and lease, many of them into one buffer.
+/// Encodes pairs without values, many of them into one buffer.
 #[derive(Default)]
 pub(super) struct KeysOnly {
     scratch: IndexPair,
@@ -69,12 +71,14 @@ impl KeysOnly {
         create_revision: i64,
         mod_revision: i64,
         version: i64,
+        lease: i64,
     ) -> KeyValue {
         self.scratch.key.clear();
         key.append_to(&mut self.scratch.key);
         self.scratch.create_revision = create_revision;
         self.scratch.mod_revision = mod_revision;
         self.scratch.version = version;
+        self.scratch.lease = lease;
         let length = self.scratch.encoded_len();
         if self.buffer.capacity() < length {
             self.buffer = BytesMut::with_capacity(length.max(BUFFER_BYTES));
@@ -101,12 +105,13 @@ mod tests {
         let mut keys = KeysOnly::default();
         for number in 0..1000i64 {
             let key = format!("key {number}");
-            let pair = keys.pair(key.as_bytes().into(), number, number + 1, 3);
+            let pair = keys.pair(key.as_bytes().into(), number, number + 1, 3, -number);
             let expected = KeyValueFields {
                 key: key.into(),
                 create_revision: number,
                 mod_revision: number + 1,
                 version: 3,
+                lease: -number,
                 ..KeyValueFields::default()
             };
             assert_eq!(pair.into_fields(), expected);

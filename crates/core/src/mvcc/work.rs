@@ -69,7 +69,7 @@ impl StateReader<'_> {
             _ => 0,
         };
         // Only its row has the create revision and the version of a key that has been deleted
-        // since.
+        // since, and the lease of an older revision.
         let numbers = match past {
             Some(_) if request.keys_only || needs_numbers(request) => {
                 ROW_WORK * picked.min(counted)
