@@ -53,6 +53,9 @@ func runSeeds() error {
 	if err != nil {
 		return err
 	}
+	if err := compareTLS(programs, filepath.Join(directory, "tls")); err != nil {
+		return err
+	}
 	first, last := 1, *seedCount
 	if *onlySeed != 0 {
 		first, last = *onlySeed, *onlySeed

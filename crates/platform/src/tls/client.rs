@@ -15,9 +15,9 @@ use tokio_rustls::client::TlsStream;
 
 use super::certificate::Purpose;
 use super::error::HandshakeError;
-use super::files::Watched;
+use super::files::{Watched, system_trust};
 use super::reload::{TlsParts, TlsSources};
-use super::verify::{Allowed, ChainRecorder, NamedVerifier, ServerVerifier};
+use super::verify::{Allowed, ChainRecorder, LazyTrust, NamedVerifier, ServerVerifier};
 use super::{Protocol, TlsError, TlsFailure, VerificationError, handshake_error_text};
 use crate::environment::Environment;
 
@@ -197,8 +197,9 @@ impl Loaded {
         let (is_first, mut parts) = (previous.is_none(), previous.unwrap_or_default());
         let mut errors = parts.update(&TlsSources {
             pair: (options.certificate.as_ref()).map(|(cert, key)| (&**cert, &**key)),
-            authorities: (!options.insecure_skip_verify)
-                .then_some(options.trusted_ca_file.as_deref()),
+            authorities: (options.trusted_ca_file.as_deref())
+                .filter(|_| !options.insecure_skip_verify)
+                .map(Some),
             revocations: None,
             purpose: Purpose::Server,
             provider: &provider,
@@ -208,7 +209,13 @@ impl Loaded {
         if let Some(error) = errors.pop_if(|_| is_first) {
             return Err(error);
         }
-        let trust = parts.trust.clone().map(|it| it.value);
+        // Parsing the system's CAs takes longer than the rest of a member's start, and most members
+        // never need them.
+        let given = parts.trust.clone().map(|it| it.value);
+        let (environment, system_provider) = (environment.clone(), provider.clone());
+        let system = move || system_trust(Purpose::Server, &system_provider, &environment);
+        let trust = (!options.insecure_skip_verify)
+            .then(|| LazyTrust::new(Box::new(move || given.unwrap_or_else(system))));
         let verifier = Arc::new(ServerVerifier {
             trust,
             alternative_name: options.alternative_name.clone(),

@@ -100,8 +100,8 @@ impl PemDefect {
             },
             Cause::Certificate(malformed) => format!("x509: {malformed}"),
             Cause::UnsupportedKey => {
-                "the key is damaged, or its type is not one of ECDSA (P-256, P-384, P-521), RSA (1024 to 8192 bits) and \
-                 Ed25519"
+                "the key is damaged, or its type is not one of ECDSA (P-256, P-384, P-521), RSA (1024 to 8192 bits), \
+                 Ed25519 and ML-DSA"
                     .to_owned()
             }
             Cause::Distrusted => "the certificate's trust settings reject it for this purpose".to_owned(),

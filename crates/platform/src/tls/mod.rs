@@ -5,7 +5,7 @@
 //! restart. Open connections only end if a new CRL lists their certificate. Each handshake requests
 //! the configuration, which first checks the files' metadata. A set of files that cannot be used
 //! (half written, key of another certificate) is logged once, and the previous set remains in use.
-//! Sessions are never resumed, so a client revoked by a new CRL cannot come back on an old ticket.
+//! Clients can resume sessions, but not across a reload; see `tickets`.
 //!
 //! Certificates are verified by Go's rules, not webpki's, for servers and clients alike; see
 //! `chain`.
@@ -41,6 +41,7 @@ mod rsa;
 mod self_signed;
 mod server;
 mod signature;
+mod tickets;
 mod verify;
 
 #[cfg(test)]

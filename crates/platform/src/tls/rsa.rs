@@ -31,12 +31,10 @@ pub(super) fn allow_short_keys(provider: &mut CryptoProvider) {
     provider.key_provider = &Keys;
 }
 
-/// The algorithms of Go: the library's with more RSA keys and with P-224, but without ML-DSA.
+/// The algorithms of Go: the library's with more RSA keys and with P-224.
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     fn widened(library: Algorithms) -> Algorithms {
-        let ml_dsa = [alg_id::ML_DSA_44, alg_id::ML_DSA_65, alg_id::ML_DSA_87];
-        let kept = (library.iter()).filter(|one| !ml_dsa.contains(&one.signature_alg_id()));
-        let mut all: Vec<_> = kept.map(|one| Verification::widening(*one)).collect();
+        let mut all = Vec::from_iter(library.iter().map(|one| Verification::widening(*one)));
         for p224 in &P224_SIGNATURES {
             if (all.iter()).any(|one| one.signature_alg_id() == p224.signature_alg_id()) {
                 all.push(p224);
@@ -46,10 +44,9 @@ static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     }
     let library = aws_lc_rs::default_provider().signature_verification_algorithms;
     let mapping = library.mapping.iter().map(|(id, all)| (*id, widened(all)));
-    let mapping: Vec<_> = mapping.filter(|(_, all)| !all.is_empty()).collect();
     WebPkiSupportedAlgorithms {
         all: widened(library.all),
-        mapping: mapping.leak(),
+        mapping: Vec::from_iter(mapping).leak(),
     }
 });
 

@@ -9,9 +9,10 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, ProducesTickets, ResolvesServerCert};
 use rustls::sign::SingleCertAndKey;
 use tokio::sync::watch;
 
@@ -19,6 +20,7 @@ use super::certificate::{Certificate, Purpose};
 use super::files::Watched;
 use super::presented::{Presentation, Presented};
 use super::reload::{TlsParts, TlsSources};
+use super::tickets::VerifiedTickets;
 use super::verify::{Allowed, ClientVerifier};
 use super::{Protocol, TlsError, handshake_error_text};
 use crate::environment::Environment;
@@ -81,6 +83,8 @@ pub struct Server {
 struct Loaded {
     config: Arc<ServerConfig>,
     client_verifier: Option<Arc<ClientVerifier>>,
+    /// New with each reload, which thereby ends all sessions.
+    ticket_keys: Arc<dyn ProducesTickets>,
     certificates: Vec<CertificateFact>,
     revoked: HashSet<Vec<u8>>,
     parts: TlsParts,
@@ -133,6 +137,25 @@ impl Server {
         let server = self.clone();
         self.files.check_in_background(move || server.check()).await;
         self.current.load().config.clone()
+    }
+
+    /// Like [`Self::config_async`], but the client may resume a session. The result serves a single
+    /// handshake.
+    pub async fn resuming_config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, TlsError> {
+        self.config_async().await;
+        let loaded = self.current.load();
+        let keys = loaded.ticket_keys.clone();
+        let verified = (loaded.client_verifier.clone())
+            .map(|verifier| Arc::new(VerifiedTickets::new(keys.clone(), verifier)));
+        let mut config = server_config(
+            &self.options.protocol,
+            loaded.config.crypto_provider().clone(),
+            verified.clone().map(|it| it as _),
+            loaded.config.cert_resolver.clone(),
+        )?;
+        config.ticketer = verified.map_or(keys, |it| it as _);
+        config.send_tls13_tickets = 1;
+        Ok(Arc::new(config))
     }
 
     /// Reloads the files if one has changed since the last attempt.
@@ -346,13 +369,9 @@ impl Loaded {
             .iter()
             .filter_map(|der| fact(cert_file, der))
             .collect();
-        let versions = options.protocol.versions();
-        let builder = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&versions)
-            .map_err(TlsError::Protocol)?;
         let revoked = parts.revoked.clone().map(|it| it.value).unwrap_or_default();
         let mut client_verifier = None;
-        let builder = if let Some(trust) = parts.trust.clone().map(|it| it.value) {
+        if let Some(trust) = parts.trust.clone().map(|it| it.value) {
             if let Some(ca_file) = trusted_ca_file {
                 certificates.extend(trust.certificates().filter_map(|der| fact(ca_file, der)));
             }
@@ -362,25 +381,45 @@ impl Loaded {
             if trusted_ca_file.is_none() {
                 verifier = verifier.without_hints();
             }
-            builder.with_client_cert_verifier(client_verifier.insert(Arc::new(verifier)).clone())
-        } else {
-            builder.with_no_client_auth()
-        };
-        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        // Clients must be verified again when they reconnect. Go clients never resume sessions
-        // anyway.
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
+            client_verifier = Some(Arc::new(verifier));
+        }
+        let config = server_config(
+            &options.protocol,
+            provider,
+            client_verifier.clone().map(|it| it as _),
+            Arc::new(SingleCertAndKey::from(key)),
+        )?;
         let loaded = Self {
             config: Arc::new(config),
             client_verifier,
+            ticket_keys: aws_lc_rs::Ticketer::new().map_err(TlsError::Protocol)?,
             certificates,
             revoked,
             parts,
         };
         Ok((loaded, errors))
     }
+}
+
+/// A configuration that resumes no sessions.
+fn server_config(
+    protocol: &Protocol,
+    provider: Arc<CryptoProvider>,
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
+    certificate: Arc<dyn ResolvesServerCert>,
+) -> Result<ServerConfig, TlsError> {
+    let builder = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&protocol.versions())
+        .map_err(TlsError::Protocol)?;
+    let builder = match verifier {
+        Some(verifier) => builder.with_client_cert_verifier(verifier),
+        None => builder.with_no_client_auth(),
+    };
+    let mut config = builder.with_cert_resolver(certificate);
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(config)
 }
 
 fn fact(file: &std::path::Path, der: &CertificateDer<'_>) -> Option<CertificateFact> {

@@ -21,6 +21,18 @@ const ED25519: &[u8] = b"\x2b\x65\x70";
 /// Without the last number, which selects the size.
 const SHA2: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04\x02";
 
+/// The parameter sets of ML-DSA, each with the length of its public keys. One identifier serves for
+/// keys and signatures.
+const ML_DSA: [(AlgorithmIdentifier, usize); 3] = [
+    (alg_id::ML_DSA_44, 1312),
+    (alg_id::ML_DSA_65, 1952),
+    (alg_id::ML_DSA_87, 2592),
+];
+
+fn ml_dsa(oid: &[u8]) -> Option<(AlgorithmIdentifier, usize)> {
+    (ML_DSA.into_iter()).find(|(id, _)| Der(id).oid() == Some(oid))
+}
+
 /// An `AlgorithmIdentifier`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Algorithm<'a> {
@@ -51,6 +63,7 @@ impl<'a> Algorithm<'a> {
         match self.oid {
             ED25519 => self.parameters.is_empty().then_some(alg_id::ED25519),
             RSA_PSS => pss(self.parameters),
+            oid if ml_dsa(oid).is_some() && self.parameters.is_empty() => Some(ml_dsa(oid)?.0),
             oid => (WITH_ANY_PARAMETERS.into_iter()).find(|id| Der(id).oid() == Some(oid)),
         }
     }
@@ -118,7 +131,10 @@ impl<'a> PublicKey<'a> {
                 Der(&bytes).positive()?;
                 None
             }
-            _ => None,
+            // Go 1.26 accepts a certificate with an invalid key of this type, as long as it is unused.
+            _ => ml_dsa(oid)
+                .filter(|(_, length)| parameters.is_empty() && bytes.len() == *length)
+                .map(|(id, _)| id),
         };
         let rsa_bits = rsa_key_bits(&bytes).filter(|_| oid == RSA_KEY);
         Some(Self {

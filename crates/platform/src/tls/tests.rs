@@ -20,6 +20,7 @@ use super::*;
 mod chains;
 mod go_library;
 mod reloads;
+mod resumption;
 mod variants;
 
 /// A CA that writes PEM files to a directory.
@@ -149,11 +150,11 @@ type Pair = (
 
 /// The results of both sides after a handshake and one byte in each direction.
 async fn connect(
-    server: &Server,
+    server: &Arc<Server>,
     client: Arc<rustls::ClientConfig>,
 ) -> Result<Pair, (String, io::Error)> {
     let (near, far) = duplex(64 * 1024);
-    let acceptor = TlsAcceptor::from(server.config());
+    let acceptor = TlsAcceptor::from(server.resuming_config().await.unwrap());
     let name = ServerName::try_from("localhost").unwrap();
     let connecting = async {
         let mut stream = TlsConnector::from(client).connect(name, near).await?;

@@ -2,7 +2,7 @@
 //! servers.
 
 use std::collections::HashSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -168,11 +168,20 @@ impl ClientCertVerifier for ClientVerifier {
     signatures!();
 }
 
+/// CAs that are read when the first server is verified.
+pub(super) type LazyTrust = LazyLock<Trust, Box<dyn FnOnce() -> Trust + Send>>;
+
+impl From<Trust> for LazyTrust {
+    fn from(trust: Trust) -> Self {
+        Self::new(Box::new(|| trust))
+    }
+}
+
 /// Verifies servers. They always have to prove that they have the private key.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     /// `None`: accepts any certificate.
-    pub(super) trust: Option<Trust>,
+    pub(super) trust: Option<LazyTrust>,
     pub(super) alternative_name: Option<String>,
     pub(super) allowed: Allowed,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
@@ -299,7 +308,8 @@ impl ServerCertVerifier for ChainRecorder {
 const SENT_RSA_BITS_MAX: usize = 8192;
 
 fn unsupported_key() -> VerificationError {
-    let text = "certificate contains an unsupported type of public key: use ECDSA, RSA or Ed25519";
+    let text =
+        "certificate contains an unsupported type of public key: use ECDSA, RSA, Ed25519 or ML-DSA";
     VerificationError::Unfit(text.to_owned())
 }
 
@@ -334,8 +344,12 @@ fn verify_tls12_signature(
 ) -> Result<HandshakeSignatureValid, Error> {
     let certificate = Certificate::parse(certificate)?;
     let mut schemes = algorithms.mapping.iter();
+    let is_for_tls13 = matches!(
+        signed.scheme,
+        SignatureScheme::ML_DSA_44 | SignatureScheme::ML_DSA_65 | SignatureScheme::ML_DSA_87
+    );
     let (_, fitting) = schemes
-        .find(|(scheme, _)| *scheme == signed.scheme)
+        .find(|(scheme, _)| *scheme == signed.scheme && !is_for_tls13)
         .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
     let mut fitting = fitting.iter();
     let is_signed = fitting.any(|one| {

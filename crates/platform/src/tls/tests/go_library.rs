@@ -65,7 +65,7 @@ impl Report {
         };
         let of_servers = ServerVerifier {
             alternative_name: None,
-            trust: Some(trust()),
+            trust: Some(trust().into()),
             allowed: Allowed::Any,
             algorithms,
         };
