@@ -1,6 +1,6 @@
 ### Long tests and benchmarks; see tests/README.md
 
-LONG_TARGETS += samples witness-model sim failovers workloads archive-sim operator mistakes x509 crash syscalls power-cuts bit-flips watch lock doctor \
+LONG_TARGETS += samples witness-model sim failovers workloads archive-sim operator mistakes stops x509 crash syscalls power-cuts bit-flips watch lock doctor \
 	load soak fleet chaos chaos-control clients suites robustness fuzz bench agents cloud sweep diff compat compat-record lab-test lab-matrix \
 	interface-record lab-vm lab-installers lab-podman lab-soak namespaces upstream-archive
 
@@ -91,6 +91,11 @@ mistakes: export MISTAKE_SEEDS ?= 0..200
 mistakes: deps
 	@packaging/deps network
 	$(TEST) --test it setup::mistakes -- --nocapture --test-threads 1
+
+## stops      restart a member beside slow clients and short leases; STOP_SEEDS=first..end
+stops: export STOP_SEEDS ?= 0..200
+stops: deps
+	$(TEST) --test it stopping::sessions
 
 ## x509       compare the verdicts on $(CHAINS) generated certificate chains with Go's; SEED=number of the first
 CHAINS ?= 100000
@@ -293,7 +298,7 @@ cloud: deps
 diff: deps
 	@packaging/deps load
 	@packaging/deps nginx
-	$(if $(PROGRAMS),,$(BUILD_RELEASE) etcd etcdutl)
+	$(if $(PROGRAMS),,$(BUILD_RELEASE))
 	ETCD='$(abspath $(ETCD))' OURS=$(abspath $(or $(PROGRAMS),$(RELEASE)))/etcd PATH="$$PATH:/usr/sbin" \
 		$(CARGO) test --quiet --features diff --test it routes::surface -- --nocapture
 	cd tests/diff && CGO_ENABLED=0 go run . -etcd '$(abspath $(ETCD))' -old '$(abspath $(OLD_ETCD))' \

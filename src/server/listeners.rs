@@ -28,6 +28,9 @@ use etcd_storage::wal;
 /// Long-lived streams continue for this time after clients have been asked to leave, so that writes
 /// move to other members first, and thousands of watches do not delay them there.
 const STREAMS_NOTICE: Duration = Duration::from_millis(200);
+/// Time for clients to receive the end of their keep-alive streams. Nobody can renew a lease
+/// meanwhile.
+const KEEP_ALIVES_GRACE: Duration = Duration::from_millis(250);
 /// Name of client sockets inherited from the service manager.
 pub(super) const CLIENT_SOCKET_NAME: &str = "client";
 
@@ -58,6 +61,8 @@ pub(super) struct Serving {
     metrics: listener::Serving,
     /// Ends watches and other long-lived streams.
     streams_end: CancellationToken,
+    /// Ends keep-alive streams, which outlast all other calls.
+    keep_alives_end: CancellationToken,
     /// The console's sampler, which ends with the streams.
     sampler: Mutex<Option<JoinHandle<()>>>,
     client: Mutex<Vec<Port>>,
@@ -188,6 +193,7 @@ impl Listeners {
             peers,
             metrics,
             streams_end: CancellationToken::new(),
+            keep_alives_end: CancellationToken::new(),
             sampler: Mutex::default(),
             client: Mutex::new(self.client),
             peer_addresses,
@@ -221,6 +227,7 @@ impl Serving {
             token_kind,
         };
         let services = rpc::Services::new(node.clone(), limits, self.streams_end.clone());
+        services.end_keep_alives_with(self.keep_alives_end.clone());
         if let Some(audit) = audit {
             services.audit_with(audit);
         }
@@ -314,7 +321,9 @@ impl Serving {
         let end_streams = async {
             tokio::time::sleep(STREAMS_NOTICE).await;
             self.streams_end.cancel();
-            std::future::pending().await
+            self.serving.shutdown.only_keep_alives_remain().await;
+            self.end_keep_alives();
+            self.serving.shutdown.finish(KEEP_ALIVES_GRACE).await;
         };
         tokio::select! {
             () = self.serving.shutdown.finish(grace) => {}
@@ -322,6 +331,10 @@ impl Serving {
         }
         // What ends with the streams does so even if there are none.
         self.streams_end.cancel();
+    }
+
+    pub(super) fn end_keep_alives(&self) {
+        self.keep_alives_end.cancel();
     }
 
     /// Closes the metrics ports and their connections.

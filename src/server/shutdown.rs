@@ -99,9 +99,16 @@ async fn leave_service(node: &NodeHandle, serving: &Serving, removed: watch::Rec
     let timeout = node.request_timeout().min(CLIENT_DRAIN_MAX);
     let drained = async {
         serving.drain_clients();
+        let release_if_removed = async {
+            if last_responses(node, removed).await.is_ok() {
+                serving.end_keep_alives();
+                node.stop_consensus();
+            }
+            std::future::pending().await
+        };
         tokio::select! {
             () = serving.finish_clients(timeout) => {}
-            Ok(()) = last_responses(node, removed) => serving.finish_clients(Duration::ZERO).await,
+            () = release_if_removed => {}
         }
     };
     tokio::join!(drained, tokio::time::sleep(grace));

@@ -1,5 +1,7 @@
 //! What becomes of unfinished calls when a member stops.
 
+mod sessions;
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -18,6 +20,11 @@ const RANGE: &str = r#"{"key":"YQ==","range_end":"Yg=="}"#;
 /// The values exceed the buffers of a socket.
 fn start_with_large_values(flags: &[&str]) -> Member {
     let member = Member::start(&[&[LONG_DRAIN], flags].concat());
+    put_large_values(&member);
+    member
+}
+
+fn put_large_values(member: &Member) {
     for number in 0..8 {
         let (key, value) = (format!("a{number}"), input(&[b'x'; 1 << 20]));
         let mut put = member.etcdctl();
@@ -26,7 +33,6 @@ fn start_with_large_values(flags: &[&str]) -> Member {
             .capture()
             .expect_success();
     }
-    member
 }
 
 fn send(member: &Member, path: &str, body: &str) -> TcpStream {
@@ -140,6 +146,20 @@ fn a_member_that_is_elected_during_its_drain_transfers_leadership() {
     leader.ctl_ok(&["move-leader", &id]);
     drop(client);
     follower.wait_for_line("leadership transfer finished");
+}
+
+#[test]
+fn a_slow_client_gets_its_range_from_a_member_that_is_removed_during_its_drain() {
+    let members = Member::cluster(3, &[LONG_DRAIN, "--strict-reconfig-check=false"]);
+    let (leader, removed) = roles(&members);
+    put_large_values(leader);
+    let (client, id) = (begin(removed, "kv/range", RANGE), id(leader, removed));
+    removed.signal(Signal::SIGTERM);
+    removed.wait_for_line("closing etcd server");
+    leader.ctl_ok(&["member", "remove", &id]);
+    // Longer than a removed member takes to give up its writes.
+    std::thread::sleep(Duration::from_secs(2));
+    assert!(response(client).trim_end().ends_with(r#""count":"8"}"#));
 }
 
 /// Only the timeouts of 15 s tell right from wrong.

@@ -53,6 +53,11 @@ pub(crate) struct ConnectionBuffers {
 }
 
 impl ConnectionBuffers {
+    /// Whether the transport holds events or a large response, whose call may have ended.
+    pub(crate) fn has_unsent_data(&self) -> bool {
+        Arc::strong_count(&self.large_responses) > 1 || self.watch_bytes.load(Ordering::Relaxed) > 0
+    }
+
     fn bytes_per_stream(&self) -> usize {
         let has_allowance = Arc::strong_count(&self.large_responses) > 1
             && self.watch_bytes.load(Ordering::Relaxed) < CONTENDED_BUFFERS_BYTES;
@@ -81,6 +86,7 @@ pin_project_lite::pin_project! {
         // Only a watch has it.
         unsent: Option<Arc<Unsent>>,
         large_response: Option<Arc<()>>,
+        keep_alive: Option<Arc<()>>,
     }
 }
 
@@ -141,7 +147,13 @@ impl<B> LimitedBody<B> {
             unsent: is_watch.then(unsent).map(Arc::new),
             connection,
             large_response: None,
+            keep_alive: None,
         }
+    }
+
+    /// A keep-alive stream holds this reference until it ends, and is never a large response.
+    pub(crate) fn with_keep_alive(self, keep_alive: Option<Arc<()>>) -> Self {
+        Self { keep_alive, ..self }
     }
 }
 
@@ -156,7 +168,7 @@ impl<B: Body<Data = Bytes>> Body for LimitedBody<B> {
         let this = self.project();
         let Some(unsent) = this.unsent else {
             let mark = |data: Bytes| {
-                if data.len() <= SMALL_BUFFER_BYTES {
+                if data.len() <= SMALL_BUFFER_BYTES || this.keep_alive.is_some() {
                     return data;
                 }
                 let guard = this

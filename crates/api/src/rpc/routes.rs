@@ -299,6 +299,12 @@ impl Services {
         let _ = self.server.diagnose.set(diagnose);
     }
 
+    /// Lets later keep-alive streams outlast the other streams, until `end` is cancelled.
+    pub fn end_keep_alives_with(&self, end: CancellationToken) {
+        // Set only once.
+        let _ = self.server.keep_alives_end.set(end);
+    }
+
     /// Records calls from now on.
     pub fn audit_with(&self, audit: Arc<Audit>) {
         // Set only once.

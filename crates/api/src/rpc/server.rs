@@ -95,6 +95,8 @@ pub(super) struct Server {
     pub(super) serving: Serving,
     /// Ends streams and calls that would otherwise last as long as their clients.
     pub(super) streams_end: CancellationToken,
+    /// If it is set, it ends the keep-alive streams instead.
+    pub(super) keep_alives_end: OnceLock<CancellationToken>,
     pub(super) lock_limits: LockLimits,
     pub(super) recent_winners: RecentWinners,
     /// Limits log lines about failed logins by address; Unix sockets count as one.
@@ -128,6 +130,7 @@ impl Server {
             sizes,
             serving: Serving::new(),
             streams_end,
+            keep_alives_end: OnceLock::new(),
             lock_limits: LockLimits::default(),
             recent_winners: RecentWinners::default(),
             failed_logins: RateLimit::default(),
@@ -195,7 +198,7 @@ impl Server {
         &self,
         headers: &HeaderMap,
     ) -> impl Future<Output = Status> + Send + 'static {
-        self.or_stopped(self.leader_guard(headers))
+        or_stopped(self.streams_end.clone(), self.leader_guard(headers))
     }
 
     /// [`Server::endless_guard`] for keep-alives. It ends the stream sooner, so that the client can
@@ -209,7 +212,8 @@ impl Server {
             self.limits.election_timeout,
         );
         let leader = wants_leader(headers).then(|| self.node.leader_changes());
-        self.or_stopped(async move {
+        let end = self.keep_alives_end.get().unwrap_or(&self.streams_end);
+        or_stopped(end.clone(), async move {
             match leader {
                 Some(leader) => cut_off(leader, own, election_timeout).await,
                 None => std::future::pending().await,
@@ -231,19 +235,6 @@ impl Server {
                 status
             }
         })
-    }
-
-    fn or_stopped(
-        &self,
-        leader_lost: impl Future<Output = Status> + Send + 'static,
-    ) -> impl Future<Output = Status> + Send + 'static {
-        let streams_end = self.streams_end.clone();
-        async move {
-            tokio::select! {
-                status = leader_lost => status,
-                () = streams_end.cancelled() => status::stopped(),
-            }
-        }
     }
 
     /// The header of responses without a revision of their own: it has the store's current one.
@@ -311,6 +302,13 @@ impl Server {
             };
         }
         R::try_from(response).map_err(|_| status::unexpected_response())
+    }
+}
+
+async fn or_stopped(end: CancellationToken, leader_lost: impl Future<Output = Status>) -> Status {
+    tokio::select! {
+        status = leader_lost => status,
+        () = end.cancelled() => status::stopped(),
     }
 }
 

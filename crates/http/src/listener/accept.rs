@@ -27,7 +27,7 @@ use super::request_body::IncomingBody;
 use super::san::verify_client_address;
 use super::shutdown::Shutdown;
 use super::sniff::{Protocol, sniff};
-use super::socket::Socket;
+use super::socket::{Io, Socket};
 use etcd_accounting::{cancellable, competing_polls};
 use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics;
@@ -128,9 +128,6 @@ impl Audience {
         }
     }
 }
-
-/// A connection in plaintext, or after the TLS handshake.
-pub(super) type Io = Either<Socket, Box<TlsStream<Socket>>>;
 
 /// A connection whose protocol is known.
 pub struct Opened {
@@ -424,7 +421,8 @@ async fn handshake(
             .unwrap_or_default()
             .clone_into(&mut server_name);
         // Loaded as late as possible, so that recently changed files are used.
-        let stream = start.into_stream(tls.config_async().await).await?;
+        let config = tls.resuming_config().await.map_err(io::Error::other)?;
+        let stream = start.into_stream(config).await?;
         let certificates = stream.get_ref().1.peer_certificates();
         if let Some(certificate) = certificates.and_then(|all| all.first())
             && let Some(address) = address.filter(|_| tls.verifies_client_address())

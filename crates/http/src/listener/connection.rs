@@ -9,7 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,17 +20,17 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::Instant;
 
+use super::activity::CallExecutor;
 use super::cork::Corked;
 use super::eviction::Eviction;
 use super::rejections::{Resets, log_http2_error, reset_logger};
 use super::request_body::IncomingBody;
 use super::sanitize::Sanitized;
-use super::shutdown::Shutdown;
-use super::socket::{linger, writes_to};
+use super::shutdown::{Shutdown, is_keep_alive};
+use super::socket::{linger, send_queue, writes_to};
 use crate::watch_buffers::{ConnectionBuffers, LimitedBody, is_watch};
-use etcd_accounting::{Connection, cancellable, competing_polls};
+use etcd_accounting::{Connection, competing_polls};
 use etcd_base::types::BoxError;
 use etcd_platform::net::http2::{Keepalive, KeepaliveIo};
 use etcd_platform::net::{Stream, address_text};
@@ -99,16 +99,13 @@ const TURN_BYTES_MAX: usize = 64 << 10;
 /// collide.
 const HEADER_NAMES_MAX: usize = 4096;
 
-/// How long a connection must be without calls before it gives way. gRPC clients reconnect at once,
-/// even if they are idle.
-const EVICTION_IDLE_MIN: Duration = Duration::from_secs(10);
 /// After GOAWAY, a connection without calls waits this long for the client's acknowledgement. A
 /// client that has not read GOAWAY yet may send another call in that time.
 const GO_AWAY_IDLE_MAX: Duration = Duration::from_secs(1);
 /// A connection that has ended gracefully stays open until the client closes it, or its input
 /// pauses this long. A client that is still receiving sends WINDOW_UPDATE and PING frames.
 const LINGER: Duration = Duration::from_secs(1);
-/// Interval for checking whether a connection has become idle.
+/// Interval for checking whether a connection has become idle, or has sent its responses.
 const IDLE_POLL: Duration = Duration::from_millis(100);
 
 impl Http2Settings {
@@ -128,69 +125,6 @@ impl Http2Settings {
     }
 }
 
-/// Runs each call in a task that the memory budget can cancel, and knows how long there has been
-/// none.
-#[derive(Clone)]
-struct CallExecutor(Arc<Activity>);
-
-struct Activity {
-    opened_at: Instant,
-    open_calls: AtomicU64,
-    /// When the latest call ended, in milliseconds after `opened_at`.
-    last_end: AtomicU64,
-}
-
-struct OpenCall(Arc<Activity>);
-
-impl Activity {
-    fn note_use(&self) {
-        let now = self.opened_at.elapsed().as_millis() as u64;
-        self.last_end.store(now, Ordering::Relaxed);
-    }
-}
-
-impl Drop for OpenCall {
-    fn drop(&mut self) {
-        self.0.note_use();
-        self.0.open_calls.fetch_sub(1, Ordering::Release);
-    }
-}
-
-impl<F: Future + Send + 'static> hyper::rt::Executor<F> for CallExecutor {
-    fn execute(&self, call: F) {
-        self.0.open_calls.fetch_add(1, Ordering::Relaxed);
-        let open = OpenCall(self.0.clone());
-        tokio::spawn(cancellable(call.map(move |_| drop(open))));
-    }
-}
-
-impl CallExecutor {
-    fn new() -> Self {
-        Self(Arc::new(Activity {
-            opened_at: Instant::now(),
-            open_calls: AtomicU64::new(0),
-            last_end: AtomicU64::new(0),
-        }))
-    }
-
-    fn is_idle_for(&self, time: Duration) -> bool {
-        let last_end = || Duration::from_millis(self.0.last_end.load(Ordering::Relaxed));
-        self.0.open_calls.load(Ordering::Acquire) == 0
-            && self.0.opened_at.elapsed() >= last_end() + time
-    }
-
-    /// Resolves when the connection has to give way, after a time without calls.
-    async fn evicted(&self, eviction: &Eviction) {
-        loop {
-            eviction.clone().requested().await;
-            if self.is_idle_for(EVICTION_IDLE_MIN) {
-                return;
-            }
-            eviction.request();
-        }
-    }
-}
-
 /// Runs HTTP/2 until the client closes or the server stops.
 pub async fn run_http2<S, H, F, B>(
     io: S,
@@ -206,6 +140,9 @@ pub async fn run_http2<S, H, F, B>(
 {
     let calls = Calls::default();
     let buffers = Arc::<ConnectionBuffers>::default();
+    let mut busy = Some(shutdown.busy());
+    // Each keep-alive stream holds a reference.
+    let keep_alives = Arc::new(());
     let service = service_fn(|request: Request<hyper::body::Incoming>| {
         #[cfg(feature = "failpoints")]
         etcd_base::failpoint::show_authority(request.uri());
@@ -213,6 +150,7 @@ pub async fn run_http2<S, H, F, B>(
         remote.eviction.note_request();
         let buffers = buffers.clone();
         let is_watch = is_watch(request.uri().path());
+        let keep_alive = is_keep_alive(request.uri().path()).then(|| keep_alives.clone());
         let (request, unread) = IncomingBody::of_http2(request);
         let (call, response) = (calls.clone(), is_within_limit.then(|| handler(request)));
         async move {
@@ -225,10 +163,12 @@ pub async fn run_http2<S, H, F, B>(
                 draining.await;
             }
             call.end();
-            Ok(response.map(|body| LimitedBody::new(body, is_watch, buffers)))
+            Ok(response
+                .map(|body| LimitedBody::new(body, is_watch, buffers).with_keep_alive(keep_alive)))
         }
     });
     let address = remote.address();
+    let send_queue = send_queue(&io);
     let (io, cork) = Corked::pair(io);
     let io = KeepaliveIo::new(io, settings.keepalive());
     let io = Sanitized::new(YieldingIo { io, read_bytes: 0 });
@@ -250,7 +190,7 @@ pub async fn run_http2<S, H, F, B>(
         None => {
             connection.as_mut().graceful_shutdown();
             // The last response may still be under way.
-            executor.0.note_use();
+            executor.note_use();
             let stop_waiting_for_ack = async {
                 while !executor.is_idle_for(GO_AWAY_IDLE_MAX) {
                     tokio::time::sleep(IDLE_POLL).await;
@@ -258,9 +198,22 @@ pub async fn run_http2<S, H, F, B>(
                 shutdown_ack.insert();
                 std::future::pending().await
             };
+            let only_renews = || {
+                let streams = Arc::strong_count(&keep_alives) - 1;
+                streams > 0
+                    && executor.open_calls() <= streams
+                    && !buffers.has_unsent_data()
+                    && send_queue.is_empty()
+            };
+            let report_busy = async {
+                loop {
+                    busy = (!only_renews()).then(|| shutdown.busy());
+                    let _ = tokio::time::timeout(IDLE_POLL, executor.changed()).await;
+                }
+            };
             let finish = async {
                 after_others(cork.flushing(connection), &calls).await?;
-                linger(cork, LINGER).await;
+                linger(cork, LINGER, send_queue).await;
                 Ok(())
             };
             tokio::select! {
@@ -268,6 +221,7 @@ pub async fn run_http2<S, H, F, B>(
                 biased;
                 never = stop_waiting_for_ack => never,
                 end = finish => end,
+                never = report_busy => never,
                 () = executor.evicted(&remote.eviction) => Ok(()),
             }
         }
@@ -353,10 +307,12 @@ async fn after_others<F: Future + Unpin>(mut connection: F, calls: &Calls) -> F:
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
+    use std::sync::atomic::AtomicU64;
     use std::task::Waker;
 
     use http_body_util::{Empty, Full};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::time::Instant;
 
     use super::*;
     use crate::listener::frames::{

@@ -19,6 +19,7 @@
 
 mod accept;
 mod access;
+mod activity;
 mod bind;
 mod connection;
 mod cork;

@@ -3,6 +3,9 @@
 //! First listeners close and connections finish their current work; after a grace period, the rest
 //! are dropped. A drain is the first step for connections alone, and can be undone: its token is a
 //! child of the one for stopping, and is replaced afterwards.
+//!
+//! A connection is *busy* unless it only carries keep-alive streams. Those have no end of their own,
+//! and the server ends them when no connection is busy, so that a slow client costs nobody a lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// Stops listeners and connections in two steps.
 #[derive(Clone)]
@@ -21,6 +25,14 @@ pub struct Shutdown {
     /// Close all connections immediately.
     pub(super) close: CancellationToken,
     pub(super) tasks: TaskTracker,
+    /// Has a token for each busy connection.
+    busy: TaskTracker,
+}
+
+/// Whether a request with this path renews leases.
+pub(super) fn is_keep_alive(path: &str) -> bool {
+    let route = path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/"));
+    route == Some("lease/keepalive") || path == "/etcdserverpb.Lease/LeaseKeepAlive"
 }
 
 impl Default for Shutdown {
@@ -31,6 +43,7 @@ impl Default for Shutdown {
             stop,
             close: CancellationToken::new(),
             tasks: TaskTracker::new(),
+            busy: TaskTracker::new(),
         }
     }
 }
@@ -41,6 +54,18 @@ impl Shutdown {
     pub fn begin(&self) {
         self.stop.cancel();
         self.tasks.close();
+        self.busy.close();
+    }
+
+    /// Resolves when the shutdown has begun, and the connections that are left only carry keep-alive
+    /// streams.
+    pub async fn only_keep_alives_remain(&self) {
+        self.busy.wait().await;
+    }
+
+    /// A connection is busy while it holds this.
+    pub(super) fn busy(&self) -> TaskTrackerToken {
+        self.busy.token()
     }
 
     /// Waits up to `grace` for connections to end, then closes the rest. Begins the shutdown if

@@ -1,5 +1,6 @@
 //! A connection together with the bytes that were read to detect its protocol.
 
+use std::any::Any;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -8,10 +9,12 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
+use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 
 use super::request_body::DRAIN_TIME_MAX;
 use etcd_accounting::Connection;
-use etcd_platform::net::Stream;
+use etcd_platform::net::{SendQueue, Stream};
 
 /// A stream whose first bytes have already been read.
 #[derive(Debug)]
@@ -20,6 +23,18 @@ pub struct Socket {
     pub(super) unread: Bytes,
     /// Counts the traffic, which tells a slow client from a stalled one.
     pub(super) connection: Connection,
+}
+
+/// A connection in plaintext, or after the TLS handshake.
+pub(super) type Io = Either<Socket, Box<TlsStream<Socket>>>;
+
+/// The send queue of a transport. Only an accepted connection has one.
+pub(super) fn send_queue(io: &dyn Any) -> SendQueue {
+    match io.downcast_ref::<Io>() {
+        Some(Either::Left(socket)) => SendQueue::of(&socket.stream),
+        Some(Either::Right(tls)) => SendQueue::of(&tls.get_ref().0.stream),
+        None => SendQueue::default(),
+    }
 }
 
 impl AsyncRead for Socket {
@@ -46,12 +61,20 @@ impl AsyncRead for Socket {
     }
 }
 
-/// Discards input after the last response, until it ends or pauses for `pause_max`. Input for a
-/// closed socket resets the connection, and the client may then lose the end of that response.
-pub(super) async fn linger(mut io: impl AsyncRead + Unpin, pause_max: Duration) {
+/// Discards input after the last response, until it ends, or pauses for `pause_max` with nothing
+/// left in `queue`. Input for a closed socket resets the connection, and the client may then lose
+/// the end of that response.
+pub(super) async fn linger(mut io: impl AsyncRead + Unpin, pause_max: Duration, queue: SendQueue) {
     let mut buffer = vec![0; 8 << 10];
-    let discard =
-        async { while let Ok(Ok(1..)) = timeout(pause_max, io.read(&mut buffer)).await {} };
+    let discard = async {
+        loop {
+            match timeout(pause_max, io.read(&mut buffer)).await {
+                Ok(Ok(1..)) => {}
+                Err(_) if !queue.is_empty() => {}
+                _ => return,
+            }
+        }
+    };
     let _ = timeout(DRAIN_TIME_MAX, discard).await;
 }
 

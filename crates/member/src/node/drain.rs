@@ -74,6 +74,13 @@ impl NodeHandle {
         }
     }
 
+    /// Fails the calls that wait for the cluster, which a removed member never hears from again.
+    /// Reads that have begun continue.
+    pub fn stop_consensus(&self) {
+        // If the inbox is full, the calls end at their timeout.
+        let _ = self.proposals.send(RaftInput::Stop);
+    }
+
     /// Lets in-flight requests finish on a member that is about to be removed and cannot drain:
     /// upstream etcd serves clients until its process exits, and then drops their connections. This
     /// leader therefore pauses writes proposed by other members. Clients then wait on a remaining

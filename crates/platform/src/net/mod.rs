@@ -22,6 +22,7 @@ mod keepalive;
 mod lookups;
 mod resolv_conf;
 pub mod response;
+mod send_queue;
 mod stream;
 pub mod url;
 
@@ -33,6 +34,7 @@ pub use dns::{Resolver, ServiceRecord};
 pub use forward_proxy::ForwardProxies;
 pub use http_client::{HttpClient, HttpOptions, ResponseBody, observe_connection};
 pub use lookups::{resolve, resolve_blocking};
+pub use send_queue::SendQueue;
 pub use stream::{Stream, address_text};
 pub use url::Url;
 

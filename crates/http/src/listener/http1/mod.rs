@@ -27,11 +27,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::connection::RemoteEnd;
 use super::rejections::log_http1_error;
 use super::request_body::IncomingBody;
-use super::shutdown::Shutdown;
+use super::shutdown::{Shutdown, is_keep_alive};
 use super::socket::linger;
 use crate::watch_buffers::{ConnectionBuffers, LimitedBody, is_watch};
 use etcd_accounting::competing_polls;
 use etcd_base::types::BoxError;
+use etcd_platform::net::SendQueue;
 use head_timer::HeadTimer;
 use shared_io::SharedIo;
 
@@ -122,8 +123,14 @@ pub async fn run_http1<S, H, F, B>(
     let ends_at_eof = AtomicBool::new(false);
     let is_call_pending = &AtomicBool::new(false);
     let buffers = Arc::<ConnectionBuffers>::default();
+    let busy = Mutex::new(Some(shutdown.busy()));
     let service = service_fn(|mut request: Request<hyper::body::Incoming>| {
         remote.eviction.note_request();
+        if is_keep_alive(request.uri().path()) {
+            busy.lock().take();
+        } else {
+            busy.lock().get_or_insert_with(|| shutdown.busy());
+        }
         if request.headers().contains_key(UPGRADE) {
             request.extensions_mut().insert(upgrade_handler.clone());
         }
@@ -192,7 +199,7 @@ pub async fn run_http1<S, H, F, B>(
         session.await;
     } else if is_complete {
         tokio::select! {
-            () = linger(io, LINGER) => {}
+            () = linger(io, LINGER, SendQueue::default()) => {}
             () = shutdown.stopping() => {}
         }
     }
