@@ -295,6 +295,14 @@ impl GrpcBody {
         }))
     }
 
+    /// The meter of a unary call.
+    pub(crate) fn meter(&self) -> Meter {
+        match &self.0 {
+            BodyKind::Unary { meter, .. } => meter.clone(),
+            BodyKind::Empty | BodyKind::Stream(_) => Meter::default(),
+        }
+    }
+
     pub(super) fn stream(
         body: impl Body<Data = Bytes, Error = Infallible> + Send + 'static,
     ) -> Self {

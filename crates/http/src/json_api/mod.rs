@@ -195,7 +195,7 @@ fn route(uri: &Uri) -> Cow<'_, str> {
 }
 
 async fn respond(mut responses: Responses) -> HttpResponse {
-    let mut response = match responses.next().await {
+    let mut response = match responses.first().await {
         None => return HttpResponse::new(chunked(Bytes::new())),
         Some(Err(status)) if responses.has_lines() => {
             return reject_with(&status, error_line(&status));
