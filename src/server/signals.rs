@@ -1,6 +1,8 @@
-//! The signals that stop the process or reload certificates.
+//! The signals that stop the process or reload certificates and reopen the log.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use etcd_platform::logging;
 
 pub(super) struct Signals {
     terminate: Signal,
@@ -35,7 +37,10 @@ impl Signals {
             let signal = tokio::select! {
                 _ = self.terminate.recv() => "terminated",
                 _ = self.interrupt.recv() => "interrupt",
-                _ = self.hang_up.recv() => return SignalRequest::Reload,
+                _ = self.hang_up.recv() => {
+                    tokio::task::spawn_blocking(logging::reopen);
+                    return SignalRequest::Reload;
+                }
             };
             tracing::info!(signal, "received signal; shutting down");
             self.is_stopping = true;

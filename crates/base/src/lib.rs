@@ -10,6 +10,7 @@ pub mod go;
 pub mod keys;
 pub mod locks;
 pub mod pb;
+pub mod process;
 pub mod secrets;
 pub mod settings;
 pub mod threads;

@@ -10,6 +10,7 @@ use std::os::unix::ffi::OsStringExt;
 impl Program {
     /// Runs the program with the arguments of the process; returns the exit code.
     pub fn main(&'static self) -> u8 {
+        etcd_base::process::ignore_stray_signals();
         let argv: Vec<Arg> = std::env::args_os().map(OsStringExt::into_vec).collect();
         match self.run(argv) {
             Ok(()) => 0,

@@ -7,7 +7,8 @@
 //! - a file that replaces another one gets the owner, group and mode of that one.
 //!
 //! Only root can change a file's owner. Where even root cannot, as in some containers, files are
-//! left as they are.
+//! left as they are. The same goes for a unit that filters system calls, because `~@privileged`
+//! makes the attempt fatal.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io;
@@ -16,6 +17,8 @@ use std::path::Path;
 
 use nix::fcntl::AtFlags;
 use nix::unistd::{fchownat, geteuid};
+
+use crate::process::has_own_system_call_filter;
 
 /// Opens a file, or creates it for the owner of its directory.
 pub fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<File> {
@@ -42,7 +45,7 @@ pub fn inherit_directory_owner(path: &Path) {
 /// Sets the owner of a new symbolic link to that of its directory.
 pub(super) fn inherit_link_owner(path: &Path) {
     let link = open_itself(path, libc::O_PATH);
-    if let (true, Ok(link), Ok(like)) = (geteuid().is_root(), link, parent_of(path).metadata())
+    if let (true, Ok(link), Ok(like)) = (may_change_owners(), link, parent_of(path).metadata())
         // Another user may have put a hard link to a different file there.
         && link.metadata().is_ok_and(|found| found.is_symlink())
     {
@@ -71,8 +74,12 @@ fn give_to_owner_of(directory: &Path, file: &File) {
     }
 }
 
+fn may_change_owners() -> bool {
+    geteuid().is_root() && !has_own_system_call_filter()
+}
+
 fn give(file: &File, like: &Metadata) {
-    if geteuid().is_root() {
+    if may_change_owners() {
         let _ = fchown(file, Some(like.uid()), Some(like.gid()));
     }
 }

@@ -1,8 +1,8 @@
 //! Hashing and verifying passwords.
 //!
-//! bcrypt is slow by design: it uses a core for tens of milliseconds. It runs on separate
-//! low-priority threads, one verification at a time per address, so that guessing passwords only
-//! delays the attacker. The users of an address take turns, because applications may share one.
+//! bcrypt is slow by design: it uses a core for tens of milliseconds. It runs on half of the
+//! cores, one verification at a time per address, so that guessing passwords only delays the
+//! attacker. The users of an address take turns, because applications may share one.
 //!
 //! A verified password is remembered as a hash with a random key and the stored bcrypt hash in it.
 //! It remains valid while that bcrypt hash is stored, so thousands of clients can log in at once
@@ -28,9 +28,6 @@ use etcd_accounting::Meter;
 const WAITING_PER_ADDRESS_MAX: usize = 10_000;
 /// Users whose passwords are remembered. When the limit is reached, all are forgotten.
 const REMEMBERED_MAX: usize = 100_000;
-/// Added to the niceness of the threads. More would make logins too slow on a busy machine: at 10,
-/// a verification took 2 s with four busy threads per core.
-const NICE: i32 = 5;
 /// bcrypt ignores everything after this many bytes.
 const PASSWORD_BYTES_MAX: usize = 72;
 
@@ -175,7 +172,7 @@ impl Passwords {
         // The permits are kept until the task ends, even if the client has given up.
         let client = client.clone();
         let work = move || {
-            // CPU time, because these threads have a low priority and often wait for a CPU.
+            // CPU time, because these threads may have to wait for a CPU.
             let now = || {
                 clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
                     .map(Duration::from)
@@ -200,12 +197,7 @@ fn start(threads: usize) -> flume::Sender<Work> {
         let receiver = receiver.clone();
         let thread = std::thread::Builder::new().name("password".to_owned());
         // If no thread can be started, waiting callers get an error.
-        let _ = thread.spawn(move || {
-            // SAFETY: a system call without pointers. On Linux it applies to the calling thread. A
-            // sandbox may refuse it.
-            unsafe { libc::nice(NICE) };
-            receiver.iter().for_each(|work| work());
-        });
+        let _ = thread.spawn(move || receiver.iter().for_each(|work| work()));
     }
     sender
 }
@@ -256,18 +248,6 @@ mod tests {
         assert!(longest.is_ok());
         let longer = passwords.hash(client(1), "x".repeat(73)).await.unwrap();
         assert_eq!(longer, Err(PasswordTooLong));
-    }
-
-    #[tokio::test]
-    async fn password_threads_have_slightly_lower_priority() {
-        let niceness = || -> i32 {
-            use procfs::FromRead;
-            let stat = procfs::process::Stat::from_file("/proc/thread-self/stat");
-            stat.unwrap().nice as i32
-        };
-        let passwords = Passwords::new(4);
-        let found = passwords.run(client(1), || false, niceness).await.unwrap();
-        assert_eq!(found, Some((niceness() + NICE).min(19)));
     }
 
     #[tokio::test]

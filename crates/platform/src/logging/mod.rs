@@ -166,6 +166,13 @@ pub fn flush() {
     }
 }
 
+/// Opens the log files again, because logrotate may have renamed them. May block for two seconds.
+pub fn reopen() {
+    if let Some(writer) = WRITER.get() {
+        writer.reopen();
+    }
+}
+
 /// Number of lines lost so far because an output was too slow or failed.
 pub fn dropped() -> u64 {
     WRITER.get().map_or(0, |writer| writer.dropped())
@@ -184,7 +191,13 @@ fn open_sinks(options: &Options) -> Result<Vec<Sink>, LogError> {
                 Err(_) => text(Box::new(io::stderr())),
             },
             Output::Default => text(Box::new(io::stderr())),
-            Output::File(path) => text(open_file(path, options.rotation.as_ref())?),
+            Output::File(path) => {
+                let (path, rotation) = (path.clone(), options.rotation.clone());
+                let open = move || open_file(&path, rotation.as_ref());
+                let file = open()?;
+                let reopen = move || open().map_err(|error| error.to_string());
+                Sink::File(Encoder::new(options.format), file, Box::new(reopen))
+            }
         });
     }
     Ok(sinks)

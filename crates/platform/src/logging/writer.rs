@@ -23,9 +23,13 @@ const FLUSH_MAX: Duration = Duration::from_secs(2);
 /// Minimum interval between reports of dropped lines.
 const DROPPED_INTERVAL: Duration = Duration::from_secs(1);
 
+pub(super) type Opener = Box<dyn Fn() -> Result<Box<dyn Write + Send>, String> + Send>;
+
 pub(super) enum Sink {
     /// Text, with one write per line.
     Text(Encoder, Box<dyn Write + Send>),
+    /// Like `Text`, with a way to open the file again.
+    File(Encoder, Box<dyn Write + Send>, Opener),
     /// Structured fields for the journal.
     Journal(Journal),
     /// The journal of a service that logs elsewhere, or without priorities. It gets only the lines
@@ -36,7 +40,7 @@ pub(super) enum Sink {
 impl Sink {
     fn write(&mut self, line: &Line, text: &mut String) -> std::io::Result<()> {
         match self {
-            Self::Text(encoder, out) => {
+            Self::Text(encoder, out) | Self::File(encoder, out, _) => {
                 encoder.encode(line, text);
                 out.write_all(text.as_bytes())
             }
@@ -58,6 +62,7 @@ pub(super) fn write_directly(sinks: &mut [Sink], line: &Line) {
 enum WriterTask {
     Line(Box<Line>),
     Flushed(Sender<()>),
+    Reopen,
 }
 
 /// The sending side of the log thread.
@@ -123,6 +128,11 @@ impl Writer {
         }
     }
 
+    /// Has the files opened again after the queued lines. Never blocks for longer than a flush.
+    pub(super) fn reopen(&self) {
+        let _ = self.queue.send_timeout(WriterTask::Reopen, FLUSH_MAX);
+    }
+
     /// Waits until everything queued is written, or until [`FLUSH_MAX`] has passed.
     pub(super) fn flush(&self) {
         let (flushed, done) = bounded(1);
@@ -147,6 +157,13 @@ fn run(lines: &Receiver<WriterTask>, mut sinks: Vec<Sink>, dropped: &AtomicU64) 
             WriterTask::Flushed(done) => {
                 let _ = done.try_send(());
             }
+            WriterTask::Reopen => {
+                for error in reopen(&mut sinks) {
+                    let line =
+                        Line::warn("failed to reopen the log; the previous file remains in use");
+                    write(&mut sinks, &line.with("error", error), &mut text, dropped);
+                }
+            }
         }
         let count = dropped.load(Ordering::Relaxed);
         let due = reported_at.is_none_or(|at| at.elapsed() >= DROPPED_INTERVAL);
@@ -158,6 +175,15 @@ fn run(lines: &Receiver<WriterTask>, mut sinks: Vec<Sink>, dropped: &AtomicU64) 
             (reported, reported_at) = (count, Some(Instant::now()));
         }
     }
+}
+
+/// Returns the errors.
+fn reopen(sinks: &mut [Sink]) -> Vec<String> {
+    let reopen = |sink: &mut Sink| match sink {
+        Sink::File(_, out, open) => open().map(|file| *out = file).err(),
+        _ => None,
+    };
+    sinks.iter_mut().filter_map(reopen).collect()
 }
 
 fn write(sinks: &mut [Sink], line: &Line, text: &mut String, dropped: &AtomicU64) {

@@ -47,10 +47,13 @@ const SOCKETS_PER_CLIENT: usize = 2;
 ///
 /// Applies to this thread and to those that it starts.
 pub(super) fn use_batch_scheduling() {
+    // `~@resources` would make the call fatal. The packaged unit has the same setting.
+    if etcd_base::process::has_system_call_filter() {
+        return;
+    }
     // SAFETY: all fields are numbers, and zero is the only priority there is for this policy.
     let priority: libc::sched_param = unsafe { std::mem::zeroed() };
-    // SAFETY: the call only reads the priority. A sandbox may refuse it; the unit has the same
-    // setting.
+    // SAFETY: the call only reads the priority.
     unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const priority) };
 }
 
