@@ -123,3 +123,42 @@ fn a_member_that_lost_its_data_cannot_vote_even_if_it_starts_first() {
     assert_eq!(status.code(), Some(EXIT_CONFIG), "{log}");
     assert!(log.contains("etcdctl member replace m2 m2"), "{log}");
 }
+
+#[test]
+fn a_member_can_join_a_cluster_that_was_restored_from_a_newer_etcd() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let mut original = Member::start(&[]);
+    original.ctl_ok(&["put", "a", "b"]);
+    original.ctl_ok(&["snapshot", "save", &path("snapshot")]);
+    original.kill();
+    let mut content = fs::read(path("snapshot")).unwrap();
+    for field in [&b"clusterVersion3."[..], b"storageVersion3."] {
+        let at = content.windows(field.len()).position(|it| it == field);
+        content[at.unwrap() + field.len()] = b'8';
+    }
+    fs::write(path("snapshot"), content).unwrap();
+    let peer_url = format!("http://{}", original.peer_endpoint);
+    fs::remove_dir_all(original.data_dir()).unwrap();
+    let arguments = [
+        "snapshot",
+        "restore",
+        &path("snapshot"),
+        "--skip-hash-check",
+        &format!("--data-dir={}", original.data_dir().display()),
+        &format!("--initial-cluster=default={peer_url}"),
+        &format!("--initial-advertise-peer-urls={peer_url}"),
+    ];
+    run(env!("CARGO_BIN_EXE_etcdutl"), &arguments);
+    original.restart();
+    original.wait_for_line("cluster version is updated");
+    assert!(!original.log().contains("--cluster-version-max"));
+
+    let port = etcd_harness::free_port();
+    let new_url = format!("http://127.0.0.1:{port}");
+    original.ctl_ok(&["member", "add", "joined", "--peer-urls", &new_url]);
+    let mut joined = Member::join(port, &format!("default={peer_url},joined={new_url}"));
+    joined.wait_for_line("serving client traffic");
+    assert_eq!(joined.ctl_ok(&["get", "a"]), "a\nb\n");
+    assert!(joined.terminate().success());
+}

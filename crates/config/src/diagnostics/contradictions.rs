@@ -320,12 +320,12 @@ impl Expected {
         ))
     }
 
-    /// The cluster's version never falls by itself.
+    /// The cluster's version falls by itself only to that of this server.
     fn cluster_version(&self, members: &Membership) -> Option<Diagnostic> {
         let minor = |text: &str| text.split('.').nth(1)?.parse::<u64>().ok();
         let now = members.version()?;
         let (now_minor, limit) = (minor(now)?, minor(self.reported_version)?);
-        if now_minor <= limit {
+        if now_minor.min(minor(crate::COMPATIBLE_VERSION)?) <= limit {
             return None;
         }
         Some(self.contradiction(

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::create::check_sha256;
+use super::version::check_version;
 use crate::{bootstrap, diagnosis};
 use etcd_admin::progress::Shown;
 use etcd_archive::last_revision;
@@ -14,6 +15,7 @@ use etcd_storage::bbolt::File;
 pub fn snapshot_revision(path: &Path) -> Result<i64, BoxError> {
     diagnosis::check(path, true)?;
     check_sha256(path, false, &Shown::nothing())?;
+    check_version(path)?;
     Ok(last_revision(&File::open(&RealDisk, path)?)?.unwrap_or(0))
 }
 

@@ -33,6 +33,7 @@ use etcd_storage::store::{
 
 use super::options::{DataFormat, RestoreOptions, RestorePoint, RestoreResult};
 use super::source::RestoreSource;
+use super::version::check_version;
 use crate::bootstrap::{self, NewCluster, TERM};
 use crate::bump::{Bump, BumpedRevision};
 use crate::member::compacted_until;
@@ -96,6 +97,9 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
             );
         } else {
             diagnosis::check(&path, !options.skip_hash_check).map_err(Failure::error)?;
+            if !is_upstream {
+                check_version(&path).map_err(Failure::error)?;
+            }
         }
     }
     if options.omit_damaged && copy.is_none() {

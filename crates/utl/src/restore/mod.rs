@@ -14,6 +14,7 @@ mod create;
 mod options;
 mod other_members;
 mod source;
+mod version;
 
 pub(crate) use command::{COMMAND, FROM};
 pub use options::{DataFormat, RestoreOptions, RestorePoint, RestoreResult};

@@ -5,6 +5,7 @@ use std::fs;
 use super::{SNAPSHOT, call, directory_with, error, open, unpack};
 use crate::edited::{Edited, write_file};
 use etcd_base::types::Revision;
+use etcd_storage::store::{Bucket, BucketWrite};
 
 #[test]
 fn a_restore_does_not_take_an_empty_database_for_its_mark() {
@@ -45,4 +46,31 @@ fn a_snapshot_that_is_cut_in_its_checksum_fails_verification() {
     let directory = directory_with("cut.db", &whole[..whole.len() - 3]);
     let (_, message) = error(&directory, "backup verify --from $/cut.db");
     assert!(message.contains("has no trailing checksum"), "{message}");
+}
+
+#[test]
+fn a_snapshot_of_a_newer_etcd_is_restored_only_if_all_of_it_is_known() {
+    for (version, field, reason) in [
+        ("3.7.0", Some("novel"), None),
+        ("3.8.0", None, None),
+        ("3.8.0", Some("novel"), Some("the field \"novel\"")),
+        ("3.9.0", None, Some("its format")),
+    ] {
+        let directory = directory_with("snap.db", &unpack(SNAPSHOT));
+        let file = open(&directory.path().join("snap.db"));
+        let mut edited = Edited::new(&file).unwrap();
+        edited.write(BucketWrite::put(Bucket::Cluster, "clusterVersion", version));
+        if let Some(field) = field {
+            edited.write(BucketWrite::put(Bucket::Meta, field, "1"));
+        }
+        write_file(&edited, &directory.path().join("db")).unwrap();
+        let line = "snapshot restore $/db --skip-hash-check --data-dir $/d";
+        let Some(reason) = reason else {
+            call(&directory, line).unwrap();
+            continue;
+        };
+        let (_, message) = error(&directory, line);
+        assert!(message.contains(reason), "{message}");
+        assert!(!directory.path().join("d").exists());
+    }
 }

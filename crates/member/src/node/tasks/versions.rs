@@ -5,6 +5,9 @@
 //! bound to its term. Without a response from every member, it changes nothing but a missing
 //! version.
 //!
+//! A version above this server's own comes from a snapshot of a newer etcd. The leader lowers it,
+//! because no member could join otherwise.
+//!
 //! A member can be told to report an older version than its own, to allow a rollback to that
 //! version of upstream etcd. Only then can this server lead at the end of a downgrade.
 
@@ -34,6 +37,8 @@ const RETRY: Duration = Duration::from_millis(500);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 /// The version of a new cluster while some members are unreachable.
 const FIRST: Version = Version::new(3, 0, 0);
+/// The newest version that this server implements, whichever it reports.
+const NEWEST: Version = Version::new(3, 7, 0);
 
 /// Never ends.
 pub(crate) async fn run(proposals: Proposals) {
@@ -80,6 +85,9 @@ fn decide(membership: &Membership, lowest: Option<&Version>) -> Option<Version> 
     };
     let lowest = minor(lowest?);
     let downgrade = membership.downgrade();
+    if !downgrade.enabled && minor(&now) > NEWEST && lowest <= NEWEST {
+        return Some(NEWEST);
+    }
     if !downgrade.enabled {
         return (now < lowest).then_some(lowest);
     }
@@ -256,6 +264,10 @@ mod tests {
             (Some("3.7.0"), Some("3.7.1"), None),
             // Only a downgrade lowers it.
             (Some("3.7.0"), Some("3.6.14"), None),
+            // Unless it is that of a newer etcd's snapshot.
+            (Some("3.8.0"), Some("3.7.5"), Some("3.7.0")),
+            (Some("3.8.0"), Some("3.6.0"), Some("3.7.0")),
+            (Some("3.8.0"), None, None),
         ] {
             assert_eq!(
                 decided(now, None, lowest).as_deref(),
