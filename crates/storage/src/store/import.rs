@@ -20,9 +20,9 @@ use crate::bbolt;
 use etcd_base::disk::Disk;
 use etcd_base::types::RestoreId;
 
-/// Minimum page cache during an import. redb keeps dirty pages in half of it, and pages may be half
+/// The page cache during an import. redb keeps dirty pages in half of it, and pages may be half
 /// empty. A page that is evicted before the commit of its batch is read back and written twice.
-const CACHE_BATCHES_MIN: usize = 8;
+const CACHE_BATCHES: usize = 8;
 
 /// Modifications during the import.
 #[derive(Clone, Debug, Default)]
@@ -114,7 +114,7 @@ impl Importer {
     ) -> Result<Imported, StoreError> {
         let mut finished = self.fill(source.into(), edit)?;
         let disk_use = finished.database().disk_use();
-        // Reopened, so that it does not keep the larger page cache of the import.
+        // Reopened, so that it has the page cache of a running member.
         finished.database().close()?;
         finished.keep()?;
         drop(finished);
@@ -149,8 +149,7 @@ impl Importer {
     /// Fills a database from `source`.
     fn fill(&self, source: ImportSource<'_>, edit: &Edit) -> Result<Finished, StoreError> {
         let batch_bytes = self.paths.steps.batch_bytes;
-        let cache_bytes = self.cache_bytes.max(CACHE_BATCHES_MIN * batch_bytes);
-        let mut successor = Successor::begin(&self.paths, cache_bytes)?;
+        let mut successor = Successor::begin(&self.paths, CACHE_BATCHES * batch_bytes)?;
         let mut writes = match source {
             ImportSource::File(file) => {
                 if let Some(bucket) = file.find_bucket(KEY_BUCKET)? {

@@ -27,6 +27,7 @@ const PAGE_BLOCKS_MAX: u64 = 32;
 pub(super) struct Readahead {
     /// Lookups that must still succeed without a miss until the database is warm.
     lookups_left: AtomicUsize,
+    misses: AtomicUsize,
     branches: Mutex<VecDeque<Branch>>,
 }
 
@@ -40,6 +41,11 @@ impl Readahead {
     /// Whether a read has recently had to wait for the disk.
     pub(super) fn is_cold(&self) -> bool {
         self.lookups_left.load(Ordering::Relaxed) > 0
+    }
+
+    /// Changes whenever a read has to wait for the disk.
+    pub(super) fn misses(&self) -> usize {
+        self.misses.load(Ordering::Relaxed)
     }
 
     /// Counts lookups of records, before they are made.
@@ -66,6 +72,7 @@ impl Readahead {
     /// ahead.
     pub(super) fn missed(&self, block: u64) -> Vec<Range<u64>> {
         self.lookups_left.store(WARMING_LOOKUPS, Ordering::Relaxed);
+        self.misses.fetch_add(1, Ordering::Relaxed);
         let mut branches = self.branches.lock();
         let found = branches.iter().enumerate().find_map(|(parent, branch)| {
             let child = branch.children.iter().position(|it| it.start == block)?;

@@ -107,11 +107,18 @@ impl RecordTree {
         };
         // In any other order, leaves come up repeatedly, and should be found in the cache.
         let is_scan = revisions.is_sorted();
-        if leaves.len() > 1 && file.readahead.is_cold() {
-            runs(&leaves, is_scan).for_each(|(blocks, _)| file.prefetch(&blocks));
-        }
         let (mut revisions, mut buffer) = (revisions.iter(), Vec::new());
+        let mut misses = Some(file.readahead.misses());
+        let mut unread = &leaves[..];
         for (blocks, leaves) in runs(&leaves, is_scan) {
+            // A prefetch costs a system call for each run, so it waits for the first miss.
+            if misses
+                .take_if(|it| *it != file.readahead.misses())
+                .is_some()
+            {
+                runs(unread, is_scan).for_each(|(blocks, _)| file.prefetch(&blocks));
+            }
+            unread = &unread[leaves.len()..];
             let single = (bytes_of(&blocks) == BLOCK_BYTES).then_some(leaves[0]);
             let cached = single.and_then(|leaf| self.leaves.get(leaf));
             let content = cached.as_deref().or_else(|| {

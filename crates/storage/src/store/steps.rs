@@ -18,7 +18,7 @@ pub(super) struct StepSizes {
 
 impl StepSizes {
     pub(super) const PRODUCTION: Self = Self {
-        batch_bytes: 4 << 20,
+        batch_bytes: 512 << 10,
         read_bytes: 512 << 10,
         plan_rows: 20_000,
         defragment_bytes: DEFRAGMENT_STEP_BYTES,
