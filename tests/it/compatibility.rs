@@ -137,10 +137,10 @@ fn any_authority_is_served_and_what_a_library_rejects_is_logged_once() {
 fn every_program_names_its_release_and_keeps_the_lines_that_scripts_parse() {
     let (release, _) = env!("CARGO_PKG_VERSION").split_once('+').unwrap();
     let (_, server) = run(env!("CARGO_BIN_EXE_etcd"), &["--version"]);
-    let identity = server.strip_prefix("etcd Version: 3.7.1\n").unwrap();
+    let identity = server.strip_prefix("etcd Version: 3.7.5\n").unwrap();
     assert!(identity.contains(&format!("\nRelease: {release} (Rust)\n")));
     for (name, program) in [("etcdctl", ETCDCTL), ("etcdutl", ETCDUTL)] {
-        let parsed = format!("{name} version: 3.7.1\nAPI version: 3.7\n");
+        let parsed = format!("{name} version: 3.7.5\nAPI version: 3.7\n");
         assert_eq!(run(program, &["version"]), (true, parsed.clone()));
         let extended = run(program, &["version", "--release"]);
         assert_eq!(extended, (true, parsed + identity));

@@ -288,7 +288,7 @@ fn settings_that_do_not_do_what_they_say_cause_a_warning() {
 #[test]
 fn version_has_four_lines() {
     let text = version_text();
-    assert_eq!(text.lines().next(), Some("etcd Version: 3.7.1"));
+    assert_eq!(text.lines().next(), Some("etcd Version: 3.7.5"));
     assert_eq!(text.lines().count(), 4);
     assert!(text.lines().nth(1).unwrap().starts_with("Git SHA: "));
 }
