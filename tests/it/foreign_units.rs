@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -121,6 +121,25 @@ fn the_programs_work_under_the_strictest_filter_that_systemd_suggests() {
         member.signal(Signal::SIGHUP);
         assert!(member.terminate().success(), "{}", member.log());
     }
+}
+
+#[test]
+fn root_gives_its_files_away_under_a_filter_that_allows_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let (Some(allowed), Ok(())) = (
+        system_calls("@system-service"),
+        chown(directory.path(), Some(4711), None),
+    ) else {
+        return skip(
+            "owners of files under a filter",
+            "install systemd, and run as root",
+        );
+    };
+    write_filtered_programs(directory.path(), &allowed);
+    let data = directory.path().join("data");
+    let mut member = Member::on_data(&directory.path().join("etcd"), "default", &data, &[]);
+    member.wait_ready();
+    assert_eq!(data.join("member/snap/db").metadata().unwrap().uid(), 4711);
 }
 
 #[test]

@@ -32,25 +32,42 @@ pub fn ignore_stray_signals() {
     }
 }
 
-/// Whether system calls are filtered. A filter cannot be read, and may kill the process for a call
-/// that it forbids.
-pub fn has_system_call_filter() -> bool {
-    filter_count("self") != Some(0)
+/// Whether the process would survive a system call. A seccomp filter cannot be read, and systemd's
+/// kills the caller by default, so under a filter a child process tries the call.
+///
+/// # Safety
+///
+/// `call` must only make system calls, because it may run after a fork of a process with threads.
+pub unsafe fn survives(call: impl FnOnce()) -> bool {
+    // SAFETY: none of these calls takes a pointer, except that to `status`. The child runs nothing
+    // but system calls.
+    unsafe {
+        if libc::prctl(libc::PR_GET_SECCOMP) <= 0 {
+            return true;
+        }
+        let child = libc::fork();
+        if child == 0 {
+            // The child has all secrets, and must not leave a core dump.
+            libc::prctl(libc::PR_SET_DUMPABLE, 0);
+            call();
+            libc::_exit(0);
+        }
+        let mut status = 0;
+        child > 0 && libc::waitpid(child, &mut status, 0) == child && libc::WIFEXITED(status)
+    }
 }
 
-/// Whether there is a filter besides that of the container, as with a unit's `SystemCallFilter=`.
-/// Container runtimes let a forbidden call fail, but systemd kills the caller by default.
-pub(crate) fn has_own_system_call_filter() -> bool {
-    static HAS_OWN: LazyLock<bool> =
-        LazyLock::new(|| filter_count("self").unwrap_or(0) > filter_count("1").unwrap_or(0));
-    *HAS_OWN
-}
-
-fn filter_count(process: &str) -> Option<u32> {
-    let status = std::fs::read(format!("/proc/{process}/status")).ok()?;
-    let status = String::from_utf8_lossy(&status);
-    let field = |name| status.lines().find_map(|line| line.strip_prefix(name));
-    // Before Linux 5.9, there is only the mode, which is 0 without a filter.
-    let count = field("Seccomp_filters:").or_else(|| field("Seccomp:"));
-    count.map_or(Some(0), |count| count.trim().parse().ok())
+/// Whether root may try to change the owner of a file, or to access files as another user.
+/// `SystemCallFilter=~@privileged` forbids both.
+pub fn may_act_for_other_users() -> bool {
+    static MAY: LazyLock<bool> = LazyLock::new(|| {
+        // SAFETY: system calls with invalid arguments, which change nothing.
+        unsafe {
+            survives(|| {
+                libc::fchown(-1, !0, !0);
+                libc::setfsuid(!0);
+            })
+        }
+    });
+    nix::unistd::geteuid().is_root() && *MAY
 }

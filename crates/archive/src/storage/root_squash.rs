@@ -8,6 +8,7 @@ use std::path::Path;
 use nix::unistd::{Gid, Uid, User, geteuid, setfsgid, setfsuid};
 
 use crate::name::is_timeline;
+use etcd_base::process::may_act_for_other_users;
 
 /// While it exists, this thread accesses files as another user.
 pub(super) struct AsOwner(Uid, Gid, PhantomData<*const ()>);
@@ -30,6 +31,9 @@ impl AsOwner {
                     .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
             })?;
         let owner = denied.ancestors().find_map(|it| it.metadata().ok())?;
+        if !may_act_for_other_users() {
+            return None;
+        }
         let as_user = |uid, gid| Self(setfsuid(uid), setfsgid(gid), PhantomData);
         // The archiver may have its access through the directory's group.
         let archiver = User::from_name("etcd-backup")

@@ -7,8 +7,7 @@
 //! - a file that replaces another one gets the owner, group and mode of that one.
 //!
 //! Only root can change a file's owner. Where even root cannot, as in some containers, files are
-//! left as they are. The same goes for a unit that filters system calls, because `~@privileged`
-//! makes the attempt fatal.
+//! left as they are. The same goes where a filter of system calls makes the attempt fatal.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io;
@@ -16,9 +15,9 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
 use nix::fcntl::AtFlags;
-use nix::unistd::{fchownat, geteuid};
+use nix::unistd::fchownat;
 
-use crate::process::has_own_system_call_filter;
+use crate::process::may_act_for_other_users;
 
 /// Opens a file, or creates it for the owner of its directory.
 pub fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<File> {
@@ -45,9 +44,10 @@ pub fn inherit_directory_owner(path: &Path) {
 /// Sets the owner of a new symbolic link to that of its directory.
 pub(super) fn inherit_link_owner(path: &Path) {
     let link = open_itself(path, libc::O_PATH);
-    if let (true, Ok(link), Ok(like)) = (may_change_owners(), link, parent_of(path).metadata())
+    if let (Ok(link), Ok(like)) = (link, parent_of(path).metadata())
         // Another user may have put a hard link to a different file there.
         && link.metadata().is_ok_and(|found| found.is_symlink())
+        && should_give(&link, &like)
     {
         let (user, group) = (Some(like.uid().into()), Some(like.gid().into()));
         let _ = fchownat(&link, "", user, group, AtFlags::AT_EMPTY_PATH);
@@ -74,12 +74,13 @@ fn give_to_owner_of(directory: &Path, file: &File) {
     }
 }
 
-fn may_change_owners() -> bool {
-    geteuid().is_root() && !has_own_system_call_filter()
+fn should_give(file: &File, like: &Metadata) -> bool {
+    let differs = |own: Metadata| (own.uid(), own.gid()) != (like.uid(), like.gid());
+    file.metadata().is_ok_and(differs) && may_act_for_other_users()
 }
 
 fn give(file: &File, like: &Metadata) {
-    if may_change_owners() {
+    if should_give(file, like) {
         let _ = fchown(file, Some(like.uid()), Some(like.gid()));
     }
 }
@@ -100,6 +101,7 @@ fn parent_of(path: &Path) -> &Path {
 mod tests {
     use super::super::{Access, Disk, RealDisk, create_dir_all};
     use super::*;
+    use nix::unistd::geteuid;
     use std::fs::Permissions;
     use std::os::unix::fs::{PermissionsExt, chown};
 

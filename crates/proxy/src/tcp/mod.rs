@@ -47,14 +47,17 @@ const SOCKETS_PER_CLIENT: usize = 2;
 ///
 /// Applies to this thread and to those that it starts.
 pub(super) fn use_batch_scheduling() {
-    // `~@resources` would make the call fatal. The packaged unit has the same setting.
-    if etcd_base::process::has_system_call_filter() {
-        return;
+    let set = || {
+        // SAFETY: all fields are numbers, and zero is the only priority there is for this policy.
+        let priority: libc::sched_param = unsafe { std::mem::zeroed() };
+        // SAFETY: the call only reads the priority. A sandbox may refuse it; the unit has the same
+        // setting.
+        unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const priority) };
+    };
+    // SAFETY: `set` is one system call.
+    if unsafe { etcd_base::process::survives(set) } {
+        set();
     }
-    // SAFETY: all fields are numbers, and zero is the only priority there is for this policy.
-    let priority: libc::sched_param = unsafe { std::mem::zeroed() };
-    // SAFETY: the call only reads the priority.
-    unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const priority) };
 }
 
 /// Runs the gateway. Returns why it cannot.
