@@ -69,6 +69,19 @@ fn members_and_clients_accept_ml_dsa() {
                 "{authority} {own}: {output}"
             );
         }
+        if own.starts_with("ML-DSA") {
+            let mut old = Command::new(env!("CARGO_BIN_EXE_etcd"));
+            old.current_dir(directory.path()).args([
+                "--tls-max-version=TLS1.2",
+                "--listen-client-urls=https://127.0.0.1:0",
+                "--advertise-client-urls=https://127.0.0.1:0",
+                "--listen-peer-urls=http://127.0.0.1:0",
+                "--cert-file=own.crt",
+                "--key-file=own.key",
+            ]);
+            let error = old.capture().into_result().unwrap_err();
+            assert!(error.contains("needs TLS 1.3"), "{error}");
+        }
         let mut put = etcdctl_at(&format!("https://{address}"));
         put.args([
             file("cacert", "ca.crt"),

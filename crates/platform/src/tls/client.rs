@@ -203,6 +203,7 @@ impl Loaded {
             revocations: None,
             purpose: Purpose::Server,
             provider: &provider,
+            version_max: options.protocol.version_max,
             environment,
         });
         // The error of the CA file takes precedence.

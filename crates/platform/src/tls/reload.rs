@@ -11,7 +11,8 @@ use rustls::sign::CertifiedKey;
 use super::certificate::Purpose;
 use super::chain::Trust;
 use super::defect::FileError;
-use super::{TlsError, files};
+use super::signature::ML_DSA_SCHEMES;
+use super::{TlsError, Version, files};
 use crate::environment::Environment;
 
 /// The content of a file, and the certificates in it that cannot be read.
@@ -37,6 +38,7 @@ pub(super) struct TlsSources<'a> {
     pub(super) revocations: Option<&'a Path>,
     pub(super) purpose: Purpose,
     pub(super) provider: &'a CryptoProvider,
+    pub(super) version_max: Option<Version>,
     pub(super) environment: &'a Environment,
 }
 
@@ -49,7 +51,16 @@ impl TlsParts {
         } = *from;
         let key = from.pair.map(|(cert, key)| {
             update(&mut self.key, |broken| {
-                files::certified_key(cert, key, provider, broken).map(Arc::new)
+                let pair = files::certified_key(cert, key, provider, broken)?;
+                let needs_tls13 = pair.key.choose_scheme(&ML_DSA_SCHEMES).is_some();
+                if needs_tls13 && from.version_max == Some(Version::Tls12) {
+                    let reason = format!(
+                        "{} is an ML-DSA key, which needs TLS 1.3: remove --tls-max-version",
+                        key.display()
+                    );
+                    return Err(TlsError::Protocol(rustls::Error::General(reason)));
+                }
+                Ok(Arc::new(pair))
             })
         });
         let trust = from.authorities.map(|file| {

@@ -358,6 +358,7 @@ impl Loaded {
             revocations: options.crl_file.as_deref().filter(|_| verifies),
             purpose: Purpose::Client,
             provider: &provider,
+            version_max: options.protocol.version_max,
             environment,
         });
         if is_first && !errors.is_empty() {

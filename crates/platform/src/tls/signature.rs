@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use rustls::SignatureScheme;
 use rustls::pki_types::{AlgorithmIdentifier, SignatureVerificationAlgorithm, alg_id};
 use x509_parser::asn1_rs::Oid;
 use x509_parser::objects::{oid_registry, oid2sn};
@@ -27,6 +28,13 @@ const ML_DSA: [(AlgorithmIdentifier, usize); 3] = [
     (alg_id::ML_DSA_44, 1312),
     (alg_id::ML_DSA_65, 1952),
     (alg_id::ML_DSA_87, 2592),
+];
+
+/// TLS 1.2 does not have them.
+pub(super) const ML_DSA_SCHEMES: [SignatureScheme; 3] = [
+    SignatureScheme::ML_DSA_44,
+    SignatureScheme::ML_DSA_65,
+    SignatureScheme::ML_DSA_87,
 ];
 
 fn ml_dsa(oid: &[u8]) -> Option<(AlgorithmIdentifier, usize)> {

@@ -16,6 +16,7 @@ use rustls::{
 
 use super::certificate::{Certificate, Purpose};
 use super::chain::Trust;
+use super::signature::ML_DSA_SCHEMES;
 use super::{TlsError, VerificationError};
 
 /// Which peers are accepted, beyond having a certificate from the CA.
@@ -344,12 +345,8 @@ fn verify_tls12_signature(
 ) -> Result<HandshakeSignatureValid, Error> {
     let certificate = Certificate::parse(certificate)?;
     let mut schemes = algorithms.mapping.iter();
-    let is_for_tls13 = matches!(
-        signed.scheme,
-        SignatureScheme::ML_DSA_44 | SignatureScheme::ML_DSA_65 | SignatureScheme::ML_DSA_87
-    );
     let (_, fitting) = schemes
-        .find(|(scheme, _)| *scheme == signed.scheme && !is_for_tls13)
+        .find(|(scheme, _)| *scheme == signed.scheme && !ML_DSA_SCHEMES.contains(scheme))
         .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
     let mut fitting = fitting.iter();
     let is_signed = fitting.any(|one| {
