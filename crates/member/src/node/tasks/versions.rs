@@ -3,7 +3,7 @@
 //!
 //! A leader decides only once it has applied the entries of earlier leaders, and its proposals are
 //! bound to its term. Without a response from every member, it changes nothing but a missing
-//! version.
+//! version, or one that is too new.
 //!
 //! A version above this server's own comes from a snapshot of a newer etcd. The leader lowers it,
 //! because no member could join otherwise.
@@ -83,11 +83,11 @@ fn decide(membership: &Membership, lowest: Option<&Version>) -> Option<Version> 
     let Some(now) = membership.version().and_then(parse) else {
         return Some(lowest.map_or(FIRST, minor));
     };
-    let lowest = minor(lowest?);
     let downgrade = membership.downgrade();
-    if !downgrade.enabled && minor(&now) > NEWEST && lowest <= NEWEST {
+    if !downgrade.enabled && minor(&now) > NEWEST {
         return Some(NEWEST);
     }
+    let lowest = minor(lowest?);
     if !downgrade.enabled {
         return (now < lowest).then_some(lowest);
     }
@@ -267,7 +267,7 @@ mod tests {
             // Unless it is that of a newer etcd's snapshot.
             (Some("3.8.0"), Some("3.7.5"), Some("3.7.0")),
             (Some("3.8.0"), Some("3.6.0"), Some("3.7.0")),
-            (Some("3.8.0"), None, None),
+            (Some("3.8.0"), None, Some("3.7.0")),
         ] {
             assert_eq!(
                 decided(now, None, lowest).as_deref(),
