@@ -4,6 +4,7 @@
 use prost::Message;
 
 use super::schema::{RevisionKey, encode_record, encode_row, revision_key};
+use super::steps::StepSizes;
 use super::{RevisionRow, StoreError};
 use crate::bbolt;
 use etcd_base::pb::KeyValueFields;
@@ -17,15 +18,17 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Reads the next batch, of about `bytes`; `None` at the end.
+    /// Reads the next batch; `None` at the end.
     pub(super) fn read(
         rows: &mut bbolt::Rows<'_>,
-        bytes: usize,
+        steps: &StepSizes,
     ) -> Result<Option<Self>, StoreError> {
         let mut batch = Self::default();
         // With room for the last record, unless it is a large one.
-        batch.encoded.reserve(bytes + (bytes >> 4));
-        while batch.encoded.len() < bytes {
+        batch
+            .encoded
+            .reserve(steps.batch_bytes + (steps.batch_bytes >> 4));
+        while !steps.is_batch_full(batch.encoded.len(), batch.ends.len()) {
             let Some((key, record)) = rows.next()? else {
                 break;
             };

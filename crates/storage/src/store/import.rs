@@ -154,7 +154,7 @@ impl Importer {
             ImportSource::File(file) => {
                 if let Some(bucket) = file.find_bucket(KEY_BUCKET)? {
                     let mut rows = file.rows(&bucket);
-                    while let Some(batch) = Batch::read(&mut rows, batch_bytes)? {
+                    while let Some(batch) = Batch::read(&mut rows, &self.paths.steps)? {
                         successor.step(|transaction| transaction.append_batch(&batch))?;
                     }
                 }

@@ -87,8 +87,10 @@ impl StreamWriter {
                 let batch_bytes = database.steps.batch_bytes;
                 let mut frame = Frame::new(REVISIONS, batch_bytes + batch_bytes / 4);
                 let mut next = Self::Buckets;
+                let mut records = 0;
                 frozen.tables().scan(database, from, &mut |stored| {
-                    if frame.data_bytes() + frame.index.len() >= batch_bytes {
+                    let bytes = frame.data_bytes() + frame.index.len();
+                    if database.steps.is_batch_full(bytes, records) {
                         next = Self::Revisions(stored.key);
                         return Ok(false);
                     }
@@ -99,6 +101,7 @@ impl StreamWriter {
                     frame.index.extend(stored.key);
                     frame.push(stored.row);
                     frame.push(record);
+                    records += 1;
                     Ok(true)
                 })?;
                 *self = next;
