@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use pb::kv_client::KvClient;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tonic::transport::{Channel, Endpoint};
@@ -136,6 +137,57 @@ fn a_stalled_response_is_cancelled_for_a_client_that_reads() {
         assert!(!reclaimed(member, "disconnect"));
         let error = stalled.remove(0).filter_map(Result::err).next().await;
         assert_eq!(error.map(|status| status.code()), Some(Code::Cancelled));
+    });
+}
+
+/// The transport holds responses whose calls have ended, so there is nothing to cancel.
+#[test]
+fn a_frozen_client_loses_its_connection_for_a_client_that_reads() {
+    run(async |member| {
+        let reader = connect(member).await;
+        put(&reader, 0, 60_000).await;
+        let get = || pb::RangeRequest {
+            key: Bytes::from("k0"),
+            ..pb::RangeRequest::default()
+        };
+        let socket = TcpStream::connect(&member.endpoint).await.expect("connect");
+        // Nothing reads from the socket until the end.
+        let (mut unread, mut to_member) = socket.into_split();
+        let (near, mut far) = tokio::io::duplex(1 << 20);
+        tokio::spawn(async move { tokio::io::copy(&mut far, &mut to_member).await });
+        let mut builder = h2::client::Builder::new();
+        builder.initial_window_size(1 << 20);
+        builder.initial_connection_window_size(1 << 30);
+        let handshake = builder.handshake::<_, Bytes>(near);
+        let (mut frozen, connection) = handshake.await.expect("handshake");
+        tokio::spawn(connection);
+        let mut responses = Vec::new();
+        for _ in 0..1000 {
+            let request = ::http::Request::post("http://h/etcdserverpb.KV/Range");
+            let request = request.header("content-type", "application/grpc").body(());
+            frozen = frozen.ready().await.expect("ready");
+            let (response, mut body) = frozen.send_request(request.unwrap(), false).unwrap();
+            let message = Bytes::from_static(b"\0\0\0\0\x04\x0a\x02k0");
+            body.send_data(message, true).expect("send");
+            responses.push(response);
+        }
+        while !reclaimed(member, "disconnect") {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            let burst = (0..300).map(|_| async {
+                KvClient::new(reader.clone())
+                    .range(get())
+                    .await
+                    .expect("a value")
+            });
+            join_all(burst).await;
+        }
+        let mut sink = tokio::io::sink();
+        let closed = timeout(
+            Duration::from_secs(30),
+            tokio::io::copy(&mut unread, &mut sink),
+        )
+        .await;
+        assert!(closed.is_ok(), "the connection is still open");
     });
 }
 

@@ -8,7 +8,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -50,9 +50,14 @@ pub(crate) struct ConnectionBuffers {
     watch_bytes: AtomicUsize,
     /// Each large response holds a reference until it is sent.
     large_responses: Arc<()>,
+    has_sent_large_response: AtomicBool,
 }
 
 impl ConnectionBuffers {
+    pub(crate) fn has_sent_large_response(&self) -> bool {
+        self.has_sent_large_response.load(Ordering::Relaxed)
+    }
+
     /// Whether the transport holds events or a large response, whose call may have ended.
     pub(crate) fn has_unsent_data(&self) -> bool {
         Arc::strong_count(&self.large_responses) > 1 || self.watch_bytes.load(Ordering::Relaxed) > 0
@@ -171,9 +176,10 @@ impl<B: Body<Data = Bytes>> Body for LimitedBody<B> {
                 if data.len() <= SMALL_BUFFER_BYTES || this.keep_alive.is_some() {
                     return data;
                 }
-                let guard = this
-                    .large_response
-                    .get_or_insert_with(|| this.connection.large_responses.clone());
+                let guard = this.large_response.get_or_insert_with(|| {
+                    (this.connection.has_sent_large_response).store(true, Ordering::Relaxed);
+                    this.connection.large_responses.clone()
+                });
                 Bytes::from_owner(Piece(data, guard.clone()))
             };
             let length = |frame: &Option<Result<Frame<Bytes>, _>>| match frame {

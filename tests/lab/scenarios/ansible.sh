@@ -236,7 +236,8 @@ scenario_ansible_creates() {
 
 # fake_packages RELEASE: prints the argument that selects a server of that release.
 fake_packages() {
-    printf '%s\n' 'Package: etcd-server' "Version: 3.7.1+rs$1" 'Architecture: all' 'Maintainer: none' 'Description: none' |
+    printf '%s\n' 'Package: etcd-server' "Version: $("$repo/packaging/identity" compatible)+rs$1" 'Architecture: all' \
+        'Maintainer: none' 'Description: none' |
         install -D -m 0644 /dev/stdin "$work/ansible/fake/DEBIAN/control"
     dpkg-deb --build "$work/ansible/fake" >/dev/null
     echo "{etcd_packages: [$work/ansible/fake.deb]}"

@@ -15,6 +15,7 @@
 //! Deliberately absent: descriptions of the API (Swagger), compressed responses, and headers that
 //! replace the method.
 
+mod body;
 mod call_limits;
 mod calls;
 mod decode;
@@ -30,17 +31,11 @@ mod routes;
 mod websocket;
 
 use std::borrow::Cow;
-use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Poll, ready};
 
-use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use http::header::CONTENT_TYPE;
 use http::{HeaderName, Method, Request, StatusCode, Uri};
-use http_body::Frame;
-use http_body_util::{BodyExt, Either, Full, StreamBody};
+use http_body_util::{Either, Full};
 use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
 use tonic::Status;
@@ -49,12 +44,11 @@ use crate::listener::IncomingBody;
 use crate::listener::RemoteEnd;
 use call_limits::CallLimits;
 pub use calls::GrpcCall;
-use calls::{Call, Calls, GRPC};
-use errors::{error_line, not_found, reject, reject_with};
-use etcd_platform::net::response::{Body, HttpResponse, JSON, chunked, error, ok};
+use calls::{Call, Calls};
+use errors::{not_found, reject};
+use etcd_platform::net::response::{HttpResponse, error};
 #[cfg(any(test, feature = "fuzz"))]
 pub use fuzz::{read_json, read_websocket};
-use responses::Responses;
 pub use routes::paths;
 use routes::{Routes, routes};
 
@@ -62,8 +56,6 @@ use routes::{Routes, routes};
 /// once.
 pub type CallBody = Either<IncomingBody, requests::RequestBody>;
 
-/// The type of the response that was translated; etcd's gateway reports it.
-const METADATA_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 /// The header that names the origin of a request's page. Scripts cannot set it, but other clients
 /// can.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -181,7 +173,7 @@ impl Gateway {
             reads_all: true,
         };
         match self.calls.begin(call, body).await {
-            Ok(responses) => respond(responses).await,
+            Ok(responses) => body::respond(responses).await,
             Err(status) => reject(&status),
         }
     }
@@ -192,36 +184,4 @@ fn route(uri: &Uri) -> Cow<'_, str> {
     let path = uri.path();
     let path = path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/"));
     percent_decode_str(path.unwrap_or_default()).decode_utf8_lossy()
-}
-
-async fn respond(mut responses: Responses) -> HttpResponse {
-    let mut response = match responses.first().await {
-        None => return HttpResponse::new(chunked(Bytes::new())),
-        Some(Err(status)) if responses.has_lines() => {
-            return reject_with(&status, error_line(&status));
-        }
-        Some(Err(status)) => return reject(&status),
-        Some(Ok(text)) if responses.is_complete() => ok(JSON, text),
-        Some(Ok(text)) => {
-            let mut response = HttpResponse::new(rest(text, responses));
-            response.headers_mut().insert(CONTENT_TYPE, JSON);
-            response
-        }
-    };
-    response.headers_mut().insert(METADATA_CONTENT_TYPE, GRPC);
-    response
-}
-
-/// Translates the rest of a response while it is sent.
-fn rest(first: Bytes, mut responses: Responses) -> Body {
-    let rest = stream::poll_fn(move |cx| {
-        let next = ready!(responses.poll_next(cx));
-        Poll::Ready(next.map(|next| match next {
-            Err(status) if responses.has_lines() => Ok(error_line(&status).into()),
-            // Closes the connection, because the text is incomplete.
-            next => next.map_err(io::Error::other),
-        }))
-    });
-    let texts = stream::iter([Ok(first)]).chain(rest);
-    StreamBody::new(texts.map_ok(Frame::data)).boxed_unsync()
 }

@@ -16,26 +16,11 @@ use tonic::{Code, Status};
 use super::call_limits::CallPermit;
 use super::encode::{Malformed, Object};
 use crate::grpc::{FRAME_HEAD_BYTES, GrpcBody};
-use etcd_accounting::Reservation;
+use etcd_accounting::Meter;
 use etcd_base::pb::schema::Method;
 
 /// Text of this size is returned even if the message has more.
 const PIECE_BYTES: usize = 64 << 10;
-/// Pieces are joined up to this size.
-const JOINED_BYTES_MAX: usize = 4 << 20;
-
-/// Pieces of text, with their shares of the memory budget.
-#[derive(Default)]
-struct Joined {
-    text: Vec<u8>,
-    memory: Vec<Reservation>,
-}
-
-impl AsRef<[u8]> for Joined {
-    fn as_ref(&self) -> &[u8] {
-        &self.text
-    }
-}
 
 /// The text of a response: a single message in pieces, or a stream with one piece for each message.
 /// Clients such as etcd3gw rely on the latter: they take each chunk of the HTTP body for a message,
@@ -90,36 +75,12 @@ impl Responses {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    /// Like [`Self::next`], for the start of an HTTP body. A single message comes whole if it is short
-    /// enough and the memory budget has room: etcd sends it as one chunk, and clients such as Perl's
-    /// Net::Etcd read no second one.
-    pub(super) async fn first(&mut self) -> Option<Result<Bytes, Status>> {
-        let mut next = self.next().await;
-        if self.has_lines() || self.is_complete() {
-            return next;
-        }
-        let (mut joined, meter) = (Joined::default(), self.body.meter());
-        while let Some(piece) = next {
-            let Ok(piece) = piece else {
-                return Some(piece);
-            };
-            joined.text.extend_from_slice(&piece);
-            let Some(memory) = meter.try_reserve_response(piece.len()) else {
-                break;
-            };
-            joined.memory.push(memory);
-            if joined.text.len() + self.untranslated_bytes() > JOINED_BYTES_MAX {
-                break;
-            }
-            tokio::task::yield_now().await;
-            next = self.next().await;
-        }
-        joined.text.shrink_to_fit();
-        (!joined.text.is_empty()).then(|| Ok(Bytes::from_owner(joined)))
+    pub(super) fn meter(&self) -> Meter {
+        self.body.meter()
     }
 
     /// The encoded size of the rest of the message. Its text is no shorter.
-    fn untranslated_bytes(&self) -> usize {
+    pub(super) fn untranslated_bytes(&self) -> usize {
         self.objects.iter().map(|(_, rest)| rest).sum()
     }
 
@@ -253,7 +214,6 @@ pub(super) mod tests {
     use super::*;
     use crate::grpc::Outgoing;
     use crate::json_api::call_limits::CallLimits;
-    use etcd_accounting::Meter;
     use etcd_base::pb::schema::METHODS;
     use etcd_base::pb::{KeyValueFields, etcdserverpb as pb};
 
@@ -286,15 +246,6 @@ pub(super) mod tests {
         let txn = pb::TxnResponse::decode(Bytes::from(encoded)).unwrap();
         let body = GrpcBody::unary(txn, Outgoing::new(false, counters), &Meter::default());
         (method, Response::new(body.unwrap()), text)
-    }
-
-    #[tokio::test]
-    async fn a_message_of_many_pieces_begins_whole() {
-        let (method, response, expected) = large_txn();
-        let permit = CallLimits::new(0).take(None).await;
-        let mut responses = Responses::new(method, response, permit);
-        assert!(responses.first().await.unwrap().unwrap() == expected);
-        assert!(responses.is_complete());
     }
 
     #[tokio::test]

@@ -199,12 +199,14 @@ pub fn serve<R, F>(
                 limit: serving.rejections.clone(),
             };
             let pki_agent = serving.pki_agent.clone();
-            let remote = RemoteEnd {
-                eviction: connection_limit.eviction.of_connection(matches!(audience, Audience::Clients)),
-                ..RemoteEnd::of(&stream)
-            };
+            let eviction = connection_limit.eviction.of_connection(matches!(audience, Audience::Clients));
             serving.shutdown.tasks.spawn(cancellable(async move {
                 let _place = slot;
+                // Made in this task, which the memory budget cancels to close the connection.
+                let remote = RemoteEnd {
+                    eviction,
+                    ..RemoteEnd::of(&stream)
+                };
                 let opened = tokio::select! {
                     // A client that sent its first request at once is rejected like any other.
                     biased;

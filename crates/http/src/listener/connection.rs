@@ -173,6 +173,7 @@ pub async fn run_http2<S, H, F, B>(
     let io = KeepaliveIo::new(io, settings.keepalive());
     let io = Sanitized::new(YieldingIo { io, read_bytes: 0 });
     let shutdown_ack = io.shutdown_ack.clone();
+    let reading = io.reading();
     let io = Resets::new(io, reset_logger(address));
     let io = TokioIo::new(io);
     let executor = CallExecutor::new();
@@ -191,8 +192,10 @@ pub async fn run_http2<S, H, F, B>(
             connection.as_mut().graceful_shutdown();
             // The last response may still be under way.
             executor.note_use();
+            // What has left the socket may still be in a proxy's buffers.
+            let is_receiving = || buffers.has_sent_large_response() && reading.is_recent(LINGER);
             let stop_waiting_for_ack = async {
-                while !executor.is_idle_for(GO_AWAY_IDLE_MAX) {
+                while !executor.is_idle_for(GO_AWAY_IDLE_MAX) || is_receiving() {
                     tokio::time::sleep(IDLE_POLL).await;
                 }
                 shutdown_ack.insert();
@@ -203,7 +206,8 @@ pub async fn run_http2<S, H, F, B>(
                 streams > 0
                     && executor.open_calls() <= streams
                     && !buffers.has_unsent_data()
-                    && send_queue.is_empty()
+                    && !send_queue.is_waiting()
+                    && !is_receiving()
             };
             let report_busy = async {
                 loop {
@@ -316,7 +320,7 @@ mod tests {
 
     use super::*;
     use crate::listener::frames::{
-        DATA, END_HEADERS, HEADERS, PREFACE, RST_STREAM as RESET, frame,
+        DATA, END_HEADERS, HEADERS, PREFACE, RST_STREAM as RESET, WINDOW_UPDATE, frame,
     };
     use etcd_platform::metrics;
 
@@ -559,7 +563,6 @@ mod tests {
     /// last second is [`LINGER`].
     #[tokio::test(start_paused = true)]
     async fn a_stop_waits_for_a_silent_client_only_until_its_responses_are_sent() {
-        const WINDOW_UPDATE: u8 = 8;
         const BODY: &[u8] = b"the whole response";
         for (window, seconds) in [(100, 2), (1, 6)] {
             let (mut near, far) = tokio::io::duplex(1 << 20);
@@ -588,6 +591,44 @@ mod tests {
             near.read_to_end(&mut output).await.unwrap();
             let rest = &BODY[1..];
             assert!(output.windows(rest.len()).any(|bytes| bytes == rest));
+        }
+    }
+
+    /// The response has left the server at once, as it does when a proxy buffers it.
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_with_a_keep_alive_stream_is_busy_while_its_client_downloads() {
+        const KEEP_ALIVE: &[u8] = b"\x83\x86\x04\x13/v3/lease/keepalive\x01\x01h";
+        for (increment, seconds) in [(16_000_u32, 4), (30, 0)] {
+            let (mut near, far) = tokio::io::duplex(1 << 20);
+            let shutdown = Shutdown::default();
+            let stopping = shutdown.clone();
+            tokio::spawn(async move {
+                let response = |request: Request<IncomingBody>| async move {
+                    if is_keep_alive(request.uri().path()) {
+                        std::future::pending::<()>().await;
+                    }
+                    Response::new(Full::new(Bytes::from_static(&[0; 60_000])))
+                };
+                let settings = Http2Settings::default();
+                run_http2(far, &settings, &stopping, &RemoteEnd::default(), response).await;
+            });
+            let calls = [(1, KEEP_ALIVE), (3, CALL)]
+                .map(|(stream, call)| frame(HEADERS, END_HEADERS | END_STREAM, stream, call));
+            let requests = [PREFACE, &frame(SETTINGS, 0, 0, b""), &calls.concat()].concat();
+            near.write_all(&requests).await.unwrap();
+            tokio::spawn(async move {
+                for _ in 0..7 {
+                    tokio::time::sleep(Duration::from_millis(500)).await;
+                    let update = frame(WINDOW_UPDATE, 0, 0, &increment.to_be_bytes());
+                    near.write_all(&update).await.unwrap();
+                }
+                std::future::pending::<()>().await;
+            });
+            tokio::time::sleep(Duration::from_millis(600)).await;
+            let began = Instant::now();
+            shutdown.begin();
+            shutdown.only_keep_alives_remain().await;
+            assert_eq!(began.elapsed().as_secs_f64().round() as u64, seconds);
         }
     }
 

@@ -70,7 +70,7 @@ pub(super) async fn linger(mut io: impl AsyncRead + Unpin, pause_max: Duration, 
         loop {
             match timeout(pause_max, io.read(&mut buffer)).await {
                 Ok(Ok(1..)) => {}
-                Err(_) if !queue.is_empty() => {}
+                Err(_) if queue.is_waiting() => {}
                 _ => return,
             }
         }

@@ -4,6 +4,9 @@ use std::os::fd::{AsRawFd, RawFd};
 
 use super::stream::Stream;
 
+/// A peer that has missed this many in a row is taken for a dead host.
+const RETRANSMISSIONS_MAX: u8 = 2;
+
 /// The send queue of a TCP socket. The default one is always empty.
 #[derive(Clone, Copy, Default)]
 pub struct SendQueue(Option<RawFd>);
@@ -18,13 +21,23 @@ impl SendQueue {
         }
     }
 
-    /// Bytes that are sent but not acknowledged do not count, so that nobody waits for a dead host.
-    pub fn is_empty(self) -> bool {
+    /// Whether bytes wait for a peer that is still there. A paused one acknowledges probes, so nothing
+    /// is retransmitted to it.
+    pub fn is_waiting(self) -> bool {
+        let Some(socket) = self.0 else {
+            return false;
+        };
         let mut unsent: libc::c_int = 0;
-        if let Some(socket) = self.0 {
-            // SAFETY: the request writes one `int`, or nothing if it fails.
-            unsafe { libc::ioctl(socket, libc::SIOCOUTQNSD as _, &raw mut unsent) };
+        // The start of `tcp_info`.
+        let mut info = [0_u8; 4];
+        let mut length = info.len() as libc::socklen_t;
+        // SAFETY: each call writes at most as much as its buffer holds, or nothing if it fails.
+        unsafe {
+            libc::ioctl(socket, libc::SIOCOUTQNSD as _, &raw mut unsent);
+            let info = info.as_mut_ptr().cast();
+            libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, info, &mut length);
         }
-        unsent == 0
+        let [_state, _congestion_state, retransmissions, _probes] = info;
+        unsent > 0 && retransmissions < RETRANSMISSIONS_MAX
     }
 }

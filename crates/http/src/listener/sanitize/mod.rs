@@ -9,7 +9,8 @@
 //! `h2`.
 //!
 //! `h2` ends a graceful shutdown only when the client has acknowledged a PING, and has no timeout
-//! for that. [`ShutdownAck`] inserts the acknowledgement for a client that stays silent.
+//! for that. [`ShutdownAck`] inserts the acknowledgement for a client that stays silent, and
+//! [`Reading`] tells it from one that is still busy with earlier data.
 //!
 //! Bytes are inspected in the reader's buffer. They are only copied if a header block arrives in
 //! pieces or has to change. After a framing error everything passes unchanged, and `h2` closes the
@@ -25,13 +26,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 use super::frames::{
-    CONTINUATION, DATA, END_HEADERS, FrameHeader, HEADERS, PADDED, PAYLOAD_BYTES_MAX, PREFACE,
-    PRIORITY,
+    CONTINUATION, DATA, END_HEADERS, FrameHeader, HEADERS, PADDED, PAYLOAD_BYTES_MAX, PING,
+    PREFACE, PRIORITY, WINDOW_UPDATE,
 };
 use super::socket::writes_to;
 use hpack::Authorities;
@@ -40,6 +44,8 @@ use hpack::Authorities;
 const BLOCK_FRAMES_MAX: usize = 128;
 /// Empty DATA frames that are dropped for each header block or DATA frame with a payload.
 const EMPTY_FRAMES_PER_FRAME: u64 = 16;
+/// A smaller window update shows no download: Go clients send one for nearly every response.
+const INCREMENT_MIN: u32 = 4096;
 const PRIORITY_BYTES: usize = 5;
 /// A PING frame with the flag ACK, and with the fixed payload of `h2`'s graceful shutdown.
 const SHUTDOWN_ACK: &[u8] = b"\0\0\x08\x06\x01\0\0\0\0\x0b\x7b\xa2\xf0\x8b\x9b\xfe\x54";
@@ -57,6 +63,29 @@ impl ShutdownAck {
 
     fn take(&self) -> bool {
         self.0.swap(false, Ordering::Relaxed)
+    }
+}
+
+/// When the client last made room for more data, unless it has since acknowledged the shutdown and
+/// thereby all data before it.
+#[derive(Clone, Default)]
+pub(super) struct Reading(Arc<Mutex<Option<Instant>>>);
+
+impl Reading {
+    pub(super) fn is_recent(&self, time: Duration) -> bool {
+        self.0.lock().is_some_and(|last| last.elapsed() < time)
+    }
+
+    /// `frame` is what has arrived of a frame, and perhaps more.
+    fn observe(&self, kind: u8, frame: &[u8]) {
+        let increment = || frame[FrameHeader::BYTES..].first_chunk().copied();
+        match kind {
+            WINDOW_UPDATE if increment().map(u32::from_be_bytes) >= Some(INCREMENT_MIN) => {
+                *self.0.lock() = Some(Instant::now());
+            }
+            PING if frame.starts_with(SHUTDOWN_ACK) => *self.0.lock() = None,
+            _ => {}
+        }
     }
 }
 
@@ -79,11 +108,16 @@ impl<S> Sanitized<S> {
                 opaque_bytes: PREFACE.len(),
                 empty_frames_left: 0,
                 authorities: Authorities::default(),
+                reading: Reading::default(),
             },
             ready: Bytes::new(),
             incomplete: Vec::new(),
             shutdown_ack: ShutdownAck::default(),
         }
+    }
+
+    pub(super) fn reading(&self) -> Reading {
+        self.scanner.reading.clone()
     }
 
     /// Inspects bytes that have arrived. Returns how many of the first can be read as they are; the
@@ -161,6 +195,7 @@ struct Scanner {
     opaque_bytes: usize,
     empty_frames_left: u64,
     authorities: Authorities,
+    reading: Reading,
 }
 
 impl Scanner {
@@ -175,7 +210,7 @@ impl Scanner {
                     return Some((FrameHeader::BYTES, Some(Vec::new())));
                 }
                 (DATA, 1.., _) => self.empty_frames_left += EMPTY_FRAMES_PER_FRAME,
-                _ => {}
+                _ => self.reading.observe(header.kind, bytes),
             }
             if header.kind != HEADERS {
                 self.opaque_bytes = FrameHeader::BYTES + header.length;
