@@ -140,7 +140,8 @@ fn a_stalled_response_is_cancelled_for_a_client_that_reads() {
     });
 }
 
-/// The transport holds responses whose calls have ended, so there is nothing to cancel.
+/// The transport holds responses whose calls have ended, so there is nothing to cancel. The test
+/// mostly waits, for 45 s.
 #[test]
 fn a_frozen_client_loses_its_connection_for_a_client_that_reads() {
     run(async |member| {
@@ -171,6 +172,7 @@ fn a_frozen_client_loses_its_connection_for_a_client_that_reads() {
             body.send_data(message, true).expect("send");
             responses.push(response);
         }
+        let frozen_at = std::time::Instant::now();
         while !reclaimed(member, "disconnect") {
             tokio::time::sleep(Duration::from_millis(500)).await;
             let burst = (0..300).map(|_| async {
@@ -181,6 +183,10 @@ fn a_frozen_client_loses_its_connection_for_a_client_that_reads() {
             });
             join_all(burst).await;
         }
+        assert!(
+            frozen_at.elapsed() > Duration::from_secs(40),
+            "a pause is tolerated"
+        );
         let mut sink = tokio::io::sink();
         let closed = timeout(
             Duration::from_secs(30),

@@ -25,6 +25,10 @@ use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics;
 use etcd_platform::net::address_text;
 
+/// A connection is closed only after this many ticks without traffic, which are 45 s. It may carry
+/// other calls, and socket buffers hide a slow reader for seconds.
+const SILENT_TICKS_MIN: u32 = 180;
+
 type UserOrHost = (Option<Arc<str>>, Source);
 type MemoryState = Budget<UserOrHost, Connection, Owner>;
 
@@ -47,6 +51,8 @@ struct Owner {
     grant: Option<oneshot::Sender<()>>,
     /// The progress of the call and the traffic of its connection at the last tick.
     seen: Option<(u32, [u64; 2])>,
+    /// The ticks since that traffic last changed.
+    silent_ticks: u32,
     /// Replaces the share of a request that waits for the memory of its response.
     backlog: Option<BacklogShare>,
 }
@@ -156,7 +162,9 @@ impl Memory {
         self.budget.lock().set_live_bytes(live_bytes);
         let mut reclaims = Vec::new();
         let reclaim = |owner: &Owner, reclaim| {
-            reclaims.push((owner.call.clone(), owner.reclaimer.clone(), reclaim))
+            if reclaim != Reclaim::Disconnect || owner.silent_ticks >= SILENT_TICKS_MIN {
+                reclaims.push((owner.call.clone(), owner.reclaimer.clone(), reclaim));
+            }
         };
         if self.change(|budget| budget.tick(Owner::progress, Owner::notify, reclaim)) {
             self.record_exhaustion();
@@ -211,6 +219,7 @@ impl Owner {
             reclaimer,
             grant: None,
             seen: None,
+            silent_ticks: 0,
             backlog: None,
         }
     }
@@ -227,6 +236,11 @@ impl Owner {
             (self.call.progress(), self.call.connection().traffic());
         let seen = self.seen.replace((steps, traffic));
         let before = seen.map_or(traffic, |(_, before)| before);
+        self.silent_ticks = if before == traffic {
+            self.silent_ticks.saturating_add(1)
+        } else {
+            0
+        };
         Progress {
             awaits_client,
             has_moved: seen.is_none_or(|(before, _)| steps != before),

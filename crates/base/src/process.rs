@@ -30,6 +30,8 @@ pub fn ignore_stray_signals() {
         // SAFETY: the action is valid, and its handler does nothing.
         unsafe { libc::sigaction(signal, &action, std::ptr::null_mut()) };
     }
+    // SAFETY: restores the default. If the parent has ignored it, children leave no exit status.
+    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
 }
 
 /// Whether the process would survive a system call. A seccomp filter cannot be read, and systemd's
@@ -57,17 +59,17 @@ pub unsafe fn survives(call: impl FnOnce()) -> bool {
     }
 }
 
-/// Whether root may try to change the owner of a file, or to access files as another user.
-/// `SystemCallFilter=~@privileged` forbids both.
-pub fn may_act_for_other_users() -> bool {
-    static MAY: LazyLock<bool> = LazyLock::new(|| {
-        // SAFETY: system calls with invalid arguments, which change nothing.
-        unsafe {
-            survives(|| {
-                libc::fchown(-1, !0, !0);
-                libc::setfsuid(!0);
-            })
-        }
-    });
+/// Whether this is root, and may try `chown`, which `SystemCallFilter=~@privileged` forbids.
+pub(crate) fn may_change_owners() -> bool {
+    // SAFETY: a system call that fails for its descriptor.
+    static MAY: LazyLock<bool> =
+        LazyLock::new(|| unsafe { survives(|| _ = libc::fchown(-1, !0, !0)) });
     nix::unistd::geteuid().is_root() && *MAY
+}
+
+/// Whether this process may try to access files as another user.
+pub fn may_change_file_user() -> bool {
+    // SAFETY: a system call that ignores an invalid ID.
+    static MAY: LazyLock<bool> = LazyLock::new(|| unsafe { survives(|| _ = libc::setfsuid(!0)) });
+    *MAY
 }

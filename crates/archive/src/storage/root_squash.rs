@@ -8,7 +8,7 @@ use std::path::Path;
 use nix::unistd::{Gid, Uid, User, geteuid, setfsgid, setfsuid};
 
 use crate::name::is_timeline;
-use etcd_base::process::may_act_for_other_users;
+use etcd_base::process::may_change_file_user;
 
 /// While it exists, this thread accesses files as another user.
 pub(super) struct AsOwner(Uid, Gid, PhantomData<*const ()>);
@@ -31,7 +31,7 @@ impl AsOwner {
                     .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
             })?;
         let owner = denied.ancestors().find_map(|it| it.metadata().ok())?;
-        if !may_act_for_other_users() {
+        if !may_change_file_user() {
             return None;
         }
         let as_user = |uid, gid| Self(setfsuid(uid), setfsgid(gid), PhantomData);

@@ -17,7 +17,7 @@ use std::path::Path;
 use nix::fcntl::AtFlags;
 use nix::unistd::fchownat;
 
-use crate::process::may_act_for_other_users;
+use crate::process::may_change_owners;
 
 /// Opens a file, or creates it for the owner of its directory.
 pub fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<File> {
@@ -76,7 +76,7 @@ fn give_to_owner_of(directory: &Path, file: &File) {
 
 fn should_give(file: &File, like: &Metadata) -> bool {
     let differs = |own: Metadata| (own.uid(), own.gid()) != (like.uid(), like.gid());
-    file.metadata().is_ok_and(differs) && may_act_for_other_users()
+    file.metadata().is_ok_and(differs) && may_change_owners()
 }
 
 fn give(file: &File, like: &Metadata) {

@@ -4,8 +4,8 @@ use std::os::fd::{AsRawFd, RawFd};
 
 use super::stream::Stream;
 
-/// A peer that has missed this many in a row is taken for a dead host.
-const RETRANSMISSIONS_MAX: u8 = 2;
+/// A peer that has missed this many in a row is taken for a dead host. On a LAN, that takes 3 s.
+const RETRANSMISSIONS_MAX: u8 = 4;
 
 /// The send queue of a TCP socket. The default one is always empty.
 #[derive(Clone, Copy, Default)]
