@@ -38,7 +38,7 @@ ETCD_MANUAL ?=
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-LONG_TARGETS = check test lint packages release build deps
+LONG_TARGETS = check test lint deb rpm packages release build deps
 
 help:
 	@sed -n 's/^## //p; s/^### \(.*\)/\n\1:/p' $(MAKEFILE_LIST)
@@ -46,10 +46,10 @@ help:
 # Incremental state would make the first build slower.
 run cluster: export CARGO_INCREMENTAL ?= 0
 
-## run        start a member on the default ports, data in $(DATA_DIR)
+## run        build the programs, and start a member on the default ports, data in $(DATA_DIR)
 run: deps
-	@packaging/progress compiling $(CARGO) build --bin etcd
-	$(CARGO) run --bin etcd -- --data-dir $(DATA_DIR)
+	@packaging/progress compiling $(CARGO) build $(addprefix --bin ,$(BINARIES))
+	@packaging/run $(or $(CARGO_TARGET_DIR),target)/debug $(DATA_DIR)
 
 ## cluster    start three members on this machine, data in ./cluster.etcd
 cluster: deps
@@ -79,8 +79,12 @@ lint: deps
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --workspace --all-features --lib --examples \
 		--no-deps --document-private-items --keep-going --quiet
 
-## packages   build the .deb and .rpm packages and the Ansible collection into $(PACKAGES)
+## deb, rpm   quickly build one kind of package into $(PACKAGES)
 PACKAGES ?= target/packages
+deb rpm:
+	packaging/packages --only=$@ $(PACKAGES)
+
+## packages   build both kinds, with debug packages, better compression and the Ansible collection
 packages:
 	packaging/packages $(PACKAGES)
 

@@ -7,7 +7,7 @@
 # The install section strips the programs. rpm 4.18 would strip both hard links of the server concurrently, which can corrupt it.
 %global __brp_strip %{nil}
 # Supported by the rpm of every supported release.
-%global _binary_payload w6.xzdio
+%global _binary_payload %{?etcd_payload}%{!?etcd_payload:w6.xzdio}
 # Both packages have the same programs.
 %global _build_id_links none
 # The section of a Debian maintainer script that both formats run.
