@@ -1,5 +1,7 @@
 //! What all commands of the three programs have in common, and the first files that a user opens.
 
+use std::collections::BTreeSet;
+use std::iter::successors;
 use std::path::Path;
 use std::process::Command;
 
@@ -21,27 +23,38 @@ fn bash(script: &str) -> Result<String, String> {
     }
 }
 
-/// Every command in the generated reference, with the name and the value type of each flag.
-fn commands() -> Vec<(&'static str, Vec<(&'static str, &'static str)>)> {
+/// Every command in the generated reference and their parents, with the name and the value type of
+/// each flag in their help.
+fn commands() -> Vec<(&'static str, Vec<(String, String)>)> {
     let pages = [
         include_str!("../../docs/reference/etcd.md"),
         include_str!("../../docs/reference/etcdctl.md"),
         include_str!("../../docs/reference/etcdutl.md"),
     ];
-    let flag = |line: &'static str| {
+    let flag = |line: &str| {
         let mut words = line
             .get(6..)
             .filter(|it| it.starts_with("--") && !it.starts_with("-- "))?
-            .split([' ', '[']);
+            .split([' ', '['])
+            .map(str::to_owned);
         Some((words.next()?, words.next().unwrap_or_default()))
     };
-    let sections = pages.iter().flat_map(|page| page.split("## ").skip(1));
-    let commands: Vec<_> = sections
-        .filter_map(|section| section.split_once('\n'))
-        .filter(|(title, _)| title.starts_with("etcd") && *title != "etcdctl options")
-        .map(|(title, help)| (title, help.lines().filter_map(flag).collect()))
+    let mut names = BTreeSet::new();
+    for line in pages.iter().flat_map(|page| page.lines()) {
+        let name = line.strip_prefix("| `").and_then(|it| it.split('`').next());
+        let with_parents = successors(name, |it| Some(it.rsplit_once(' ')?.0));
+        names.extend(with_parents.filter(|it| it.contains(' ') && *it != "etcdctl options"));
+    }
+    let commands: Vec<(_, Vec<_>)> = names
+        .into_iter()
+        .map(|name| {
+            let help = bash(&format!("{name} --help 2>&1")).unwrap();
+            let own = help.split("Global Flags:").next().unwrap();
+            (name, own.lines().filter_map(flag).collect())
+        })
         .collect();
     assert!(commands.len() > 100);
+    assert!(commands.iter().flat_map(|it| &it.1).count() > 400);
     commands
 }
 
@@ -50,7 +63,7 @@ fn only_our_own_durations_accept_days() {
     for (command, flags) in commands() {
         for (flag, _) in flags
             .iter()
-            .filter(|it| matches!(it.1, "duration" | "<DURATION>"))
+            .filter(|it| matches!(it.1.as_str(), "duration" | "<DURATION>"))
         {
             // The proxies have only durations of etcd.
             let is_ours = !command.ends_with(" start");
@@ -97,7 +110,7 @@ fn bash_completes_every_command_and_flag() {
     for (command, flags) in commands() {
         let (parent, name) = command.rsplit_once(' ').unwrap();
         let offered = offered(parent, "") + &offered(command, "--");
-        let words = flags.iter().map(|flag| flag.0).chain([name]);
+        let words = flags.iter().map(|flag| flag.0.as_str()).chain([name]);
         let lacking = words.filter(|word| !offered.contains(&format!(" {word} ")));
         missing.extend(lacking.map(|word| format!("{command}: {word}")));
     }
