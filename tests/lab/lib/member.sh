@@ -61,7 +61,7 @@ drop_in() {
 # guide NAME: prints the code between <!-- NAME --> and <!-- end --> in the manual, with the addresses of this network.
 # A block in a list loses the indentation of its fence.
 guide() {
-    sed -n "/^ *<!-- $1 -->/,/^ *<!-- end -->/p" "$repo"/docs/*.md | sed -n '/^ *```[a-z]/,/^ *```$/p' |
+    sed -n "/^ *<!-- $1 -->/,/^ *<!-- end -->/p" "$repo"/docs/{,reference/}*.md | sed -n '/^ *```[a-z]/,/^ *```$/p' |
         awk '/^ *```/ { start = index($0, "`"); next } { print substr($0, start) }' |
         sed "s/10\.0\.0\./$network.1/g" | grep '' || fail "no page in docs/ has a code block '$1'"
 }

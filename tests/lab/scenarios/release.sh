@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
-# docs/install.md: the repositories, the tarball and the image. These are the files of `make dist`; with the output of
+# docs/reference/packages.md: the repositories, the tarball and the image. These are the files of `make dist`; with the output of
 # `make packages`, they are derived from the packages.
 
 # build_repository DIRECTORY: signed with a temporary key.

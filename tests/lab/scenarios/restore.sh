@@ -1,7 +1,19 @@
 # shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
-# docs/restore.md, docs/manual-restore.md, and the lost root password in docs/auth.md.
+# docs/restore.md, docs/manual-restore.md, and the lost root password in docs/reference/restore.md.
 
 revision_in() { sed -n 's/.*"revision":\([0-9]*\).*/\1/p' | grep . || fail "no revision in the response"; }
+
+# A sed script that puts the name and the peer URL of a single member with the packages' defaults into a code block.
+single_member='s/--name n1/--name $(hostname)/; s|n1=[^ ]*|$(hostname)=https://n1:2380|; s|https://[^ ]*:2380|http://localhost:2380|g'
+
+# restore_single_member SED-SCRIPT
+restore_single_member() {
+    local step
+    for step in 'stop members' 'stop archiver' 'first member' 'start members' 'start archiver'; do
+        follow m1 "cluster restore: $step" "$single_member; $1"
+    done
+    wait_active
+}
 
 # From a local snapshot, without an archive.
 scenario_backup() {
@@ -10,7 +22,7 @@ scenario_backup() {
     run m1 systemctl start etcd-backup
     put a 2
     note "$(run m1 journalctl -u etcd-backup -o cat | sed -n /^saved/p)"
-    follow m1 "member restore" 's|--from=.* --at=.* --bump|"$(ls /var/lib/etcd-backup/etcd-*.db)" --bump|'
+    restore_single_member 's|--from=.* --at=.* --bump|"$(ls /var/lib/etcd-backup/etcd-*.db)" --bump|'
     assert_value a 1
 }
 
@@ -36,7 +48,7 @@ scenario_root_password() {
     install_and_start
     quietly m1 'etcdctl user add root:lost; etcdctl auth enable; etcdctl --user root:lost put a 1'
     local step
-    for step in save restore start; do follow m1 "root password: $step"; done
+    for step in save restore start; do follow m1 "root password: $step" "$single_member"; done
     wait_active
     follow m1 "root password: set" 's/passwd root/& --interactive=false <<<new/'
     assert_eq "$(run m1 etcdctl --user root:new get a --print-value-only)" 1 "the last write"
@@ -49,7 +61,7 @@ scenario_member_restore() {
     local at before
     at=$(make_mistake)
     before=$(run m1 etcdctl get a -w json | revision_in)
-    follow m1 "member restore" "$at"
+    restore_single_member "$at"
     assert_value a 1
     [[ $(run m1 etcdctl get a -w json | revision_in) -gt $before ]] || fail "the revision is not past $before"
     assert_archives restored

@@ -11,8 +11,23 @@ rotate_certificates() {
         chgrp etcd s.key; chmod 640 s.key; mv s.key server.key; mv s.crt server.crt; systemctl reload etcd; sleep 3'
 }
 
+# assert_renews_and_rotates CLIENT: the member serves a renewed certificate, and then one of a new CA.
+assert_renews_and_rotates() {
+    local served='openssl s_client -connect 127.0.0.1:2379 2>/dev/null </dev/null | openssl x509' directory
+    for directory in pki pki-new; do
+        [[ $directory == pki ]] || quietly m1 "cd /tmp; $(guide "tls rotation"); cp both.crt /etc/etcd/pki/ca.crt; systemctl reload etcd"
+        quietly m1 "cd /tmp/$directory; . ./functions.sh; member n1 $network.11; certificate ca client root
+            install -D -t /etc/etcd/pki/new n1/server.* client.*"
+        follow m1 "tls renewal"
+        assert_eq "$(sh_in m1 "$served")" "$(run m1 cat /tmp/$directory/n1/server.crt)" "the certificate from $directory"
+        quietly m1 "$1 put renewed 1"
+    done
+    quietly m1 "cp /tmp/pki-new/ca.crt /etc/etcd/pki/; systemctl reload etcd; $1 put rotated 1"
+}
+
 scenario_tls() {
     install_and_start
+    quietly m1 "cd /tmp; $(guide "cluster tls recipe"); cp n1/* client.* /etc/etcd/pki/; systemd-tmpfiles --create /usr/share/etcd/tmpfiles.conf"
     quietly m1 "$(guide "tls recipe")"
     local pki=/etc/etcd/pki pid load errors issuer
     local anonymous="etcdctl --endpoints=https://127.0.0.1:2379 --cacert=$pki/ca.crt"
@@ -24,6 +39,8 @@ scenario_tls() {
     quietly m1 "$client put a 1"
     ! sh_in m1 "$anonymous --command-timeout=2s get a" &>/dev/null || fail "a client without certificate was served"
     [[ $(sh_in m1 "$client doctor -w json" 2>&1 || :) != *peer-port* ]] || fail "the recipe leaves the peer port open"
+
+    assert_renews_and_rotates "$client"
 
     # Each request of this load uses a new connection.
     run m1 cp $pki/ca.crt $pki/both.crt
