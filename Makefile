@@ -48,7 +48,7 @@ run cluster: export CARGO_INCREMENTAL ?= 0
 
 ## run        build the programs, and start a member on the default ports, data in $(DATA_DIR)
 run: deps
-	@packaging/progress compiling $(CARGO) build $(addprefix --bin ,$(BINARIES))
+	@packaging/progress compiling $(CARGO) build --target-dir $(or $(CARGO_TARGET_DIR),target) $(addprefix --bin ,$(BINARIES))
 	@packaging/run $(or $(CARGO_TARGET_DIR),target)/debug $(DATA_DIR)
 
 ## cluster    start three members on this machine, data in ./cluster.etcd
