@@ -96,7 +96,7 @@ scenario_rollback_after_each_step() {
         return
     fi
     quietly m1 'install /tmp/upstream/etcd{,ctl} /usr/local/bin/; dpkg -i /packages/tools/*.deb
-        printf "%s\n" [Install] WantedBy=multi-user.target [Service] Type=notify EnvironmentFile=-/opt/missing.conf \
+        printf "%s\n" [Unit] StartLimitIntervalSec=0 [Install] WantedBy=multi-user.target [Service] Type=notify EnvironmentFile=-/opt/missing.conf \
             Environment=ETCD_ENABLE_V2=true ExecStart=/usr/local/bin/etcd >/etc/systemd/system/etcd.service
         systemctl enable --now etcd'
     echo 's|/var/lib/etcd|/default.etcd|' >"$work/values.1"
