@@ -19,6 +19,11 @@ manual:
 	packaging/manual html $(MANUAL)
 	@echo "Open $(MANUAL)/index.html"
 
+## advisories check the dependencies against the RustSec advisories; needs a network
+.PHONY: advisories
+advisories:
+	packaging/advisories
+
 ## dist       build a release into $(DIST): packages, tarballs, images and repositories; see docs/internals/releasing.md
 DIST ?= target/dist
 dist:

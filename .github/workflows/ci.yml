@@ -63,4 +63,4 @@ jobs:
         with:
           micromamba-binary-path: /home/runner/.local/bin/micromamba
           init-shell: none
-      - run: packaging/deps cargo-deny && target/tools/cargo-deny/bin/cargo-deny --locked check advisories
+      - run: make advisories

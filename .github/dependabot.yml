@@ -1,0 +1,31 @@
+version: 2
+updates:
+  - package-ecosystem: cargo
+    directory: /
+    schedule:
+      interval: monthly
+    groups:
+      compatible:
+        update-types: [minor, patch]
+    ignore:
+      # Released Rust items name their types.
+      - dependency-name: hickory-resolver
+        versions: [">=0.26"]
+      - dependency-name: jiff
+        versions: [">=1"]
+      - dependency-name: nix
+        versions: [">=0.31"]
+      # Our code depends on their file format and their internals.
+      - dependency-name: redb
+      - dependency-name: raft*
+  - package-ecosystem: gomod
+    directory: /tests
+    schedule:
+      interval: monthly
+    groups:
+      all:
+        patterns: ["*"]
+  - package-ecosystem: github-actions
+    directory: /
+    schedule:
+      interval: monthly
