@@ -28,8 +28,8 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-go@v5
         with:
-          go-version-file: tests/chaos/go.mod
-          cache-dependency-path: tests/chaos/go.sum
+          go-version-file: tests/go.mod
+          cache-dependency-path: tests/go.sum
       - name: Prepare the container
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Build release 0.3.0

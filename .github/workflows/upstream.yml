@@ -30,8 +30,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version-file: tests/${{ matrix.job }}/go.mod
-          cache-dependency-path: tests/${{ matrix.job }}/go.sum
+          go-version-file: tests/go.mod
+          cache-dependency-path: tests/go.sum
       - name: Prepare the container
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Download and verify upstream's release

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"launch"
+	"tests/launch"
 )
 
 // Long enough for elections, and much shorter than the TTL of the renewed lease.

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"launch"
+	"tests/launch"
 )
 
 // past is how a cluster came about.

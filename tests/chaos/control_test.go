@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"launch"
+	"tests/launch"
 )
 
 func TestASeedFixesItsSchedule(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"launch"
+	"tests/launch"
 )
 
 // How long a cluster may take to serve during faults, also with debug builds on a busy machine.

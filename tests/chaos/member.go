@@ -13,7 +13,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"launch"
+	"tests/launch"
 )
 
 // Low, so that a member needs a snapshot after a long fault.

@@ -9,7 +9,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"launch"
+	"tests/launch"
 )
 
 // memberChange is a request, and its result in the member list. The entry is nil if the member is not listed.

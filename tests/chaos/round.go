@@ -15,7 +15,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"launch"
+	"tests/launch"
 )
 
 // round is the life of one cluster: it starts, suffers one fault after the other under load, and ends.

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"launch"
+	"tests/launch"
 )
 
 // The store is on the bridge.

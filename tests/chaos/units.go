@@ -5,7 +5,7 @@ import (
 	"syscall"
 	"time"
 
-	"launch"
+	"tests/launch"
 )
 
 // As in systemd/etcd.service. etcd gets the same delay, but its unit restarts it after every status.

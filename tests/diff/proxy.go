@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/proto"
 
-	"launch"
+	"tests/launch"
 )
 
 // etcd splits a catch-up of more revisions, with the latest revision in each header. Its proxy then loses events.

@@ -21,7 +21,7 @@ import (
 	"syscall"
 	"time"
 
-	"launch"
+	"tests/launch"
 )
 
 const refused = "refused"

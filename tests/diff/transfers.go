@@ -9,7 +9,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"launch"
+	"tests/launch"
 )
 
 // bringUp starts servers, and waits until all serve requests.

@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"launch"
+	"tests/launch"
 )
 
 const quotaBytes = 128 << 30

@@ -17,7 +17,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"launch"
+	"tests/launch"
 )
 
 var (

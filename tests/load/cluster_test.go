@@ -17,7 +17,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc/metadata"
 
-	"launch"
+	"tests/launch"
 )
 
 // connectAll makes a client that knows all members.

@@ -11,7 +11,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"launch"
+	"tests/launch"
 )
 
 // A member with much data starts again, gives a snapshot and gets company. `GIB=10` sets how much; it needs three times as much room.

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"launch"
+	"tests/launch"
 )
 
 // link is a TCP proxy in front of a member's peer port, with a delay in each direction.

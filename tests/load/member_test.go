@@ -20,7 +20,7 @@ import (
 	"testing"
 	"time"
 
-	"launch"
+	"tests/launch"
 )
 
 var binary = flag.String("etcd", "etcd", "the server to load")

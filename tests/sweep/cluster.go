@@ -15,7 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
-	"launch"
+	"tests/launch"
 )
 
 const host = "127.0.0.2"

@@ -1,7 +1,0 @@
-module bbolt
-
-go 1.26
-
-require go.etcd.io/bbolt v1.5.0
-
-require golang.org/x/sys v0.45.0 // indirect

@@ -1,3 +1,0 @@
-module store
-
-go 1.26
