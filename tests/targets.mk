@@ -253,6 +253,7 @@ robustness: deps
 ## fuzz       fuzz every decoder for $(FUZZ_SECONDS) s; needs a nightly toolchain
 fuzz: deps
 	@packaging/deps fuzz
+	cp Cargo.lock fuzz/
 	for target in $(FUZZ_TARGETS); do \
 		mkdir -p fuzz/target/found/$$target && \
 		$(CARGO) +nightly fuzz run --sanitizer none $$target fuzz/target/found/$$target fuzz/corpus/$$target -- \
