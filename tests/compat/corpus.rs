@@ -1,12 +1,16 @@
-//! The recordings, `corpus/RELEASE/AREA.txt`. A line is a subject and its values, each an entry.
+//! The recordings, `corpus/AREA.txt`. A line is a subject and its values, each an entry.
 //!
-//! Every release has its own files, so recording one cannot change what another had.
+//! Each entry stands once, below a heading that names all releases that had it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
 pub const SEPARATOR: &str = " | ";
+const HEADING: &str = "releases: ";
+
+/// Entries, each with the releases that had it.
+type Recording = BTreeMap<Entry, BTreeSet<String>>;
 
 /// One promise, such as the value `default` for the subject `yaml log-output`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,49 +49,61 @@ pub fn lines(path: &Path) -> Vec<String> {
     text.lines().filter(is_content).map(str::to_owned).collect()
 }
 
-/// The entries of an area, each with the releases that had it.
-pub fn read(area: &str) -> BTreeMap<Entry, BTreeSet<String>> {
-    let mut entries = BTreeMap::<_, BTreeSet<_>>::new();
-    for release in fs::read_dir(path("corpus")).unwrap() {
-        let release = release.unwrap().file_name().into_string().unwrap();
-        for entry in read_release(&release, area) {
-            entries.entry(entry).or_default().insert(release.clone());
+pub fn read(area: &str) -> Recording {
+    let mut recording = Recording::new();
+    let mut releases = BTreeSet::new();
+    for line in lines(&file(area)) {
+        if let Some(names) = line.strip_prefix(HEADING) {
+            releases = names.split(' ').map(str::to_owned).collect();
+            continue;
         }
+        let mut parts = line.split(SEPARATOR);
+        let subject = parts.next().unwrap();
+        recording.extend(parts.map(|value| (Entry::new(subject, value), releases.clone())));
     }
-    entries
+    recording
 }
 
 /// Adds to the recording of a release, and returns the number of new entries.
 pub fn add(release: &str, area: &str, observed: BTreeSet<Entry>) -> usize {
-    let mut entries = read_release(release, area);
-    let before = entries.len();
-    entries.extend(observed);
-    let mut lines = BTreeMap::new();
-    for Entry { subject, value } in &entries {
+    let mut recording = read(area);
+    let mut added = 0;
+    for entry in observed {
+        let releases = recording.entry(entry).or_default();
+        added += usize::from(releases.insert(release.to_owned()));
+    }
+    fs::write(file(area), print(&recording)).unwrap();
+    added
+}
+
+pub fn file(area: &str) -> PathBuf {
+    path(&format!("corpus/{area}.txt"))
+}
+
+fn print(recording: &Recording) -> String {
+    let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
+    for (Entry { subject, value }, releases) in recording {
         assert!(!subject.contains(SEPARATOR) && !value.contains(SEPARATOR));
+        let lines = groups.entry(releases).or_default();
         let line = lines.entry(subject).or_insert_with(|| subject.clone());
         line.extend([SEPARATOR, value]);
     }
-    let text: String = lines.into_values().map(|line| line + "\n").collect();
-    let file = file(release, area);
-    fs::create_dir_all(file.parent().unwrap()).unwrap();
-    fs::write(file, text).unwrap();
-    entries.len() - before
-}
-
-fn file(release: &str, area: &str) -> PathBuf {
-    path(&format!("corpus/{release}/{area}.txt"))
-}
-
-fn read_release(release: &str, area: &str) -> BTreeSet<Entry> {
-    let file = file(release, area);
-    let mut entries = BTreeSet::new();
-    if file.exists() {
-        for line in lines(&file) {
-            let mut parts = line.split(SEPARATOR);
-            let subject = parts.next().unwrap();
-            entries.extend(parts.map(|value| Entry::new(subject, value)));
-        }
+    let mut text = String::new();
+    for (releases, lines) in groups {
+        let names = Vec::from_iter(releases.iter().cloned()).join(" ");
+        text += &format!("{HEADING}{names}\n");
+        text.extend(lines.into_values().map(|line| line + "\n"));
     }
-    entries
+    text
+}
+
+/// Otherwise a recording would change or lose what earlier releases had.
+#[test]
+fn a_file_is_written_as_it_was_read() {
+    for file in fs::read_dir(path("corpus")).unwrap() {
+        let file = file.unwrap().path();
+        let area = file.file_stem().unwrap().to_str().unwrap();
+        let text = fs::read_to_string(&file).unwrap();
+        assert!(print(&read(area)) == text, "{file:?} was edited");
+    }
 }

@@ -24,15 +24,16 @@ pub fn read(area: &str) -> Vec<Correction> {
         }
         if let Some(release) = line.strip_prefix("since: ") {
             assert!(
-                corpus::path("corpus").join(release).is_dir(),
+                corpus::read("settings")
+                    .values()
+                    .any(|it| it.contains(release)),
                 "{FILE}: {line:?} names no release"
             );
             since = Some(release.to_owned());
             continue;
         }
         let (of, pattern) = line.split_once(": ").unwrap_or_default();
-        let mut releases = std::fs::read_dir(corpus::path("corpus")).unwrap().flatten();
-        let is_area = releases.any(|it| it.path().join(format!("{of}.txt")).exists());
+        let is_area = corpus::file(of).exists();
         assert!(is_area, "{FILE}: {line:?} does not start with an area");
         if of == area {
             corrections.push(Correction {
