@@ -15,8 +15,8 @@ use crate::disks::attempt;
 use crate::http;
 use crate::skip::skip;
 
-/// `systemd-analyze security` suggests denying these. systemd.exec(5) suggests `@system-service`, and
-/// denying `@mount`.
+/// `systemd-analyze security` suggests denying these. systemd.exec(5) suggests `@system-service`,
+/// and denying `@mount`.
 const DENIED: &str = "@clock @cpu-emulation @debug @module @mount @obsolete @privileged @raw-io @reboot @resources @swap";
 
 /// The system calls in groups; `None` without systemd.

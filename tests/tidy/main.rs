@@ -32,6 +32,8 @@ const EXCUSED: &[(&str, &str, &str)] = &[(
 )];
 
 const FILE_LINES_MAX: usize = 900;
+/// The width to which rustfmt wraps code. It leaves comments alone.
+const COLUMNS_MAX: usize = 100;
 
 /// The console judges the members' reports, and would otherwise lack findings that `doctor` has.
 #[test]
@@ -204,6 +206,28 @@ fn files_stay_small() {
             "{path:?} has {lines} lines: split it"
         );
     }
+}
+
+/// `wide-comments.txt` counts the lines that are older than this rule.
+#[test]
+fn comments_are_no_wider_than_code() {
+    let is_wide =
+        |line: &&str| line.trim_start().starts_with("//") && line.chars().count() > COLUMNS_MAX;
+    let mut wrong = Vec::new();
+    for path in all_sources().into_iter().chain(sources("tests")) {
+        let mut listed = include_str!("wide-comments.txt").lines();
+        let allowed = listed.find_map(|it| it.strip_prefix(&format!("{} ", path.display())));
+        let text = fs::read_to_string(&path).unwrap();
+        let wide = Vec::from_iter(text.lines().filter(is_wide));
+        if wide.len() > allowed.map_or(0, |it| it.parse().unwrap()) {
+            wrong.push(format!("{}:\n{}", path.display(), wide.join("\n")));
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "wrap at {COLUMNS_MAX} columns:\n{}",
+        wrong.join("\n")
+    );
 }
 
 #[test]

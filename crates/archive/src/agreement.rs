@@ -82,8 +82,8 @@ fn spanning(timeline: &Timeline, index: u64) -> impl Iterator<Item = &LogName> {
     logs.filter(move |log| (log.first_index - 1..=log.last_index).contains(&index))
 }
 
-/// Whether an archiver has read the end of a file from an upstream member's WAL. That archiver knows
-/// only its own clock, so its times cannot be compared with those of another.
+/// Whether an archiver has read the end of a file from an upstream member's WAL. That archiver
+/// knows only its own clock, so its times cannot be compared with those of another.
 async fn is_from_wal(
     storage: &dyn Storage,
     timeline: &Timeline,

@@ -135,7 +135,8 @@ pub(super) fn ambiguous(candidates: &[&Timeline], target: Target) -> RecoveryErr
 /// restore of a snapshot file.
 ///
 /// That cluster began with a restore, at a higher revision, unless the timeline never had a key.
-/// After upstream's restore, only the archiver that followed both can tell, with a link. Clusters that have written at the same time are different ones.
+/// After upstream's restore, only the archiver that followed both can tell, with a link. Clusters
+/// that have written at the same time are different ones.
 fn is_superseded(old: &Timeline, timelines: &[&Timeline]) -> bool {
     let others = timelines
         .iter()
@@ -210,9 +211,9 @@ fn candidates<'a>(timelines: &[&'a Timeline], target: Target) -> Vec<&'a Timelin
     }
 }
 
-/// Nothing proves that a timeline with only snapshots is the same history as another. So that a host
-/// with an unusable WAL does not make every target ambiguous, only the closest of them remains, unless
-/// they contradict each other.
+/// Nothing proves that a timeline with only snapshots is the same history as another. So that a
+/// host with an unusable WAL does not make every target ambiguous, only the closest of them
+/// remains, unless they contradict each other.
 fn drop_snapshot_only(candidates: &mut Vec<&Timeline>, target: Target) {
     let closest = candidates.iter().copied().max_by_key(|it| {
         let has_log = !it.is_snapshot_only();

@@ -94,7 +94,8 @@ impl Fix {
         }
     }
 
-    /// Replaces a text wherever it occurs, such as a temporary path with the one that it stands for.
+    /// Replaces a text wherever it occurs, such as a temporary path with the one that it stands
+    /// for.
     pub fn replace(&mut self, old: &str, new: &str) {
         let in_steps = self.steps.iter_mut().flat_map(|step| match step {
             Step::Set { value: text, .. } | Step::Sentence(text) => std::slice::from_mut(text),

@@ -1,8 +1,8 @@
 //! Restarts of a member beside random slow clients and holders of short leases.
 //!
-//! The model: until the slow clients have their responses, every renewal succeeds. Then each response
-//! is complete, the keep-alive streams end with a status instead of a timeout, and the leases
-//! survive the restart. `STOP_SEEDS=first..end` selects the seeds.
+//! The model: until the slow clients have their responses, every renewal succeeds. Then each
+//! response is complete, the keep-alive streams end with a status instead of a timeout, and the
+//! leases survive the restart. `STOP_SEEDS=first..end` selects the seeds.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -2,10 +2,10 @@
 //! stream them (ADR 65). Nothing is locked or written, and no request adds an entry to the log.
 //!
 //! The files also have entries that were never committed, and an idle member keeps its last commit
-//! index in a buffer. So the member is asked, but one status proves nothing: its commit index can be
-//! newer than its term, which is that of the last *applied* entry. After a linearizable read, a
-//! second status has at least the term of the entry that the first one showed as committed. An entry
-//! with that index and that term is therefore committed, and so are all before it.
+//! index in a buffer. So the member is asked, but one status proves nothing: its commit index can
+//! be newer than its term, which is that of the last *applied* entry. After a linearizable read, a
+//! second status has at least the term of the entry that the first one showed as committed. An
+//! entry with that index and that term is therefore committed, and so are all before it.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -90,7 +90,8 @@ pub(super) fn is_kept(host: &Host, path: &str) -> bool {
         .is_ok()
 }
 
-/// The paths at which this package, or the one that it replaces or that replaces it, has its server.
+/// The paths at which this package, or the one that it replaces or that replaces it, has its
+/// server.
 pub(super) fn packaged_programs(host: &Host) -> Vec<PathBuf> {
     let other = std::fs::read_to_string(host.path(KEPT).join("server")).unwrap_or_default();
     let paths = other.lines().chain([PROGRAM]);

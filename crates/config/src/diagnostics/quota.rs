@@ -6,7 +6,8 @@ use etcd_base::go::HumanBytes;
 
 const OPTION: &str = "quota-backend-bytes";
 /// The size that counts against the quota is 0.8 to 1.1 times that of the stored keys and values,
-/// depending on the size of the records. Between these shares of the quota, the verdict is uncertain.
+/// depending on the size of the records. Between these shares of the quota, the verdict is
+/// uncertain.
 const WARNING_PERCENT: u64 = 85;
 const ERROR_PERCENT: u64 = 150;
 const GIB: u64 = 1 << 30;

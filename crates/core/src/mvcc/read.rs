@@ -2,8 +2,8 @@
 //!
 //! A range is read in two phases. *Picking* selects, filters and orders the pairs from the index,
 //! and reads the database only for what that lacks: the metadata of deleted keys, the leases of
-//! older revisions, and values to sort by. The records of the picked pairs are read afterwards, in batches. The size of a response
-//! is thus known before its values are read.
+//! older revisions, and values to sort by. The records of the picked pairs are read afterwards, in
+//! batches. The size of a response is thus known before its values are read.
 //!
 //! Views and writes share this code. A write also sees its own changes, whose records are nowhere
 //! else yet.

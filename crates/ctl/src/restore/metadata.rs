@@ -1,6 +1,7 @@
 //! The metadata of a Kubernetes object, as kube-apiserver stores it in protobuf or JSON.
 //!
-//! Deliberately absent: CBOR, which is behind a feature gate. It is handled like an encrypted value.
+//! Deliberately absent: CBOR, which is behind a feature gate. It is handled like an encrypted
+//! value.
 
 use prost::Message;
 use serde::Deserialize;

@@ -1,8 +1,8 @@
 //! Applies the plan of a Kubernetes namespace while the controllers react to each write.
 //!
 //! * The garbage collector deletes an object whose owner is missing, so owners are written first.
-//! * It also remembers the UIDs of deleted owners. If it sees a pod before the pod's replica set, it
-//!   examines the replica set, and deletes it because it remembers the deployment as absent. So
+//! * It also remembers the UIDs of deleted owners. If it sees a pod before the pod's replica set,
+//!   it examines the replica set, and deletes it because it remembers the deployment as absent. So
 //!   objects are written in waves, with a pause in which its informers catch up.
 //! * kube-apiserver rejects creations and updates in a namespace that does not exist. So the
 //!   namespace is written last, and until then no controller can create a replacement.

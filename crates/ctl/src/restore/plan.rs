@@ -31,7 +31,8 @@ pub(super) struct RestorePolicy {
     pub(super) deletes_newer: bool,
     /// Whether keys whose lease is gone are restored without one.
     pub(super) detaches: bool,
-    /// Whether the keys are those of a Kubernetes namespace. Its plan also holds those that are equal.
+    /// Whether the keys are those of a Kubernetes namespace. Its plan also holds those that are
+    /// equal.
     pub(super) is_namespace: bool,
 }
 

@@ -1,8 +1,9 @@
 //! Sends the text of a response as an HTTP body.
 //!
-//! etcd sends a single message as one chunk, and clients such as Perl's Net::Etcd read no second one.
-//! Here, such a message is translated ahead and sent with its length, without chunks. That ends
-//! when the memory budget has no room: the call already holds memory, so it must not wait for more.
+//! etcd sends a single message as one chunk, and clients such as Perl's Net::Etcd read no second
+//! one. Here, such a message is translated ahead and sent with its length, without chunks. That
+//! ends when the memory budget has no room: the call already holds memory, so it must not wait for
+//! more.
 
 use std::io;
 use std::task::{Poll, ready};

@@ -4,8 +4,9 @@
 //! are dropped. A drain is the first step for connections alone, and can be undone: its token is a
 //! child of the one for stopping, and is replaced afterwards.
 //!
-//! A connection is *busy* unless it only carries keep-alive streams. Those have no end of their own,
-//! and the server ends them when no connection is busy, so that a slow client costs nobody a lease.
+//! A connection is *busy* unless it only carries keep-alive streams. Those have no end of their
+//! own, and the server ends them when no connection is busy, so that a slow client costs nobody a
+//! lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,8 +58,8 @@ impl Shutdown {
         self.busy.close();
     }
 
-    /// Resolves when the shutdown has begun, and the connections that are left only carry keep-alive
-    /// streams.
+    /// Resolves when the shutdown has begun, and the connections that are left only carry
+    /// keep-alive streams.
     pub async fn only_keep_alives_remain(&self) {
         self.busy.wait().await;
     }

@@ -21,8 +21,8 @@ impl SendQueue {
         }
     }
 
-    /// Whether bytes wait for a peer that is still there. A paused one acknowledges probes, so nothing
-    /// is retransmitted to it.
+    /// Whether bytes wait for a peer that is still there. A paused one acknowledges probes, so
+    /// nothing is retransmitted to it.
     pub fn is_waiting(self) -> bool {
         let Some(socket) = self.0 else {
             return false;

@@ -139,7 +139,8 @@ impl<'a> PublicKey<'a> {
                 Der(&bytes).positive()?;
                 None
             }
-            // Go 1.26 accepts a certificate with an invalid key of this type, as long as it is unused.
+            // Go 1.26 accepts a certificate with an invalid key of this type, as long as it is
+            // unused.
             _ => ml_dsa(oid)
                 .filter(|(_, length)| parameters.is_empty() && bytes.len() == *length)
                 .map(|(id, _)| id),

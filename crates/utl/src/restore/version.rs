@@ -14,7 +14,8 @@ use etcd_admin::log::log;
 
 /// The newest version that this server implements.
 const OWN: (u64, u64) = (3, 7);
-/// Its successor is known to change no encoding, so anything new in it would be a bucket or a field.
+/// Its successor is known to change no encoding, so anything new in it would be a bucket or a
+/// field.
 const NEXT: (u64, u64) = (3, 8);
 /// The rows of the buckets `meta` and `cluster` in etcd 3.7.
 const FIELDS: [&str; 8] = [
