@@ -33,6 +33,7 @@ Source0:        %{name}-%{version}.tar.gz
 %{!?etcd_binaries:BuildRequires: cargo >= 1.90, gcc}
 %if 0%{?fedora} || 0%{?rhel} || 0%{?suse_version}
 BuildRequires:  make
+BuildRequires:  python3
 BuildRequires:  systemd-rpm-macros
 %endif
 Requires:       systemd >= 247
@@ -72,6 +73,7 @@ program.
 # The distribution's flags would override those that packaging/build sets.
 RUSTFLAGS= packaging/build --locked
 %endif
+packaging/third-party write
 
 %install
 make install DESTDIR=%{buildroot} PREFIX=%{_prefix} SYSCONF_DIR=%{_sysconfdir} \
