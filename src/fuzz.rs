@@ -367,7 +367,7 @@ mod tests {
 
     use rand::rngs::SmallRng;
     use rand::seq::IndexedMutRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -65,7 +65,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         .map(PathBuf::as_path)
         .collect();
     let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::ASCII_MARKDOWN);
+    table.load_style(comfy_table::presets::ASCII_MARKDOWN);
     table.set_header(["figure", "ours", "etcd", "×", "ours least", "etcd least"]);
     for (name, arguments) in rows {
         let mut taken = vec![Vec::new(); binaries.len()];

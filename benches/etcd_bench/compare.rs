@@ -339,7 +339,7 @@ fn show(options: &Options, rows: &[&Row], contestants: &[Contestant]) -> Result<
 
 fn row_table(rows: &[ComparedRow]) -> comfy_table::Table {
     let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::ASCII_MARKDOWN);
+    table.load_style(comfy_table::presets::ASCII_MARKDOWN);
     table.set_header([
         "row",
         "ours/s",
@@ -399,7 +399,7 @@ fn compare_figures(contestants: &[Contestant]) -> Vec<ComparedFigure> {
 
 fn figure_table(figures: &[ComparedFigure]) -> comfy_table::Table {
     let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::ASCII_MARKDOWN);
+    table.load_style(comfy_table::presets::ASCII_MARKDOWN);
     table.set_header(["figure", "ours", "etcd", "×"]);
     for ComparedFigure { figure, ours, etcd } in figures {
         table.add_row([

@@ -54,7 +54,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let visitor = InspectionClient::new(channel).max_decoding_message_size(usize::MAX);
 
     let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::ASCII_MARKDOWN);
+    table.load_style(comfy_table::presets::ASCII_MARKDOWN);
     table.set_header(["row", "median", "most"]);
     let mut row = |name: &str, mut values: Vec<f64>| {
         values.sort_by(f64::total_cmp);

@@ -44,7 +44,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let binaries = [Some(&options.ours), options.etcd.as_ref()];
     let binaries: Vec<_> = binaries.into_iter().flatten().collect();
     let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::ASCII_MARKDOWN);
+    table.load_style(comfy_table::presets::ASCII_MARKDOWN);
     table.set_header([
         "row",
         "ours/s",

@@ -24,7 +24,7 @@ use nix::unistd::Pid;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::{Options, ensure, words};
 

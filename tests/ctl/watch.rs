@@ -19,7 +19,7 @@ use etcd_base::pb::etcdserverpb as pb;
 use etcd_harness::{Member, Running};
 use pb::kv_client::KvClient;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 

@@ -371,7 +371,7 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
     let moments = std::env::var("MOMENTS")
         .ok()
         .and_then(|count| count.parse().ok());
-    let moments = clear.choose_multiple(&mut rand::rng(), moments.unwrap_or(MOMENTS));
+    let moments = clear.sample(&mut rand::rng(), moments.unwrap_or(MOMENTS));
     assert!(!moments.is_empty());
     for at in moments {
         let change = &changes[at - 1];

@@ -139,7 +139,7 @@ fn configuration(seed: u64, directory: &Path) -> (Vec<String>, Vec<TcpListener>)
     // Each change alone, then pairs.
     let changes: Vec<_> = match CHANGES.get(seed as usize) {
         Some(change) => vec![change],
-        None => CHANGES.choose_multiple(&mut random, 2).collect(),
+        None => CHANGES.sample(&mut random, 2).collect(),
     };
     let has = |wanted: fn(&Change) -> bool| changes.iter().any(|change| wanted(change));
     let scheme = |is_tls| if is_tls { "https" } else { "http" };

@@ -1,7 +1,7 @@
 //! A run's only source of randomness.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 /// Microseconds of virtual time.
 pub(crate) type Micros = u64;

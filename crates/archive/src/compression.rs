@@ -84,7 +84,7 @@ pub fn decompress_file(from: &Path, to: &Path) -> Result<(), DecompressionError>
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
 
     use super::*;
 

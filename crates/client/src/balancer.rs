@@ -8,7 +8,7 @@ use super::connection::{CONNECT_TIMEOUT, Connection, ConnectionOptions, Peer};
 use super::endpoint::Endpoint;
 use etcd_platform::net::ConnectError;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use etcd_base::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use etcd_platform::logging::Line;
 use http::uri::PathAndQuery;
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;

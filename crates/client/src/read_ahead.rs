@@ -72,7 +72,7 @@ mod tests {
     use super::*;
     use futures_util::FutureExt;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::collections::VecDeque;
 
     #[test]

@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn the_lag_matches_a_complete_history() {
-        use rand::{Rng, SeedableRng};
+        use rand::{RngExt, SeedableRng};
         let (mut random, mut lag) = (rand::rngs::StdRng::seed_from_u64(1), LearnerLag::default());
         assert_eq!(lag.observe(1, 0, None), None);
         let (mut history, mut applied, mut overstated) = (vec![1], 1, 0);

@@ -15,7 +15,7 @@ use etcd_base::pb::etcdserverpb::*;
 use etcd_harness::{Member, Proxy};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::runtime::{Builder, Runtime};
 use tonic::Status;
 

@@ -14,7 +14,7 @@ mod cluster;
 use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
 use super::network::{Namespace, SUBNET};

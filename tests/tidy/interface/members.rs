@@ -189,7 +189,7 @@ pub fn of_impl(mut scope: Scope<'_>, block: &syn::ItemImpl) -> Option<(String, M
     let generics = scope.declare(&block.generics);
     let target = scope.print(&block.self_ty);
     scope.set_self(&target);
-    let implemented = block.trait_.as_ref().map(|(_, path, _)| scope.print(path));
+    let implemented = block.trait_.as_ref().map(|(path, _)| scope.print(path));
     let mut named = implemented.iter().flat_map(|it| definitions(it));
     let owner = definitions(&target)
         .next()

@@ -66,7 +66,16 @@ impl<'a> Scope<'a> {
         let mut scope = self.clone();
         let generics = scope.declare(&signature.generics);
         let inputs = signature.inputs.iter().map(|input| match input {
-            FnArg::Receiver(it) => format!("self: {}", scope.print(&it.ty)),
+            FnArg::Receiver(it) => {
+                let receiver = match &it.kind {
+                    syn::ReceiverKind::Reference(_, lifetime, mutability) => {
+                        quote::quote!(&#lifetime #mutability Self)
+                    }
+                    syn::ReceiverKind::Typed(_, written) => written.to_token_stream(),
+                    _ => quote::quote!(Self),
+                };
+                format!("self: {}", scope.print(receiver))
+            }
             FnArg::Typed(it) => scope.print(&it.ty),
         });
         let inputs = inputs.collect::<Vec<_>>().join(", ");
@@ -77,10 +86,10 @@ impl<'a> Scope<'a> {
         let syn::Signature {
             constness,
             asyncness,
-            unsafety,
+            safety,
             ..
         } = signature;
-        let keywords = quote::quote!(#constness #asyncness #unsafety fn);
+        let keywords = quote::quote!(#constness #asyncness #safety fn);
         format!("{keywords}{generics}({inputs}){output}")
     }
 
@@ -116,7 +125,7 @@ impl<'a> Scope<'a> {
         for (index, parameter) in alias.generics.params.iter().enumerate() {
             let argument = match (arguments.get(index), parameter) {
                 (Some(argument), _) => argument.clone(),
-                (None, GenericParam::Type(it)) => inner.print(it.default.as_ref()?),
+                (None, GenericParam::Type(it)) => inner.print(&it.default.as_ref()?.1),
                 (None, _) => continue,
             };
             inner.replacements.insert(name_of(parameter), argument);
@@ -127,7 +136,7 @@ impl<'a> Scope<'a> {
 
 impl VisitMut for Scope<'_> {
     fn visit_type_mut(&mut self, node: &mut Type) {
-        if let Type::Path(syn::TypePath { qself, path }) = node {
+        if let Type::Path(syn::TypePath { qself, path, .. }) = node {
             let expanded = match qself {
                 Some(of) => Some(format!(
                     "<{}>::{}",
@@ -150,7 +159,7 @@ impl VisitMut for Scope<'_> {
             Some(Definition::External(path)) => external(&path),
             _ => return,
         };
-        let mut arguments = path.segments.pop().unwrap().into_value().arguments;
+        let mut arguments = path.segments.pop().unwrap().arguments;
         self.visit_path_arguments_mut(&mut arguments);
         *path = syn::parse_str(&resolved).unwrap();
         path.segments.last_mut().unwrap().arguments = arguments;
@@ -167,7 +176,7 @@ impl VisitMut for Scope<'_> {
         }
     }
 
-    fn visit_bare_fn_arg_mut(&mut self, argument: &mut syn::BareFnArg) {
+    fn visit_named_arg_mut(&mut self, argument: &mut syn::NamedArg) {
         argument.name = None;
         self.visit_type_mut(&mut argument.ty);
     }

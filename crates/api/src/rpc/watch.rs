@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use http_body::Body;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::Sleep;
 use tonic::Status;
 

@@ -1,7 +1,7 @@
 //! Key rotation as the hosts go through it: each receives a key before any uses it, and each step
 //! may be delayed indefinitely.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::{Encryption, KeyId, Keyring, PrivateKey};
 
@@ -83,7 +83,7 @@ impl Keys {
             .collect()
     }
 
-    pub(super) fn subset(&self, random: &mut impl Rng) -> Keyring {
+    pub(super) fn subset(&self, random: &mut impl RngExt) -> Keyring {
         let all = self.0.iter().flatten();
         all.filter(|_| random.random_bool(0.3)).cloned().collect()
     }

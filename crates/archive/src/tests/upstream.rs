@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use prost::Message;
-use rand::Rng;
-use rand::rngs::StdRng;
+use rand::RngExt;
+use rand::rngs::SmallRng;
 use tokio::time::sleep;
 
 use super::cluster::{Life, ModelSource, TrueClock};
@@ -41,7 +41,7 @@ pub(super) struct UpstreamHost {
     site: Rc<RefCell<Rc<RefCell<Life>>>>,
     member: usize,
     clock: TrueClock,
-    random: StdRng,
+    random: SmallRng,
     /// The probability that a call meets an election.
     pub(super) elections: f64,
     pub(super) unusable: Option<Unusable>,
@@ -72,7 +72,7 @@ impl UpstreamHost {
         site: Rc<RefCell<Rc<RefCell<Life>>>>,
         member: usize,
         clock: TrueClock,
-        random: StdRng,
+        random: SmallRng,
     ) -> Self {
         Self {
             site,

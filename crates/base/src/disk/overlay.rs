@@ -152,7 +152,7 @@ mod tests {
     use std::path::Path;
 
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::disk::{Access, Disk, SimulatedDisk};

@@ -3,7 +3,7 @@
 use super::*;
 use crate::lease::Renewer;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Detects a hang.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tonic::Code;
 
 use super::apply::apply;

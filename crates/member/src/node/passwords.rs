@@ -18,7 +18,7 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use nix::time::{ClockId, clock_gettime};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::node::error::NodeError;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{TestHost, generated};
 use crate::{ArchiveKey, DAY, Issued, Leaf, Role, Stage, Token, names, now, synchronize};

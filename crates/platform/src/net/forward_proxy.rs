@@ -57,7 +57,7 @@ impl ForwardProxies {
             builder
                 .https(variable("HTTPS_PROXY"))
                 .no(hosts.join(","))
-                .build()
+                .build_lossy()
         };
         let ports = entries.iter().filter_map(|(_, port)| *port);
         Self {
@@ -70,7 +70,7 @@ impl ForwardProxies {
     /// One proxy for every server, or none if `proxy` is empty.
     pub fn only(proxy: &str) -> Result<Self, String> {
         let proxies = Self {
-            matcher: Matcher::builder().all(proxy).build(),
+            matcher: Matcher::builder().all(proxy).build_lossy(),
             by_port: Vec::new(),
             exempts_loopback: false,
         };

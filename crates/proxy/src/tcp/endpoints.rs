@@ -1,7 +1,7 @@
 //! Chooses the endpoint for a new connection, as for SRV records: by priority, then by weight.
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 
 use etcd_platform::net::{Address, ServiceRecord};
 
@@ -61,7 +61,7 @@ fn choose(
     records: &[ServiceRecord],
     state: &mut Rotation,
     tried: &[usize],
-    random: &mut impl Rng,
+    random: &mut impl RngExt,
 ) -> Option<usize> {
     let untried = (0..records.len()).filter(|at| !tried.contains(at));
     let rank = |at: usize| (!state.active[at], records[at].priority);

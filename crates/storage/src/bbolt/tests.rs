@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use flate2::read::GzDecoder;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::page::{Meta, PAGE_BYTES};
 use super::*;

@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn the_file_has_the_last_content_of_each_block() {
-        use rand::{Rng, SeedableRng};
+        use rand::{RngExt, SeedableRng};
         let (mut dropped, mut served) = (0, 0);
         for seed in 0..50 {
             let mut random = rand::rngs::SmallRng::seed_from_u64(seed);

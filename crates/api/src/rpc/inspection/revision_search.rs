@@ -435,7 +435,7 @@ fn running(times: impl Iterator<Item = i64>, pick: fn(i64, i64) -> i64) -> Vec<i
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use etcd_base::pb::etcdserverpb::{LeaseRevokeRequest, RequestHeader, RequestOp};

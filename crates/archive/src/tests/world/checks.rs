@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::{AUDIT, EMPTY, HOUR, RETENTION, Site, World};
@@ -95,7 +95,7 @@ impl World {
             return;
         }
         let offered = invariants::offered(&archive.catalog);
-        for &(id, from, to) in offered.choose_multiple(&mut self.random, samples) {
+        for &(id, from, to) in offered.sample(&mut self.random, samples) {
             let between = self
                 .random
                 .random_range(from.as_millisecond()..=to.as_millisecond());

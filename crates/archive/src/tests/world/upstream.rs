@@ -20,7 +20,7 @@ impl World {
         site: usize,
         member: usize,
     ) -> Rc<RefCell<UpstreamHost>> {
-        let random = StdRng::seed_from_u64(self.random.random());
+        let random = rand::rngs::SmallRng::seed_from_u64(self.random.random());
         let mut host = UpstreamHost::new(self.sites[site].clone(), member, self.clock, random);
         host.elections = *[0.0, 0.005, 0.05].choose(&mut self.random).unwrap();
         Rc::new(RefCell::new(host))

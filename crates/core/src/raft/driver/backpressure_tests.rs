@@ -2,7 +2,7 @@
 
 use raft_proto::eraftpb::ConfChangeType;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::RequestRejected;
 use super::trio::{ABANDONED, Trio};

@@ -1,7 +1,7 @@
 //! Clusters whose disks are slow.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::trio::Trio;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
 use super::super::cluster::{Readable, Writable};

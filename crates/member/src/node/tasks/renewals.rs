@@ -135,7 +135,7 @@ mod tests {
 
     use futures_util::future::join_all;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use tokio::sync::oneshot;
     use tokio::time::{sleep, timeout};
 

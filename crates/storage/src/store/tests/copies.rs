@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::sample::{Model, create, state};
 use crate::store::{Defragmented, PAGE_CACHE_BYTES, Store, StoreError, staged_path};

@@ -3,7 +3,7 @@
 //! anything else must have been written.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::wal::tests::*;
 use etcd_base::disk::Fault;
@@ -148,7 +148,7 @@ fn payload(random: &mut SmallRng) -> Vec<u8> {
         0 => {}
         // Mostly zeros, so that some sectors look as if they were never written.
         1 => (0..size / 100).for_each(|_| payload[random.random_range(0..size)] = 1),
-        _ => random.fill(&mut *payload),
+        _ => random.fill(&mut payload),
     }
     payload
 }

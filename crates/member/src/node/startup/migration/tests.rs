@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::{FORMER_FILES, Rejection, set_aside};

@@ -227,7 +227,7 @@ fn retained_bytes<Records>(retentions: &[Retention<Records>], file: FileState) -
 #[cfg(test)]
 mod tests {
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use etcd_base::disk::RealDisk;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::node::watch::inbox::WatchLimits;

@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use futures_util::FutureExt;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::super::batch::tests::{puts, written};
 use super::super::outbox::{Inbox, queue};
