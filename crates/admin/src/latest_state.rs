@@ -103,6 +103,7 @@ pub async fn reachable_members(defaults: &[(String, String)]) -> Vec<MemberRevis
 }
 
 /// Connects to one member. `setting` returns the value of an `ETCDCTL_*` variable.
+#[doc(hidden)]
 pub async fn connect(
     endpoint: &str,
     setting: &dyn Fn(&str) -> Option<String>,

@@ -126,6 +126,7 @@ impl Client {
     }
 
     /// Completes once a client of [`Client::connect_once`] has lost its connection.
+    #[doc(hidden)]
     pub async fn closed(&self) {
         self.inner.balancer.closed().await
     }

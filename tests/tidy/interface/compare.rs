@@ -7,7 +7,8 @@ use super::listing::{Entry, Listing};
 use super::members::{CONDITIONAL, EXHAUSTIVE, REQUIRED};
 use super::signature::{PRIVATE, rename, words};
 
-pub fn errors(released: &Listing, exports: &Exports) -> Vec<String> {
+/// `documented` lacks the hidden items. Those are internal, unless they have been released.
+pub fn errors(released: &Listing, exports: &Exports, documented: &Exports) -> Vec<String> {
     let public = exports.public_names();
     let mut errors = Vec::new();
     for (
@@ -26,12 +27,46 @@ pub fn errors(released: &Listing, exports: &Exports) -> Vec<String> {
     }
     let exhaustive = released.iter().filter(|it| it.name == EXHAUSTIVE);
     let exhaustive = BTreeSet::from_iter(exhaustive.filter_map(|it| exports.types.get(&it.owner)));
-    for (definition, path) in &public {
+    for (definition, path) in &documented.public_names() {
         if exports.owners[definition].contains_key(EXHAUSTIVE) && !exhaustive.contains(definition) {
-            errors.push(format!("{path}: make it private or #[non_exhaustive]"));
+            errors.push(format!(
+                "{path}: make it private, #[doc(hidden)] or #[non_exhaustive]"
+            ));
+        }
+    }
+    let own = exports.owners.keys().filter_map(|it| it.split("::").next());
+    let known = BTreeSet::from_iter(own.chain(["std", "core"]));
+    let is_foreign = |word: &&str| {
+        word.split_once("::")
+            .is_some_and(|it| !known.contains(it.0))
+    };
+    // The generated code of a new RPC cannot avoid tonic.
+    let is_written = |it: &Entry| !it.owner.starts_with("etcd_base::pb::");
+    for entry in additions(released, documented)
+        .into_iter()
+        .filter(is_written)
+    {
+        if let Some(foreign) = words(&entry.signature).find(is_foreign) {
+            errors.push(format!(
+                "{} {}: make it #[doc(hidden)], or avoid {foreign}, which a later version changes",
+                entry.owner, entry.name
+            ));
         }
     }
     errors
+}
+
+/// The entries whose names no release has.
+fn additions(released: &Listing, exports: &Exports) -> Vec<Entry> {
+    let name = |names: &BTreeMap<String, String>, it: &Entry| {
+        (rename(&it.owner, names), rename(&it.name, names))
+    };
+    let names = present_names(released, exports);
+    let known = BTreeSet::from_iter(released.iter().map(|it| name(&names, it)));
+    let listing = exports.listing().into_iter();
+    listing
+        .filter(|it| !known.contains(&name(&exports.types, it)))
+        .collect()
 }
 
 /// The entries that no longer hold, with their present signatures.

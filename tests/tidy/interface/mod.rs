@@ -36,8 +36,9 @@ fn generated(package: &str) -> Option<PathBuf> {
     Some(runs.max()?.1)
 }
 
-fn workspace() -> exports::Exports {
+fn workspace(skips_hidden: bool) -> exports::Exports {
     let mut modules = modules::Modules::default();
+    modules.skips_hidden = skips_hidden;
     for directory in entries("crates").chain([".".into(), "tests/harness".into()]) {
         let manifest = fs::read_to_string(directory.join("Cargo.toml")).unwrap();
         let package = manifest.lines().find_map(|it| it.strip_prefix("name = "));
@@ -55,8 +56,8 @@ fn workspace() -> exports::Exports {
 fn the_released_interface_is_kept() {
     let texts = entries(RELEASED).map(|path| fs::read_to_string(path).unwrap());
     let released = texts.flat_map(|text| listing::parse(&text)).collect();
-    let exports = workspace();
-    let errors = compare::errors(&released, &exports);
+    let documented = workspace(true);
+    let errors = compare::errors(&released, &workspace(false), &documented);
     assert!(
         errors.is_empty(),
         "keep what was released, and add new items beside it; \
@@ -66,6 +67,6 @@ fn the_released_interface_is_kept() {
     if let Ok(release) = env::var("INTERFACE_RECORD") {
         let path = Path::new(RELEASED).join(format!("{release}.txt"));
         assert!(!path.exists(), "{release} is already recorded");
-        fs::write(path, listing::print(&(&exports.listing() - &released))).unwrap();
+        fs::write(path, listing::print(&(&documented.listing() - &released))).unwrap();
     }
 }

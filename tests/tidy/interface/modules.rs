@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct Modules {
+    /// Whether items with `#[doc(hidden)]` count as private.
+    pub skips_hidden: bool,
     /// The names in each module. A glob import has the name `*`.
     pub bindings: BTreeMap<String, Vec<Binding>>,
     /// Each `impl` block with its module.

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
-use syn::{Attribute, ImplItem, Item, UseTree, Visibility};
+use syn::{Attribute, ImplItem, Item, TraitItem, UseTree, Visibility};
 
 use super::macros;
 use super::modules::{Binding, Modules, Namespace, Target};
@@ -36,6 +36,12 @@ pub fn is_disabled(attributes: &[Attribute]) -> bool {
 
 pub fn is_conditional(attributes: &[Attribute]) -> bool {
     conditions(attributes).next().is_some()
+}
+
+fn is_hidden(attributes: &[Attribute]) -> bool {
+    let documentation = attributes.iter().filter(|it| it.path().is_ident("doc"));
+    let mut lists = documentation.filter_map(|it| it.meta.require_list().ok());
+    lists.any(|it| it.tokens.to_string() == "hidden")
 }
 
 fn read(path: &Path) -> Vec<Item> {
@@ -81,7 +87,11 @@ struct Parser<'a> {
 impl Parser<'_> {
     fn add(&mut self, module: &str, directory: &Path, items: Vec<Item>) {
         self.modules.bindings.entry(module.to_owned()).or_default();
-        for item in items {
+        for mut item in items {
+            if let Item::Trait(definition) = &mut item {
+                let is_skipped = |it: &_| matches!(it, TraitItem::Fn(it) if self.skips(&it.attrs));
+                definition.items.retain(|it| !is_skipped(it));
+            }
             self.bind(module, &item);
             match item {
                 Item::Mod(child) if !is_disabled(&child.attrs) => {
@@ -100,11 +110,20 @@ impl Parser<'_> {
                 },
                 Item::Impl(mut block) if !is_disabled(&block.attrs) => {
                     block.items = self.associated_items(block.items);
+                    block.items.retain(|item| match item {
+                        ImplItem::Fn(it) => !self.skips(&it.attrs),
+                        ImplItem::Const(it) => !self.skips(&it.attrs),
+                        _ => true,
+                    });
                     self.modules.impls.push((module.to_owned(), block));
                 }
                 _ => {}
             }
         }
+    }
+
+    fn skips(&self, attributes: &[Attribute]) -> bool {
+        self.modules.skips_hidden && is_hidden(attributes)
     }
 
     /// Adds the names that an item defines or imports.
@@ -135,11 +154,12 @@ impl Parser<'_> {
         if is_disabled(attributes) {
             return;
         }
+        let is_public = is_public(visibility) && !self.skips(attributes);
         let bindings = self.modules.bindings.get_mut(module).unwrap();
         bindings.extend(names.into_iter().map(|(name, target)| Binding {
             name,
             target,
-            is_public: is_public(visibility),
+            is_public,
             is_conditional: is_conditional(attributes),
         }));
     }

@@ -7,13 +7,14 @@ use super::modules::Modules;
 use super::{compare, listing, parse};
 
 /// The source becomes the crate `a`, by way of a generated file.
-fn exports(source: &str) -> Exports {
+fn exports(source: &str, skips_hidden: bool) -> Exports {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let include = r#"include!(concat!(env!("OUT_DIR"), "/", stringify!(a), ".rs"));"#;
     fs::write(path.join("lib.rs"), include).unwrap();
     fs::write(path.join("a.rs"), source).unwrap();
     let mut modules = Modules::default();
+    modules.skips_hidden = skips_hidden;
     parse::add_crate(&mut modules, "a", path, path);
     Exports::of(&modules)
 }
@@ -22,13 +23,13 @@ fn exports(source: &str) -> Exports {
 fn errors(source: &str) -> String {
     let [was, now] = [0, 1].map(|side| {
         let parts = source.split(['«', '»']);
-        exports(&String::from_iter(
-            parts.map(|it| it.split('|').nth(side).unwrap_or(it)),
-        ))
+        let source = String::from_iter(parts.map(|it| it.split('|').nth(side).unwrap_or(it)));
+        [false, true].map(|skips_hidden| exports(&source, skips_hidden))
     });
-    let released = listing::parse(&listing::print(&was.listing()));
-    assert_eq!(compare::errors(&released, &was).join("\n"), "");
-    compare::errors(&released, &now).join("\n")
+    // As in the releases up to 0.6.0, hidden items are recorded too.
+    let released = listing::parse(&listing::print(&was[0].listing()));
+    assert_eq!(compare::errors(&released, &was[0], &was[1]).join("\n"), "");
+    compare::errors(&released, &now[0], &now[1]).join("\n")
 }
 
 #[track_caller]
@@ -103,6 +104,29 @@ fn new_types_must_be_extensible() {
     rejects("«|pub struct S { pub x: u8 }»", "a::S: make it");
     rejects("mod m { pub enum E {} } «|pub use m::E;»", "a::E: make it");
     accepts("«|#[non_exhaustive] pub enum E { A } pub struct S(u8); mod m { pub enum F {} }»");
+}
+
+#[test]
+fn hidden_items_are_internal_unless_they_are_released() {
+    let source = "#[doc(hidden)] pub mod m { pub fn f() {} } #[doc(hidden)] pub enum E {}
+        mod n { #[doc(hidden)] pub fn g() {} } pub use n::g;
+        pub struct S(u8); impl S { #[doc(hidden)] pub fn h() {} }
+        pub trait T { #[doc(hidden)] fn i() {} }";
+    let recorded = |source| listing::print(&exports(source, true).listing());
+    assert_eq!(
+        recorded(source),
+        recorded("pub struct S(u8); pub trait T {}")
+    );
+    accepts(&format!("«|{source}»"));
+    rejects("#[doc(hidden)] «pub|» fn f() {}", "a f: removed");
+}
+
+#[test]
+fn new_signatures_avoid_the_types_of_dependencies() {
+    rejects("«|pub fn f(x: tonic::Code) {}»", "avoid tonic::Code");
+    rejects("«|pub struct S { pub x: jiff::Span, y: u8 }»", "avoid jiff");
+    accepts("«|#[doc(hidden)] pub fn f(x: tonic::Code) {} pub fn g(x: std::fs::File) {}»");
+    accepts("«|pub use m::*; mod m {» pub fn f(x: tonic::Code) {} «|}»");
 }
 
 #[test]

@@ -195,6 +195,7 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Takes the exclusive lock on the whole file; `false` if another open file holds it.
     fn try_lock(&self) -> io::Result<bool>;
     /// Whether another open file holds that lock. Takes none.
+    #[doc(hidden)]
     fn is_locked(&self) -> io::Result<bool> {
         Err(io::ErrorKind::Unsupported.into())
     }

@@ -27,6 +27,7 @@ fn repair() -> Fix {
 }
 
 /// The error of a member that [`is_locked_out`].
+#[doc(hidden)]
 pub fn lost_settings() -> Diagnostic {
     let fix = repair().remarking("keep configuration management from overwriting the settings");
     Diagnostic::error(LOST_SETTINGS).with_fix(fix)
@@ -34,6 +35,7 @@ pub fn lost_settings() -> Diagnostic {
 
 /// `stored`: this member's ID and the membership, if it has data. `unread`: files with settings
 /// that its unit does not read.
+#[doc(hidden)]
 pub fn diagnose(
     config: &Config,
     stored: Option<(MemberId, &Membership)>,
@@ -204,6 +206,7 @@ fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Diagnostic> {
 
 /// For a member whose clients need credentials. [`diagnose`] cannot know whether authentication is
 /// enabled.
+#[doc(hidden)]
 pub fn peer_port_without_authentication(config: &Config) -> Option<Diagnostic> {
     let (url, kind) = (
         config.unauthenticated_peer_url()?,

@@ -25,6 +25,7 @@ const REQUEST_MAX: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Parses `PORT` or `ADDRESS:PORT`.
+#[doc(hidden)]
 pub fn metrics_address(text: &str) -> Result<SocketAddr, String> {
     let port = text.trim_start_matches(':').parse();
     let address = port.map(|port| (Ipv4Addr::UNSPECIFIED, port).into());

@@ -60,6 +60,7 @@ impl Shutdown {
 
     /// Resolves when the shutdown has begun, and the connections that are left only carry
     /// keep-alive streams.
+    #[doc(hidden)]
     pub async fn only_keep_alives_remain(&self) {
         self.busy.wait().await;
     }
