@@ -98,7 +98,7 @@ fn write_files(directory: &Path) {
         "mod(\"k\") = \"0\"\n\nput k \"v 1\"\nget k\n\nget other\n\n",
     );
     write("password", "secret\n");
-    let key = KeyPair::generate().expect("key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("key");
     let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("name");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![

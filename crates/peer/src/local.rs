@@ -101,7 +101,8 @@ fn headers(settings: &Settings) -> HeaderMap {
         (CLUSTER_ID, settings.cluster_id.to_string()),
         (PEER_URLS, settings.peer_urls.join(",")),
     ];
-    let value = |(name, text)| Some((name, HeaderValue::try_from(text).ok()?));
+    let value =
+        |(name, text): (_, String)| Some((name, HeaderValue::try_from(text.into_bytes()).ok()?));
     let restore_id = (RESTORE_ID, restore_id::header(settings.restore_id));
     let texts = texts.into_iter().filter_map(value);
     texts.chain([restore_id]).collect()

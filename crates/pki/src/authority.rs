@@ -75,7 +75,7 @@ impl Authority {
         let name = format!("etcd {purpose} CA {}", &random_hex()[..8]);
         params.distinguished_name.push(DnType::CommonName, name);
         as_authority(&mut params);
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         Self::new(vec![params.self_signed(&key)?.into()], key)
     }
 
@@ -217,7 +217,7 @@ impl Authority {
                 time_text(now)
             )));
         }
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let not_after = now.saturating_add(validity).min(until.timestamp());
         Ok(Pair {
             chain: pem(&self.sign(role, &key, now, not_after)?) + &self.intermediates(),

@@ -16,7 +16,9 @@ pub struct HostKey {
 
 impl HostKey {
     pub fn generate() -> Result<Self, Error> {
-        Ok(Self::new(KeyPair::generate()?))
+        Ok(Self::new(KeyPair::generate_for(
+            &rcgen::PKCS_ECDSA_P256_SHA256,
+        )?))
     }
 
     pub(crate) fn from_pem(pem: &str) -> Result<Self, Error> {

@@ -25,8 +25,10 @@ const ATTEMPTS: usize = 3;
 
 /// A self-signed certificate and its key.
 static CERTIFICATE: LazyLock<[String; 2]> = LazyLock::new(|| {
-    let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    [pair.cert.pem(), pair.signing_key.serialize_pem()]
+    // The key also signs tokens with ES256.
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    [params.self_signed(&key).unwrap().pem(), key.serialize_pem()]
 });
 
 /// Whether a new member becomes ready with these settings, which have the same form.

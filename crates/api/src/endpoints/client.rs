@@ -246,7 +246,7 @@ fn redirect(path: &str, query: Option<&str>) -> HttpResponse {
     let query = query.map(|query| format!("?{query}")).unwrap_or_default();
     let mut response = HttpResponse::new(Body::default());
     *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-    let location = HeaderValue::try_from(format!("{path}{query}"));
+    let location = HeaderValue::try_from(format!("{path}{query}").into_bytes());
     response
         .headers_mut()
         .extend(location.map(|location| (LOCATION, location)));
@@ -313,4 +313,10 @@ pub(super) fn version<B>(
         "storage": member.storage_version().unwrap_or_else(|| "unknown".to_owned()),
     });
     ok(JSON, versions.to_string())
+}
+
+#[test]
+fn a_redirect_keeps_text_that_is_not_ascii() {
+    let response = redirect("/é", Some("ü"));
+    assert_eq!(response.headers()[LOCATION].as_bytes(), "/é?ü".as_bytes());
 }

@@ -68,7 +68,7 @@ pub(super) async fn begin(
     *request.uri_mut() = Uri::from_static(SNAPSHOT);
     request.headers_mut().insert(CONTENT_TYPE, GRPC);
     if !token.is_empty()
-        && let Ok(token) = HeaderValue::try_from(token)
+        && let Ok(token) = HeaderValue::from_bytes(token.as_bytes())
     {
         request.headers_mut().insert(AUTHORIZATION, token);
     }

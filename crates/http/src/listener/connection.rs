@@ -691,7 +691,7 @@ mod tests {
         let before = metrics::global().connections_closed.get();
         let open = frame(HEADERS, END_HEADERS, 1, CALL_THAT_IS_NOT_READ);
         let empty = frame(DATA, 0, 1, b"");
-        let frames = std::iter::once(open).chain(std::iter::repeat_n(empty, 16 + 101));
+        let frames = std::iter::once(open).chain(std::iter::repeat_n(empty, 16 + 1 + 101));
         assert_eq!(
             call_behind(frames).await,
             Err("too_many_data_frames".to_owned())

@@ -56,7 +56,7 @@ impl ProofKey {
     pub fn sign(&self, headers: &mut HeaderMap, from: MemberId, url: &str) {
         let text = format!("{from} {url}");
         let mac = hmac::sign(&self.mac_key(), text.as_bytes());
-        let proof = HeaderValue::try_from(format!("{} {text}", hex::encode(mac)));
+        let proof = HeaderValue::try_from(format!("{} {text}", hex::encode(mac)).into_bytes());
         headers.extend(proof.map(|proof| (PROOF, proof)));
     }
 

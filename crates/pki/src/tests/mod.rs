@@ -508,3 +508,21 @@ async fn a_delayed_request_is_not_clock_skew() {
         assert!(error <= began.elapsed().as_millis() + 1, "{ahead}");
     }
 }
+
+/// The library's default has changed before, and every handshake pays for a larger curve.
+#[test]
+fn generated_keys_are_on_p256() {
+    let authority = crate::authority::Authority::generate("test", 0).unwrap();
+    let keys = [
+        authority.to_pair().key,
+        authority
+            .issue(crate::authority::Role::Agent, 0, 60)
+            .unwrap()
+            .key,
+        crate::host_key::HostKey::generate().unwrap().pem(),
+    ];
+    for key in keys {
+        let key = KeyPair::from_pem(&key).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
+}

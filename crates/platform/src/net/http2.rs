@@ -1,5 +1,7 @@
 //! The HTTP/2 settings of servers and clients. `docs/reference/limits.md` lists them (ADR 16).
 
+use std::time::Duration;
+
 use hyper::{client, server};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
@@ -16,6 +18,8 @@ const RESPONSE_WINDOW_BYTES: u32 = i32::MAX as u32;
 /// Maximum number of cancelled calls that a connection tracks. On a server, these are calls
 /// cancelled before they were accepted; a single turn of reading cannot bring that many.
 const CANCELLED_CALLS_MAX: usize = 100_000;
+/// How long a client tracks them, which takes memory.
+const CANCELLED_CALLS_TIME: Duration = Duration::from_secs(1);
 /// Bytes buffered per stream of a server before its handler has to wait.
 const SEND_BUFFER_BYTES: usize = 256 * 1024;
 /// Maximum size of the headers of a request or a response; tokens and error messages are the
@@ -48,6 +52,7 @@ pub fn client(keepalive: Option<Keepalive>) -> client::conn::http2::Builder<Toki
         .timer(TokioTimer::new())
         .initial_connection_window_size(RESPONSE_WINDOW_BYTES)
         .max_concurrent_reset_streams(CANCELLED_CALLS_MAX)
+        .reset_stream_duration(CANCELLED_CALLS_TIME)
         .max_local_error_reset_streams(ERROR_RESETS_MAX)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .keep_alive_interval(keepalive.map(|it| it.interval.min(NEVER)))
