@@ -15,6 +15,9 @@ updates:
         versions: [">=1"]
       - dependency-name: nix
         versions: [">=0.31"]
+      # See Cargo.toml. A test fails for a later version that does the same.
+      - dependency-name: rustls
+        versions: ["0.23.49"]
       # Our code depends on their file format and their internals.
       - dependency-name: redb
       - dependency-name: raft*

@@ -37,16 +37,13 @@ impl ForwardProxies {
                 .or_else(|| get(&name.to_lowercase()))
                 .unwrap_or_default()
         };
-        // The library knows no ports, and applies `*` to names only.
+        // The library knows no ports.
         let exempt = variable("NO_PROXY");
-        let entries =
-            exempt
-                .split(',')
-                .map(|entry| match (entry.trim(), Address::parse(entry.trim())) {
-                    ("*", _) => ("*,0.0.0.0/0,::/0".to_owned(), None),
-                    (_, Ok(Address::Tcp(host, port))) => (host, Some(port)),
-                    (entry, _) => (entry.to_owned(), None),
-                });
+        let entries = exempt.split(',').map(str::trim);
+        let entries = entries.map(|entry| match Address::parse(entry) {
+            Ok(Address::Tcp(host, port)) => (host, Some(port)),
+            _ => (entry.to_owned(), None),
+        });
         let entries: Vec<_> = entries.collect();
         let matcher = |port: Option<u16>| {
             let applying = entries

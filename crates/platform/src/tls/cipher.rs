@@ -43,8 +43,14 @@ impl Protocol {
     pub(super) fn provider(&self) -> Result<Arc<CryptoProvider>, TlsError> {
         let mut provider = aws_lc_rs::default_provider();
         provider.cipher_suites.clone_from(&SUITES);
-        // Go's other hybrid that the library has. It is last, so that clients send no key for it.
-        (provider.kx_groups).push(aws_lc_rs::kx_group::SECP256R1MLKEM768);
+        // In this order, a client sends keys only for the first two, which share theirs.
+        provider.kx_groups = vec![
+            aws_lc_rs::kx_group::X25519MLKEM768,
+            aws_lc_rs::kx_group::X25519,
+            aws_lc_rs::kx_group::SECP256R1,
+            aws_lc_rs::kx_group::SECP384R1,
+            aws_lc_rs::kx_group::SECP256R1MLKEM768,
+        ];
         rsa::allow_short_keys(&mut provider);
         if self.cipher_suites.is_empty() {
             return Ok(Arc::new(provider));

@@ -52,6 +52,31 @@ async fn the_key_exchange_is_post_quantum() {
     assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Full));
 }
 
+/// rustls 0.23.49 would move Java and older Go clients to P-384, which costs a round trip.
+#[tokio::test]
+async fn the_first_key_exchange_of_an_older_client_is_taken() {
+    use rustls::crypto::aws_lc_rs::{default_provider, kx_group};
+    use rustls::pki_types::{CertificateDer, pem::PemObject};
+
+    let files = Files::new();
+    let server = Server::load(files.options()).unwrap();
+    let mut provider = default_provider();
+    provider.kx_groups = vec![kx_group::X25519, kx_group::SECP384R1];
+    let mut roots = rustls::RootCertStore::empty();
+    let authority = CertificateDer::from_pem_file(files.path("ca.crt")).unwrap();
+    roots.add(authority).unwrap();
+    let config = rustls::ClientConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let (client, _) = connect(&server, Arc::new(config)).await.unwrap();
+    let connection = client.get_ref().1;
+    let group = connection.negotiated_key_exchange_group().unwrap();
+    assert_eq!(group.name(), NamedGroup::X25519);
+    assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Full));
+}
+
 #[tokio::test]
 async fn a_session_is_resumed_until_the_next_reload() {
     let files = Files::new();
