@@ -71,12 +71,15 @@ install_from_debian() {
         apt-get install -y --no-install-recommends /tmp/debian/*.deb </dev/null'
 }
 
-# Prints the cached directory with the programs of Kubernetes. They come from conda-forge, because Debian does not have them.
+# The lab's release of Kubernetes.
+kubernetes_release=1.34
+
+# kubernetes_programs RELEASE: prints their cached directory. They come from conda-forge, because Debian does not have them.
 kubernetes_programs() {
-    local cached=$cache/kubernetes-1.34
+    local cached=$cache/kubernetes-$1
     if [[ ! -d $cached ]]; then
         command -v micromamba >/dev/null || fail "micromamba is missing, which fetches Kubernetes from conda-forge"
-        micromamba create -y -q -p "$work/kubernetes" -c conda-forge kubernetes-{server,client}=1.34 >&2
+        micromamba create -y -q -p "$work/kubernetes" -c conda-forge kubernetes-{server,client}="$1" >&2
         mkdir -p "$cached.part"
         cp "$work"/kubernetes/bin/kube{adm,ctl,let,-apiserver,-controller-manager,-scheduler} "$cached.part/"
         mv "$cached.part" "$cached"
@@ -88,7 +91,7 @@ kubernetes_programs() {
 # Installs kubeadm, kubectl and the API server on m1.
 install_kubernetes() {
     local programs
-    programs=$(kubernetes_programs)
+    programs=$(kubernetes_programs $kubernetes_release)
     tar -C "$programs" -c kube{adm,ctl,-apiserver} | run m1 tar -x --no-same-owner -C /usr/bin
 }
 

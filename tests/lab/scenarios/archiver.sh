@@ -283,21 +283,6 @@ scenario_upstream_archiver_rpm() {
     quietly m1 'rpm -e etcd-tools'
 }
 
-upstream_image() { echo "localhost/etcd:$(program_version "$1")-0"; }
-
-# The cluster of the scenario kubeadm, on the last but one of upstream's programs. Its nodes also have an image of the last one.
-create_upstream_kubeadm() {
-    local number program
-    build_node_files
-    for program in "${upstream_etcds[@]: -2}"; do
-        install -D "$program" "$work/upstream-program/etcd"
-        build_program_image "$work/upstream-program/etcd" "$(upstream_image "$program")" "$work/node/images/$(program_version "$program").tar"
-    done
-    for number in 1 2 3; do boot_node $number; done
-    init_control_plane "$(upstream_image "${upstream_etcds[-2]}")"
-    for number in 2 3; do join_control_plane $number; done
-}
-
 set_up_node_archivers() {
     local number values
     start_store
@@ -362,29 +347,23 @@ restore_upstream_cluster() {
     assert_eq "$(archive_timelines | wc -w)" 2 "timelines after the restore"
 }
 
-# switch_etcd_image IMAGE: on one node at a time.
-switch_etcd_image() {
-    local number pid
-    for number in 1 2 3; do
-        pid=$(run m$number pgrep -x etcd)
-        quietly m$number "sed 's|image: .*|image: $1|' /etc/kubernetes/manifests/etcd.yaml >/root/etcd.yaml
-            mv /root/etcd.yaml /etc/kubernetes/manifests/"
-        until_in m$number "[ ! -d /proc/$pid ] && ($as_archiver; etcdctl put /lab/switched/m$number $1)" 400 || fail "$1 does not serve on m$number"
-        await_archived $number
-    done
-}
-
 # Keys that were deleted under the oldest etcd are restored into this server.
 upgrade_and_migrate_nodes() {
-    local timelines at
+    local timelines at number
     timelines=$(archive_timelines)
     quietly m1 "$as_archiver; etcdctl put /app/a 1; etcdctl put /app/b $marker"
     at=$(quiet_moment)
     quietly m1 "$as_archiver; etcdctl del --prefix /app/"
-    switch_etcd_image "$(upstream_image "${upstream_etcds[-1]}")"
-    assert_prints m1 "$(program_version "${upstream_etcds[-1]}")" bash -c "$as_archiver; etcdctl endpoint status"
+    for number in 1 2 3; do
+        upgrade_node $number
+        assert_eq "$(running_etcd $number | sed -n 's/^etcd Version: //p')" "$(program_version "${upstream_etcds[-1]}")" "etcd on m$number"
+        await_archived $number
+    done
     assert_timelines "$timelines"
-    switch_etcd_image "$(image_name)"
+    for number in 1 2 3; do
+        set_etcd_image $number "$(image_name)"
+        await_archived $number
+    done
     assert_prints m1 Rust bash -c '/proc/$(pgrep -x etcd)/exe --version'
     assert_timelines "$timelines"
     follow_upstream 3 namespace "s/2026-12-23 10:15:30/$at/; s|--kubernetes-namespace team3|--prefix /app/ --yes|"
@@ -400,10 +379,6 @@ remove_node_archivers() {
 }
 
 scenario_upstream_archiver_kubeadm() {
-    require_upstream_etcds 2
-    halt m1
-    # runc gives each container a keyring.
-    nspawn_options=(--system-call-filter=@keyring)
     create_upstream_kubeadm
     set_up_node_archivers
     restore_team_namespace

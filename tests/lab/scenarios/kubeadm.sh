@@ -6,21 +6,34 @@
 control_plane=control-plane.lab
 admin='timeout 60 kubectl --kubeconfig=/etc/kubernetes/admin.conf'
 
-# Leaves in $work/node the files that each node gets.
+# default_image RELEASE NAME: the image that kubeadm of that release chooses.
+default_image() {
+    local kubeadm
+    kubeadm=$(kubernetes_programs "$1")/kubeadm
+    "$kubeadm" config images list --kubernetes-version "$("$kubeadm" version -o short)" --image-repository localhost 2>/dev/null |
+        grep "/$2:"
+}
+
+# add_kubernetes RELEASE DIRECTORY: adds its images to the nodes' files, and its programs in that directory.
+add_kubernetes() {
+    local programs program
+    programs=$(kubernetes_programs "$1")
+    install -D -t "$work/node$2" "$programs"/kube{adm,ctl,let}
+    build_pause_image "$(default_image "$1" pause)" "$work/node/images/pause-$1.tar"
+    for program in kube-{apiserver,controller-manager,scheduler}; do
+        build_program_image "$programs/$program" "$(default_image "$1" $program)" "$work/node/images/$program-$1.tar"
+    done
+}
+
+# build_node_files RELEASE: leaves in $work/node the files that each node gets.
 build_node_files() {
-    local programs version program root=$work/node cri='plugins."io.containerd.grpc.v1.cri"' pause
-    programs=$(kubernetes_programs)
-    version=$("$programs/kubeadm" version -o short)
-    pause=$("$programs/kubeadm" config images list --kubernetes-version "$version" --image-repository localhost | grep /pause:)
+    local root=$work/node cri='plugins."io.containerd.grpc.v1.cri"' pause
+    pause=$(default_image "$1" pause)
     rm -rf "$root"
     mkdir -p "$root"/{images,etc/containerd,etc/systemd/system}
-    install -D -t "$root/usr/bin" "$programs"/kube{adm,ctl,let}
+    add_kubernetes "$1" /usr/bin
     provide_image
     cp "$work/image.tar" "$root/images/"
-    build_pause_image "$pause" "$root/images/pause.tar"
-    for program in kube-{apiserver,controller-manager,scheduler}; do
-        build_program_image "$programs/$program" "localhost/$program:$version" "$root/images/$program.tar"
-    done
     # A machine of the lab may have no cgroup controllers, so containers get no resource limits.
     printf '%s\n' version=2 "[$cri]" "sandbox_image=\"$pause\"" {disable_cgroup,disable_apparmor,restrict_oom_score_adj}=true \
         "[$cri.cni]" 'bin_dir="/usr/lib/cni"' >"$root/etc/containerd/config.toml"
@@ -49,14 +62,16 @@ boot_node() {
         rm -f /etc/resolv.conf; touch /etc/resolv.conf
         dpkg -i /packages/tools/etcd-tools_*.deb
         systemctl daemon-reload; systemctl restart containerd; systemctl enable kubelet
-        for image in /images/*; do ctr -n k8s.io images import \$image; done; rm -r /images" 600
+        for image in /images/*; do ctr -n k8s.io images import \$image; done
+        cd /images; $(guide "image import" | sed "s|etcd-v.*tar|image.tar|; s|localhost/etcd:[^ ]*|$(image_name)|"); rm -r /images" 600
 }
 
-# init_control_plane ETCD-IMAGE
+# init_control_plane [ETCD-IMAGE]: the default is kubeadm's choice.
 init_control_plane() {
-    local image=$1
+    local image=${1:-} edit='/^etcd:/,$d'
+    [[ -z $image ]] || edit="s|imageRepository: .*|imageRepository: ${image%/*}|; s|imageTag: .*|imageTag: ${image##*:}|"
     {
-        guide "stacked etcd" | sed "s|imageRepository: .*|imageRepository: ${image%/*}|; s|imageTag: .*|imageTag: ${image##*:}|"
+        guide "stacked etcd" | sed "$edit"
         printf '%s\n' 'imageRepository: localhost' "controlPlaneEndpoint: $control_plane:6443" {dns,proxy}': {disabled: true}'
         kubeadm_settings
         printf '%s\n' --- 'apiVersion: kubelet.config.k8s.io/v1beta1' 'kind: KubeletConfiguration' \
@@ -120,7 +135,7 @@ restore_stacked_etcd() {
 # A pod leaves a lost node after a second instead of five minutes.
 create_deployment() {
     local image
-    image=$(run m1 ctr -n k8s.io images list -q | grep /pause:)
+    image=$(run m1 ctr -n k8s.io images list -q | grep /pause: | sed -n 1p)
     jq -n --arg image "$image" '{matchLabels: {app: "app"}} as $selector | {apiVersion: "apps/v1", kind: "Deployment", metadata: {name: "app"},
         spec: {replicas: 3, $selector, template: {metadata: {labels: $selector.matchLabels}, spec: {
             containers: [{name: "app", $image}], terminationGracePeriodSeconds: 0,
@@ -162,7 +177,7 @@ scenario_kubeadm() {
     halt m1
     # runc gives each container a keyring.
     nspawn_options=(--system-call-filter=@keyring)
-    build_node_files
+    build_node_files "$kubernetes_release"
     for number in 1 2 3; do boot_node $number; done
     init_control_plane "$(image_name)"
     for number in 2 3; do join_control_plane $number; done
