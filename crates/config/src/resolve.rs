@@ -338,11 +338,13 @@ fn cluster(s: &Settings) -> Cluster {
     }
 }
 
-/// Servers up to 3.6 neither start nor join once the cluster has a later version.
+/// Servers up to 3.6 neither start nor join once the cluster has a later version. The patch
+/// releases are recent ones, because clients avoid features that early ones got wrong: Kubernetes
+/// requests no watch progress before 3.5.13.
 fn reported_version(cluster_version_max: &str) -> &'static str {
     match cluster_version_max {
-        "3.5" => "3.5.0",
-        "3.6" => "3.6.0",
+        "3.5" => "3.5.36",
+        "3.6" => "3.6.17",
         _ => COMPATIBLE_VERSION,
     }
 }
@@ -548,6 +550,12 @@ fn or_duration(duration: Duration, default: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kubernetes_trusts_watch_progress_of_a_limited_version() {
+        let patch = reported_version("3.5").strip_prefix("3.5.").unwrap();
+        assert!(patch.parse::<u32>().unwrap() >= 13, "3.5.{patch}");
+    }
 
     #[test]
     fn retention_in_both_modes() {
