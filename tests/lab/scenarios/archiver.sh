@@ -355,10 +355,11 @@ upgrade_and_migrate_nodes() {
     at=$(quiet_moment)
     quietly m1 "$as_archiver; etcdctl del --prefix /app/"
     for number in 1 2 3; do
-        upgrade_node $number
+        upgrade_control_plane $number
         assert_eq "$(running_etcd $number | sed -n 's/^etcd Version: //p')" "$(program_version "${upstream_etcds[-1]}")" "etcd on m$number"
         await_archived $number
     done
+    upgrade_kubelets
     assert_timelines "$timelines"
     for number in 1 2 3; do
         set_etcd_image $number "$(image_name)"

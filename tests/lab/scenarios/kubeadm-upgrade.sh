@@ -60,16 +60,24 @@ run_kubeadm_upgrade() {
         $lab_preflight,CoreDNSUnsupportedPlugins,CoreDNSMigration,CreateJob" 900 &>"$work/upgrade.log" || upgrade_status=$?
 }
 
-# upgrade_node NUMBER: its control plane, and then its kubelet.
-upgrade_node() {
-    local version
-    version=$(run m1 /opt/upgrade/kubeadm version -o short)
+# upgrade_control_plane NUMBER
+upgrade_control_plane() {
     run_kubeadm_upgrade "$1"
     [[ $upgrade_status -eq 0 ]] || fail "kubeadm upgrade on m$1: $(tail -n 15 "$work/upgrade.log")"
-    quietly "m$1" 'install /opt/upgrade/* /usr/bin/; systemctl restart kubelet'
     await_node "$1"
-    assert_prints "m$1" "$version" bash -c "$admin --server https://$network.1$1:6443 get --raw /version"
-    until_in "m$1" "$admin get node m$1 | grep ' Ready .* $version'" || fail "the kubelet of m$1 does not return"
+    assert_prints "m$1" "$(run m1 /opt/upgrade/kubeadm version -o short)" bash -c "$admin --server https://$network.1$1:6443 get --raw /version"
+}
+
+# A new kubelet restarts the static pods some time after it is ready, which would interrupt kubeadm. The kubelets therefore come last.
+upgrade_kubelets() {
+    local number pid
+    for number in 1 2 3; do
+        pid=$(run m$number pgrep -x kube-apiserver)
+        quietly m$number 'install /opt/upgrade/* /usr/bin/; systemctl restart kubelet'
+        until_in m$number "[ ! -d /proc/$pid ]" 400 || fail "the kubelet of m$number does not restart the API server"
+        await_node $number
+        until_in m$number "$admin get node m$number | grep \" Ready .* \$(kubeadm version -o short)\"" || fail "the kubelet of m$number does not return"
+    done
 }
 
 # Writes through all members until /run/stop exists, and records the keys that were acknowledged.
@@ -146,17 +154,21 @@ scenario_kubeadm_upgrade() {
     for number in 1 2 3; do set_etcd_image $number "$(image_name)" "$flag"; done
 
     upgrade_to_upstream_by_mistake "$flag"
-    upgrade_node 1
+    upgrade_control_plane 1
     grep -q 'Skipping etcd upgrade' "$work/upgrade.log" || fail "kubeadm does not skip a newer etcd: $(<"$work/upgrade.log")"
     assert_stays_migrated 1 "$flag"
+    certificate=$(served_certificate 1)
+    quietly m1 "$(guide "static pod certificates")"
+    [[ $(served_certificate 1) != "$certificate" ]] || fail "the guide does not renew the certificate of m1"
 
     pin_etcd_image "$version"
     for number in 1 2 3; do
         certificate=$(served_certificate $number)
-        upgrade_node $number
+        upgrade_control_plane $number
         [[ $(served_certificate $number) != "$certificate" ]] || fail "m$number serves its old certificate: $(<"$work/upgrade.log")"
         assert_stays_migrated $number "$flag"
     done
+    upgrade_kubelets
     scale_to m1 5
     assert_stacked_writes_kept
 }
