@@ -58,7 +58,7 @@ cluster: deps
 
 ## check      quick loop: formatting, clippy, library tests without the searches, and tidy; CRATE=core checks only etcd-core
 # The features and the wrapper of `make test`, so that both share one build.
-SELECTED = $(if $(CRATE),--package etcd-$(CRATE),--workspace --features bench --test tidy)
+SELECTED = $(if $(CRATE),--package etcd-$(CRATE) --package etcd-features,--workspace --features bench --test tidy)
 # Parts of the names of model checks, simulations and sweeps.
 SLOW_TESTS = the_rules_hold life_cycle it_catches tests::model:: fuzz:: go_library tests::clients:: permissions_match \
 	power_cut tests::crash:: tests::corruption:: lost_blocks migration::tests:: no_interruption
