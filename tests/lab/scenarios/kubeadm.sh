@@ -166,7 +166,9 @@ restore_deleted_deployment() {
     restore_stacked_etcd
     for number in 1 2 3; do
         await_replicas m$number 5
-        assert_eq "$(sh_in m$number "$admin get configmaps -o name" | count discarded)" 0 "objects from after the snapshot on m$number"
+        # The kubelet may still restart an API server that has failed its probes without etcd. A new one refuses requests at first.
+        until_in m$number "$admin get configmaps -o name >/root/configmaps" || fail "the API server on m$number lists no objects"
+        assert_eq "$(run m$number cat /root/configmaps | count discarded)" 0 "objects from after the snapshot on m$number"
     done
     # Only controllers, a scheduler and kubelets that have followed the restore can do this.
     scale_to m1 6
