@@ -46,7 +46,7 @@ pub fn handshake(client: Party<'_>, server: Party<'_>, host: &str) -> Result<(),
     let of_clients = ClientVerifier::new(of_clients, HashSet::new(), Allowed::Any, algorithms);
     let of_servers = ServerVerifier {
         alternative_name: None,
-        trust: Some(trust(client.trusted, &provider)?.into()),
+        trust: Some(trust(client.trusted, &provider)?.into_lazy()),
         allowed: Allowed::Any,
         algorithms,
     };

@@ -172,9 +172,10 @@ impl ClientCertVerifier for ClientVerifier {
 /// CAs that are read when the first server is verified.
 pub(super) type LazyTrust = LazyLock<Trust, Box<dyn FnOnce() -> Trust + Send>>;
 
-impl From<Trust> for LazyTrust {
-    fn from(trust: Trust) -> Self {
-        Self::new(Box::new(|| trust))
+impl Trust {
+    /// A `From` implementation would conflict with that of newer Rust releases.
+    pub(super) fn into_lazy(self) -> LazyTrust {
+        LazyTrust::new(Box::new(|| self))
     }
 }
 

@@ -65,7 +65,7 @@ impl Report {
         };
         let of_servers = ServerVerifier {
             alternative_name: None,
-            trust: Some(trust().into()),
+            trust: Some(trust().into_lazy()),
             allowed: Allowed::Any,
             algorithms,
         };
