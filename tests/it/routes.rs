@@ -638,7 +638,7 @@ type Row<'a> = (
     &'static [Protocol],
 );
 
-fn check(world: &mut World, listeners: &[Row<'_>]) -> Vec<String> {
+fn check(world: &mut World, listeners: &[Row<'_>]) {
     let decisions = decisions();
     let (probes, runtime) = (probes(&decisions), tokio::runtime::Runtime::new().unwrap());
     let wrong = listeners
@@ -654,38 +654,31 @@ fn check(world: &mut World, listeners: &[Row<'_>]) -> Vec<String> {
             };
             runtime.block_on(world.try_all(&listener, &probes, &decisions))
         });
-    wrong.collect()
+    let wrong: Vec<_> = wrong.collect();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-#[test]
-fn every_route_admits_only_its_callers() {
-    use Transport::*;
-
-    // Mutual TLS, beside plaintext listeners and both proxies.
-    let [
-        plain,
-        secure,
-        peer,
-        secure_peer,
-        metrics,
-        secure_metrics,
-        proxy_metrics,
-    ] = [(); 7].map(|()| address());
+/// A member with mutual TLS beside plaintext listeners. Returns the addresses for clients, peers
+/// and metrics, each without and with TLS.
+fn start_with_mutual_tls() -> (World, [String; 6]) {
+    let addresses = [(); 6].map(|()| address());
+    let [plain, secure, peer, secure_peer, metrics, secure_metrics] = &addresses;
     let flags = format!(
         "--listen-client-urls=http://{plain},https://{secure} --advertise-client-urls=http://{plain} \
          --listen-peer-urls=http://{peer},https://{secure_peer} --listen-metrics-urls=http://{metrics},https://{secure_metrics} \
          --cert-file=@nameless --key-file=@nameless.key --trusted-ca-file=@ca --client-cert-auth \
          --peer-cert-file=@peer --peer-key-file=@peer.key --peer-trusted-ca-file=@peer-ca"
     );
-    let mut world = World::start(&plain, &peer, &flags);
-    let proxy_flags = [
-        CORS,
-        "--enable-pprof",
-        &format!("--metrics-addr=http://{proxy_metrics}"),
-    ];
-    let grpc_proxy = Proxy::start("grpc-proxy", &plain, &proxy_flags);
-    let gateway = Proxy::start("gateway", &plain, &[]);
-    let mut wrong = check(
+    (World::start(plain, peer, &flags), addresses)
+}
+
+#[test]
+fn every_route_admits_only_its_callers_with_mutual_tls() {
+    use Transport::*;
+
+    let (mut world, [plain, secure, peer, secure_peer, metrics, secure_metrics]) =
+        start_with_mutual_tls();
+    check(
         &mut world,
         &[
             ("client", &plain, Plain, "client", ALL),
@@ -700,20 +693,44 @@ fn every_route_admits_only_its_callers() {
                 "metrics",
                 &[],
             ),
+        ],
+    );
+}
+
+#[test]
+fn every_route_admits_only_its_callers_through_the_proxies() {
+    use Transport::*;
+
+    let (mut world, [plain, ..]) = start_with_mutual_tls();
+    let metrics = address();
+    let flags = [
+        CORS,
+        "--enable-pprof",
+        &format!("--metrics-addr=http://{metrics}"),
+    ];
+    let grpc_proxy = Proxy::start("grpc-proxy", &plain, &flags);
+    let gateway = Proxy::start("gateway", &plain, &[]);
+    check(
+        &mut world,
+        &[
             ("gRPC proxy", &grpc_proxy.address, Plain, "proxy", ALL),
-            ("metrics of the proxy", &proxy_metrics, Plain, "proxy", &[]),
+            ("metrics of the proxy", &metrics, Plain, "proxy", &[]),
             ("gateway", &gateway.address, Plain, "client", ALL),
         ],
     );
+}
 
-    // Only passwords, and separate listeners for gRPC and HTTP.
+#[test]
+fn every_route_admits_only_its_callers_with_passwords_and_separate_listeners() {
+    use Transport::*;
+
     let [grpc, http, peer, auto_tls] = [(); 4].map(|()| address());
     let flags = format!(
         "--listen-client-urls=http://{grpc} --advertise-client-urls=http://{grpc} --listen-client-http-urls=http://{http} \
          --listen-peer-urls=http://{peer},https://{auto_tls} --peer-auto-tls"
     );
     let mut world = World::start(&http, &peer, &flags);
-    wrong.extend(check(
+    check(
         &mut world,
         &[
             ("gRPC only", &grpc, Plain, "", &[Protocol::Grpc]),
@@ -727,6 +744,5 @@ fn every_route_admits_only_its_callers() {
             ("peer with passwords", &peer, Plain, "peer", &[]),
             ("peer with automatic TLS", &auto_tls, Encrypted, "peer", &[]),
         ],
-    ));
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    );
 }
