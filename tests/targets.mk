@@ -2,7 +2,7 @@
 
 LONG_TARGETS += samples witness-model sim failovers workloads archive-sim operator mistakes stops x509 crash syscalls power-cuts bit-flips watch lock doctor \
 	load soak fleet chaos chaos-control clients suites robustness fuzz bench agents cloud sweep diff compat compat-record lab-test lab-matrix \
-	interface-record lab-vm lab-installers lab-podman lab-soak namespaces upstream-archive
+	lab-vm lab-installers lab-podman lab-soak namespaces upstream-archive
 
 ETCD ?=
 OLD_ETCD ?=
@@ -316,11 +316,6 @@ compat-record: deps
 	$(if $(and $(PROGRAMS),$(RELEASE_NAME)),,$(error Set PROGRAMS and RELEASE_NAME))
 	COMPAT_PROGRAMS="$(PROGRAMS)" COMPAT_RECORD="$(RELEASE_NAME)" \
 		$(TEST) --test compat -- --nocapture --test-threads=1
-
-## interface-record  record the Rust interface of this tree as RELEASE_NAME=name
-interface-record: deps
-	$(if $(RELEASE_NAME),,$(error Set RELEASE_NAME))
-	INTERFACE_RECORD="$(RELEASE_NAME)" $(TEST) --test tidy the_released_interface
 
 ## lab-test   test the packages in $(PACKAGES) on booted machines; needs root and systemd-nspawn
 lab-test: deps

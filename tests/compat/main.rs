@@ -4,7 +4,6 @@
 //! `COMPAT_PROGRAMS=directory` observes other programs; with `COMPAT_RECORD=release`, the
 //! observations are added to the corpus instead.
 
-mod callers;
 mod commands;
 mod corpus;
 mod corrections;

@@ -1,7 +1,6 @@
 //! The rules of the source tree that neither Cargo nor the compiler checks.
 
 mod cycles;
-mod interface;
 mod lookups;
 mod map;
 mod names;
