@@ -4,7 +4,8 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use etcd_base::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
-use etcd_core::watch::{Delivery, Events};
+use etcd_core::auth::ROOT;
+use etcd_core::watch::{Delivery, Events, Reader};
 use prost::Message as _;
 
 use super::{Event, World};
@@ -74,7 +75,7 @@ impl World {
             prev_kv: true,
             ..WatchCreateRequest::default()
         };
-        stream.create(all_keys);
+        stream.create(Reader::Certificate(ROOT.into()), all_keys);
         watcher.at = Some(at);
         self.with(at, |up| up.streams.extend([(id, stream)]));
     }

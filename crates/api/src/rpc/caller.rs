@@ -10,6 +10,7 @@ use super::server::Server;
 use super::status;
 use super::tokens::TokenKind;
 use etcd_core::auth::{AuthError, Caller, Right};
+use etcd_core::watch::Reader;
 use etcd_http::grpc::Context;
 use etcd_member::node::{Meter, NodeHandle};
 
@@ -37,6 +38,16 @@ impl Credentials {
             token: token.map(copy),
             common_name: context.common_name.clone(),
             meter: context.meter.clone(),
+        }
+    }
+
+    /// On whose behalf a caller with these credentials watches. A certificate counts even while
+    /// authentication is disabled, so that its watchers can continue when it is enabled.
+    pub(super) fn reader(&self, caller: &Caller) -> Reader {
+        match (&self.token, &self.common_name, caller) {
+            (Some(_), _, Caller::User { name, .. }) => Reader::Token(name.as_str().into()),
+            (None, Some(name), _) => Reader::Certificate(name.clone()),
+            _ => Reader::Anonymous,
         }
     }
 

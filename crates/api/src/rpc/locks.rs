@@ -22,6 +22,7 @@ use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use super::caller::Credentials;
 use super::read::{Read, WORK_INLINE_MAX};
 use super::server::Server;
 use super::status;
@@ -33,7 +34,7 @@ use etcd_base::pb::v3lockpb::*;
 use etcd_core::auth::{Access, Caller, Right};
 use etcd_core::machine::{ApplyError, Command, Response};
 use etcd_core::mvcc::{Operations, check_delete, check_txn};
-use etcd_core::watch::Delivery;
+use etcd_core::watch::{Delivery, Reader, WatchRejected};
 use etcd_http::grpc::Context;
 use etcd_member::node::{Meter, NodeError, WatchStream};
 
@@ -157,9 +158,11 @@ impl Server {
 
     async fn keys(self: &Arc<Self>, context: &Context) -> Result<Keys, Status> {
         let caller = self.lasting_caller(context).await;
+        let caller = caller.map_err(status::within_lock)?;
         Ok(Keys {
             server: self.clone(),
-            caller: caller.map_err(status::within_lock)?,
+            reader: Credentials::of(context).reader(&caller),
+            caller,
             meter: context.meter.clone(),
         })
     }
@@ -192,6 +195,7 @@ impl Server {
 struct Keys {
     server: Arc<Server>,
     caller: Caller,
+    reader: Reader,
     meter: Meter,
 }
 
@@ -399,12 +403,11 @@ impl Store for Keys {
         self.propose(command).await
     }
 
-    /// Needs no further permission: the keys are in the range just read.
     async fn watch(&self, requests: Vec<WatchCreateRequest>) -> Result<Events, Status> {
         let stream = self.server.node.watches().open(&self.meter);
         requests
             .into_iter()
-            .for_each(|request| stream.create(request));
+            .for_each(|request| stream.create(self.reader.clone(), request));
         let server = self.server.clone();
         Ok(Events { server, stream })
     }
@@ -433,7 +436,18 @@ impl Stream for Events {
                     response.header = self.server.header_at(events.revision);
                     return Poll::Ready(Some(Ok(response)));
                 }
-                Some(Delivery::Compacted { .. } | Delivery::Damaged { .. }) => {
+                // The caller reads the keys again, which also reports a missing permission.
+                Some(
+                    Delivery::Compacted { .. }
+                    | Delivery::Damaged { .. }
+                    | Delivery::Denied { .. }
+                    | Delivery::AllDenied
+                    | Delivery::LoginRequired
+                    | Delivery::Refused {
+                        rejection: WatchRejected::Forbidden(_),
+                        ..
+                    },
+                ) => {
                     return Poll::Ready(None);
                 }
                 Some(Delivery::Refused { .. }) => {

@@ -28,6 +28,7 @@ mod locks;
 mod members;
 mod order;
 mod permissions;
+mod revocation;
 mod tenants;
 mod users;
 

@@ -25,8 +25,8 @@ use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use etcd_core::auth::{Access, Right};
-use etcd_core::watch::{Delivery, WatchRejected};
+use etcd_core::auth::{Access, AuthError, Caller, Right};
+use etcd_core::watch::{Delivery, Reader, WatchRejected};
 use etcd_http::grpc::{Context, MessageSource, Messages, Outgoing};
 use etcd_member::node::WatchStream;
 use etcd_platform::metrics;
@@ -58,7 +58,7 @@ pub(super) struct Watch<B> {
     interval: Option<Pin<Box<Sleep>>>,
 }
 
-type Checking = Pin<Box<dyn Future<Output = Result<WatchCreateRequest, Status>> + Send>>;
+type Checking = Pin<Box<dyn Future<Output = Result<(Reader, WatchCreateRequest), Status>> + Send>>;
 
 impl Server {
     /// Returns a create request if its caller may read the whole range.
@@ -66,21 +66,21 @@ impl Server {
         self: Arc<Self>,
         credentials: Credentials,
         create: WatchCreateRequest,
-    ) -> Result<WatchCreateRequest, Status> {
+    ) -> Result<(Reader, WatchCreateRequest), Status> {
         // The hub rejects it. In etcd, that error precedes those of permissions.
         if create.start_revision < 0 {
-            return Ok(create);
+            return Ok((Reader::Anonymous, create));
         }
         let checked = self.may_watch(&credentials, &create).await;
-        self.audit_message(&credentials, &create, checked.as_ref());
-        checked.map(|()| create)
+        self.audit_message(&credentials, &create, checked.as_ref().map(|_| &()));
+        Ok((credentials.reader(&checked?), create))
     }
 
     async fn may_watch(
         &self,
         credentials: &Credentials,
         create: &WatchCreateRequest,
-    ) -> Result<(), Status> {
+    ) -> Result<Caller, Status> {
         let caller = self.identify(credentials, Right::Named).await?;
         // An empty key stands for the first one.
         let key: &[u8] = if create.key.is_empty() {
@@ -90,7 +90,7 @@ impl Server {
         };
         let auth = &self.node.view().auth;
         let checked = auth.check(&caller, Access::Read, key, &create.range_end);
-        checked.map_err(status::of)
+        checked.map(|()| caller).map_err(status::of)
     }
 
     pub(super) fn watch<B>(
@@ -129,9 +129,7 @@ impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watch<B> {
             }
             this.poll_interval(cx);
             let waiting = this.is_backlogged();
-            if !this.poll_deliveries(cx, out) {
-                return Poll::Ready(Err(status::stopped()));
-            }
+            this.poll_deliveries(cx, out)?;
             // Sending responses may have made room for requests.
             if out.is_full() || !waiting || this.is_backlogged() {
                 return Poll::Pending;
@@ -151,7 +149,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                 let checked = std::task::ready!(checking.as_mut().poll(cx));
                 self.checking = None;
                 match checked {
-                    Ok(create) => self.stream.create(create),
+                    Ok((reader, create)) => self.stream.create(reader, create),
                     Err(status) => self.forbidden = Some(status),
                 }
             }
@@ -186,7 +184,8 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                 } else {
                     self.server
                         .audit_message(&self.credentials, &create, Ok(&()));
-                    self.stream.create(create);
+                    let reader = self.credentials.reader(&Caller::Anonymous);
+                    self.stream.create(reader, create);
                 }
             }
             Some(RequestUnion::CancelRequest(cancel)) => self.stream.cancel(cancel.watch_id),
@@ -212,8 +211,12 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
         }
     }
 
-    /// Writes available deliveries until `out` is full; false if the member stops.
-    fn poll_deliveries(&mut self, cx: &mut TaskContext<'_>, out: &mut Outgoing) -> bool {
+    /// Writes available deliveries until `out` is full. An error ends the stream.
+    fn poll_deliveries(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        out: &mut Outgoing,
+    ) -> Result<(), Status> {
         let (mut started, mut events) = (None, 0);
         while !out.is_full() {
             if let Some(writing) = &mut self.writing {
@@ -226,13 +229,11 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
             }
             if let Some(status) = self.forbidden.take_if(|_| self.creates_open == 1) {
                 self.creates_open -= 1;
-                let name = metrics::grpc_code_name(status.code());
-                let reason = format!("rpc error: code = {name} desc = {}", status.message());
-                out.message(&rejected(self.server.header(), reason));
+                out.message(&rejected(self.server.header(), go_text(&status)));
             }
             match self.stream.poll_next(cx) {
-                Poll::Ready(Some(delivery)) => self.deliver(delivery, out),
-                Poll::Ready(None) => return false,
+                Poll::Ready(Some(delivery)) => self.deliver(delivery, out)?,
+                Poll::Ready(None) => return Err(status::stopped()),
                 Poll::Pending => break,
             }
         }
@@ -243,10 +244,10 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                 .watch_loop_event
                 .observe(seconds / events.max(1) as f64);
         }
-        true
+        Ok(())
     }
 
-    fn deliver(&mut self, delivery: Delivery, out: &mut Outgoing) {
+    fn deliver(&mut self, delivery: Delivery, out: &mut Outgoing) -> Result<(), Status> {
         let began = Instant::now();
         let is_progress = matches!(delivery, Delivery::Progress { .. });
         let header = |revision| self.server.header_at(revision);
@@ -254,7 +255,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
             Delivery::Events(events) => {
                 let header = header(events.revision).unwrap_or_default();
                 self.writing = Some(Writing::new(header, events));
-                return;
+                return Ok(());
             }
             Delivery::Created { watch_id, revision } => {
                 self.creates_open -= 1;
@@ -270,7 +271,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                 revision,
             } => {
                 self.creates_open -= 1;
-                rejected(header(revision), reason(rejection).to_owned())
+                rejected(header(revision), reason(rejection))
             }
             Delivery::Canceled { watch_id, revision } => WatchResponse {
                 header: header(revision),
@@ -306,6 +307,16 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                     .to_owned(),
                 ..Default::default()
             },
+            Delivery::Denied { watch_id } => WatchResponse {
+                header: header(0),
+                watch_id,
+                canceled: true,
+                cancel_reason: go_text(&status::of(AuthError::PermissionDenied)),
+                ..Default::default()
+            },
+            // etcd's Go client drops the reason of a cancellation, but reports a stream's status.
+            Delivery::AllDenied => return Err(status::of(AuthError::PermissionDenied)),
+            Delivery::LoginRequired => return Err(status::login_required()),
             Delivery::Progress { revision } => WatchResponse {
                 header: header(revision),
                 watch_id: NO_WATCH_ID,
@@ -320,6 +331,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
             &metrics.watch_loop_control
         };
         family.observe_duration(began.elapsed());
+        Ok(())
     }
 }
 
@@ -335,10 +347,18 @@ fn rejected(header: Option<ResponseHeader>, cancel_reason: String) -> WatchRespo
     }
 }
 
-fn reason(rejection: WatchRejected) -> &'static str {
-    match rejection {
+fn reason(rejection: WatchRejected) -> String {
+    let text = match rejection {
         WatchRejected::Compacted => "etcdserver: mvcc: required revision has been compacted",
         WatchRejected::EmptyRange => "mvcc: watcher range is empty",
         WatchRejected::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream",
-    }
+        WatchRejected::Forbidden(error) => return go_text(&status::of(error)),
+    };
+    text.to_owned()
+}
+
+/// A status as Go prints it, which is how etcd puts one into a `cancel_reason`.
+fn go_text(status: &Status) -> String {
+    let name = metrics::grpc_code_name(status.code());
+    format!("rpc error: code = {name} desc = {}", status.message())
 }

@@ -177,6 +177,22 @@ impl Auth {
         in_byte_order(&self.users)
     }
 
+    /// The users of an earlier state that may have changed since, or were deleted.
+    pub(crate) fn users_changed_since<'a>(
+        &'a self,
+        former: &'a Self,
+    ) -> impl Iterator<Item = &'a str> {
+        // States share their unchanged users, so most names need no comparison.
+        let mut current = self.users.iter().peekable();
+        let changed = former.users.iter().filter(move |(name, user)| {
+            while (current.next_if(|(other, it)| !Arc::ptr_eq(it, user) && other < name)).is_some()
+            {
+            }
+            current.next_if(|(_, it)| Arc::ptr_eq(it, user)).is_none()
+        });
+        changed.map(|(name, _)| name.as_str())
+    }
+
     /// The names of all roles, in order.
     pub fn roles(&self) -> impl Iterator<Item = &str> {
         in_byte_order(&self.roles)

@@ -35,7 +35,7 @@ impl FromIterator<Interval> for Ranges {
 
 impl Ranges {
     /// The last interval that begins at or below a key.
-    fn at(&self, key: &[u8]) -> Option<&Interval> {
+    pub(super) fn at(&self, key: &[u8]) -> Option<&Interval> {
         let behind = self.0.partition_point(|(begin, _)| &begin[..] <= key);
         self.0.get(behind.checked_sub(1)?)
     }

@@ -6,6 +6,7 @@ use super::backward::{self, Begin};
 use super::earlier::Rules;
 use super::ranges::{Interval, Ranges};
 use super::{Auth, AuthError, Caller, ROOT, User};
+use crate::mvcc::{KeyRange, RangeEnd};
 use etcd_base::pb::authpb;
 use etcd_base::pb::authpb::permission::Type;
 use etcd_base::pb::etcdserverpb::request_op::Request;
@@ -137,6 +138,34 @@ impl Auth {
         } else {
             Err(AuthError::PermissionDenied)
         }
+    }
+
+    /// The largest interval that a user may read and that includes a range, if there is one. An
+    /// empty end is above all keys.
+    pub(crate) fn readable_around(
+        &self,
+        name: &str,
+        keys: &KeyRange<'_>,
+    ) -> Option<(Bytes, Bytes)> {
+        let user = self.users.get(name)?;
+        if user.is_root() {
+            return Some(Interval::default());
+        }
+        let is_included = match keys.end {
+            RangeEnd::Point => user.readable.contains(keys.start),
+            RangeEnd::Before(end) => user.readable.covers(keys.start, end),
+            RangeEnd::Unbounded => user.readable.covers(keys.start, &[]),
+        };
+        user.readable
+            .at(keys.start)
+            .filter(|_| is_included)
+            .cloned()
+    }
+
+    /// Whether a user may still read an interval of [`Auth::readable_around`].
+    pub(crate) fn may_read(&self, name: &str, begin: &[u8], end: &[u8]) -> bool {
+        let user = self.users.get(name);
+        user.is_some_and(|user| user.is_root() || user.readable.covers(begin, end))
     }
 
     /// The keys of all that a caller may read, as ranges in order; each as in a `RangeRequest`. It

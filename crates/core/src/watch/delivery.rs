@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{WireType, decode_varint, encode_key, encode_varint, encoded_len_varint};
 
+use crate::auth::AuthError;
 use etcd_base::pb::EventType;
 use etcd_base::types::Revision;
 use etcd_storage::store::{RevisionRow, StoreError, Values};
@@ -56,6 +57,13 @@ pub enum Delivery {
         /// The changed key.
         key: Bytes,
     },
+    /// A watcher ended because it lost its permission. Others of the stream continue.
+    Denied { watch_id: i64 },
+    /// All watchers of the stream ended because they lost their permission.
+    AllDenied,
+    /// All watchers of the stream ended because their client has not logged in since authentication
+    /// was enabled, or since its password changed.
+    LoginRequired,
     /// All watchers of the stream have received everything up to `revision`.
     Progress { revision: i64 },
     /// Changes; a watcher without any has received everything up to the revision.
@@ -69,6 +77,7 @@ pub enum WatchRejected {
     Compacted,
     EmptyRange,
     DuplicateId,
+    Forbidden(AuthError),
 }
 
 /// Changes for some watchers of one stream, in parts that are sent as separate responses.

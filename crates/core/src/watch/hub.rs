@@ -23,6 +23,7 @@ use super::delivery::{
     Delivery, EventBatch, Events, Part, UnreadPrevious, WatchRejected, encode_event,
 };
 use super::index::Index;
+use super::permissions::{Permissions, Reader};
 use super::watcher::{WatchRange, Watcher};
 use crate::mvcc::{MvccError, StoreLimits, View};
 use etcd_base::footprint::Footprint;
@@ -61,12 +62,15 @@ pub struct Hub {
     future: BTreeSet<(i64, u32)>,
     pub(super) unsynced: usize,
     pub(super) scratch: Scratch,
+    pub(super) permissions: Permissions,
     footprint: Footprint,
 }
 
 #[derive(Default)]
 pub(super) struct Stream {
-    watchers: BTreeMap<i64, u32>,
+    /// As of its latest watcher.
+    pub(super) reader: Reader,
+    pub(super) watchers: BTreeMap<i64, u32>,
     next_watch_id: i64,
     /// Watchers that a compaction has ended. As in etcd, their cancellation is still confirmed.
     pub(super) compacted: BTreeSet<i64>,
@@ -243,11 +247,12 @@ impl Hub {
     pub fn create(
         &mut self,
         stream: StreamId,
+        reader: Reader,
         request: &WatchCreateRequest,
         outbox: &mut impl Outbox,
     ) {
         let revision = self.revision;
-        let response = match self.try_create(stream, request) {
+        let response = match self.try_create(stream, reader, request) {
             Ok(watch_id) => Delivery::Created { watch_id, revision },
             Err(rejection) => Delivery::Refused {
                 rejection,
@@ -260,6 +265,7 @@ impl Hub {
     fn try_create(
         &mut self,
         id: StreamId,
+        reader: Reader,
         request: &WatchCreateRequest,
     ) -> Result<i64, WatchRejected> {
         if request.start_revision < 0 {
@@ -271,9 +277,13 @@ impl Hub {
             .streams
             .get_mut(id.0 as usize)
             .ok_or(WatchRejected::EmptyRange)?;
+        // The caller has checked this too, but a change of users or roles may have overtaken it.
+        let admitted = self.permissions.admit(&reader, &range);
+        admitted.map_err(WatchRejected::Forbidden)?;
         let watch_id = stream
             .free_watch_id(request.watch_id)
             .ok_or(WatchRejected::DuplicateId)?;
+        stream.reader = reader;
 
         let watcher = self
             .watchers
@@ -406,7 +416,9 @@ impl Hub {
                 Delivery::Created { .. } | Delivery::Refused { .. } => {}
                 Delivery::Canceled { watch_id, .. }
                 | Delivery::Compacted { watch_id, .. }
-                | Delivery::Damaged { watch_id, .. } => _ = ended.insert(*watch_id),
+                | Delivery::Damaged { watch_id, .. }
+                | Delivery::Denied { watch_id } => _ = ended.insert(*watch_id),
+                Delivery::AllDenied | Delivery::LoginRequired => return,
                 Delivery::Progress { .. } => self.streams[id.0 as usize].owes_progress = true,
                 Delivery::Events(events) => {
                     for part in events

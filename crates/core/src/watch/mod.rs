@@ -32,17 +32,20 @@
 //! - The revisions seen by a watcher only increase, without gaps or duplicates.
 //! - A part or progress with revision R follows every change up to R, because clients resume after
 //!   a header's revision.
+//! - A watcher gets no change that follows the loss of its permission ([`Hub::set_auth`]).
 //! - Each step of [`Hub::catch_up`] is bounded, and steps alternate between streams and between the
 //!   watchers of a stream.
 //!
 //! Deliberately absent: time (the caller handles progress intervals), threads, queues (the caller
-//! has one per stream), permissions, and error texts.
+//! has one per stream), tokens, and error texts.
 
 mod catch_up;
 mod delivery;
 mod hub;
 mod index;
+mod permissions;
 mod range_tree;
+mod revocation;
 mod ring;
 mod watcher;
 
@@ -52,6 +55,7 @@ mod tests;
 pub use catch_up::{HistoryRead, HistoryResult};
 pub use delivery::{Delivery, Events, UnreadPrevious, WatchRejected, complete};
 pub use hub::{Hub, StreamId};
+pub use permissions::Reader;
 pub use watcher::Watcher;
 
 // Earlier releases exported these names.

@@ -1,5 +1,7 @@
 //! Tests the hub against a model: every watcher receives exactly the part of the history that it
-//! requested.
+//! requested, for as long as it has the permission.
+
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,6 +10,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use prost::Message;
 
+use self::users::{AuthChange, Users, auth_change};
 use super::hub::Counts;
 use super::*;
 use crate::mvcc::{CompactMarks, Loader, Mvcc, StoreLimits, View};
@@ -121,6 +124,15 @@ struct Expected {
     heard: Vec<EventFields>,
     last_in_part: Vec<i64>,
     compacted: bool,
+    permit: Permit,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Permit {
+    Held,
+    NeverHeld,
+    /// Lost while the store was at this revision.
+    Lost(i64),
 }
 
 /// A hub with a model that checks every delivery.
@@ -132,17 +144,21 @@ struct World {
     /// By stream and watch ID, from the `Created` response on.
     watchers: BTreeMap<(StreamId, i64), Expected>,
     compacted: BTreeSet<(StreamId, i64)>,
-    asked: BTreeMap<StreamId, VecDeque<WatchCreateRequest>>,
+    asked: BTreeMap<StreamId, VecDeque<(WatchCreateRequest, Permit)>>,
+    users: Users,
 }
 
 impl World {
     fn new(limit: usize) -> Self {
         let mut hub = Hub::with_limits(1, StoreLimits::SMALL);
         let streams = (0..3).map(|_| hub.open()).collect();
+        let (users, mut queues) = (Users::new(), Queues::new(limit));
+        hub.set_auth(users.auth.clone(), &mut queues);
         Self {
             past: Past::new(),
             hub,
-            queues: Queues::new(limit),
+            queues,
+            users,
             streams,
             watchers: BTreeMap::new(),
             compacted: BTreeSet::new(),
@@ -185,6 +201,26 @@ impl World {
         wanted.map(event).collect()
     }
 
+    /// The hub sees several changes as one, as after a batch of entries or a snapshot.
+    fn change_auth(&mut self, changes: Vec<AuthChange>) {
+        let former = self.users.clone();
+        changes.into_iter().for_each(|it| self.users.change(it));
+        let asked = self.asked.iter_mut().flat_map(|(stream, asked)| {
+            (asked.iter_mut()).map(move |(request, permit)| (*stream, &*request, permit))
+        });
+        let created = self.watchers.iter_mut();
+        let created = created.map(|((stream, _), it)| (*stream, &it.request, &mut it.permit));
+        for (StreamId(stream), request, permit) in asked.chain(created) {
+            let stream = stream as usize;
+            let is_lost =
+                self.users.ends_login(&former, stream) || !self.users.permits(stream, request);
+            if is_lost && *permit == Permit::Held {
+                *permit = Permit::Lost(self.past.mvcc.revision());
+            }
+        }
+        self.hub.set_auth(self.users.auth.clone(), &mut self.queues);
+    }
+
     fn take(&mut self, stream: StreamId, count: usize) {
         self.hub.check_invariants();
         for _ in 0..count {
@@ -201,7 +237,8 @@ impl World {
     fn hear(&mut self, stream: StreamId, delivery: Delivery) {
         match delivery {
             Delivery::Created { watch_id, revision } => {
-                let request = self.asked.get_mut(&stream).unwrap().pop_front().unwrap();
+                let (request, permit) = self.asked.get_mut(&stream).unwrap().pop_front().unwrap();
+                assert_ne!(permit, Permit::NeverHeld);
                 let start = request.start_revision;
                 let from = if start == 0 { revision + 1 } else { start };
                 let (heard, last_in_part) = (Vec::new(), Vec::new());
@@ -211,11 +248,24 @@ impl World {
                     heard,
                     last_in_part,
                     compacted: false,
+                    permit,
                 };
                 self.watchers.insert((stream, watch_id), fresh);
             }
-            Delivery::Refused { .. } => {
-                self.asked.get_mut(&stream).unwrap().pop_front();
+            Delivery::Refused { rejection, .. } => {
+                let (_, permit) = self.asked.get_mut(&stream).unwrap().pop_front().unwrap();
+                let is_forbidden = matches!(rejection, WatchRejected::Forbidden(_));
+                assert!(!is_forbidden || permit == Permit::NeverHeld);
+            }
+            Delivery::Denied { watch_id } => {
+                let gone = self.watchers.remove(&(stream, watch_id)).expect("known");
+                assert_ne!(gone.permit, Permit::Held);
+            }
+            Delivery::AllDenied | Delivery::LoginRequired => {
+                self.watchers.retain(|(of, _), watcher| {
+                    assert!(*of != stream || watcher.permit != Permit::Held);
+                    *of != stream
+                });
             }
             Delivery::Canceled { watch_id, .. } => {
                 let was_compacted = self.compacted.remove(&(stream, watch_id));
@@ -261,6 +311,12 @@ impl World {
                         .extend(response.events.iter().map(etcd_base::pb::Event::fields));
                     let last = watcher.heard.last().unwrap().kv.as_ref().unwrap().fields();
                     assert!(last.mod_revision <= part.revision && part.revision <= events.revision);
+                    if let Permit::Lost(revision) = watcher.permit {
+                        assert!(
+                            last.mod_revision <= revision,
+                            "an event after the revocation"
+                        );
+                    }
                     // Clients resume after the header's revision.
                     Self::check(&self.past, watcher, Some(part.revision));
                     let first = response.events[0].fields().kv.unwrap().fields();
@@ -314,6 +370,7 @@ impl World {
         assert_eq!(self.hub.counts().unsynced, 0);
         assert_eq!(self.hub.counts().watchers, self.watchers.len());
         for watcher in self.watchers.values() {
+            assert_eq!(watcher.permit, Permit::Held);
             Self::check(&self.past, watcher, Some(self.past.mvcc.revision()));
         }
         for stream in self.streams {
@@ -339,6 +396,7 @@ enum Step {
     BeginCatchUp,
     FinishCatchUp(usize),
     Compact(i64),
+    Auth(Vec<AuthChange>),
 }
 
 const KEYS: [&str; 5] = ["a", "aa", "ab", "b", "c"];
@@ -384,11 +442,12 @@ fn step() -> impl Strategy<Value = Step> {
         2 => Just(Step::BeginCatchUp),
         2 => (0usize..3).prop_map(Step::FinishCatchUp),
         1 => (0i64..3).prop_map(Step::Compact),
+        1 => prop::collection::vec(auth_change(), 1..4).prop_map(Step::Auth),
     ]
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 120, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..Default::default() })]
     #[test]
     fn every_watcher_receives_its_exact_slice_of_history(
         limit in 1usize..5,
@@ -396,7 +455,7 @@ proptest! {
     ) {
         let (mut world, mut reads) = (World::new(limit), Vec::new());
         for step in steps.into_iter().chain(vec![Step::FinishCatchUp(0); 3]) {
-            let World { past, hub, queues, streams, asked, .. } = &mut world;
+            let World { past, hub, queues, streams, asked, users, .. } = &mut world;
             match step {
                 Step::Write(writes) => {
                     let value = format!("v{}", past.mvcc.revision());
@@ -412,8 +471,10 @@ proptest! {
                     past.write(&[(KEYS[key], Some("lost"))]);
                 }
                 Step::Create(stream, request) => {
-                    asked.entry(streams[stream]).or_default().push_back(request.clone());
-                    hub.create(streams[stream], &request, queues);
+                    let is_permitted = users.permits(stream, &request);
+                    let permit = if is_permitted { Permit::Held } else { Permit::NeverHeld };
+                    hub.create(streams[stream], users.reader(stream), &request, queues);
+                    asked.entry(streams[stream]).or_default().push_back((request, permit));
                 }
                 Step::Cancel(stream, id) => hub.cancel(streams[stream], id, queues),
                 Step::Progress(stream) => hub.progress(streams[stream], queues),
@@ -441,6 +502,7 @@ proptest! {
                 Step::Compact(back) => {
                     past.compact(past.mvcc.revision() - back);
                 }
+                Step::Auth(changes) => world.change_auth(changes),
             }
         }
         world.finish();
@@ -459,7 +521,7 @@ fn a_txn_that_writes_a_key_twice_has_the_pair_before_it_in_both_events() {
         prev_kv: true,
         ..Default::default()
     };
-    hub.create(stream, &request, &mut queues);
+    hub.create(stream, Reader::Anonymous, &request, &mut queues);
     past.write(&[("k", Some("2")), ("k", None)]);
     hub.notify(past.revisions.last().unwrap(), &past.view(), &mut queues)
         .unwrap();
@@ -486,7 +548,12 @@ fn a_stream_gets_one_delivery_a_revision_and_events_are_encoded_once() {
             prev_kv,
             ..Default::default()
         };
-        hub.create(streams[watcher % 5], &request, &mut queues);
+        hub.create(
+            streams[watcher % 5],
+            Reader::Anonymous,
+            &request,
+            &mut queues,
+        );
     }
     queues.queues.clear();
     for value in ["1", "2"] {
@@ -530,7 +597,7 @@ fn catch_up_serves_the_watchers_of_a_stream_round_robin() {
             start_revision,
             ..Default::default()
         };
-        hub.create(stream, &request, &mut queues);
+        hub.create(stream, Reader::Anonymous, &request, &mut queues);
     }
     for _ in 0..2 {
         hub.catch_up(&past.view(), &mut queues).unwrap();
@@ -598,7 +665,7 @@ fn a_watcher_receives_all_events_before_a_corrupt_value_and_then_the_error() {
             prev_kv: true,
             ..Default::default()
         };
-        hub.create(stream, &request, &mut queues);
+        hub.create(stream, Reader::Anonymous, &request, &mut queues);
     }
     while hub.is_behind() {
         hub.catch_up(&past.view(), &mut queues).unwrap();
@@ -657,7 +724,7 @@ fn progress_notifications_reach_all_watchers_after_a_full_stream_drains() {
         ..Default::default()
     };
     for _ in 0..300 {
-        hub.create(stream, &request, &mut queues);
+        hub.create(stream, Reader::Anonymous, &request, &mut queues);
     }
     hub.progress_interval(stream, &mut queues);
     hub.progress(stream, &mut queues);
@@ -695,7 +762,7 @@ fn a_watcher_far_behind_is_served_though_others_fall_behind_again_and_again() {
             start_revision,
             ..Default::default()
         };
-        hub.create(stream, &request, &mut queues);
+        hub.create(stream, Reader::Anonymous, &request, &mut queues);
     }
     for _ in 0..50 {
         queues.limit = 0;

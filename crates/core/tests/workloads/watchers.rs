@@ -61,7 +61,8 @@ impl Watchers {
             ..Default::default()
         };
         self.hub.cancel(self.stream, watch_id, &mut self.queue);
-        self.hub.create(self.stream, &request, &mut self.queue);
+        self.hub
+            .create(self.stream, Default::default(), &request, &mut self.queue);
         self.cursors
             .insert(watch_id, (span, Revision::new(start_revision, 0)));
     }

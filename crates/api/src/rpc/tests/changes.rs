@@ -1,6 +1,6 @@
-//! Changes of users, roles and permissions: what they do to the revision, to tokens and to open
-//! watches. The last sections recorded from etcd (`tests/golden/permissions.txt`) are made again
-//! and compared line by line.
+//! Changes of users, roles and permissions: what they do to the revision and to tokens. The last
+//! sections recorded from etcd (`tests/golden/permissions.txt`) are made again and compared line by
+//! line.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -11,10 +11,8 @@ use prost_reflect::{DescriptorPool, DynamicMessage};
 use serde_json::{Value, json};
 
 use super::users::{User, root_and};
-use super::{Stream, TestMember, run};
+use super::{TestMember, run};
 use etcd_base::pb::authpb::permission::Type::Read;
-use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
-use etcd_base::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 
 const RECORDING: &str = include_str!("../../../../../tests/golden/permissions.txt");
 
@@ -147,25 +145,13 @@ fn permissions_of_a_role_are_listed_as_in_etcd() {
 }
 
 #[test]
-fn token_and_watch_invalidation_matches_upstream() {
+fn token_invalidation_matches_upstream() {
     run(async |world| {
         let (root, _) = root_and(world, "r", &[(Read, "k", "m")]).await;
         let nobody = User::anonymous();
         let mut seen = Vec::new();
         let mut tell = |what: &str, result: String| seen.push(format!("{what:60} {result}"));
         let read = async |user: &User| text(user.reads(world, "k1").await);
-        let event = async |user: &User, watch: &mut Stream| {
-            user.put(world, "k1", 0).await;
-            let events = watch.next::<WatchResponse>().await.events;
-            format!(
-                "watch {}",
-                if events.is_empty() {
-                    "silent"
-                } else {
-                    "gets events"
-                }
-            )
-        };
         let permission = json!({"role": "r", "key": "aw==", "range_end": "bQ=="});
 
         root.add_user(world, "s", &[]).await;
@@ -193,32 +179,22 @@ fn token_and_watch_invalidation_matches_upstream() {
         let second = User::log_in_with(world, "s", "q").await;
         tell("second login: first token", read(&first).await);
 
-        let path = "/etcdserverpb.Watch/Watch";
-        let mut watch = world.open_with(path, &first.headers()).await;
-        watch.watch(RequestUnion::CreateRequest(WatchCreateRequest {
-            key: "k".into(),
-            range_end: "m".into(),
-            ..WatchCreateRequest::default()
-        }));
-        assert!(watch.next::<WatchResponse>().await.created);
-        tell("open watch of s", event(&root, &mut watch).await);
         must(world, &root, "user/revoke", revoke).await;
-        tell("role revoked", event(&root, &mut watch).await);
         must(world, &root, "user/delete", json!({"name": "s"})).await;
-        tell("user deleted", event(&root, &mut watch).await);
         tell("user deleted: old token", read(&second).await);
 
         must(world, &root, "disable", json!({})).await;
-        tell("auth disabled", event(&nobody, &mut watch).await);
         tell("auth disabled: old token", read(&second).await);
         nobody.enable(world).await;
         tell("auth enabled again: old root token", read(&root).await);
         let root = User::log_in(world, "root").await;
-        tell("auth enabled again", event(&root, &mut watch).await);
         must(world, &root, "disable", json!({})).await;
         must(world, &nobody, "user/delete", json!({"name": "root"})).await;
         let enabled = call(world, &nobody, "enable", &json!({})).await;
         tell("auth off: user root can be deleted; then enable", enabled);
-        assert_eq!(seen, section("Tokens"));
+        // etcd's watches outlive their permissions. The module `revocation` tests ours.
+        let mut recorded = section("Tokens");
+        recorded.retain(|line| !line.ends_with("watch gets events"));
+        assert_eq!(seen, recorded);
     });
 }

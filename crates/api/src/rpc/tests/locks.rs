@@ -23,7 +23,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// A call in progress. Aborting it does what the departure of its client does.
 type Call<R> = JoinHandle<Result<R, String>>;
 
-fn with_token(user: &User, mut call: Request<Sent>) -> Request<Sent> {
+pub(super) fn with_token(user: &User, mut call: Request<Sent>) -> Request<Sent> {
     for (name, value) in user.headers() {
         call.headers_mut().insert(name, value.parse().unwrap());
     }
@@ -237,8 +237,11 @@ fn permissions_can_be_revoked_from_a_waiter() {
         until_keys(world, 2).await;
 
         let (root, user) = root_and(world, "s", &[(Readwrite, "l/", "l0")]).await;
+        let rejected = Err("etcdserver: user name is empty".to_owned());
+        assert_eq!(end(anonymous).await, rejected);
+        until_keys(world, 1).await;
         let known = lock(world, &user, 3);
-        until_keys(world, 3).await;
+        until_keys(world, 2).await;
         let change = AuthUserChangePasswordRequest {
             name: "s".to_owned(),
             password: "q".to_owned(),
@@ -247,8 +250,6 @@ fn permissions_can_be_revoked_from_a_waiter() {
         root.must(world, "Auth/UserChangePassword", &change).await;
 
         unlock(world, &root, "l/1").await;
-        let rejected = Err("etcdserver: user name is empty".to_owned());
-        assert_eq!(end(anonymous).await, rejected);
         // The token has expired, but was valid when the call began.
         assert_eq!(end(known).await.unwrap().key, "l/3");
     });

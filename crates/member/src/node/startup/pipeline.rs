@@ -149,6 +149,7 @@ pub(crate) fn assemble(
     let shared = Arc::new(Shared {
         watches: Watches(Arc::new(inbox::Inbox::new(
             state.mvcc.revision(),
+            state.auth.clone(),
             limits.watch,
         ))),
         read_pool: Arc::new(ReadPool::new(cores, Arc::clone(&admission))),

@@ -295,11 +295,14 @@ mod tests {
     }
 
     fn watch(stream: &WatchStream, key: &str, start_revision: i64) {
-        stream.create(WatchCreateRequest {
-            key: key.to_owned().into(),
-            start_revision,
-            ..WatchCreateRequest::default()
-        });
+        stream.create(
+            Default::default(),
+            WatchCreateRequest {
+                key: key.to_owned().into(),
+                start_revision,
+                ..WatchCreateRequest::default()
+            },
+        );
     }
 
     async fn write(leader: &Running, key: &str, value: &str) -> i64 {

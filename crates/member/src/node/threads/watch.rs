@@ -61,6 +61,7 @@ impl PipelineStage for WatchStage {
                     let told = (self.hub).notify(&changes, &(self.view)(), &mut self.outboxes);
                     told.map_err(failed)?;
                 }
+                Input::Auth(auth) => self.hub.set_auth(auth, &mut self.outboxes),
                 Input::Request {
                     stream,
                     revision,
@@ -238,7 +239,9 @@ impl WatchStage {
                 }
                 self.outboxes.queues[slot] = Some(stream.clone());
             }
-            Request::Create(request) => self.hub.create(id, &request, &mut self.outboxes),
+            Request::Create(reader, request) => {
+                self.hub.create(id, reader, &request, &mut self.outboxes);
+            }
             Request::Cancel(watch_id) => self.hub.cancel(id, watch_id, &mut self.outboxes),
             Request::Progress => self.hub.progress(id, &mut self.outboxes),
             Request::Interval => self.hub.progress_interval(id, &mut self.outboxes),

@@ -413,8 +413,10 @@ impl QueueState {
 
     /// The memory for rejected history may be meant for a watcher that ends. Any other asks again.
     fn release_if_ended(&mut self, delivery: &Delivery) {
-        if let Delivery::Canceled { .. } | Delivery::Compacted { .. } | Delivery::Damaged { .. } =
-            delivery
+        if let Delivery::Canceled { .. }
+        | Delivery::Compacted { .. }
+        | Delivery::Damaged { .. }
+        | Delivery::Denied { .. } = delivery
         {
             (self.needed_bytes, self.reserving, self.credit) = (None, None, None);
         }

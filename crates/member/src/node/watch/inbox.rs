@@ -13,7 +13,8 @@ use super::deliveries::Queue;
 use etcd_accounting::{FanOut, Meter};
 use etcd_base::footprint::Footprint;
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
-use etcd_core::watch::HistoryResult;
+use etcd_core::auth::Auth;
+use etcd_core::watch::{HistoryResult, Reader};
 use etcd_storage::store::Change;
 
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +31,8 @@ const HUB_LAG_MAX: Duration = Duration::from_millis(20);
 /// Input of the hub.
 pub(crate) enum Input {
     Changes(Arc<[Change]>),
+    /// The users and roles that hold for the inputs after it.
+    Auth(Arc<Auth>),
     /// A request from a stream, made when the store was at `revision`.
     Request {
         stream: Arc<Queue>,
@@ -43,7 +46,7 @@ pub(crate) enum Input {
 
 pub(crate) enum Request {
     Open,
-    Create(WatchCreateRequest),
+    Create(Reader, WatchCreateRequest),
     Cancel(i64),
     Progress,
     /// A progress interval has passed.
@@ -73,6 +76,7 @@ struct InboxState {
     /// When the first of these revisions was queued.
     oldest: Option<Instant>,
     revision: i64,
+    auth: Arc<Auth>,
     /// Whether there are watchers that need changes.
     watched: bool,
     waiting: bool,
@@ -81,9 +85,10 @@ struct InboxState {
 
 impl Inbox {
     /// The inbox for a store at `revision`.
-    pub(crate) fn new(revision: i64, limits: WatchLimits) -> Self {
+    pub(crate) fn new(revision: i64, auth: Arc<Auth>, limits: WatchLimits) -> Self {
         let state = InboxState {
-            inputs: Vec::new(),
+            inputs: vec![Input::Auth(auth.clone())],
+            auth,
             revisions: 0,
             revision,
             watched: false,
@@ -134,7 +139,7 @@ impl Inbox {
 
     pub(crate) fn request(&self, stream: &Arc<Queue>, request: Request) {
         self.push(|state| {
-            state.watched |= matches!(request, Request::Create(_));
+            state.watched |= matches!(request, Request::Create(..));
             let (stream, revision) = (stream.clone(), state.revision);
             Some(Input::Request {
                 stream,
@@ -150,14 +155,21 @@ impl Inbox {
     pub(crate) fn advance(
         &self,
         (revision, now): (i64, Instant),
+        auth: &Arc<Auth>,
         mut changes: Vec<Arc<[Change]>>,
         publish: impl FnOnce(),
     ) {
         self.push(|state| {
             publish();
+            // Before the changes, because any of them may follow a revocation.
+            let auth = (!Arc::ptr_eq(&state.auth, auth)).then(|| {
+                state.auth = auth.clone();
+                Input::Auth(auth.clone())
+            });
             if std::mem::replace(&mut state.revision, revision) == revision || !state.watched {
-                return None;
+                return auth;
             }
+            state.inputs.extend(auth);
             state.revisions += changes.len();
             state.oldest.get_or_insert(now);
             // An empty one wakes the hub, which then sees the revision.
@@ -236,10 +248,11 @@ mod tests {
             revisions: 1,
             deliveries: 1,
         };
-        let inbox = Arc::new(Inbox::new(1, limits));
+        let auth = Arc::<Auth>::default();
+        let inbox = Arc::new(Inbox::new(1, auth.clone(), limits));
         let stream = inbox.open(Meter::default());
         std::thread::scope(|scope| {
-            inbox.advance((2, Instant::now()), Vec::new(), || {
+            inbox.advance((2, Instant::now()), &auth, Vec::new(), || {
                 scope.spawn(|| inbox.request(&stream, Request::Progress));
                 // Time for the request to overtake, if it could.
                 std::thread::sleep(std::time::Duration::from_millis(50));
@@ -249,7 +262,7 @@ mod tests {
         inbox.take(&mut inputs);
         assert!(matches!(
             inputs[..],
-            [_, Input::Request { revision: 2, .. }]
+            [.., Input::Request { revision: 2, .. }]
         ));
     }
 }

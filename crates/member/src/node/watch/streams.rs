@@ -10,7 +10,7 @@ use super::inbox::{Inbox, Request};
 use etcd_accounting::Meter;
 use etcd_base::failpoint;
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
-use etcd_core::watch::Delivery;
+use etcd_core::watch::{Delivery, Reader};
 use etcd_platform::metrics;
 
 /// Opens watch streams.
@@ -37,8 +37,9 @@ pub struct WatchStream {
 impl WatchStream {
     /// Requests a watcher. The response is queued even if the queue is full, so limit the number of
     /// open requests.
-    pub fn create(&self, request: WatchCreateRequest) {
-        self.inbox.request(&self.queue, Request::Create(request));
+    pub fn create(&self, reader: Reader, request: WatchCreateRequest) {
+        self.inbox
+            .request(&self.queue, Request::Create(reader, request));
     }
 
     /// Cancels a watcher. There is no response for an unknown ID.
@@ -79,7 +80,8 @@ impl WatchStream {
             Some(
                 Delivery::Canceled { watch_id, .. }
                 | Delivery::Compacted { watch_id, .. }
-                | Delivery::Damaged { watch_id, .. },
+                | Delivery::Damaged { watch_id, .. }
+                | Delivery::Denied { watch_id },
             ) if self.watchers.remove(&watch_id) => self.queue.meter.add_watchers(-1),
             _ => {}
         }

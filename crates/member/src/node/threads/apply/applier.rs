@@ -391,6 +391,7 @@ impl Applier {
         let published = Arc::new(published);
         self.shared.watches.0.advance(
             (self.machine.revision(), self.shared.clock.now()),
+            self.machine.auth(),
             changes,
             || status.state.store(published),
         );

@@ -20,7 +20,7 @@ use etcd_base::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse,
 };
 use etcd_core::mvcc::Mvcc;
-use etcd_core::watch::Delivery;
+use etcd_core::watch::{Delivery, Reader};
 use etcd_storage::store::Values;
 
 const KEYS: usize = 20;
@@ -88,7 +88,7 @@ impl World {
             deliveries: 300,
         };
         let (inbox, published) = (
-            Arc::new(Inbox::new(1, limits)),
+            Arc::new(Inbox::new(1, Arc::default(), limits)),
             Arc::new(Mutex::new(mvcc.view())),
         );
         let (latest, pool) = (
@@ -128,13 +128,16 @@ impl World {
             None,
         );
         let stream = self.watches.open(&meter);
-        stream.create(WatchCreateRequest {
-            key: name(key.unwrap_or(0)),
-            range_end: key.map_or(name(KEYS), |_| Bytes::new()),
-            prev_kv: self.random.random(),
-            start_revision,
-            ..Default::default()
-        });
+        stream.create(
+            Reader::Anonymous,
+            WatchCreateRequest {
+                key: name(key.unwrap_or(0)),
+                range_end: key.map_or(name(KEYS), |_| Bytes::new()),
+                prev_kv: self.random.random(),
+                start_revision,
+                ..Default::default()
+            },
+        );
         meter.await_client();
         self.clients.push(Client {
             pace,
@@ -175,7 +178,12 @@ impl World {
             }
         }
         let publish = || *self.published.lock() = self.mvcc.view();
-        (self.watches.0).advance((self.mvcc.revision(), ticking()), changes, publish);
+        (self.watches.0).advance(
+            (self.mvcc.revision(), ticking()),
+            &Arc::default(),
+            changes,
+            publish,
+        );
     }
 
     fn apply(&mut self) {
@@ -350,11 +358,14 @@ fn a_stream_with_a_standing_backlog_catches_up() {
         world.stage.step().unwrap();
     };
     (0..100).for_each(|_| write(&mut world));
-    world.clients[0].stream.create(WatchCreateRequest {
-        key: name(1),
-        start_revision: 2,
-        ..Default::default()
-    });
+    world.clients[0].stream.create(
+        Reader::Anonymous,
+        WatchCreateRequest {
+            key: name(1),
+            start_revision: 2,
+            ..Default::default()
+        },
+    );
     write(&mut world);
     assert_eq!(world.stage.hub.counts().unsynced, 0);
 }
@@ -382,11 +393,14 @@ async fn stalled_streams_allocate_little_and_what_is_counted() {
         for at in 0..STREAMS {
             world.connect(Pace::Stalled, Some(1), 0);
             let watch_id = if has_own_id { at as i64 + 1 } else { 1 };
-            world.clients[at].stream.create(WatchCreateRequest {
-                key: name(0),
-                watch_id,
-                ..Default::default()
-            });
+            world.clients[at].stream.create(
+                Reader::Anonymous,
+                WatchCreateRequest {
+                    key: name(0),
+                    watch_id,
+                    ..Default::default()
+                },
+            );
         }
         world.stage.step().unwrap();
         (0..300).for_each(|_| world.write(0..1, Some(100)));
