@@ -12,6 +12,7 @@ mod catch_up;
 mod check;
 mod cluster_monitor;
 mod credentials;
+mod data_record;
 mod diagnosis;
 mod disk_findings;
 mod downgrade;
@@ -19,6 +20,7 @@ mod drills;
 mod exit;
 mod hardened_check;
 mod listeners;
+mod lone_member;
 mod memory;
 mod memory_budget;
 mod move_check;
@@ -200,6 +202,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<bool,
     running.spawn_tasks();
     status::register_metrics(&node, config, problems.clone());
     let replay_end = node.status().commit_index;
+    let recorder = data_record::Recorder::start(config, node.clone()).await;
     let serving = listeners.serve_before_ready(config, &node, token_kind.clone());
     tls_metrics::register(config, serving.tls.clone());
     let (ready, shared) = (CancellationToken::new(), Arc::new(config.clone()));
@@ -207,6 +210,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<bool,
     let peers = peer_check::PeerCheck::new(config, peer_options.clone(), peer_tls);
     let http = HttpClient::new(peer_options);
     let mut monitors = tokio::task::JoinSet::new();
+    monitors.spawn(recorder.clone().run(ready.clone()));
     monitors.spawn(cluster_monitor::run(
         shared.clone(),
         node.clone(),
@@ -242,7 +246,11 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<bool,
     };
     // A member that stops would report that its own ports are closed.
     monitors.shutdown().await;
-    shutdown::stop(cause, (running, replay_end), &serving, &notifier, config).await
+    let stopped = shutdown::stop(cause, (running, replay_end), &serving, &notifier, config).await;
+    if ready.is_cancelled() {
+        recorder.save().await;
+    }
+    stopped
 }
 
 /// Waits until the member may serve clients.

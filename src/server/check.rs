@@ -21,14 +21,13 @@ use super::peer_check::{PeerCheck, peer_urls};
 use super::running_unit::{RunningUnit, load_problem};
 use super::second_directory::SecondDirectory;
 use super::{
-    Stop, bootstrap, hardened_check, listeners, memory, move_check, old_peers, port_check, settings,
+    Stop, bootstrap, data_record, hardened_check, listeners, lone_member, memory, move_check,
+    old_peers, port_check, settings,
 };
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::RealDisk;
-use etcd_base::types::{ClusterId, MemberId};
-use etcd_config::diagnostics::{ProblemKind, pitfalls, quota};
-use etcd_config::{self as config, Check, Config, Diagnostic, Done, Problem, Unit};
-use etcd_core::membership::Membership;
+use etcd_config::diagnostics::{ProblemKind, pitfalls, protection, quota};
+use etcd_config::{self as config, Check, Config, Diagnostic, Done, EXIT_CONFIG, Problem, Unit};
 use etcd_datadir::migration::{has_every_entry, may_have_keys, summarize};
 use etcd_member::node::has_begun;
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
@@ -85,6 +84,8 @@ fn replacement_problems(
         return vec![problem];
     }
     found = move_check::access_problems(config, &unit.user);
+    found.extend(protection::errors(config));
+    found.extend(keys_elsewhere(check, config));
     let log = open_log(config, logging::probe);
     let mut results = in_sandbox(unit, config);
     results.extend([
@@ -100,6 +101,9 @@ fn replacement_problems(
         .build();
     let ports = match runtime {
         Ok(runtime) => runtime.block_on(async {
+            if let Ok(options) = config::peer_http_options(config) {
+                found.extend(Box::pin(lone_member::refusal(config, &options)).await);
+            }
             port_check::errors(config, &running, unit.can_bind_privileged_ports())
         }),
         Err(error) => vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
@@ -151,6 +155,13 @@ fn find_problems(check: &Check, mut config: Config) -> Vec<Diagnostic> {
             return vec![problem];
         }
     }
+    // Everything else about the data would be a consequence.
+    if let Some(problem) = keys_elsewhere(check, &config) {
+        return protection::errors(&config)
+            .into_iter()
+            .chain([problem])
+            .collect();
+    }
     let ((after_start, state), host) = (after_start(check, &config), config.clone());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -173,6 +184,21 @@ fn find_problems(check: &Check, mut config: Config) -> Vec<Diagnostic> {
         .chain(SecondDirectory::find(&host).map(|it| it.problem))
         .map(|problem| credentials.name_sources(problem))
         .collect()
+}
+
+/// The verdict of the unit's record, unless this process sees other paths than the member would.
+fn keys_elsewhere(check: &Check, config: &Config) -> Option<Diagnostic> {
+    let (record, data_dir) = (config.settings.data_record()?, &config.member.data_dir);
+    let is_unknown = check.unit.as_ref().is_some_and(|unit| {
+        let base = unit.working_directory.as_deref().unwrap_or(Path::new("/"));
+        let is_handed_over = record.try_exists().is_err() && is_made_by_systemd(record, unit);
+        let has_no_base = data_dir.is_relative() && !base.is_dir();
+        !check.is_data_dir_known
+            || unit.binds(&base.join(data_dir))
+            || has_no_base
+            || is_handed_over
+    });
+    (!is_unknown).then(|| Some(data_record::refusal(config)?.0))?
 }
 
 /// What would go wrong once the member has started, and what its data says.
@@ -205,12 +231,8 @@ fn after_start(check: &Check, config: &Config) -> (Vec<Diagnostic>, Option<Membe
         let cluster_id = wal::metadata(&RealDisk, &config.member.wal_dir())
             .ok()?
             .cluster_id;
-        let history = match stored.last_entry {
-            // The entries of a bootstrap or a restore have the first term.
-            (_, ..=1) => LeaderHistory::NeverHadLeader,
-            _ => LeaderHistory::HadLeader,
-        };
-        Some(member_state(
+        let history = LeaderHistory::of(&stored);
+        Some(MemberState::new(
             cluster_id,
             stored.member_id,
             stored.membership,
@@ -218,22 +240,6 @@ fn after_start(check: &Check, config: &Config) -> (Vec<Diagnostic>, Option<Membe
         ))
     });
     (found, state)
-}
-
-fn member_state(
-    cluster_id: ClusterId,
-    member_id: MemberId,
-    membership: Membership,
-    history: LeaderHistory,
-) -> MemberState {
-    let ids = membership.members().map(|member| MemberId(member.id));
-    MemberState {
-        cluster_id,
-        member_id,
-        unconnected: ids.filter(|id| *id != member_id).collect(),
-        membership: membership.into(),
-        history,
-    }
 }
 
 /// Every error that would fail a start, and the problems with the peers.
@@ -244,7 +250,8 @@ async fn startup_errors(
     running: &RunningUnit,
 ) -> (Vec<Stop>, Vec<Diagnostic>) {
     let trace = CreatedPaths::of(&config);
-    let mut found = Vec::new();
+    let refused = |problem| Stop::Found(Box::new(problem), EXIT_CONFIG);
+    let mut found = Vec::from_iter(protection::errors(&config).into_iter().map(refused));
     let mut step = |result: Result<(), Stop>| found.extend(result.err());
     if let Err(error) = open_log(&config, logging::probe) {
         let rejected = config::log_rejected(&config.settings, error);
@@ -333,6 +340,11 @@ async fn startup_errors(
             .err()
             .map(Stop::Failure),
     );
+    found.extend(
+        Box::pin(lone_member::refusal(&config, &options))
+            .await
+            .map(refused),
+    );
     let http = HttpClient::new(options.clone());
     let mut of_peers = PeerCheck::new(&config, options, listener)
         .problems(&peers)
@@ -378,7 +390,7 @@ async fn cluster(
     }
     let new = bootstrap::bootstrap(config, cluster, &http).await?;
     let membership = new.members.into_iter().collect();
-    Ok(Some(member_state(
+    Ok(Some(MemberState::new(
         new.cluster_id,
         new.member_id,
         membership,
@@ -516,7 +528,8 @@ fn is_made_by_systemd(directory: &Path, unit: &Unit) -> bool {
 }
 
 /// Whether a restart would leave the data of the running member behind, as after a typo. It is an
-/// error if an empty store would replace its keys.
+/// error if an empty store would replace its keys. This needs no record, which other units and
+/// upstream etcd do not keep.
 fn abandoned_data(check: &Check, config: &Config, running: &RunningUnit) -> Option<Diagnostic> {
     let (unit, open_wal) = (check.unit.as_ref()?, running.wal_dir.as_ref()?);
     let base = match unit.working_directory.as_deref() {

@@ -93,6 +93,8 @@ struct ExitReport {
     fix: Option<Fix>,
     /// The options that are involved, if they are known.
     options: &'static [&'static str],
+    /// Where they are set, if the check has said that itself.
+    set_by: Option<String>,
     exit_code: u8,
 }
 
@@ -148,6 +150,7 @@ impl Stop {
             error,
             fix: None,
             options: &[],
+            set_by: None,
             exit_code,
         };
         match self {
@@ -157,6 +160,7 @@ impl Stop {
             Self::Ended(error) => account("the server has failed", error, EXIT_FAILURE),
             Self::Found(problem, exit_code) => ExitReport {
                 fix: problem.fix,
+                set_by: problem.set_by,
                 ..account(NOT_STARTED, problem.text, exit_code)
             },
             Self::Rejected(rejection) => {
@@ -209,7 +213,9 @@ impl Stop {
 
 impl ExitReport {
     fn explained(&self, config: &Config) -> Diagnostic {
-        remedy::explain(config, self.problem().about(&config.settings, self.options))
+        let mut problem = self.problem().about(&config.settings, self.options);
+        problem.set_by = self.set_by.clone().or(problem.set_by);
+        remedy::explain(config, problem)
     }
 
     fn problem(&self) -> Diagnostic {

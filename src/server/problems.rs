@@ -56,11 +56,7 @@ impl Problems {
     /// accepted.
     pub(super) fn current(&self) -> Vec<Diagnostic> {
         let mut problems = Vec::from_iter(self.0.borrow().values().flatten().cloned());
-        let risks = [
-            Pitfall::PeerPortOpen,
-            Pitfall::PeerPortUnauthenticated,
-            Pitfall::SystemCasTrusted,
-        ];
+        let risks = [Pitfall::PeerPortOpen, Pitfall::PeerPortUnauthenticated];
         problems.retain(|problem| !risks.map(ProblemKind::Pitfall).contains(&problem.kind));
         problems.sort_by_key(Diagnostic::rank);
         problems

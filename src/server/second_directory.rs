@@ -1,5 +1,5 @@
 //! Detects a `member` directory both in a directory and in the subdirectory where a distribution's
-//! etcd keeps it, or in the packaged directory that a changed setting has left behind.
+//! etcd keeps it.
 //!
 //! The packages up to 0.3.0 moved data between the two, after which a service could bootstrap an
 //! empty cluster at the old path.
@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use super::Stop;
 use etcd_base::disk::RealDisk;
-use etcd_base::types::RestoreId;
 use etcd_config::diagnostics::{Pitfall, ProblemKind};
 use etcd_config::{Config, Diagnostic, EXIT_FAILURE, host_root};
 use etcd_datadir::migration::summarize;
@@ -41,7 +40,6 @@ impl SecondDirectory {
             })
             // The setting may name the member directory instead of its parent.
             .chain(data_dir.ends_with("member").then(|| data_dir.to_owned()))
-            .chain(packaged_directories(config))
             .filter_map(|it| it.canonicalize().ok().filter(|it| *it != own))
             .find_map(|it| {
                 Some((
@@ -76,27 +74,6 @@ fn nested_names() -> impl Iterator<Item = &'static str> {
     // A file of settings makes it the directory of an instance of etcd@.service.
     let is_instance = |name: &&str| host_root().join(format!("etc/etcd/{name}.conf")).exists();
     NESTED.into_iter().filter(move |name| !is_instance(name))
-}
-
-/// The member directories that `etcd.service` has without a setting, unless the configured one has
-/// replaced them on purpose: it was restored, is in another cluster, or has come further.
-fn packaged_directories(config: &Config) -> impl Iterator<Item = PathBuf> {
-    let read = |member_dir: &Path, wal_dir: &Path| {
-        let stored = summarize(&RealDisk, member_dir, wal_dir, config.learners_max()).ok()??;
-        Some((stored, wal::metadata(&RealDisk, wal_dir).ok()?))
-    };
-    let is_replaced = move |member_dir: &Path| {
-        let (old, old_metadata) = read(member_dir, &member_dir.join("wal"))?;
-        let (own, metadata) = read(&config.member.member_dir(), &config.member.wal_dir())?;
-        let is_restored = metadata.restore_id.is_some_and(RestoreId::is_of_snapshot);
-        let is_successor =
-            metadata.cluster_id != old_metadata.cluster_id || own.last_entry.0 >= old.last_entry.0;
-        Some(is_restored || is_successor && !own.is_unused)
-    };
-    let names = [""].into_iter().chain(nested_names());
-    let directories = names.map(|it| host_root().join("var/lib/etcd").join(it).join("member"));
-    let is_packaged_unit = config.settings.unit() == Some("etcd");
-    directories.filter(move |it| is_packaged_unit && is_replaced(it) != Some(true))
 }
 
 /// Refuses to bootstrap in a unit's default directory beside the data, as after `systemctl revert`

@@ -11,10 +11,13 @@ use std::time::Duration;
 use super::exit::Stop;
 use super::listeners::Listeners;
 use super::signals::Signals;
-use super::{announce, bootstrap, downgrade, listeners, memory, old_peers, settings};
+use super::{
+    announce, bootstrap, data_record, downgrade, listeners, lone_member, memory, old_peers,
+    settings,
+};
 use etcd_api::rpc::{Audit, TokenKind};
 use etcd_base::disk::{self, RealDisk};
-use etcd_config::diagnostics::pitfalls;
+use etcd_config::diagnostics::{pitfalls, protection};
 use etcd_config::{Config, EXIT_CONFIG, InitialCluster, host_root};
 use etcd_member::node::{
     self, Bootstrap, ProofKey, RepairRequest, Repairer, Running, Settings, StartError,
@@ -90,6 +93,7 @@ pub(super) async fn run(
         signals,
         repairer: &repairer(config, &settings, notifier),
     };
+    startup.reject_lone_member(&settings.http).await?;
     // Before the ports are open, so that clients and members do not wait for this one.
     startup.wait_for_space().await?;
     let listeners = Listeners::bind(config, limits)?;
@@ -119,8 +123,14 @@ fn prepare_process(config: &Config, notifier: &Notifier) -> Result<(), Stop> {
     }
     // On a slow disk, the first reads block this task before `waiting` can ask for more time.
     notifier.extend_timeout(START_EXTENSION);
+    if let Some(problem) = protection::errors(config).into_iter().next() {
+        return Err(Stop::Found(Box::new(problem), EXIT_CONFIG));
+    }
     if let Some(unit) = etcd_config::own_unit() {
         settings::check_persistence(&unit, config)?;
+    }
+    if let Some((problem, exit_code)) = data_record::refusal(config) {
+        return Err(Stop::Found(Box::new(problem), exit_code));
     }
     settings::remove_empty_database(config)?;
     settings::check_data_dir(config)
@@ -165,6 +175,14 @@ impl Startup<'_> {
 
     fn needs_repair(&self) -> bool {
         !matches!(RepairRequest::load(&RealDisk, &self.member_dir), Ok(None))
+    }
+
+    async fn reject_lone_member(&mut self, options: &HttpOptions) -> Result<(), Aborted> {
+        let found = Box::pin(lone_member::refusal(self.config, options));
+        match self.phase(Duration::ZERO, disk::operations, found).await? {
+            Some(problem) => Err(Stop::Found(Box::new(problem), EXIT_CONFIG).into()),
+            None => Ok(()),
+        }
     }
 
     async fn wait_for_space(&mut self) -> Result<(), Aborted> {

@@ -197,28 +197,6 @@ fn a_data_directory_that_is_one_level_too_deep_is_reported() {
 }
 
 #[test]
-fn keys_that_a_changed_setting_leaves_in_the_packaged_directory_are_reported() {
-    let directory = tempfile::tempdir().unwrap();
-    let (directory, member) = (directory.path(), &Bootstrap::cluster(1)[0]);
-    let packaged = directory.join("var/lib/etcd");
-    let mut process = Process::spawn(etcd(directory).args(member.flags(&packaged)));
-    process.wait_until_ready(TIMEOUT).unwrap();
-    put(directory, member, "value");
-    drop(process);
-    let user = nix::unistd::geteuid();
-    let unit = format!("[Service]\nUser={user}\nExecStart=/absent/etcd\n");
-    fs::write(directory.join("etcd.service"), unit).unwrap();
-    let mut flags = member.flags(&directory.join("typo"));
-    flags.insert(0, format!("--unit={}/etcd.service", directory.display()));
-    let problem = first_problem(directory, &flags);
-    assert_eq!(
-        problem["steps"][0]["value"].as_str(),
-        packaged.to_str(),
-        "{problem}"
-    );
-}
-
-#[test]
 fn a_wal_that_was_left_behind_and_a_member_that_never_started_are_named() {
     let directory = tempfile::tempdir().unwrap();
     let (directory, members) = (directory.path(), Bootstrap::cluster(2));

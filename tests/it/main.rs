@@ -34,6 +34,7 @@ mod options;
 mod package;
 mod peer_check;
 mod proxy;
+mod refusals;
 mod released;
 mod restore;
 mod restore_prefix;

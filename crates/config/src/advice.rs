@@ -36,6 +36,11 @@ impl Settings {
         self.provenance.unit.as_deref()
     }
 
+    /// The file in which the unit records where its member has its data.
+    pub fn data_record(&self) -> Option<&Path> {
+        self.provenance.data_record.as_deref()
+    }
+
     /// The advice to check edited settings before they take effect.
     pub fn check_instruction(&self) -> String {
         let check = self.check_command();

@@ -78,10 +78,7 @@ impl Diagnostic {
                 ..
             } => 1,
             ProblemKind::Pitfall(
-                Pitfall::PeerPortOpen
-                | Pitfall::PeerPortUnauthenticated
-                | Pitfall::SystemCasTrusted
-                | Pitfall::SharedClientUrl,
+                Pitfall::PeerPortOpen | Pitfall::PeerPortUnauthenticated | Pitfall::SharedClientUrl,
             ) => 5,
             ProblemKind::Pitfall(_) | ProblemKind::Contradiction { .. } => 3,
             ProblemKind::Setting | ProblemKind::AbandonedData => 4,

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::failure::{self, Misconfiguration};
 use super::model::Config;
 use super::problem::Problem;
-use super::provenance::Provenance;
+use super::provenance::{Provenance, data_record};
 use super::settings::Settings;
 use super::sources::{Sources, lookup};
 use super::{environment, file, resolve, table};
@@ -77,6 +77,7 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
     }
     let mut settings = Settings::defaults();
     settings.provenance.yaml_file = Some(path.clone().into());
+    settings.provenance.data_record = data_record(sources);
     // These have no key in the file, so the flags apply.
     for name in ["config-file", "raft-read-timeout", "raft-write-timeout"] {
         let flag = flags.get(name);

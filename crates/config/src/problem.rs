@@ -34,11 +34,10 @@ pub enum Pitfall {
     SettingsNotRead,
     ClientUrlOnPeerPort,
     SharedClientUrl,
-    SystemCasTrusted,
 }
 
 impl Pitfall {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 9] = [
         Self::CertificateRejected,
         Self::PeerPortOpen,
         Self::PeerPortUnauthenticated,
@@ -48,7 +47,6 @@ impl Pitfall {
         Self::SettingsNotRead,
         Self::ClientUrlOnPeerPort,
         Self::SharedClientUrl,
-        Self::SystemCasTrusted,
     ];
 
     /// The label in the metric, and the code of `doctor`'s finding.
@@ -63,7 +61,6 @@ impl Pitfall {
             Self::SettingsNotRead => "settings-not-read",
             Self::ClientUrlOnPeerPort => "client-url-on-peer-port",
             Self::SharedClientUrl => "shared-client-url",
-            Self::SystemCasTrusted => "system-cas-trusted",
         }
     }
 
@@ -98,9 +95,6 @@ impl Pitfall {
             }
             Self::SettingsNotRead => {
                 "a file with ETCD_* settings is not an EnvironmentFile of its unit"
-            }
-            Self::SystemCasTrusted => {
-                "it has no CA file, so it accepts client or peer certificates of every CA that its host trusts"
             }
             Self::ClientUrlOnPeerPort | Self::SharedClientUrl | Self::SecondDataDirectory => {
                 return None;

@@ -19,7 +19,15 @@ pub(crate) struct Provenance {
     pub(crate) variables: Vec<String>,
     pub(crate) yaml_file: Option<PathBuf>,
     pub(crate) unit: Option<String>,
+    /// See [`Settings::data_record`](crate::Settings::data_record).
+    pub(crate) data_record: Option<PathBuf>,
     pub(crate) misread_lines: Vec<Problem>,
+}
+
+/// The packaged units set this variable. It is no option, so it also applies with a YAML file.
+pub(crate) fn data_record(sources: &Sources<'_>) -> Option<PathBuf> {
+    let path = lookup(&sources.variables, "DATA_RECORD_FILE");
+    (!path.is_empty()).then(|| path.into())
 }
 
 impl Provenance {
@@ -28,6 +36,7 @@ impl Provenance {
         let mut provenance = Self {
             edited_file: sources.environment_files.last().cloned(),
             variables: names.filter(|name| name.starts_with("ETCD_")).collect(),
+            data_record: data_record(sources),
             ..Self::default()
         };
         for path in &sources.environment_files {

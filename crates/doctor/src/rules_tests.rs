@@ -508,7 +508,6 @@ fn faults_that_members_report() {
         "peer-rejected",
         "peer-scheme",
         "settings-not-read",
-        "system-cas-trusted",
     ] {
         let text = format!("etcd_server_configuration_problems{{code=\"{code}\"}} 1");
         with(code, &text);

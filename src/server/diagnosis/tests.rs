@@ -14,6 +14,7 @@ use super::rules::Situation;
 use super::{LeaderHistory, MemberState, joining};
 use crate::server::bootstrap::tests::config;
 use etcd_base::types::{ClusterId, MemberId};
+use etcd_config::diagnostics::contradictions::Expected;
 use etcd_config::{Config, Diagnostic, InitialCluster};
 use etcd_core::membership::{Member, cluster_id};
 use etcd_platform::net::{ConnectError, ConnectErrorKind};
@@ -141,7 +142,20 @@ impl World {
 
     fn cluster_at(&self, member: &Member) -> Option<usize> {
         let host = (0..3).find(|host| member.peer_urls == [url(*host)])?;
-        Some(self.hosts[host].data?.0)
+        Some(self.hosts[host].data?.0).filter(|_| !self.is_refused(host))
+    }
+
+    /// Whether a host's member does not start, because it is alone by mistake.
+    fn is_refused(&self, host: usize) -> bool {
+        self.hosts[host].data.is_some_and(|(index, own)| {
+            let cluster = &self.clusters[index];
+            let members = cluster.members.iter().cloned().collect();
+            cluster.members.len() == 1
+                && !cluster.has_keys
+                && Expected::of(&self.config(host))
+                    .alone_by_mistake(MemberId(own), &members)
+                    .is_some()
+        })
     }
 
     fn cluster_of(&mut self, host: usize) -> &mut Cluster {
@@ -215,9 +229,9 @@ impl World {
             ["env", endpoint, "etcdctl", "member", verb, target, .., urls] => {
                 let peer_urls = vec![urls.strip_prefix("--peer-urls=").unwrap().to_owned()];
                 let (id, advice) = (self.advice.len() as u64, self.advice.join("\n"));
-                let members = &mut self
-                    .cluster_of(endpoint[endpoint.len() - 1..].parse().unwrap())
-                    .members;
+                let server = endpoint[endpoint.len() - 1..].parse().unwrap();
+                assert!(!self.is_refused(server), "{advice}");
+                let members = &mut self.cluster_of(server).members;
                 assert!(
                     members.iter().all(|member| member.peer_urls != peer_urls),
                     "{advice}"

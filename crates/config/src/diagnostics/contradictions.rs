@@ -117,6 +117,63 @@ impl Expected {
         found.into_iter().flatten().collect()
     }
 
+    /// Whether the settings list other members, or would discover some.
+    pub fn may_name_others(&self) -> bool {
+        let lists_several = self
+            .listed
+            .as_ref()
+            .is_some_and(|it| it.members().len() > 1);
+        !self.force_new_cluster && (lists_several || self.discovery.is_some())
+    }
+
+    /// The error of a member that has always been alone although the settings name others. It only
+    /// applies to one that has never had a key, and its fix keeps the data.
+    pub fn alone_by_mistake(&self, id: MemberId, members: &Membership) -> Option<Diagnostic> {
+        let own = members.member(id)?;
+        if !self.may_name_others() || !has_always_been_alone(members) {
+            return None;
+        }
+        let (option, text, fix) = match self.discovery {
+            Some(_) if self.bootstrapped(own) => return None,
+            Some(option) => {
+                let remove = format!("remove {}", self.settings.spelling(option));
+                (option, format!("--{option} is set"), Fix::from(remove))
+            }
+            None => {
+                let urls = self.peer_urls.as_ref().unwrap_or(&own.peer_urls);
+                let entries = Vec::from_iter(urls.iter().map(|url| format!("{}={url}", self.name)));
+                let fix = self.settings.assign("initial-cluster", &entries.join(","));
+                (
+                    "initial-cluster",
+                    "--initial-cluster lists other members".to_owned(),
+                    fix,
+                )
+            }
+        };
+        let (add, join) = if self.is_enrolled {
+            (
+                "etcd cluster invite".to_owned(),
+                "run etcd cluster leave --force".to_owned(),
+            )
+        } else {
+            (
+                "etcdctl member add".to_owned(),
+                format!("move {} away", self.member_dir),
+            )
+        };
+        let fix = fix
+            .only("to keep this member's data")
+            .remarking(format!("then start it, and add the others with {add}"))
+            .remarking(format!(
+                "to begin again with the other hosts instead, {join}"
+            ));
+        let text = format!("{text}, but this member is a single-member cluster");
+        Some(
+            self.contradiction(option, Urgency::Misdirected, text, fix)
+                .error_if(true),
+        )
+    }
+
     fn contradiction(
         &self,
         option: &'static str,
@@ -147,7 +204,7 @@ impl Expected {
         own: &Member,
     ) -> Option<Diagnostic> {
         let foreign_members = self.foreign_members(identity, members);
-        let has_always_been_alone = members.members().count() == 1 && members.removed_count() == 0;
+        let has_always_been_alone = has_always_been_alone(members);
         let (option, problem) = if !foreign_members.is_empty() {
             let names = foreign_members.join(", ");
             let problem = if has_always_been_alone {
@@ -359,6 +416,10 @@ impl Expected {
     }
 }
 
+fn has_always_been_alone(members: &Membership) -> bool {
+    members.members().count() == 1 && members.removed_count() == 0
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -430,6 +491,39 @@ mod tests {
             first.text,
             "--initial-cluster lists b, c, but this member is a single-member cluster"
         );
+    }
+
+    #[test]
+    fn only_a_member_that_was_always_alone_and_names_others_is_refused() {
+        let (identity, mut members) = bootstrapped("a=http://localhost:2380", DEFAULT_TOKEN);
+        let is_refused = |members: &Membership, flags: &[&str]| {
+            let flags =
+                Vec::from_iter(flags.iter().chain(&["--name=a"]).map(|it| (*it).to_owned()));
+            Expected::of(&config(&flags))
+                .alone_by_mistake(identity.member_id, members)
+                .is_some()
+        };
+        for (flags, expected) in [
+            (&[LIST, OWN_URL][..], true),
+            (&[LIST, OWN_URL, EXISTING], true),
+            (
+                &["--initial-cluster=a=http://a:1,b=http://localhost:2380"],
+                true,
+            ),
+            (&["--discovery-srv=example.org", OWN_URL], true),
+            (&[LIST, "--force-new-cluster"], false),
+            (
+                &["--initial-cluster=renamed=http://a:1,renamed=http://a:2"],
+                false,
+            ),
+            (&[EXISTING], false),
+        ] {
+            assert_eq!(is_refused(&members, flags), expected, "{flags:?}");
+        }
+        members.apply(&added(1, "b"), 1).unwrap();
+        assert!(!is_refused(&members, &[LIST]));
+        members.apply(&removed(&members, "b"), 1).unwrap();
+        assert!(!is_refused(&members, &[LIST]));
     }
 
     #[test]

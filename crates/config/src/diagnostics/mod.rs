@@ -3,7 +3,7 @@
 //! | Module | Compares the settings with |
 //! |---|---|
 //! | `unintended` | What their author probably meant |
-//! | `protection` | Each other: authentication or encryption that has no effect |
+//! | [`protection`] | Each other: authentication or encryption that has no effect |
 //! | [`pitfalls`] | Certificate files and the other members |
 //! | [`contradictions`] | The member's data |
 //! | [`quota`] | The size of that data |
@@ -13,7 +13,7 @@
 
 pub mod contradictions;
 pub mod pitfalls;
-pub(crate) mod protection;
+pub mod protection;
 pub mod quota;
 pub(crate) mod unintended;
 

@@ -61,7 +61,6 @@ pub fn diagnose(
     let mut found = client_certificate(config);
     found.extend(peer_certificates(config, peer_urls));
     found.extend(open_peer_port(config));
-    found.extend(system_cas(config));
     found.extend(client_url_on_peer_port(config));
     found.extend(own.and_then(|own| peer_scheme(config, own)));
     found.extend(tls_peers(config, &others));
@@ -250,31 +249,6 @@ fn open_peer_port(config: &Config) -> Option<Diagnostic> {
     Some(pitfall(Pitfall::PeerPortOpen, text, fix).about(&config.settings, &options))
 }
 
-/// Listeners that require certificates but have no CA file.
-fn system_cas(config: &Config) -> Vec<Diagnostic> {
-    let listen = &config.listen;
-    let client_urls = [&listen.client_urls[..], &listen.client_http_urls[..]].concat();
-    let sides = [
-        (
-            ["client-cert-auth", "trusted-ca-file"],
-            listener("client", &config.client_tls, &client_urls),
-        ),
-        (
-            ["peer-client-cert-auth", "peer-trusted-ca-file"],
-            listener("peer", &config.peer_tls, &listen.peer_urls),
-        ),
-    ];
-    let problem = |([auth, ca], options): ([&'static str; 2], Option<ServerOptions>)| {
-        options.filter(|it| it.client_cert_auth && it.trusted_ca_file.is_none())?;
-        let text = format!(
-            "--{auth} without a CA file accepts the certificates of every CA that this host trusts, including public ones"
-        );
-        let fix = format!("set {} to your own CA", config.settings.spelling(ca));
-        Some(pitfall(Pitfall::SystemCasTrusted, text, fix).about(&config.settings, &[auth]))
-    };
-    sides.into_iter().filter_map(problem).collect()
-}
-
 fn client_url_on_peer_port(config: &Config) -> Option<Diagnostic> {
     let port = |url: &Url| Some(url.host_port().filter(|_| !url.is_unix())?.1.to_owned());
     let has_port = |urls: &[Url], url: &Url| {
@@ -403,8 +377,7 @@ fn unread_file(path: &Path) -> Diagnostic {
         Pitfall::SettingsNotRead,
         format!("{path} sets ETCD_* variables, but it is not an EnvironmentFile of the unit"),
         format!(
-            "if you want them, add EnvironmentFile={path} with systemctl edit. Then repeat etcd config check --unit before any restart, \
-             because a member starts empty if that file names another data directory"
+            "if you want them, add EnvironmentFile={path} with systemctl edit, and repeat etcd config check --unit before a restart"
         ),
     )
 }
@@ -512,8 +485,7 @@ mod tests {
         // The system does not trust this test's CA.
         let of_system = found("--peer-trusted-ca-file= --peer-client-cert-auth");
         assert!(
-            matches!(&of_system[..], [first, second] if first.contains("unknown authority")
-                && second.starts_with("system-cas-trusted: --peer-client-cert-auth")),
+            matches!(&of_system[..], [only] if only.contains("unknown authority")),
             "{of_system:?}"
         );
         for (flags, expected) in [
@@ -529,10 +501,6 @@ mod tests {
                 "connects from 10.0.0.1",
             ),
             (one_ca, "peer-port-open"),
-            (
-                "--trusted-ca-file= --client-cert-auth",
-                "system-cas-trusted: --client-cert-auth",
-            ),
             (
                 "--advertise-client-urls=https://10.0.0.1:2",
                 "client-url-on-peer-port",

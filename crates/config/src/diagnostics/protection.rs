@@ -1,6 +1,12 @@
 //! Detects authentication or encryption that is configured, but silently disabled by a URL scheme
 //! or another option.
+//!
+//! A TLS listener that would admit strangers although it is told to verify certificates is an error.
+//! The rest are warnings, because a URL shows that it has no TLS, and because members can only
+//! change to verified peer certificates together.
 
+use crate::diagnostic::Diagnostic;
+use crate::fix::Fix;
 use crate::model::{Config, Tls};
 use crate::settings::Settings;
 use etcd_platform::logging::Line;
@@ -16,6 +22,7 @@ struct Side {
     /// Options that only matter if certificates are verified.
     restrictions: [&'static str; 4],
     auto_tls: &'static str,
+    trusted_ca_file: &'static str,
     fix: &'static str,
 }
 
@@ -30,6 +37,7 @@ const CLIENT: Side = Side {
         "trusted-ca-file",
     ],
     auto_tls: "auto-tls",
+    trusted_ca_file: "trusted-ca-file",
     fix: "write https:// in listen-client-urls and advertise-client-urls",
 };
 
@@ -44,6 +52,7 @@ const PEER: Side = Side {
         "peer-trusted-ca-file",
     ],
     auto_tls: "peer-auto-tls",
+    trusted_ca_file: "peer-trusted-ca-file",
     fix: "write https:// in listen-peer-urls; if the registered peer URLs have http://, change them with etcdctl member update",
 };
 
@@ -95,15 +104,89 @@ fn verifies_certificates(tls: &Tls) -> bool {
     tls.cert_file.is_some() && (tls.client_cert_auth || tls.trusted_ca_file.is_some())
 }
 
+/// The settings with which a member does not start.
+pub fn errors(config: &Config) -> Vec<Diagnostic> {
+    let has_peer_tls = config.listen.peer_urls.iter().any(Url::is_tls);
+    let errors = [
+        public_cas(&CLIENT, &config.client_tls, config).filter(|_| has_client_tls(config)),
+        public_cas(&PEER, &config.peer_tls, config).filter(|_| has_peer_tls),
+        unverified_clients(config),
+    ];
+    errors.into_iter().flatten().collect()
+}
+
+/// The metrics port has the TLS settings of the client port.
+fn has_client_tls(config: &Config) -> bool {
+    let listen = &config.listen;
+    let urls = listen.client_urls.iter().chain(&listen.client_http_urls);
+    urls.chain(&listen.metrics_urls).any(Url::is_tls)
+}
+
+/// Without a CA file, certificates are verified with the system's CAs.
+fn public_cas(side: &Side, tls: &Tls, config: &Config) -> Option<Diagnostic> {
+    let names = [&tls.allowed_cns[..], &tls.allowed_hostnames[..]].concat();
+    // The empty name is that of every certificate without a common name.
+    let is_restricted = !names.is_empty() && !names.contains(&String::new());
+    if !tls.client_cert_auth || tls.trusted_ca_file.is_some() || is_restricted {
+        return None;
+    }
+    let (settings, option) = (&config.settings, side.client_cert_auth);
+    let text =
+        format!("--{option} without a CA file would admit the certificates of every public CA");
+    let ca = settings.spelling(side.trusted_ca_file);
+    let fix = Fix::from(format!("set {ca} to your own CA")).remarking(
+        "to trust the system's CAs on purpose, set it to their bundle, such as /etc/ssl/certs/ca-certificates.crt or \
+         /etc/pki/tls/certs/ca-bundle.crt",
+    );
+    Some(
+        Diagnostic::error(text)
+            .with_fix(fix)
+            .about(settings, &[option]),
+    )
+}
+
+/// An option restricts the certificates of clients, but nobody would be asked for one.
+fn unverified_clients(config: &Config) -> Option<Diagnostic> {
+    let (settings, tls) = (&config.settings, &config.client_tls);
+    if !has_client_tls(config) || tls.client_cert_auth || tls.trusted_ca_file.is_some() {
+        return None;
+    }
+    let has_names = |option: &&'static str| settings.texts(option).iter().any(|it| !it.is_empty());
+    let mut lists = ["client-cert-allowed-cn", "client-cert-allowed-hostname"].into_iter();
+    let option = Some(CLIENT.client_cert_auth).filter(|option| settings.bool(option));
+    let option = option.or_else(|| lists.find(has_names))?;
+    let [given, certificate, key, ca] =
+        [option, "cert-file", "key-file", "trusted-ca-file"].map(|it| settings.spelling(it));
+    let (reason, fix) = if tls.auto_tls && tls.cert_file.is_none() {
+        (
+            "with --auto-tls",
+            format!("set {certificate}, {key} and {ca}"),
+        )
+    } else {
+        ("without a CA file", format!("set {ca} to your own CA"))
+    };
+    let text = format!(
+        "--{option} has no effect {reason}, so clients without a certificate would be admitted"
+    );
+    let fix = Fix::from(fix).remarking(format!("to admit them on purpose, remove {given}"));
+    Some(
+        Diagnostic::error(text)
+            .with_fix(fix)
+            .about(settings, &[option]),
+    )
+}
+
 /// A warning about everything that is open.
 pub(crate) fn warnings(config: &Config) -> Vec<Line> {
     let mut lines: Vec<_> = open_urls(config).iter().map(Open::line).collect();
     lines.extend(without_effect(&PEER, &config.peer_tls, &config.settings));
-    lines.extend(without_effect(
-        &CLIENT,
-        &config.client_tls,
-        &config.settings,
-    ));
+    if unverified_clients(config).is_none() {
+        lines.extend(without_effect(
+            &CLIENT,
+            &config.client_tls,
+            &config.settings,
+        ));
+    }
     let peer = &config.peer_tls;
     if peer.client_cert_file.is_some() != peer.client_key_file.is_some() {
         let text =
@@ -116,6 +199,8 @@ pub(crate) fn warnings(config: &Config) -> Vec<Line> {
 fn open_urls(config: &Config) -> Vec<Open<'_>> {
     let listen = &config.listen;
     let clients = listen.client_urls.iter().chain(&listen.client_http_urls);
+    // For the others, see `unverified_clients`.
+    let clients = clients.filter(|url| !url.is_tls());
     let clients = clients.map(|url| (&CLIENT, &config.client_tls, url));
     let peers = listen.peer_urls.iter();
     let peers = peers.map(|url| (&PEER, &config.peer_tls, url));
@@ -182,4 +267,74 @@ fn without_effect(side: &Side, tls: &Tls, settings: &Settings) -> Option<Line> {
         format!("set {} and a CA", side.client_cert_auth)
     };
     Some(Line::warn(text).with("fix", fix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::config_of as config;
+
+    #[test]
+    fn no_tls_listener_admits_strangers_although_it_is_told_to_verify_them() {
+        let client =
+            "--listen-client-urls=https://localhost:1 --advertise-client-urls=https://localhost:1";
+        let (peer, metrics) = (
+            "--listen-peer-urls=https://localhost:2",
+            "--listen-metrics-urls=https://localhost:3",
+        );
+        let http = "--listen-client-http-urls=https://localhost:4";
+        let public = "--client-cert-auth without a CA file";
+        for (urls, flags, expected) in [
+            (client, "--client-cert-auth", public),
+            (metrics, "--client-cert-auth", public),
+            (
+                http,
+                "--client-cert-auth --advertise-client-urls=http://localhost:1",
+                public,
+            ),
+            (
+                client,
+                "--client-cert-auth --peer-cert-allowed-cn=a",
+                public,
+            ),
+            (
+                client,
+                "--client-cert-auth --client-cert-allowed-hostname=a,",
+                public,
+            ),
+            (
+                client,
+                "--client-cert-auth --client-cert-allowed-hostname=a",
+                "",
+            ),
+            (client, "--client-cert-auth --trusted-ca-file=ca", ""),
+            (client, "--peer-client-cert-auth", ""),
+            (
+                peer,
+                "--peer-client-cert-auth",
+                "--peer-client-cert-auth without",
+            ),
+            (peer, "--peer-client-cert-auth --peer-cert-allowed-cn=a", ""),
+            (peer, "--peer-client-cert-auth --peer-auto-tls", ""),
+            (peer, "--client-cert-auth", ""),
+            (
+                client,
+                "--client-cert-auth --auto-tls --trusted-ca-file=ca",
+                "no effect with --auto-tls",
+            ),
+            (
+                client,
+                "--client-cert-allowed-hostname=a",
+                "no effect without a CA file",
+            ),
+            (client, "--auto-tls", ""),
+        ] {
+            let words = Vec::from_iter(urls.split(' ').chain(flags.split(' ')).map(str::to_owned));
+            let text = String::from_iter(errors(&config(&words)).iter().map(ToString::to_string));
+            assert!(
+                text.contains(expected) && text.is_empty() == expected.is_empty(),
+                "{words:?}: {text}"
+            );
+        }
+    }
 }

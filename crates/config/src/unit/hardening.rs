@@ -62,6 +62,11 @@ impl Unit {
             .collect()
     }
 
+    /// Whether `BindPaths=` gives the service another directory at this path than the host has.
+    pub fn binds(&self, path: &Path) -> bool {
+        self.bound.iter().any(|it| path.starts_with(it))
+    }
+
     /// The program, the working directory and the environment files.
     pub fn own_paths(&self) -> impl Iterator<Item = PathBuf> {
         let program = self.command.first().map(|it| split_prefixes(it).1.into());

@@ -112,9 +112,10 @@ impl Cluster {
                 host.assign(name, Some(&format!("http://127.0.0.1:{port}")));
             }
             let unit = format!(
-                "[Service]\nType=notify\nEnvironmentFile={}\nWorkingDirectory={}\nExecStart=/absent/etcd\n",
+                "[Service]\nType=notify\nEnvironmentFile={}\nWorkingDirectory={}\nEnvironment=DATA_RECORD_FILE={}\nExecStart=/absent/etcd\n",
                 host.path(SETTINGS).display(),
-                host.path("").display()
+                host.path("").display(),
+                host.path("run/data.json").display()
             );
             fs::write(host.path("etcd.service"), unit).unwrap();
             host

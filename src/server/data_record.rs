@@ -1,0 +1,364 @@
+//! The record of where a unit's member has its data, which keeps the unit from serving other data
+//! while its keys are elsewhere (ADR 62).
+//!
+//! The packaged units keep the record outside the data directory. Other servers have none. Data that
+//! has vanished from the recorded place was deleted or renamed on purpose, and the member starts as
+//! etcd does. A record that cannot be written does not stop the member.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use procfs::process::{MountInfo, Process};
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+
+use etcd_base::disk::{RealDisk, parent_of};
+use etcd_base::types::{BoxError, ClusterId, MemberId, RestoreId};
+use etcd_config::{Config, Diagnostic, EXIT_CONFIG, EXIT_FAILURE, Fix, host_root};
+use etcd_datadir::migration::{StoredMember, may_have_keys, summarize};
+use etcd_member::node::NodeHandle;
+use etcd_pki::files::{self, FileAccess};
+use etcd_storage::{store, wal};
+
+/// How often a member without keys looks whether it has got one.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    /// A host that was made from an image has served nothing.
+    machine_id: String,
+    place: Place,
+    owner: Owner,
+    /// An index that the member has applied. A copy whose WAL ends earlier is outdated.
+    index: u64,
+    has_keys: bool,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Place {
+    /// Without symbolic links.
+    data_dir: PathBuf,
+    dedicated_wal_dir: Option<PathBuf>,
+    /// `None`: the mounts are unknown.
+    mounted: Option<Mounted>,
+}
+
+/// What a mount or an unmount changes about a path. Unlike the number of a device, it survives a
+/// reboot and a new file system, and unlike the mount point, it is the same inside a sandbox.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Mounted {
+    path_in_file_system: PathBuf,
+    shares_file_system_with_record: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+struct Owner {
+    cluster_id: u64,
+    member_id: u64,
+    restore_id: Option<u64>,
+}
+
+impl Owner {
+    fn new(cluster_id: ClusterId, member_id: MemberId, restore_id: Option<RestoreId>) -> Self {
+        Self {
+            cluster_id: cluster_id.0,
+            member_id: member_id.0,
+            restore_id: restore_id.filter(|id| id.is_of_snapshot()).map(|id| id.0),
+        }
+    }
+}
+
+/// Resolves the symbolic links in the part of a path that exists.
+fn resolved(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolved = path.ancestors().find_map(|parent| {
+        let rest = path.strip_prefix(parent).ok()?;
+        Some(parent.canonicalize().ok()?.iter().chain(rest).collect())
+    });
+    resolved.unwrap_or(path)
+}
+
+impl Mounted {
+    fn of(data_dir: &Path, record: &Path) -> Option<Self> {
+        let (member_dir, record) = (data_dir.join("member"), resolved(record));
+        // This triggers an automount.
+        let _ = member_dir.try_exists();
+        let mounts = Process::myself().ok()?.mountinfo().ok()?;
+        Self::among(&mounts.0, &member_dir, &record)
+    }
+
+    fn among(mounts: &[MountInfo], path: &Path, record: &Path) -> Option<Self> {
+        let mount_of = |path: &Path| {
+            let above = mounts.iter().filter(|it| path.starts_with(&it.mount_point));
+            above.max_by_key(|it| it.mount_point.components().count())
+        };
+        let mount = mount_of(path)?;
+        let below = path.strip_prefix(&mount.mount_point).ok()?;
+        Some(Self {
+            path_in_file_system: Path::new(&mount.root).iter().chain(below).collect(),
+            shares_file_system_with_record: mount.majmin == mount_of(record)?.majmin,
+        })
+    }
+}
+
+impl Place {
+    fn of(config: &Config, record: &Path) -> Self {
+        let data_dir = resolved(&config.member.data_dir);
+        Self {
+            mounted: Mounted::of(&data_dir, record),
+            dedicated_wal_dir: config.member.dedicated_wal_dir.as_deref().map(resolved),
+            data_dir,
+        }
+    }
+
+    /// Whether its path still leads to the same file system.
+    fn is_visible(&self, record: &Path) -> bool {
+        let both = self
+            .mounted
+            .clone()
+            .zip(Mounted::of(&self.data_dir, record));
+        both.is_none_or(|(then, now)| then == now)
+    }
+
+    fn member_dir(&self) -> PathBuf {
+        self.data_dir.join("member")
+    }
+
+    fn wal_dir(&self) -> PathBuf {
+        let dedicated = self.dedicated_wal_dir.clone();
+        dedicated.unwrap_or_else(|| self.member_dir().join("wal"))
+    }
+
+    fn has_database(&self) -> bool {
+        let member_dir = self.member_dir();
+        let paths = [
+            store::locate(&RealDisk, &member_dir),
+            store::database_path(&member_dir),
+        ];
+        paths.iter().any(|it| !matches!(it.try_exists(), Ok(false)))
+    }
+
+    fn may_have_keys(&self) -> bool {
+        may_have_keys(&RealDisk, &self.wal_dir())
+    }
+
+    fn read(&self, config: &Config) -> Result<Option<(Owner, StoredMember)>, BoxError> {
+        let (member_dir, wal_dir) = (self.member_dir(), self.wal_dir());
+        let Some(stored) = summarize(&RealDisk, &member_dir, &wal_dir, config.learners_max())?
+        else {
+            return Ok(None);
+        };
+        let metadata = wal::metadata(&RealDisk, &wal_dir)?;
+        let owner = Owner::new(metadata.cluster_id, metadata.node_id, metadata.restore_id);
+        Ok(Some((owner, stored)))
+    }
+}
+
+fn machine_id() -> String {
+    let id = std::fs::read_to_string(host_root().join("etc/machine-id"));
+    id.unwrap_or_default().trim().to_owned()
+}
+
+impl Record {
+    fn load(path: &Path) -> io::Result<Option<Self>> {
+        let Some(bytes) = etcd_base::disk::read_file(&RealDisk, path)? else {
+            return Ok(None);
+        };
+        let record: Self = serde_json::from_slice(&bytes)?;
+        Ok(Some(record).filter(|it| it.machine_id == machine_id()))
+    }
+
+    fn save(&self, path: &Path) -> Result<(), BoxError> {
+        let access = FileAccess::of(parent_of(path))?.with_mode(0o644);
+        files::write(path, serde_json::to_string_pretty(self)? + "\n", access)?;
+        Ok(())
+    }
+
+    /// Whether the member may serve `own` in place of the recorded data, which has reached `index`.
+    fn is_succeeded_by(&self, own: &Place, index: u64, config: &Config) -> bool {
+        match own.read(config) {
+            // It gets the keys from its cluster, or fails.
+            Ok(None) => config.cluster.join_existing,
+            Ok(Some((owner, stored))) => {
+                let (last_index, last_term) = stored.last_entry;
+                // The entries of a restore have the first term.
+                let is_restored = last_term <= 1
+                    || owner.restore_id.is_some() && owner.restore_id != self.owner.restore_id;
+                own.may_have_keys() && (is_restored || owner == self.owner && last_index >= index)
+            }
+            // The start reports or repairs that.
+            Err(_) => true,
+        }
+    }
+}
+
+/// The error of a member whose unit has served keys that are elsewhere now, with its exit status.
+pub(super) fn refusal(config: &Config) -> Option<(Diagnostic, u8)> {
+    let (settings, path) = (&config.settings, config.settings.data_record()?);
+    let own = Place::of(config, path);
+    let has_own_keys = || own.has_database() && own.may_have_keys();
+    let error = |text: String, fix: Fix| {
+        let purpose = if has_own_keys() {
+            "to serve the data that is there"
+        } else {
+            "to start empty on purpose"
+        };
+        let remark = format!("{purpose}, stop etcd and delete {}", path.display());
+        Diagnostic::error(text).with_fix(fix.remarking(remark))
+    };
+    let record = match Record::load(path) {
+        Ok(record) => record?,
+        Err(_) if has_own_keys() => return None,
+        Err(reason) => {
+            let text = format!("cannot read where this unit has its keys: {reason}");
+            let fix = "check that the data directory is the right one, and is mounted";
+            return Some((error(text, fix.into()), EXIT_FAILURE));
+        }
+    };
+    let old = &record.place;
+    let old_dir = old.data_dir.display();
+    if !old.is_visible(path) {
+        let text = format!(
+            "this unit has served keys from {old_dir}, which is on another file system now"
+        );
+        let fix = "mount their disk there, or unmount what hides them";
+        // A restart succeeds once the disk is mounted.
+        return (record.has_keys && !record.is_succeeded_by(&own, record.index, config))
+            .then(|| (error(text, fix.into()), EXIT_FAILURE));
+    }
+    if resolved(&old.data_dir) == own.data_dir || !old.has_database() || !old.may_have_keys() {
+        return None;
+    }
+    // The record is behind while the member runs, and after a crash.
+    let index = match old.read(config) {
+        Ok(Some((owner, stored))) if owner == record.owner => stored.last_entry.0,
+        _ => record.index,
+    };
+    if record.is_succeeded_by(&own, index, config) {
+        return None;
+    }
+    let text = format!(
+        "this unit has served keys from {old_dir}, but its data directory is now {}, which {}",
+        own.data_dir.display(),
+        if has_own_keys() {
+            "has other or older data"
+        } else {
+            "has none"
+        }
+    );
+    let mut fix = settings.assign("data-dir", &old.data_dir.to_string_lossy());
+    if old.dedicated_wal_dir != own.dedicated_wal_dir {
+        fix = fix.then(settings.assign("wal-dir", &old.wal_dir().to_string_lossy()));
+    }
+    // A restart could find a copy that is still incomplete.
+    let problem = error(text, fix).about(settings, &["data-dir"]);
+    Some((problem, EXIT_CONFIG))
+}
+
+/// Keeps the record of a running member.
+#[derive(Clone)]
+pub(super) struct Recorder {
+    node: NodeHandle,
+    /// The file and what it says of the data, unless the member has no record.
+    target: Option<Arc<Mutex<(PathBuf, Place)>>>,
+}
+
+impl Recorder {
+    /// Replaces a record of other data, before clients can write to this.
+    pub(super) async fn start(config: &Config, node: NodeHandle) -> Self {
+        let path = config.settings.data_record();
+        let target = path.map(|path| (path.to_owned(), Place::of(config, path)));
+        let recorder = Self { node, target: None };
+        let Some((path, place)) = target else {
+            return recorder;
+        };
+        // Until the member has replayed its WAL, the record knows more than it does.
+        let is_current = matches!(Record::load(&path), Ok(Some(it)) if it.place == place && it.owner == recorder.owner());
+        let recorder = Self {
+            target: Some(Arc::new(Mutex::new((path, place)))),
+            ..recorder
+        };
+        if !is_current {
+            recorder.save().await;
+        }
+        recorder
+    }
+
+    /// Updates the record when the member is ready, and when it has got its first key.
+    pub(super) async fn run(self, ready: CancellationToken) {
+        ready.cancelled().await;
+        let had_keys = self.has_keys();
+        self.save().await;
+        if !had_keys && self.target.is_some() {
+            while !self.has_keys() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            self.save().await;
+        }
+    }
+
+    pub(super) async fn save(&self) {
+        let Some(target) = self.target.clone() else {
+            return;
+        };
+        let (owner, has_keys) = (self.owner(), self.has_keys());
+        let index = self.node.status().applied_index;
+        let write = tokio::task::spawn_blocking(move || {
+            let target = target.lock();
+            let (path, place) = &*target;
+            let record = Record {
+                machine_id: machine_id(),
+                place: place.clone(),
+                owner,
+                index,
+                has_keys,
+            };
+            if let Err(error) = record.save(path) {
+                tracing::warn!(%error, "failed to record the data directory; a start in another one may serve no keys");
+            }
+        });
+        // It only fails while the runtime stops.
+        let _ = write.await;
+    }
+
+    fn owner(&self) -> Owner {
+        let identity = self.node.identity();
+        Owner::new(identity.cluster_id, identity.member_id, identity.restore_id)
+    }
+
+    fn has_keys(&self) -> bool {
+        self.node.view().mvcc.revision() > 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each mount is a device, the directory of it that is mounted, and the mount point.
+    fn mounted(mounts: &[&str]) -> Mounted {
+        let lines = ["8:1 / /"].iter().chain(mounts);
+        let parse = |it| MountInfo::from_line(&format!("1 1 {it} rw - ext4 none rw")).unwrap();
+        let [data, record] = ["/var/lib/etcd/member", "/var/lib/etcd-units/etcd"].map(Path::new);
+        Mounted::among(&Vec::from_iter(lines.map(parse)), data, record).unwrap()
+    }
+
+    #[test]
+    fn a_missing_mount_is_noticed_but_a_sandbox_or_a_renumbered_disk_is_not() {
+        let sandbox = "8:1 /var/lib/etcd /var/lib/etcd";
+        assert_eq!(mounted(&[sandbox]), mounted(&[]));
+        let disk = mounted(&["8:16 / /var/lib/etcd"]);
+        assert_eq!(disk, mounted(&[sandbox, "8:32 / /var/lib/etcd"]));
+        for mount in [
+            "8:16 / /var/lib/etcd",
+            "8:16 / /var/lib/etcd/member",
+            "8:1 /srv/etcd /var/lib/etcd",
+            "8:16 /var/lib/etcd /var/lib/etcd",
+        ] {
+            assert_ne!(mounted(&[mount]), mounted(&[]), "{mount}");
+        }
+    }
+}
