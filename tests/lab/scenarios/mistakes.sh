@@ -20,7 +20,7 @@ restart() { at_once 'systemctl stop etcd; systemctl start --no-block etcd' "$@";
 
 # The status line, and the first problem of the check if the line refers to that.
 read_advice='systemctl show -P StatusText etcd | tee /tmp/line
-    ! grep -q "for the fix, run" /tmp/line || etcd config check --unit | awk "/^(error|warning|read):/ { n++ } n == 1"'
+    ! grep -qE "for the fix, run|the journal has" /tmp/line || etcd config check --unit | awk "/^(error|warning|read):/ { n++ } n == 1"'
 
 # await_advice NUMBER PATTERN: leaves the advice in $work/status.
 await_advice() {
@@ -70,20 +70,20 @@ assert_repaired() {
     assert_no_warnings 1 2 3
 }
 
-# Three hosts on which the package has started a member before the settings were written.
+# three_single_members PRIORITY: the package has started a member on each host before the settings were written.
 three_single_members() {
-    boot_all
-    all_active
     local number
     for number in 1 2 3; do static_settings $number; done
     assert_first 1 'lists m2, m3, but this member is a single-member cluster' etcd config check --unit
     restart 1 2 3
-    assert_diagnosis 1 warning 'this member is a single-member cluster'
+    assert_diagnosis 1 "$1" 'this member is a single-member cluster'
 }
 
 scenario_mistake_single_members_with_keys() {
-    three_single_members
+    boot_all
+    all_active
     put kept yes
+    three_single_members warning
     local number
     for number in 2 3; do
         await_advice 1 "member add m$number"
@@ -127,9 +127,12 @@ scenario_mistake_peer_urls() {
 }
 
 scenario_mistake_settings() {
-    three_single_members
+    boot_all
+    all_active
+    three_single_members err
     local number
     for number in 1 2 3; do
+        ! run m$number systemctl -q is-active etcd || fail "m$number serves alone"
         await_advice $number 'has no keys'
         take_advice $number
     done
@@ -194,7 +197,7 @@ scenario_mistake_drop_ins() {
     assign 1 ETCD_DATA_DIR=/var/lib/etcd/typo
     run m1 systemctl reload etcd
     await_advice 1 'need a restart'
-    assert_prints m1 'would not have its keys' sh -c "$(cut -d'`' -f2 "$work/status")"
+    assert_prints m1 'has served keys from /var/lib/etcd,' sh -c "$(cut -d'`' -f2 "$work/status")"
     assert_value kept yes
 
     # Nor must the advice about a line that has never applied.

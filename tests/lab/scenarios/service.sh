@@ -107,6 +107,7 @@ scenario_discarded_data_dir() {
         drop_in data "Environment=ETCD_DATA_DIR=${case%:*}" "${case#*:}"
         ! run m1 systemctl restart etcd 2>/dev/null || fail "the member started with $case"
         assert_prints m1 "systemd deletes ${case%:*}" systemctl show -P StatusText etcd
+        run m1 rm -r "${case%:*}/member"
     done
     ! sh_in m1 'echo ETCD_BACKUP_TO=/var/tmp/archive >>/etc/etcd/backup.conf; systemctl start etcd-backup-now' 2>/dev/null ||
         fail "a backup went to a private /var/tmp"
@@ -124,6 +125,22 @@ scenario_state_directory() {
         rmdir /var/log/etcd; ln -s /opt /var/log/etcd; systemctl start etcd'
     assert_value kept 1
     assert_eq "$(run m1 stat -c %U /etc/passwd /opt | xargs)" "root root" "owners of the links' targets"
+}
+
+scenario_keys_elsewhere() {
+    install_and_start
+    follow m1 'restrict the member'
+    sh_in m1 'systemctl stop etcd; install -d -o etcd -g etcd -m 0700 /srv/disk; mount --bind /srv/disk /var/lib/etcd; systemctl start etcd'
+    put kept 1
+    sh_in m1 'systemctl stop etcd; umount /var/lib/etcd'
+    assert_prints m1 'error: this unit has served keys' etcd config check --unit
+    ! run m1 systemctl start etcd 2>/dev/null || fail "the member started without its disk"
+    run m1 mount --bind /srv/disk /var/lib/etcd
+    wait_active 30
+    assert_value kept 1
+    sh_in m1 'systemctl stop etcd; echo ETCD_DATA_DIR=/var/lib/etcd/new >>/etc/etcd/config/etcd.conf'
+    ! run m1 systemctl start etcd 2>/dev/null || fail "the member started in another directory"
+    quietly m1 'rm /var/lib/etcd-units/etcd/data.json; systemctl start etcd'
 }
 
 scenario_failing_unit() {
