@@ -1,9 +1,9 @@
 //! The record of where a unit's member has its data, which keeps the unit from serving other data
 //! while its keys are elsewhere (ADR 62).
 //!
-//! The packaged units keep the record outside the data directory. Other servers have none. Data that
-//! has vanished from the recorded place was deleted or renamed on purpose, and the member starts as
-//! etcd does. A record that cannot be written does not stop the member.
+//! The packaged units keep the record outside the data directory. Other servers have none. Data
+//! that has vanished from the recorded place was deleted or renamed on purpose, and the member
+//! starts as etcd does. A record that cannot be written does not stop the member.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ use etcd_storage::{store, wal};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct DataRecord {
     /// A host that was made from an image has served nothing.
     machine_id: String,
     place: Place,
@@ -162,7 +162,7 @@ fn machine_id() -> String {
     id.unwrap_or_default().trim().to_owned()
 }
 
-impl Record {
+impl DataRecord {
     fn load(path: &Path) -> io::Result<Option<Self>> {
         let Some(bytes) = etcd_base::disk::read_file(&RealDisk, path)? else {
             return Ok(None);
@@ -209,7 +209,7 @@ pub(super) fn refusal(config: &Config) -> Option<(Diagnostic, u8)> {
         let remark = format!("{purpose}, stop etcd and delete {}", path.display());
         Diagnostic::error(text).with_fix(fix.remarking(remark))
     };
-    let record = match Record::load(path) {
+    let record = match DataRecord::load(path) {
         Ok(record) => record?,
         Err(_) if has_own_keys() => return None,
         Err(reason) => {
@@ -276,7 +276,7 @@ impl Recorder {
             return recorder;
         };
         // Until the member has replayed its WAL, the record knows more than it does.
-        let is_current = matches!(Record::load(&path), Ok(Some(it)) if it.place == place && it.owner == recorder.owner());
+        let is_current = matches!(DataRecord::load(&path), Ok(Some(it)) if it.place == place && it.owner == recorder.owner());
         let recorder = Self {
             target: Some(Arc::new(Mutex::new((path, place)))),
             ..recorder
@@ -309,7 +309,7 @@ impl Recorder {
         let write = tokio::task::spawn_blocking(move || {
             let target = target.lock();
             let (path, place) = &*target;
-            let record = Record {
+            let record = DataRecord {
                 machine_id: machine_id(),
                 place: place.clone(),
                 owner,

@@ -1,9 +1,9 @@
 //! Detects authentication or encryption that is configured, but silently disabled by a URL scheme
 //! or another option.
 //!
-//! A TLS listener that would admit strangers although it is told to verify certificates is an error.
-//! The rest are warnings, because a URL shows that it has no TLS, and because members can only
-//! change to verified peer certificates together.
+//! A TLS listener that would admit strangers although it is told to verify certificates is an
+//! error. The rest are warnings, because a URL shows that it has no TLS, and because members can
+//! only change to verified peer certificates together.
 
 use crate::diagnostic::Diagnostic;
 use crate::fix::Fix;
