@@ -332,6 +332,41 @@ fn v2_keys_beside_an_unused_database_need_consent() {
     assert!(server.log().contains("dropping the keys"));
 }
 
+/// Written by etcd 3.3.15. The cluster version is in the WAL of the first directory, and in the
+/// newest `.snap` file of the second.
+#[test]
+fn a_ca_file_that_would_lock_out_the_clients_of_etcd_3_3_is_refused() {
+    const ADVICE: &str = "admits clients without a certificate";
+    // The refusal comes before the files are read.
+    let tls = [
+        "--cert-file=server.crt",
+        "--key-file=server.key",
+        "--trusted-ca-file=ca.crt",
+        "--listen-client-urls=https://127.0.0.1:0",
+        "--advertise-client-urls=https://127.0.0.1:0",
+    ];
+    let is_predicted = |directory: &TempDir| {
+        let mut check = Command::new(ETCD);
+        check.args(["config", "check", "--name=m1", "--data-dir"]);
+        let checked = check.arg(directory.path().join("m1")).args(tls).capture();
+        checked.stdout.contains(ADVICE)
+    };
+    for name in ["3.3/plain", "3.3/snapshot"] {
+        let directory = unpack_file(name);
+        assert!(is_predicted(&directory), "{name}");
+        let mut server = spawn(directory.path(), &tls);
+        server.wait_for_line(ADVICE);
+        assert_eq!(server.wait().code(), Some(78));
+        assert!(!directory.path().join("m1/member/state.redb").exists());
+
+        let server = serve(ETCD, directory.path());
+        assert_eq!(server.ctl_ok(&["get", "k8"]), "k8\nv\n");
+    }
+    for name in ["3.4/only-v2", "3.4/restored", "etcd-3.5.36-plain"] {
+        assert!(!is_predicted(&unpack_file(name)), "{name}");
+    }
+}
+
 /// A snapshot of a single member named `before` in the format of 3.7, restored as `m1` by etcdctl
 /// 3.4.23.
 #[test]

@@ -17,7 +17,7 @@ use etcd_core::machine::{Command, Request};
 use etcd_core::membership::{ConfigurationChange, Member, Membership};
 use etcd_storage::store::{Bucket, BucketWrite};
 
-/// The members according to the log.
+/// The members and the cluster version according to the log.
 #[derive(Debug)]
 pub(super) struct History {
     pub(super) membership: Membership,
@@ -29,8 +29,12 @@ impl History {
     /// Continues from a `.snap` file, or starts with the log.
     pub(super) fn new(file: Option<SnapFile>, learners_max: usize) -> Self {
         let file = file.unwrap_or_default();
+        let mut membership = Membership::from_iter(file.members);
+        if let Some(version) = file.cluster_version {
+            membership.set_version(version);
+        }
         Self {
-            membership: file.members.into_iter().collect(),
+            membership,
             removed: file.removed.into_iter().collect(),
             learners_max,
         }
@@ -41,15 +45,19 @@ impl History {
         for entry in entries {
             if entry.entry_type() == EntryType::EntryConfChange {
                 self.change(entry);
-            } else if let Some(Request {
-                command: Command::ClusterMemberAttrSet(set),
-                ..
-            }) = Request::of_entry(entry)
-            {
-                let published = set.member_attributes.unwrap_or_default();
-                let id = MemberId(set.member_id);
-                self.membership
-                    .set_attributes(id, &published.name, &published.client_urls);
+                continue;
+            }
+            match Request::of_entry(entry).map(|request| request.command) {
+                Some(Command::ClusterMemberAttrSet(set)) => {
+                    let published = set.member_attributes.unwrap_or_default();
+                    let id = MemberId(set.member_id);
+                    self.membership
+                        .set_attributes(id, &published.name, &published.client_urls);
+                }
+                Some(Command::ClusterVersionSet(set)) => {
+                    self.membership.set_version(set.ver);
+                }
+                _ => {}
             }
         }
     }

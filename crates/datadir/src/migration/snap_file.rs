@@ -35,6 +35,7 @@ struct Checked {
 pub(super) struct SnapFile {
     pub(super) members: Vec<Member>,
     pub(super) removed: Vec<u64>,
+    pub(super) cluster_version: Option<String>,
     pub(super) v2_keys: V2Keys,
     pub(super) conf_state: ConfState,
 }
@@ -184,6 +185,7 @@ pub(super) fn decode_tree(data: &[u8]) -> Option<SnapFile> {
             .flat_map(BTreeMap::keys)
             .map(|id| u64::from_str_radix(id, 16).ok())
             .collect::<Option<_>>()?,
+        cluster_version: own.child("version").map(|node| node.value.clone()),
         v2_keys: V2Keys(
             (users.and_then(|users| users.children).into_iter().flatten())
                 .map(|(name, key)| (name, key.children.is_some()))
