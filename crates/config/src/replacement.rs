@@ -16,7 +16,7 @@ use super::service::SETTINGS_FILE;
 use super::settings::Origin;
 use super::sources::{Sources, lookup};
 use super::table::OPTIONS;
-use super::unit::{PACKAGED, Unit};
+use super::unit::{PACKAGED, Unit, matching};
 use super::value::Kind;
 
 /// Sorts first, so that the operator's drop-ins override it.
@@ -41,6 +41,11 @@ const FORMER_SANDBOX: &str = "[Service]\nProtectSystem=strict\nProtectHome=yes\n
 const RELAXED_SANDBOX: &str = "ProtectSystem=no\nProtectHome=no\nPrivateTmp=no\nRemoveIPC=no\nRuntimeDirectoryPreserve=yes\n\
     StateDirectory=\n";
 const PROGRAM: &str = "/usr/bin/etcd";
+/// The first line of the drop-in. The postinst of 0.3.0 moves the data unless it finds the name of
+/// the variable outside of a `#` comment.
+const HEADER: &str = "; Written by the etcd package, which replaces it. It preserves required files, and settings such as ETCD_DATA_DIR.\n";
+/// Marks a drop-in of 0.7.0 or earlier, in which every environment file is optional.
+const EARLIER_HEADER: &str = "; Written by the etcd package, which replaces it. It preserves settings such as ETCD_DATA_DIR.\n";
 const NO_FILES: &str = "EnvironmentFile=\n";
 const MANAGED_DIRECTORIES: &str =
     "StateDirectory=etcd\nStateDirectoryMode=0700\nLogsDirectory=etcd\nLogsDirectoryMode=0750\n";
@@ -65,7 +70,64 @@ pub struct Service {
     is_packaged: bool,
     flags: Vec<String>,
     variables: Vec<(String, String)>,
+    /// The environment files that exist.
     environment_files: Vec<PathBuf>,
+    /// Those paths and patterns that the unit and [`DROP_IN`] name, and whether each is required.
+    /// Later drop-ins are the operator's, and apply to the next unit as well.
+    packaged_files: Vec<(PathBuf, bool)>,
+}
+
+/// How a running process was started.
+pub struct Invocation {
+    pub flags: Vec<String>,
+    variables: Vec<(String, String)>,
+    directory: PathBuf,
+}
+
+impl Invocation {
+    pub fn of_process(pid: i32) -> Result<Self, String> {
+        let entry = |name| format!("/proc/{pid}/{name}");
+        let failed = |error| format!("cannot read the settings of process {pid}: {error}");
+        let read = |name| -> Result<Vec<String>, String> {
+            let bytes = std::fs::read(entry(name)).map_err(failed)?;
+            Ok(String::from_utf8_lossy(&bytes)
+                .split_terminator('\0')
+                .map(str::to_owned)
+                .collect())
+        };
+        let environment = read("environ")?;
+        let variables = environment.iter().filter_map(|pair| pair.split_once('='));
+        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        Ok(Self {
+            flags: read("cmdline")?.into_iter().skip(1).collect(),
+            variables: variables.collect(),
+            directory: std::fs::read_link(entry("cwd")).map_err(failed)?,
+        })
+    }
+
+    /// An environment file with what a wrapper program has done to the variables of `service`.
+    pub fn changed_variables(&self, service: &Service) -> String {
+        let own = self.variables.iter().filter(|it| it.0.starts_with("ETCD_"));
+        let changed = own.filter(|(name, value)| lookup(&service.variables, name) != value);
+        // etcd does not start with a flag beside its variable, so the wrapper has removed that.
+        let flags = options_among(&self.flags).map(Opt::variable);
+        let removed = flags.filter(|name| !lookup(&service.variables, name).is_empty());
+        let lines = changed.map(|(name, value)| {
+            let value = value.replace('\\', "\\\\").replace('"', "\\\"");
+            format!("{name}=\"{value}\"\n")
+        });
+        lines.chain(removed.map(|name| name + "=\n")).collect()
+    }
+}
+
+fn options_among(flags: &[String]) -> impl Iterator<Item = &'static Opt> {
+    let names = flags.iter().filter_map(|it| {
+        it.strip_prefix('-')?
+            .trim_start_matches('-')
+            .split('=')
+            .next()
+    });
+    names.filter_map(|name| OPTIONS.iter().find(|it| it.name == name))
 }
 
 impl Installation {
@@ -114,14 +176,15 @@ impl Installation {
             .ok_or(ErrorKind::NotFound.into())
     }
 
+    fn list_directory(&self, path: &Path) -> Vec<String> {
+        let replaced = self.files.iter().filter(|it| it.0.parent() == Some(path));
+        let mut names = (process::sources().list_directory)(&self.below(path));
+        names.extend(replaced.filter_map(|it| Some(it.0.file_name()?.to_str()?.to_owned())));
+        names
+    }
+
     pub fn service(&self, name: &str) -> Result<Service, String> {
-        let host = process::sources();
-        let list_directory = |path: &Path| {
-            let replaced = self.files.iter().filter(|it| it.0.parent() == Some(path));
-            let mut names = (host.list_directory)(&self.below(path));
-            names.extend(replaced.filter_map(|it| Some(it.0.file_name()?.to_str()?.to_owned())));
-            names
-        };
+        let list_directory = |path: &Path| self.list_directory(path);
         let sources = Sources {
             read_file: &|path| self.read(path),
             list_directory: &list_directory,
@@ -150,27 +213,50 @@ impl Installation {
             config: self.config(flags.unwrap_or_default(), variables, directory)?,
             program,
             environment_files: unit.environment_files(&sources),
+            packaged_files: self.packaged_files(name, &unit, &sources)?,
             unit,
         })
+    }
+
+    fn packaged_files(
+        &self,
+        name: &str,
+        unit: &Unit,
+        sources: &Sources<'_>,
+    ) -> Result<Vec<(PathBuf, bool)>, String> {
+        let cleared = self.clone().with(DROP_IN, format!("[Service]\n{NO_FILES}"));
+        let list_directory = |path: &Path| cleared.list_directory(path);
+        let later = Sources {
+            read_file: &|path| cleared.read(path),
+            list_directory: &list_directory,
+            ..process::sources()
+        };
+        let later = Unit::load(name, &later)?.declared_files();
+        let mut files = unit.declared_files();
+        files.truncate(files.len().saturating_sub(later.len()));
+        files.retain(|(path, _)| {
+            let mut found = matching(path, sources).into_iter();
+            found.any(|it| self.read(&it).is_ok())
+        });
+        // The vendor's unit is gone, so it is unknown what that required. A member that lacks its
+        // settings does more harm than one that does not start. A boot empties /run.
+        let drop_in = self.read(Path::new(DROP_IN)).unwrap_or_default();
+        if let Some(lines) = String::from_utf8_lossy(&drop_in).strip_prefix(EARLIER_HEADER) {
+            for (path, is_required) in &mut files {
+                *is_required |= lines.contains(&file_directive(path, false))
+                    && !is_usual(path)
+                    && !path.starts_with("/run")
+                    && !later.iter().any(|it| it.0 == *path);
+            }
+        }
+        Ok(files)
     }
 
     /// The configuration with which a running process was started. A YAML file is read as it is
     /// now.
     pub fn config_of_process(&self, pid: i32) -> Result<Config, String> {
-        let entry = |name| format!("/proc/{pid}/{name}");
-        let failed = |error| format!("cannot read the settings of process {pid}: {error}");
-        let read = |name| -> Result<Vec<String>, String> {
-            let bytes = std::fs::read(entry(name)).map_err(failed)?;
-            Ok(String::from_utf8_lossy(&bytes)
-                .split_terminator('\0')
-                .map(str::to_owned)
-                .collect())
-        };
-        let (flags, environment) = (read("cmdline")?.into_iter().skip(1), read("environ")?);
-        let variables = environment.iter().filter_map(|pair| pair.split_once('='));
-        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let directory = std::fs::read_link(entry("cwd")).map_err(failed)?;
-        self.config(flags.collect(), variables.collect(), &directory)
+        let started = Invocation::of_process(pid)?;
+        self.config(started.flags, started.variables, &started.directory)
     }
 
     /// The configuration of a process with these arguments, environment and working directory.
@@ -212,14 +298,7 @@ impl Service {
                 name == "config-file" || option.kind == Kind::Ignored || earlier.contains(&name)
             }
         };
-        let names = self.flags.iter().filter_map(|it| {
-            it.strip_prefix('-')?
-                .trim_start_matches('-')
-                .split('=')
-                .next()
-        });
-        let options = names.filter_map(|name| OPTIONS.iter().find(|it| it.name == name));
-        options
+        options_among(&self.flags)
             .filter(|it| !is_known(it))
             .map(|it| format!("--{}", it.name))
             .collect()
@@ -303,13 +382,14 @@ impl Service {
             .collect()
     }
 
-    /// How it reads files of settings that the packaged unit does not know.
+    /// How it reads files of settings that the packaged unit does not know, or does not require.
     fn unusual_files(&self) -> Vec<String> {
-        let others = self.environment_files.iter().map(|it| it.to_string_lossy());
-        let others = Vec::from_iter(others.filter(|it| it != SETTINGS_FILE));
-        let is_unusual = others.iter().any(|it| !ENVIRONMENT_FILES.contains(&&**it));
-        let files = others.iter().map(|it| &**it).chain([SETTINGS_FILE]);
-        let lines = files.map(|it| format!("EnvironmentFile=-{}\n", it.replace('%', "%%")));
+        let mut files = self.packaged_files.clone();
+        let is_unusual = files.iter().any(|it| it.1 || !is_usual(&it.0));
+        if !files.iter().any(|it| it.0 == Path::new(SETTINGS_FILE)) {
+            files.push((SETTINGS_FILE.into(), false));
+        }
+        let lines = files.iter().map(|it| file_directive(&it.0, it.1));
         let yaml_file = self.config.settings.yaml_file();
         let yaml_file = yaml_file.map(|it| assignment("ETCD_CONFIG_FILE", &it.to_string_lossy()));
         let variables = is_unusual.then(|| NO_FILES.to_owned() + &String::from_iter(lines));
@@ -341,6 +421,17 @@ impl Service {
             ),
         ]
     }
+}
+
+/// Whether the packaged unit reads the environment file.
+fn is_usual(path: &Path) -> bool {
+    ENVIRONMENT_FILES.iter().any(|it| Path::new(it) == path)
+}
+
+fn file_directive(path: &Path, is_required: bool) -> String {
+    let dash = if is_required { "" } else { "-" };
+    let path = path.to_string_lossy().replace('%', "%%");
+    format!("EnvironmentFile={dash}{path}\n")
 }
 
 fn assignment(name: &str, value: &str) -> String {
@@ -382,12 +473,9 @@ pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<Strin
         }
     }
     directives.extend(old.unusual_files());
-    // The postinst of 0.3.0 moves the data unless it finds that name outside of a `#` comment.
     let text = |lines: &str| match lines {
         "" => String::new(),
-        _ => format!(
-            "; Written by the etcd package, which replaces it. It preserves settings such as ETCD_DATA_DIR.\n[Service]\n{lines}"
-        ),
+        _ => format!("{HEADER}[Service]\n{lines}"),
     };
     let mut subsets: Vec<u32> = (0..1 << directives.len()).collect();
     // Of equal sizes, prefer later directives: reading a file is better than copying a value from
@@ -499,6 +587,10 @@ fn compare(old: &Service, installation: Installation) -> Result<(Service, Vec<St
             newly_read.join(" and ")
         ));
     }
+    let declared = new.unit.declared_files();
+    let required = old.packaged_files.iter().filter(|it| it.1);
+    let optional = required.filter(|it| !declared.contains(it));
+    differences.extend(optional.map(|it| format!("{} would become optional", it.0.display())));
     Ok((new, differences))
 }
 

@@ -570,6 +570,21 @@ impl Unit {
         ))
     }
 
+    /// The paths and patterns of `EnvironmentFile=` in order, and whether each is required: by the
+    /// lack of a dash, or by a condition of the unit.
+    pub(super) fn declared_files(&self) -> Vec<(PathBuf, bool)> {
+        let is_condition = |path: &Path| {
+            self.dependencies.iter().any(|(key, value)| {
+                let test = key.strip_prefix("Condition").or(key.strip_prefix("Assert"));
+                matches!(test, Some("PathExists" | "FileNotEmpty")) && Path::new(value) == path
+            })
+        };
+        let files = self.files.iter();
+        files
+            .map(|(path, is_optional)| (path.clone(), !is_optional || is_condition(path)))
+            .collect()
+    }
+
     /// The environment files that exist.
     pub(super) fn environment_files(&self, sources: &Sources<'_>) -> Vec<PathBuf> {
         let all = self
@@ -836,7 +851,7 @@ fn drop_ins(names: &Names, sources: &Sources<'_>) -> Vec<PathBuf> {
 }
 
 /// The files that a path with `*` or `?` in its last part stands for.
-fn matching(path: &Path, sources: &Sources<'_>) -> Vec<PathBuf> {
+pub(super) fn matching(path: &Path, sources: &Sources<'_>) -> Vec<PathBuf> {
     let pattern = path.file_name().unwrap_or_default().to_string_lossy();
     if !pattern.contains(['*', '?']) {
         return vec![path.to_owned()];

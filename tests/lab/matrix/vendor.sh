@@ -2,7 +2,7 @@
 # The cells with another vendor's package. Each installs this one, reboots, rolls back and reboots. The layouts:
 #
 # program    bin or sbin, below /usr
-# kind       the settings: usual (/etc/default/etcd), variables (a file that only the vendor's unit reads) or yaml
+# kind       the settings: usual (/etc/default/etcd), variables (a file that only the vendor's unit reads, and requires) or yaml
 # owner      of the settings and of /etc/etcd
 # mode       open to everyone, or closed to all but the owner
 # unit       in /usr/lib or in /etc
@@ -36,6 +36,7 @@ etcd_3_3() {
 build_vendor_package() {
     local tree=/matrix/tree unit=$vendor_unit start=("EnvironmentFile=-$vendor_settings" "ExecStart=$vendor_server") modes=(755 644) version
     [[ $vendor_place == lib ]] || unit=$own_unit
+    [[ $vendor_kind != variables ]] || start[0]=EnvironmentFile=$vendor_settings
     [[ $vendor_kind != yaml ]] || start=("ExecStart=$vendor_server --config-file $vendor_settings")
     [[ $vendor_mode == open ]] || modes=(700 600)
     [[ $vendor_version == debian ]] || run m1 cp /matrix/etcd-3.3 /matrix/upstream/etcd
@@ -86,6 +87,8 @@ survive_reboot() {
 operate_on_vendor() {
     switch_to tested "$install_refusals"
     survive_reboot tested
+    [[ $vendor_kind != variables || $(property EnvironmentFiles) == *"$vendor_settings (ignore_errors=no)"* ]] ||
+        cell_fails "the file of settings has become optional"
     # Only the operator's own unit goes without the watchdog.
     run m1 test -e "$own_unit" || [[ $(property WatchdogUSec) != 0 ]] || cell_fails "the watchdog is disabled"
     switch_to upstream "$rollback_refusals"

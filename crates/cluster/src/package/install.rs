@@ -1,5 +1,6 @@
 //! An installation or upgrade, after unpacking.
 
+use std::process::Stdio;
 use std::time::Duration;
 
 use etcd_base::disk::RealDisk;
@@ -7,6 +8,7 @@ use etcd_config::replacement::{DROP_IN, Installation, VENDOR_UNIT, carry_over};
 use etcd_config::{Config, SETTINGS_FILE};
 use etcd_datadir::migration::{self, Found};
 use etcd_storage::store::{Store, database_path};
+use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use super::former::{self, PROGRAM, STATE};
@@ -197,17 +199,20 @@ async fn check_unit(
             is_migration || needs_migration(&config),
             Box::pin(check(host, unit, &process, &config)).await,
         ),
-        Err(error) => {
-            let error = format!("{error}. It may not start again until that is corrected");
-            (is_migration, Err(error.into()))
-        }
+        Err(error) => (is_migration, Err(error)),
     };
     match checked {
         Ok(next) => Ok(Some(next)),
         Err(error) if is_migration => {
             Err(format!("{unit} still runs upstream etcd: {error}").into())
         }
-        Err(error) => defer(host, unit, error).map(|()| None),
+        Err(error) => {
+            let later = later(unit);
+            let reason = format!(
+                "{error}\nCorrect that now, because a crash or a reboot also starts the new program. {later}"
+            );
+            defer(host, unit, reason).map(|()| None)
+        }
     }
 }
 
@@ -217,11 +222,15 @@ fn defer(host: &Host, unit: &str, reason: impl std::fmt::Display) -> Outcome {
         .note(format!("{unit} still runs the previous program: {reason}")))
 }
 
-async fn restart(host: &Host, unit: &str, config: &Config) -> Outcome {
-    let later = match unit {
+fn later(unit: &str) -> String {
+    match unit {
         MEMBER => "Later, run: etcd cluster ok-to-stop && systemctl restart etcd".to_owned(),
         _ => format!("When its cluster can spare it, run: systemctl restart {unit}"),
-    };
+    }
+}
+
+async fn restart(host: &Host, unit: &str, config: &Config) -> Outcome {
+    let later = later(unit);
     if unit != MEMBER && !unit.starts_with("etcd@") {
         return defer(
             host,
@@ -268,26 +277,36 @@ async fn check(
     running: &Config,
 ) -> Outcome<Config> {
     let next = Installation::current(&host.root).service(unit)?;
-    let config = if next.program.is_some() {
-        next.config
+    // Only the process shows what a wrapper program passes on.
+    let (flags, variables, config) = if next.program.is_some() {
+        (Vec::new(), String::new(), next.config)
     } else {
-        running.clone()
+        let started = process.invocation()?;
+        let variables = started.changed_variables(&next);
+        (started.flags, variables, running.clone())
     };
     process.require_same_data(&config)?;
     check_migration(&config).await?;
-    if next.program.is_some() {
-        check_configuration(unit).await?;
-    }
+    check_configuration(unit, &flags, &variables).await?;
     Ok(config)
 }
 
 /// Runs `etcd config check` in a child process, because the check switches to the unit's user.
-async fn check_configuration(unit: &str) -> Outcome {
-    let mut command = Command::new(std::env::current_exe()?);
-    let output = command
+/// `flags` and the environment file `variables` add to the unit's settings.
+async fn check_configuration(unit: &str, flags: &[String], variables: &str) -> Outcome {
+    let mut child = Command::new(std::env::current_exe()?)
         .args(["config", "check", &format!("--unit={unit}")])
-        .output()
-        .await?;
+        // They may contain passwords, so they go into neither the arguments nor a file.
+        .args((!variables.is_empty()).then_some("--env-file=/dev/stdin"))
+        .args(flags)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    if let Some(mut input) = child.stdin.take() {
+        input.write_all(variables.as_bytes()).await?;
+    }
+    let output = child.wait_with_output().await?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         return Err(format!("the check of its new settings fails:\n{}", text.trim_end()).into());
@@ -307,7 +326,7 @@ async fn check_next_start(
         Ok(next) if next.program.is_some() && !running::runs_other_program(host, &next) => {
             check_migration(&next.config).await?;
             if will_start && needs_migration(&next.config) {
-                check_configuration(unit).await?;
+                check_configuration(unit, &[], "").await?;
             }
             Ok(())
         }

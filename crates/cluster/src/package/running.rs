@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use etcd_base::disk::RealDisk;
 use etcd_config::Config;
-use etcd_config::replacement::{Installation, Service};
+use etcd_config::replacement::{Installation, Invocation, Service};
 use etcd_config::table::OPTIONS;
 use etcd_storage::store::{database_path, locate};
 use procfs::process::{FDTarget, Process};
@@ -47,6 +47,10 @@ impl MainProcess {
 
     pub(super) fn config(&self, host: &Host) -> Outcome<Config> {
         Ok(Installation::current(&host.root).config_of_process(self.0.pid)?)
+    }
+
+    pub(super) fn invocation(&self) -> Outcome<Invocation> {
+        Ok(Invocation::of_process(self.0.pid)?)
     }
 
     /// Fails if the process has another database or WAL open than `config` names, as when the

@@ -67,7 +67,7 @@ fn an_installation_over_debians_keeps_the_settings_or_names_the_difference() {
 #[test]
 fn a_vendors_own_files_of_settings_are_read_after_an_installation_and_an_upgrade() {
     let variables =
-        format!("EnvironmentFile=|EnvironmentFile=-/v.env|EnvironmentFile=-{SETTINGS_FILE}");
+        format!("EnvironmentFile=|EnvironmentFile=/v.env|EnvironmentFile=-{SETTINGS_FILE}");
     for (lines, expected) in [
         (
             "ExecStart=/usr/bin/etcd --config-file /c.yml",
@@ -92,6 +92,123 @@ fn a_vendors_own_files_of_settings_are_read_after_an_installation_and_an_upgrade
             );
         }
     }
+}
+
+/// Installs the package, or upgrades it.
+fn installed(old: &Installation) -> Installation {
+    let new = old.clone().with_own_unit();
+    let drop_in = carry_over(&old.service("etcd").unwrap(), std::slice::from_ref(&new));
+    new.with(DROP_IN, drop_in.unwrap())
+}
+
+fn starts_without(installation: &Installation, path: &str) -> bool {
+    installation.clone().with(path, "").service("etcd").is_ok()
+}
+
+fn vendor(path: &str, lines: &str) -> Installation {
+    let unit = format!("[Service]\nUser=etcd\nExecStart=/usr/bin/etcd\n{lines}");
+    host(path, "ETCD_NAME=v\nETCD_DATA_DIR=/srv\nETCD_MAX_TXN_OPS=7").with(VENDOR_UNIT, unit)
+}
+
+#[test]
+fn a_file_of_settings_stays_required_or_optional() {
+    for path in ["/v.env", DEBIANS, FEDORAS, SETTINGS_FILE] {
+        for (lines, is_optional) in [
+            ("EnvironmentFile=PATH", false),
+            ("EnvironmentFile=-PATH", true),
+            (
+                "EnvironmentFile=-PATH\n[Unit]\nAssertPathExists=PATH",
+                false,
+            ),
+            (
+                "EnvironmentFile=-PATH\n[Unit]\nConditionPathExists=|PATH",
+                true,
+            ),
+        ] {
+            let mut host = vendor(path, &lines.replace("PATH", path));
+            for _ in 0..2 {
+                host = installed(&host);
+                assert_eq!(starts_without(&host, path), is_optional, "{path}: {lines}");
+            }
+            // A rollback, or a removal.
+            let next = [host.clone().with(VENDOR_UNIT, DEBIAN_UNIT), host.clone()];
+            let drop_in = carry_over(&host.service("etcd").unwrap(), &next).unwrap();
+            for host in next.map(|it| it.with(DROP_IN, &*drop_in)) {
+                assert_eq!(starts_without(&host, path), is_optional, "{drop_in}");
+            }
+        }
+    }
+}
+
+#[test]
+fn this_servers_settings_override_a_required_file() {
+    let host = installed(&vendor(FEDORAS, &format!("EnvironmentFile={FEDORAS}")));
+    let service = host.with(SETTINGS_FILE, "ETCD_NAME=own").service("etcd");
+    assert_eq!(service.unwrap().config.settings.text("name"), "own");
+}
+
+#[test]
+fn neither_the_operators_files_nor_those_of_a_pattern_become_required() {
+    let old = vendor("/v/a.env", "EnvironmentFile=/v/*.env")
+        .with("/v/b.env", "ETCD_QUOTA_BACKEND_BYTES=100000000")
+        .with("/own.env", "ETCD_LOG_LEVEL=warn")
+        .with(OVERRIDE, "[Service]\nEnvironmentFile=/own.env");
+    assert_eq!(
+        outcome(&old, &[old.clone().with_own_unit()]),
+        format!("EnvironmentFile=|EnvironmentFile=/v/*.env|EnvironmentFile=-{SETTINGS_FILE}")
+    );
+}
+
+#[test]
+fn an_upgrade_requires_the_vendors_files_that_0_7_0_has_made_optional() {
+    let written = "; Written by the etcd package, which replaces it. It preserves settings such as ETCD_DATA_DIR.
+[Service]
+EnvironmentFile=
+EnvironmentFile=-/etc/default/etcd
+EnvironmentFile=-/v.env
+EnvironmentFile=-/deleted.env
+EnvironmentFile=-/run/v.env
+EnvironmentFile=-/own.env
+EnvironmentFile=-/etc/etcd/config/etcd.conf
+";
+    let optional = [DEBIANS, "/run/v.env", "/own.env", SETTINGS_FILE];
+    let mut host = vendor("/v.env", "")
+        .with_own_unit()
+        .with(DROP_IN, written)
+        .with(OVERRIDE, "[Service]\nEnvironmentFile=-/own.env");
+    for path in optional {
+        host = host.with(path, "ETCD_LOG_LEVEL=warn");
+    }
+    for _ in 0..2 {
+        host = installed(&host);
+        assert!(!starts_without(&host, "/v.env"));
+        assert!(optional.iter().all(|path| starts_without(&host, path)));
+    }
+}
+
+#[test]
+fn what_a_wrapper_has_done_to_the_variables_is_a_file() {
+    let service = vendor("/v.env", "EnvironmentFile=/v.env").service("etcd");
+    let variables = [
+        ("ETCD_DATA_DIR", "/srv"),
+        ("ETCD_MAX_TXN_OPS", "8"),
+        ("ETCD_CERT_FILE", "/a \"b\" \\"),
+        ("LD_PRELOAD", "/a.so"),
+    ];
+    let started = Invocation {
+        flags: vec!["--name=w".to_owned(), "--log-level=warn".to_owned()],
+        variables: variables
+            .map(|it| (it.0.to_owned(), it.1.to_owned()))
+            .into(),
+        directory: "/".into(),
+    };
+    let file = started.changed_variables(&service.unwrap());
+    let parsed = crate::environment_file::parse(file.as_bytes()).unwrap();
+    let parsed = parsed.assignments.iter().map(|it| (&*it.name, &*it.value));
+    assert_eq!(
+        Vec::from_iter(parsed),
+        [variables[1], variables[2], ("ETCD_NAME", "")]
+    );
 }
 
 #[test]
