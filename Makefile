@@ -116,6 +116,7 @@ install:
 		install -D -m 0644 systemd/etcd-systemd254.conf \
 			$(DESTDIR)$(UNIT_DIR)/$$unit.d/10-systemd254.conf || exit 1; \
 	done
+	install -D -m 0644 packaging/needrestart.conf $(DESTDIR)$(SYSCONF_DIR)/needrestart/conf.d/etcd.conf
 	install -D -m 0644 systemd/etcd.sysusers $(DESTDIR)$(SYSUSERS_DIR)/etcd.conf
 	install -D -m 0644 systemd/etcd.tmpfiles $(DESTDIR)$(TMPFILES_DIR)/etcd.conf
 	install -D -m 0644 systemd/etcd.catalog $(DESTDIR)$(CATALOG_DIR)/etcd.catalog
@@ -155,6 +156,11 @@ install:
 		journalctl --update-catalog && \
 		{ [ ! -d /run/systemd/system ] || systemctl daemon-reload; } && \
 		$(LIBEXEC_DIR)/etcd-backup-setup restart; }
+	@[ -n "$(DESTDIR)" ] || [ "$$(id -u)" -ne 0 ] || [ ! -d /run/systemd/system ] || \
+		for unit in $$(systemctl list-units --plain --full --no-legend --state=active etcd.service 'etcd@*.service' | cut -d' ' -f1); do \
+			report=$$($(PREFIX)/bin/etcd config check --unit=$$unit 2>&1) || \
+				printf '%s\n' "$$unit still runs the previous program, and the new one would not start:" "$$report" >&2; \
+		done
 
 ### Other builds
 

@@ -267,6 +267,9 @@ rm -f %{upgrade_drop_in}
 %exclude %{_unitdir}/etcd-archiver*
 %{_sysusersdir}/etcd.conf
 %{_journalcatalogdir}/etcd.catalog
+%dir %{_sysconfdir}/needrestart
+%dir %{_sysconfdir}/needrestart/conf.d
+%config(noreplace) %{_sysconfdir}/needrestart/conf.d/etcd.conf
 # The scriptlets create these, because rpm would change the owners of existing ones.
 %ghost %dir %attr(0755, root, root) %{_sysconfdir}/etcd
 %ghost %dir %attr(0755, root, root) %{_sysconfdir}/etcd/config

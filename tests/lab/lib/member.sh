@@ -52,6 +52,16 @@ assert_runs_this_release() {
         "Release: $("$repo/packaging/identity" release) (Rust)" "the running server"
 }
 
+# assert_needrestart_spares UNIT…: it finds their outdated programs, but restarts none, even in Ubuntu's automatic mode.
+assert_needrestart_spares() {
+    local unit before
+    before=$(run m1 systemctl show -P MainPID "$@")
+    install_from_debian m1 needrestart
+    quietly m1 'needrestart -l -r a' 120
+    for unit; do grep -qF "$unit.service" "$work/output" || fail "needrestart does not list $unit: $(<"$work/output")"; done
+    assert_eq "$(run m1 systemctl show -P MainPID "$@")" "$before" "the processes after needrestart"
+}
+
 # drop_in NAME LINE…: settings for the next start of the service.
 drop_in() {
     printf '%s\n' '[Service]' "${@:2}" |

@@ -93,6 +93,9 @@ scenario_by_hand() {
     quietly m1 "echo '# mine' >>/etc/etcd/config/etcd.conf; $make_install; systemctl restart etcd"
     assert_eq "$(run m1 tail -n 1 /etc/etcd/config/etcd.conf)" "# mine" "edited settings"
     assert_value a 1
+    quietly m1 "echo ETCD_HEARTBEAT_INTERVAL=often >>/etc/etcd/config/etcd.conf; $make_install"
+    grep -q 'etcd.service still runs the previous program' "$work/output" || fail "the failed check is not reported"
+    assert_needrestart_spares etcd
 }
 
 dpkg_rollback='dpkg -i --force-confold /tmp/debian/etcd-server_*.deb'

@@ -208,6 +208,65 @@ scenario_failed_check() { upgrade_with_bad_setting "$dpkg_install"; }
 
 scenario_failed_check_rpm() { upgrade_with_bad_setting "$rpm_install"; }
 
+# assert_left_running UPGRADE PATTERN UNIT…: the upgrade succeeds, gives that reason for each unit, and restarts none.
+assert_left_running() {
+    local unit before
+    before=$(run m1 systemctl show -P MainPID "${@:3}")
+    quietly m1 "$1"
+    for unit in "${@:3}"; do
+        sed -n "/$unit.service still runs the previous program/,/^Correct that/p" "$work/output" | grep -E "$2" >/dev/null ||
+            fail "the upgrade gives no reason for $unit: $(<"$work/output")"
+    done
+    assert_eq "$(run m1 systemctl show -P MainPID "${@:3}")" "$before" "the processes after the upgrade"
+}
+
+# Makes a certificate that is its own CA, and prints the settings of a member that serves it on the port.
+tls_settings() {
+    quietly m1 'cd /etc/etcd/pki; [ -e own.key ] || openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=own \
+        -addext subjectAltName=IP:127.0.0.1 -keyout own.key -out own.crt; chgrp etcd own.key; chmod 0640 own.key'
+    printf 'ETCD_%s\n' {LISTEN,ADVERTISE}_CLIENT_URLS="https://127.0.0.1:$1" LISTEN_PEER_URLS="http://127.0.0.1:$(($1 + 1))" \
+        CERT_FILE=/etc/etcd/pki/own.crt KEY_FILE=/etc/etcd/pki/own.key CLIENT_CERT_AUTH=true TRUSTED_CA_FILE=/etc/etcd/pki/own.crt
+}
+
+# upgrade_without_ca_file COMMAND FILES: 0.7.0 starts with client-cert-auth and no CA file, and this release does not.
+upgrade_without_ca_file() {
+    local unit files=(/etc/etcd/config/etcd.conf /etc/etcd/a.conf)
+    quietly m1 "$1 $(first_packages)/$2"
+    tls_settings 2379 | sh_in m1 "cat >>${files[0]}"
+    tls_settings 12379 | sh_in m1 "cat >${files[1]}"
+    # Where the former release rejects it as well, the change stays pending. The system's CAs are those of the lab.
+    quietly m1 "install -D -m 0644 /etc/etcd/pki/own.crt /etc/ssl/certs/ca-certificates.crt; systemctl restart etcd etcd@a
+        sed -i 's/^ETCD_TRUSTED_CA_FILE/#OFF &/' ${files[*]}
+        ! etcd config check --unit || systemctl restart etcd etcd@a"
+    assert_left_running "$1 /packages/$2" 'ETCD_TRUSTED_CA_FILE|trusted-ca-file' etcd etcd@a
+    assert_needrestart_spares etcd etcd@a
+    quietly m1 'cd /etc/etcd/pki; etcdctl --endpoints=https://127.0.0.1:2379 --cacert=own.crt --cert=own.crt --key=own.key put a 1'
+    quietly m1 "sed -i 's/^#OFF //' ${files[*]}; $1 /packages/$2"
+    for unit in etcd etcd@a; do
+        run m1 test "/proc/$(property MainPID $unit)/exe" -ef /usr/bin/etcd || fail "$unit was not restarted: $(<"$work/output")"
+    done
+}
+
+scenario_upgrade_without_ca_file() { upgrade_without_ca_file 'dpkg -i' '*.deb'; }
+
+scenario_upgrade_without_ca_file_rpm() { upgrade_without_ca_file 'rpm -U --nodeps --force' '*.rpm'; }
+
+# The unit's files show neither the flags nor the variables of these members.
+scenario_upgrade_behind_wrapper() {
+    install_and_start
+    tls_settings 12379 | sh_in m1 'cat >/etc/etcd/hidden.env'
+    printf '%s\n' '#!/bin/sh' 'set -a; . /etc/etcd/hidden.env; unset ETCD_NAME' 'exec /usr/bin/etcd --name=wrapped' |
+        sh_in m1 'install /dev/stdin /usr/local/bin/wrapper'
+    drop_in wrapper Environment=ETCD_NAME=unused ExecStart= ExecStart=/usr/local/bin/wrapper
+    quietly m1 'systemctl restart etcd
+        systemd-run -q --unit=store -p Type=notify /usr/bin/etcd --data-dir=/srv/store
+        mv /etc/etcd/pki/own.key /tmp/'
+    assert_left_running "$dpkg_install" own.key etcd
+    assert_needrestart_spares etcd store
+    at_once "mv /tmp/own.key /etc/etcd/pki/; $dpkg_install" 1
+    assert_runs_installed 1
+}
+
 # downgrade_elsewhere COMMAND FILES: the sandbox of 0.3.0 makes /srv read-only, and empties /dev/shm at a stop.
 downgrade_elsewhere() {
     local first directory
