@@ -244,6 +244,7 @@ fake_packages() {
 }
 
 scenario_ansible_upgrades() {
+    local before
     prepare_ansible "git+file://$repo#/packaging/ansible/"
     at_once "dpkg -i $(first_packages)/etcd-{server,client}_*.deb" 2 3 4
     follow m2 "cluster init"
@@ -273,6 +274,13 @@ scenario_ansible_upgrades() {
     assert_eq "$(with_setting ETCD_MAX_TXN_OPS=200)" 23456 "members with the setting"
     # The default of the removed timeout is too short for this interval.
     settings='{ETCD_HEARTBEAT_INTERVAL: 300}' unchanged_by 2 'failed to validate'
+    # The role's settings are unchanged, so only the check before the restart sees this one.
+    before=$(state 2 InvocationID)
+    quietly m2 'echo ETCD_AUDIT_LOG=/absent/audit.log >>/etc/etcd/config/etcd.conf'
+    play 2
+    grep -q 'was not restarted.*/absent' "$play_log" || fail "the reason is not shown"
+    assert_eq "$(state 2 InvocationID)" "$before" "the member that would not start"
+    quietly m2 'sed -i /absent/d /etc/etcd/config/etcd.conf'
     # This one passes the check, and fails at the start.
     quietly m2 'printf "%s\n" [Service] "ExecStartPre=test \${ETCD_MAX_TXN_OPS} != 13" >/etc/systemd/system/etcd.service.d/picky.conf'
     settings='{ETCD_MAX_TXN_OPS: 13}' play 2

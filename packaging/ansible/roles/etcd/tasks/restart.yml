@@ -1,3 +1,18 @@
+# A package that has found the same has left the member running. dnf also succeeds if the package's script has failed.
+- name: Check that the member would start again
+  ansible.builtin.shell: |
+    [ ! -e /var/lib/etcd-package/unfinished ] || { echo 'The installation has not finished: reinstall the package, and read its error.'; exit 1; }
+    /usr/bin/etcd config check --unit 2>&1
+  register: _etcd_next_start
+  changed_when: false
+  failed_when: false
+  when: (_etcd_now.stdout | from_json).healthy
+
+- name: Leave a member running that would not
+  ansible.builtin.fail:
+    msg: "The member was not restarted, because it would not start again. Correct that, and repeat the run. {{ _etcd_next_start.stdout }}"
+  when: _etcd_next_start.rc | default(0) != 0
+
 - name: Wait until the cluster can spare the member
   ansible.builtin.command: /usr/bin/etcd cluster ok-to-stop
   changed_when: false
