@@ -79,7 +79,7 @@ pub struct Service {
 
 /// How a running process was started.
 pub struct Invocation {
-    pub flags: Vec<String>,
+    flags: Vec<String>,
     variables: Vec<(String, String)>,
     directory: PathBuf,
 }
@@ -105,29 +105,39 @@ impl Invocation {
         })
     }
 
-    /// An environment file with what a wrapper program has done to the variables of `service`.
-    pub fn changed_variables(&self, service: &Service) -> String {
-        let own = self.variables.iter().filter(|it| it.0.starts_with("ETCD_"));
-        let changed = own.filter(|(name, value)| lookup(&service.variables, name) != value);
-        // etcd does not start with a flag beside its variable, so the wrapper has removed that.
-        let flags = options_among(&self.flags).map(Opt::variable);
-        let removed = flags.filter(|name| !lookup(&service.variables, name).is_empty());
-        let lines = changed.map(|(name, value)| {
+    /// The flags and the environment file that a wrapper program adds to the settings of `service`.
+    pub fn additions_to(&self, service: &Service) -> (Vec<String>, String) {
+        let assign = |name: &str, value: &str| {
             let value = value.replace('\\', "\\\\").replace('"', "\\\"");
             format!("{name}=\"{value}\"\n")
-        });
-        lines.chain(removed.map(|name| name + "=\n")).collect()
+        };
+        let own = self.variables.iter().filter(|it| it.0.starts_with("ETCD_"));
+        let changed = own.filter(|(name, value)| lookup(&service.variables, name) != value);
+        let mut file: String = changed.map(|(name, value)| assign(name, value)).collect();
+        let (mut flags, mut words) = (Vec::new(), self.flags.iter());
+        let is_set = |it: &&Opt| service.variables.iter().any(|set| set.0 == it.variable());
+        while let Some(word) = words.next() {
+            // etcd rejects a flag beside its variable, so the wrapper has unset that, which a file
+            // cannot do.
+            let Some(option) = option_of(word).filter(is_set) else {
+                flags.push(word.clone());
+                continue;
+            };
+            let value = match word.split_once('=') {
+                Some((_, value)) => value,
+                None if option.kind == Kind::Bool => "true",
+                None => words.next().map_or("", String::as_str),
+            };
+            file += &assign(&option.variable(), value);
+        }
+        (flags, file)
     }
 }
 
-fn options_among(flags: &[String]) -> impl Iterator<Item = &'static Opt> {
-    let names = flags.iter().filter_map(|it| {
-        it.strip_prefix('-')?
-            .trim_start_matches('-')
-            .split('=')
-            .next()
-    });
-    names.filter_map(|name| OPTIONS.iter().find(|it| it.name == name))
+fn option_of(flag: &str) -> Option<&'static Opt> {
+    let flag = flag.strip_prefix('-')?.trim_start_matches('-');
+    let name = flag.split('=').next()?;
+    OPTIONS.iter().find(|it| it.name == name)
 }
 
 impl Installation {
@@ -298,7 +308,8 @@ impl Service {
                 name == "config-file" || option.kind == Kind::Ignored || earlier.contains(&name)
             }
         };
-        options_among(&self.flags)
+        let options = self.flags.iter().filter_map(|it| option_of(it));
+        options
             .filter(|it| !is_known(it))
             .map(|it| format!("--{}", it.name))
             .collect()

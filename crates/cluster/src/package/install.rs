@@ -281,9 +281,8 @@ async fn check(
     let (flags, variables, config) = if next.program.is_some() {
         (Vec::new(), String::new(), next.config)
     } else {
-        let started = process.invocation()?;
-        let variables = started.changed_variables(&next);
-        (started.flags, variables, running.clone())
+        let (flags, variables) = process.invocation()?.additions_to(&next);
+        (flags, variables, running.clone())
     };
     process.require_same_data(&config)?;
     check_migration(&config).await?;

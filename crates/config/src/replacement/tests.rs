@@ -187,7 +187,7 @@ EnvironmentFile=-/etc/etcd/config/etcd.conf
 }
 
 #[test]
-fn what_a_wrapper_has_done_to_the_variables_is_a_file() {
+fn what_a_wrapper_adds_never_conflicts_with_the_units_variables() {
     let service = vendor("/v.env", "EnvironmentFile=/v.env").service("etcd");
     let variables = [
         ("ETCD_DATA_DIR", "/srv"),
@@ -196,18 +196,19 @@ fn what_a_wrapper_has_done_to_the_variables_is_a_file() {
         ("LD_PRELOAD", "/a.so"),
     ];
     let started = Invocation {
-        flags: vec!["--name=w".to_owned(), "--log-level=warn".to_owned()],
+        flags: ["-name", "w", "--log-level=warn"].map(str::to_owned).into(),
         variables: variables
             .map(|it| (it.0.to_owned(), it.1.to_owned()))
             .into(),
         directory: "/".into(),
     };
-    let file = started.changed_variables(&service.unwrap());
+    let (flags, file) = started.additions_to(&service.unwrap());
+    assert_eq!(flags, ["--log-level=warn"]);
     let parsed = crate::environment_file::parse(file.as_bytes()).unwrap();
     let parsed = parsed.assignments.iter().map(|it| (&*it.name, &*it.value));
     assert_eq!(
         Vec::from_iter(parsed),
-        [variables[1], variables[2], ("ETCD_NAME", "")]
+        [variables[1], variables[2], ("ETCD_NAME", "w")]
     );
 }
 
