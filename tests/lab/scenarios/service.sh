@@ -291,4 +291,8 @@ scenario_proxies() {
     [[ $(property MainPID etcd-gateway) != "$pid" ]] || fail "the upgrade did not restart the gateway"
     run m1 systemctl stop etcd-gateway etcd-grpc-proxy
     assert_eq "$(property Result etcd-gateway) $(property Result etcd-grpc-proxy)" "success success" "stopping them"
+    run m1 rm /etc/etcd/{gateway,grpc-proxy}.conf
+    for unit in etcd-gateway etcd-grpc-proxy; do
+        ! run m1 systemctl start $unit 2>/dev/null || fail "$unit starts without its settings"
+    done
 }

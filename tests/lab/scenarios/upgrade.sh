@@ -273,7 +273,8 @@ downgrade_elsewhere() {
     first=$(first_packages)
     for directory in /srv/etcd /dev/shm/etcd; do
         quietly m1 "$1 /packages/$2; install -d -m 0700 -o etcd -g etcd $directory
-            echo ETCD_DATA_DIR=$directory >>/etc/etcd/config/etcd.conf; systemctl restart etcd"
+            echo ETCD_DATA_DIR=$directory >>/etc/etcd/config/etcd.conf
+            systemctl stop etcd; rm -rf /var/lib/etcd-units; systemctl start etcd"
         put a $directory
         at_once "$1 $first/$2" 1
         assert_runs_installed 1
