@@ -71,9 +71,8 @@ pub fn statuses(options: &Options) -> Result<String, String> {
     let add_taken = format!("member add n --peer-urls=http://{}", member.endpoint);
     let cases = [
         ("txn", "\ndel k\n\n\n", 0, ""),
-        ("txn", "\ndel k\n", 0, "Warning: standard input ends early"),
-        ("txn", "\nput k v", 0, "Warning: standard input ends early"),
-        ("txn", "\ndel k", 3, "end it with a newline"),
+        ("txn", "\ndel k\n\n", 3, "Error: EOF\n"),
+        ("txn", "\nput k v", 3, "Error: EOF\n"),
         ("watch -i", "watch k --", 3, "EOF"),
         ("auth e", "", 1, "root user does not exist"),
         (&add_taken, "", 1, "would lose quorum"),

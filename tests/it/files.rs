@@ -79,7 +79,11 @@ const KINDS: &[Kind] = &[
     (
         "transaction",
         "$CTL del k >/dev/null && $CTL txn <$F",
-        &[("old Mac", "line endings"), ("UTF-16", "save it as UTF-8")],
+        &[
+            ("last line open", "EOF"),
+            ("old Mac", "line endings"),
+            ("UTF-16", "save it as UTF-8"),
+        ],
     ),
     (
         "password",

@@ -1,6 +1,11 @@
 //! Advice on error messages for people at a terminal, printed below etcd's message.
 
 pub(super) fn hint(message: &str) -> Option<&'static str> {
+    if message == "EOF" {
+        return Some(
+            "standard input has ended; for `etcdctl txn`, end each of the three sections with an empty line",
+        );
+    }
     HINTS
         .iter()
         .find(|(part, _)| message.contains(part))

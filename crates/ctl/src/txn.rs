@@ -1,7 +1,6 @@
 //! `txn`: reads three sections from standard input, each ended by an empty line: comparisons,
-//! requests to run if all of them hold, and requests to run otherwise. The end of a file also ends
-//! its last section, and those it lacks are empty. etcd rejects such input, which may have been cut
-//! off; earlier releases accepted it, so it gets a warning.
+//! requests to run if all of them hold, and requests to run otherwise. Input that ends earlier
+//! may have been cut off, and is rejected.
 
 use super::{del, get, put, words};
 use etcd_admin::GlobalFlags;
@@ -24,8 +23,7 @@ pub(super) static COMMAND: Command = Command {
     long: "Reads a transaction from standard input and executes it.
 
 It consists of three parts, each ended by an empty line: comparisons, requests to run if all of
-them hold, and requests to run otherwise. Input that ends early gets a warning, and is rejected
-if its last line is a del without a newline.
+them hold, and requests to run otherwise. Input that ends before the third empty line is rejected.
 
 $ etcdctl txn -i
 compares:
@@ -61,13 +59,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             Ok(())
         }
     };
-    let mut lines = Lines::open()?;
-    let request = read(&mut lines, prompt)?;
-    if lines.has_ended {
-        eprint(
-            "Warning: standard input ends early and may have been cut off: end each of the three sections with an empty line",
-        );
-    }
+    let request = read(&mut Lines::open()?, prompt)?;
     display.show(&client.txn(request, None).await?)
 }
 
@@ -76,15 +68,11 @@ fn read<R: Read>(
     prompt: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<pb::TxnRequest, Failure> {
     prompt("compares:")?;
-    let compare = section(lines, parse_compare, |_| false)?;
+    let compare = section(lines, parse_compare)?;
     prompt("success requests (get, put, del):")?;
-    let success = section(lines, parse_request, is_deletion)?;
+    let success = section(lines, parse_request)?;
     prompt("failure requests (get, put, del):")?;
-    let failure = section(lines, parse_request, is_deletion)?;
-    if lines.count == 0 {
-        let text = "EOF: standard input is empty, `etcdctl txn --help` shows the expected format";
-        return Err(Failure::new(code::INVALID_INPUT, text));
-    }
+    let failure = section(lines, parse_request)?;
     if !lines.is_terminal && lines.has_text_left() {
         let text = format!(
             "more text after line {}, where the third and last section ends: remove empty lines within sections, \
@@ -100,36 +88,20 @@ fn read<R: Read>(
     })
 }
 
-/// Reads lines up to an empty one, or to the end of a file.
+/// Reads lines up to an empty one.
 fn section<T, R: Read>(
     lines: &mut Lines<R>,
     parse: impl Fn(&[u8]) -> Result<T, Failure>,
-    needs_newline: fn(&T) -> bool,
 ) -> Result<Vec<T>, Failure> {
     let mut items = Vec::new();
-    while let Some(line) = lines.next_line()? {
+    loop {
+        let line = lines.next_line()?.filter(|_| !lines.has_ended);
+        let line = line.ok_or_else(|| Failure::new(code::INVALID_INPUT, "EOF"))?;
         match line.trim_ascii() {
             b"" => return Ok(items),
-            line => {
-                let item = parse(line)?;
-                if lines.has_ended && (needs_newline(&item) || words::has_unmatched_quote(line)) {
-                    let what = "EOF: the last line may have been cut off; if it is complete, end it with a newline";
-                    return Err(invalid(what, line));
-                }
-                items.push(item);
-            }
+            line => items.push(parse(line)?),
         }
     }
-    if lines.is_terminal {
-        Err(Failure::new(code::INVALID_INPUT, "EOF"))
-    } else {
-        Ok(items)
-    }
-}
-
-/// The start of a deletion is a valid deletion of other keys, and often of more.
-fn is_deletion(operation: &pb::RequestOp) -> bool {
-    matches!(operation.request, Some(Request::RequestDeleteRange(_)))
 }
 
 fn invalid(what: &str, line: &[u8]) -> Failure {
@@ -321,50 +293,28 @@ mod tests {
         );
         assert_eq!(sizes, (1, 1, 2));
         for text in [
-            whole.trim_end().to_owned(),
-            format!("{}\n", whole.trim_end()),
             format!("{whole}\n\n \n"),
             whole.replace('\n', "\r\n"),
             format!("\u{feff}{whole}"),
         ] {
             assert_eq!(read(&text).unwrap(), expected, "{text:?}");
         }
-        let only = read("\nput k v").unwrap();
-        assert_eq!((only.success.len(), only.failure.len()), (1, 0));
 
         let rejected = |text: &str| read(text).unwrap_err().message.unwrap();
-        assert!(rejected("").starts_with("EOF: standard input is empty"));
         assert!(rejected(&whole.replace("\n\n", "\n\n\n")).contains("after line 5"));
         assert!(rejected(&format!("\n{whole}")).contains("an empty line has ended"));
-        let typed = super::read(&mut Lines::new(whole.trim_end().as_bytes(), true), |_| {
-            Ok(())
-        });
-        assert_eq!(typed.unwrap_err().message.unwrap(), "EOF");
     }
 
     #[test]
-    fn input_that_is_cut_off_anywhere_is_noticed_and_deletes_no_other_keys() {
-        let whole = "mod(\"k\") > \"0\"\n\ndel --prefix /app/tmp/\nget k\n\n  de \"a b\"\r\n\n";
-        let deletions = |request: pb::TxnRequest| {
-            let all = request.success.into_iter().chain(request.failure);
-            all.filter(is_deletion).collect::<Vec<_>>()
-        };
-        let read = |text: &str| {
-            let mut lines = Lines::new(text.as_bytes(), false);
-            read(&mut lines, |_| Ok(())).map(|request| (deletions(request), lines.has_ended))
-        };
-        let (intended, has_ended) = read(whole).unwrap();
-        assert_eq!((intended.len(), has_ended), (2, false));
-        for text in (1..whole.len()).map(|length| &whole[..length]) {
-            match read(text) {
-                Ok((made, has_ended)) => {
-                    assert!(has_ended && intended.starts_with(&made), "{text:?}")
-                }
-                Err(_) => assert!(!text.ends_with('\n'), "{text:?}"),
+    fn input_that_is_cut_off_anywhere_is_rejected() {
+        let whole = "mod(\"k\") > \"0\"\n\ndel --prefix /app/tmp/\nput k 25\n\n  de \"a b\"\r\n \n";
+        for is_terminal in [false, true] {
+            let read = |text: &str| read(&mut Lines::new(text.as_bytes(), is_terminal), |_| Ok(()));
+            read(whole).unwrap();
+            for text in (0..whole.len()).map(|length| &whole[..length]) {
+                let end = Failure::new(code::INVALID_INPUT, "EOF");
+                assert_eq!(read(text), Err(end), "{text:?}");
             }
-        }
-        for cut_off in ["\ndel k", "\nput k \"the sta", "\nput k 'the sta"] {
-            assert_eq!(read(cut_off).unwrap_err().code, code::INVALID_INPUT);
         }
     }
 

@@ -7,15 +7,7 @@ use etcd_base::go::unquote_prefix;
 use etcd_cli::exit::{Failure, code};
 
 pub(super) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
-    scan(line).map(|(words, _)| words)
-}
-
-pub(super) fn has_unmatched_quote(line: &[u8]) -> bool {
-    scan(line).is_ok_and(|(_, is_unmatched)| is_unmatched)
-}
-
-fn scan(line: &[u8]) -> Result<(Vec<Vec<u8>>, bool), Failure> {
-    let (mut words, mut is_unmatched) = (Vec::new(), false);
+    let mut words = Vec::new();
     let mut rest = line;
     while let Some((first, tail)) = rest.split_first() {
         if let Some(length) = double_quoted(rest) {
@@ -27,7 +19,6 @@ fn scan(line: &[u8]) -> Result<(Vec<Vec<u8>>, bool), Failure> {
             words.push(rest[1..length - 1].to_vec());
             rest = &rest[length..];
         } else if matches!(first, b'"' | b'\'') || is_blank(*first) {
-            is_unmatched |= !is_blank(*first);
             rest = tail;
         } else {
             let length = rest
@@ -38,7 +29,7 @@ fn scan(line: &[u8]) -> Result<(Vec<Vec<u8>>, bool), Failure> {
             rest = &rest[length..];
         }
     }
-    Ok((words, is_unmatched))
+    Ok(words)
 }
 
 fn is_blank(byte: u8) -> bool {
