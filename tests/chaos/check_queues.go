@@ -20,6 +20,8 @@ type hold struct {
 	abandoned []*member
 	// Whether etcdctl ran a command meanwhile.
 	hasCommand bool
+	// Whether etcdctl ended it, because it considered the lock lost.
+	hasGivenUp bool
 }
 
 func (h hold) String() string {
@@ -118,7 +120,10 @@ func checkLiveHolders(h *history) {
 			continue
 		}
 		end, hasEnded := h.commits[own.deleted]
-		if !hasEnded || end.seen >= held.released || h.isCrowded(end.seen) {
+		if !hasEnded || end.seen >= held.released {
+			end.seen, hasEnded = held.released, held.hasGivenUp
+		}
+		if !hasEnded || h.isCrowded(end.seen) {
 			continue
 		}
 		served := 0
@@ -130,7 +135,7 @@ func checkLiveHolders(h *history) {
 				served++
 			}
 		}
-		const format = "%v, but it was deleted by %.3fs (revision %d), although the cluster worked in %d of the %d seconds before"
+		const format = "%v, but it was lost by %.3fs (deleted at revision %d), although the cluster worked in %d of the %d seconds before"
 		arguments := []any{held, end.seen.Seconds(), own.deleted, served, etcdctlLockSeconds}
 		switch {
 		case 4*served < 3*etcdctlLockSeconds:

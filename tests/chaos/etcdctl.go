@@ -6,6 +6,7 @@ import (
 	"debug/buildinfo"
 	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -38,8 +39,7 @@ func (c *client) useEtcdctl() {
 	}
 }
 
-// holdWithEtcdctl runs a command under a lock of its own, through several faults. Without a command, etcdctl would exit
-// after an outage that is longer than the TTL.
+// holdWithEtcdctl runs a command under a lock of its own, through several faults.
 func (c *client) holdWithEtcdctl() {
 	const script = `echo "$ETCD_LOCK_KEY $ETCD_LOCK_REV"; exec sleep 300`
 	for n := 0; c.pace(); n++ {
@@ -89,7 +89,13 @@ func (c *client) runEtcdctl(hasCommand bool, length time.Duration, arguments ...
 	if err != nil {
 		c.violate(harness, nil, "etcdctl has printed %q: %v", line, err)
 	} else if h.key != "" {
-		sleep(c.load, length)
+		// Its output ends when it has lost the lock, and exits.
+		holding, end := context.WithCancel(c.load)
+		defer end()
+		_ = output.(*os.File).SetReadDeadline(time.Time{})
+		go func() { _, _ = io.Copy(io.Discard, output); end() }()
+		sleep(holding, length)
+		h.hasGivenUp = holding.Err() != nil && c.load.Err() == nil
 		c.recordHold(h)
 	}
 }

@@ -7,7 +7,8 @@
 //! revision at which the new one got the lock.
 //!
 //! A holder is killed together with its command, as if its machine had failed: a command that
-//! outlives its `etcdctl` is not protected.
+//! outlives its `etcdctl` is not protected. Other holders lose the lock while their command runs.
+//! Every process of that command must then be terminated, before it writes to the journal again.
 
 use std::collections::HashMap;
 use std::os::unix::process::CommandExt;
@@ -40,6 +41,22 @@ const ANY_KILL_RATE: u32 = 40;
 /// Milliseconds after the start of a process at which it may be killed, whether or not it holds the
 /// lock.
 const ANY_KILL_MS: std::ops::Range<u64> = 1..200;
+/// One in this many holders loses the lock.
+const LOSS_RATE: u32 = 15;
+/// How a command makes its holder lose the lock: a deletion, a revocation, and a freeze that
+/// outlasts the lease.
+const LOSSES: [&str; 3] = [
+    "$CTL del $ETCD_LOCK_KEY",
+    "$CTL lease revoke ${ETCD_LOCK_KEY#*/}",
+    "kill -STOP $PPID; while $CTL get $ETCD_LOCK_KEY | grep -q .; do sleep 0.2; done; kill -CONT $PPID",
+];
+/// How it runs its work: as a child, as an orphan in another session, and deaf to SIGTERM.
+const WORK: [&str; 3] = [
+    r#"sh -c "$WORK" &"#,
+    r#"(setsid sh -c "$WORK" &)"#,
+    r#"trap "" TERM; sh -c "$WORK" &"#,
+];
+const LOST_STATUS: i32 = 5;
 /// Maximum time without a change of lock holder.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
@@ -80,7 +97,7 @@ pub fn check(options: &Options) -> Result<String, String> {
         .count();
     ensure(holders_killed > 0, || "no holder was killed".to_owned())?;
     Ok(format!(
-        "{} hand-overs, {} kills ({holders_killed} of holders), 0 overlaps, in {} s",
+        "{} hand-overs, {} kills and losses ({holders_killed} of holders), 0 overlaps, in {} s",
         begins.len() - 1,
         killed.len(),
         began.elapsed().as_secs()
@@ -118,18 +135,26 @@ struct Site {
 }
 
 impl Site {
-    /// Takes the lock repeatedly. Returns the runs that were killed.
+    /// Takes the lock repeatedly. Returns the runs that were killed, or lost the lock.
     fn work(&self, mut random: SmallRng) -> Result<Vec<u64>, String> {
         let mut killed = Vec::new();
         while !self.stop.load(Ordering::Acquire) {
             let run = self.runs.fetch_add(1, Ordering::Relaxed);
-            // Always kill the first one, so that short tests include a kill.
-            let holder = run == 1 || random.random_ratio(1, HOLDER_KILL_RATE);
-            let any = random.random_ratio(1, ANY_KILL_RATE);
-            let deed = if holder {
-                "kill -9 0"
-            } else {
-                "echo end $RUN >>$JOURNAL"
+            // So that short tests include them, the first runs have a kill, and every kind of loss
+            // and of work.
+            let fixed = (run as usize)
+                .checked_sub(2)
+                .filter(|at| *at < LOSSES.len());
+            let drawn = random.random_ratio(1, LOSS_RATE) && run != 1;
+            let drawn =
+                drawn.then(|| [LOSSES.len(), WORK.len()].map(|it| random.random_range(0..it)));
+            let loss = fixed.map(|at| [at, at]).or(drawn);
+            let holder = run == 1 || loss.is_none() && random.random_ratio(1, HOLDER_KILL_RATE);
+            let any = loss.is_none() && random.random_ratio(1, ANY_KILL_RATE);
+            let deed = match loss {
+                Some([loss, work]) => format!("{}\n{}\neval \"$WORK\"", WORK[work], LOSSES[loss]),
+                None if holder => "kill -9 0".to_owned(),
+                None => "echo end $RUN >>$JOURNAL".to_owned(),
             };
             let script =
                 format!("echo begin $RUN $ETCD_LOCK_KEY $ETCD_LOCK_REV >>$JOURNAL\n{deed}");
@@ -144,6 +169,11 @@ impl Site {
                 .args(["proof", "--", "sh", "-c", &script])
                 .env("RUN", run.to_string())
                 .env("JOURNAL", &self.journal)
+                .env("WORK", "sleep 40; echo outlived $RUN >>$JOURNAL")
+                .env(
+                    "CTL",
+                    format!("{} --endpoints {}", self.etcdctl.display(), self.endpoint),
+                )
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .stderr(Stdio::piped())
@@ -161,10 +191,11 @@ impl Site {
                 let _ = std::io::Read::read_to_string(&mut stderr, &mut said);
             }
             let status = child.wait().map_err(words)?;
-            match (status.success(), holder || any) {
-                (true, _) => {}
-                (false, true) => killed.push(run),
-                (false, false) => return Err(format!("etcdctl lock: {status}: {said}")),
+            match (status.code(), loss) {
+                (Some(0), None) => {}
+                (_, None) if holder || any => killed.push(run),
+                (Some(LOST_STATUS), Some(_)) => killed.push(run),
+                _ => return Err(format!("etcdctl lock -- {deed:?}: {status}: {said}")),
             }
         }
         Ok(killed)
@@ -209,6 +240,7 @@ fn check_journal(journal: &str, killed: &[u64]) -> Result<Vec<Begin>, String> {
                 }
                 inside = None;
             }
+            ["outlived", run] => return Err(format!("run {run} went on without the lock")),
             _ => return Err(format!("the journal has {line:?}")),
         }
     }

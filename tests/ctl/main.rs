@@ -3,7 +3,7 @@
 //! ```text
 //! cargo test --test ctl                             all tests in their short versions
 //! cargo test --test ctl -- watch --restarts 50      a watch across many server restarts
-//! cargo test --test ctl -- lock --hand-overs 1000   locks whose holders are sometimes killed
+//! cargo test --test ctl -- lock --hand-overs 1000   locks whose holders are killed or lose them
 //! cargo test --test ctl -- doctor                   one fault for each finding
 //! cargo test --test ctl -- guide                    the commands of docs/auth.md
 //! cargo test --test ctl -- progress                 progress bars on terminals and nowhere else
@@ -53,9 +53,10 @@ pub struct Options {
 /// A test, which returns a summary or an error.
 type Check = fn(&Options) -> Result<String, String>;
 
-const CHECKS: [(&str, Check); 9] = [
+const CHECKS: [(&str, Check); 10] = [
     ("watch", watch::check),
     ("lock", lock::check),
+    ("scripts::lost_locks", scripts::lost_locks),
     ("doctor", doctor::check),
     ("guide", guide::check),
     ("progress", progress::check),

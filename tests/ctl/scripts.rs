@@ -97,6 +97,47 @@ pub fn statuses(options: &Options) -> Result<String, String> {
     Ok(format!("{} commands", cases.len()))
 }
 
+/// A holder survives a restart, and ends when its key is deleted or its member stays silent.
+pub fn lost_locks(options: &Options) -> Result<String, String> {
+    let mut member = Member::start_binary(&options.server, &[]);
+    let endpoint = member.endpoint.clone();
+    let hold = |line: &str| {
+        let mut holder = Running(start(&mut etcdctl(options, &endpoint, line), "")?);
+        let output = holder.0.stdout.as_mut().ok_or("no output")?;
+        output.read_exact(&mut [0]).map_err(words)?;
+        Ok::<_, String>(holder)
+    };
+    let ends_with = |holder: Running, code: i32| {
+        let holder = std::cell::RefCell::new(holder);
+        let status = || holder.borrow_mut().0.try_wait().map_err(words);
+        until("the end of a holder", || Ok(status()?.is_some()))?;
+        let status = status()?;
+        ensure(status.and_then(|it| it.code()) == Some(code), || {
+            format!("{status:?} instead of {code}")
+        })
+    };
+    // `yes` blocks once the pipe is full.
+    let mut holders = [
+        (hold("lock --ttl=600 held/a yes")?, 5),
+        (hold("lock --ttl=600 held/b")?, 1),
+        (hold("elect held/c proposal")?, 1),
+    ];
+    member.terminate();
+    member.restart();
+    let silenced = hold("lock --ttl=3 other yes")?;
+    for (holder, _) in &mut holders {
+        let status = holder.0.try_wait().map_err(words)?;
+        ensure(status.is_none(), || format!("{status:?} after a restart"))?;
+    }
+    succeed(&mut etcdctl(options, &endpoint, "del held/ --prefix"), "")?;
+    for (holder, code) in holders {
+        ends_with(holder, code)?;
+    }
+    member.signal(Signal::SIGSTOP);
+    ends_with(silenced, 5)?;
+    Ok("4 holders".to_owned())
+}
+
 /// Forwards one connection to a member, and counts the bytes of its responses.
 fn counting_relay(member: &Member) -> Result<(String, Arc<AtomicUsize>), String> {
     let listener = TcpListener::bind("127.0.0.1:0").map_err(words)?;

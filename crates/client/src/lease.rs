@@ -26,6 +26,12 @@ const RETRY_PAUSE_ONCE: Duration = Duration::from_millis(10);
 /// for seven endpoints.
 const HEDGES_PER_TTL: u32 = 10;
 
+/// The TTL divided by the interval between renewals.
+const RENEWALS_PER_TTL: u32 = 3;
+/// The same for a session. Its holder gives up one TTL after the last renewal, so each interval
+/// shortens the outage that it survives.
+const SESSION_RENEWALS_PER_TTL: u32 = 10;
+
 /// Longest timer that is set; TTLs may be centuries.
 const HORIZON: Duration = Duration::from_secs(3650 * 24 * 3600);
 
@@ -110,6 +116,7 @@ pub(super) struct Renewer {
     stream: Option<Stream>,
     /// How long an attempt may take before the next endpoint is asked too.
     hedging_delay: Duration,
+    renewals_per_ttl: u32,
     /// When the next renewal is due.
     due: Instant,
     /// When the lease has to be considered lost.
@@ -128,14 +135,16 @@ impl Renewer {
             is_once: false,
             stream: None,
             hedging_delay: RETRY_PAUSE,
+            renewals_per_ttl: RENEWALS_PER_TTL,
             due: Instant::now(),
             expires: Instant::now() + first_response_timeout,
         }
     }
 
-    /// For a lease that has just been granted.
+    /// For the lease of a session, which has just been granted.
     pub(super) fn granted(client: &Client, id: i64, ttl_seconds: i64) -> Self {
         let mut renewer = Self::new(client, id);
+        renewer.renewals_per_ttl = SESSION_RENEWALS_PER_TTL;
         renewer.expires = renewer.expires.max(Instant::now() + duration(ttl_seconds));
         renewer
     }
@@ -156,7 +165,7 @@ impl Renewer {
         let (now, ttl) = (Instant::now(), duration(response.ttl));
         self.stream = Some(stream);
         self.hedging_delay = ttl / HEDGES_PER_TTL;
-        (self.due, self.expires) = (now + ttl / 3, now + ttl);
+        (self.due, self.expires) = (now + ttl / self.renewals_per_ttl, now + ttl);
         Some(response)
     }
 

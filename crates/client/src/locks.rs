@@ -3,15 +3,20 @@
 use super::{Client, Error, Session};
 use bytes::Bytes;
 use etcd_base::locks::{LockError, QueuePosition, Store};
+use etcd_base::pb::EventType;
 use etcd_base::pb::etcdserverpb as pb;
 use futures_util::stream::{SelectAll, Stream, StreamExt, unfold};
 use std::future::ready;
 use std::pin::Pin;
 use std::time::Duration;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// How long joining the queue may still take after the caller has given up.
 const JOIN_EXTRA_TIME: Duration = Duration::from_secs(1);
+/// Delay before a holder reads its key, after its watch has ended or a read has failed.
+const READ_PAUSE: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A lock, or a candidacy in an election.
 pub struct Candidate<'a> {
@@ -42,7 +47,14 @@ impl<'a> Candidate<'a> {
             tokio::time::sleep(JOIN_EXTRA_TIME).await;
         };
         let joined = or_given_up(too_late, self.position.join(client, proposal)).await?;
-        match or_given_up(gave_up.cancelled(), self.position.turn(client, &joined)).await {
+        let turn = async {
+            let header = self.position.turn(client, &joined).await?;
+            let is_live = self.session.is_live().await;
+            is_live
+                .then_some(header)
+                .ok_or(Error::from(LockError::Expired))
+        };
+        match or_given_up(gave_up.cancelled(), turn).await {
             Ok(header) => Ok(header.revision),
             Err(error) => {
                 // The caller learns why it was not elected, not why its key could not be deleted.
@@ -52,9 +64,52 @@ impl<'a> Candidate<'a> {
         }
     }
 
-    /// Releases the lock, gives up leadership, or leaves the queue.
-    pub async fn resign(&self) -> Result<(), Error> {
-        self.position.leave(self.session.client()).await.map(drop)
+    /// Completes when another candidate may have taken over: the session is lost, or the key, which
+    /// existed at `revision`, is gone.
+    pub async fn lost(&self, revision: i64) {
+        tokio::select! {
+            () = self.session.lost() => {}
+            () = self.deleted(revision) => {}
+        }
+    }
+
+    /// A failed request proves nothing, and is repeated.
+    async fn deleted(&self, mut revision: i64) {
+        let (client, key) = (self.session.client(), &self.position.key);
+        loop {
+            let request = pb::WatchCreateRequest {
+                key: key.clone(),
+                start_revision: revision + 1,
+                ..pb::WatchCreateRequest::default()
+            };
+            // A member without a leader would not report the deletion.
+            let mut watcher = client.watch_stream(true).watch(request).await;
+            while let Some(response) = watcher.next().await {
+                let mut events = response.events.into_iter();
+                if events.any(|event| event.into_fields().r#type() == EventType::Delete) {
+                    return;
+                }
+            }
+            let found = loop {
+                tokio::time::sleep(READ_PAUSE).await;
+                let deadline = Some(Instant::now() + READ_TIMEOUT);
+                if let Ok(found) = client.get(key.clone(), deadline).await {
+                    break found;
+                }
+            };
+            let created = found.kvs.first().map(|pair| pair.fields().create_revision);
+            if created != Some(self.position.create_revision) {
+                return;
+            }
+            revision = found.header.unwrap_or_default().revision;
+        }
+    }
+
+    /// Releases the lock, gives up leadership, or leaves the queue. Returns whether the key still
+    /// existed.
+    pub async fn resign(&self) -> Result<bool, Error> {
+        let response = self.session.client().txn(self.position.leaving(), None);
+        Ok(response.await?.succeeded)
     }
 
     /// The key that represents this candidate.

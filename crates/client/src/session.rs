@@ -4,17 +4,25 @@ use super::lease::Renewer;
 use super::{Client, Error};
 use etcd_base::pb::etcdserverpb::LeaseGrantRequest;
 use etcd_platform::logging::Line;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Default TTL of a session's lease.
 pub const TTL_SECONDS_DEFAULT: i64 = 60;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LeaseState {
+    Live,
+    /// Not renewed within its TTL. It may still exist, because an election extends all leases.
+    Overdue,
+    Gone,
+}
+
 /// A lease and the task that keeps it alive. Once it is dropped, the lease runs out.
 pub struct Session {
     client: Client,
     lease: i64,
-    lost: CancellationToken,
+    state: watch::Receiver<LeaseState>,
     _renewing: AbortOnDropHandle<()>,
 }
 
@@ -34,12 +42,12 @@ impl Session {
             .lease_grant(LeaseGrantRequest { ttl, id: 0 }, None)
             .await?;
         let renewer = Renewer::granted(client, granted.id, granted.ttl);
-        let lost = CancellationToken::new();
-        let renewing = tokio::spawn(keep_renewing(renewer, lost.clone()));
+        let (reported, state) = watch::channel(LeaseState::Live);
+        let renewing = tokio::spawn(keep_renewing(renewer, reported));
         Ok(Self {
             client: client.clone(),
             lease: granted.id,
-            lost,
+            state,
             _renewing: AbortOnDropHandle::new(renewing),
         })
     }
@@ -52,28 +60,39 @@ impl Session {
         self.lease
     }
 
-    /// Completes when the lease is gone or could not be renewed.
+    /// Completes when the lease is gone, or has not been renewed within its TTL.
     pub async fn lost(&self) {
-        self.lost.cancelled().await;
+        self.state_besides(LeaseState::Live).await;
+    }
+
+    /// Whether the lease is live. After an outage, waits for a renewal to show that.
+    pub(super) async fn is_live(&self) -> bool {
+        self.state_besides(LeaseState::Overdue).await == LeaseState::Live
+    }
+
+    async fn state_besides(&self, other: LeaseState) -> LeaseState {
+        let mut states = self.state.clone();
+        let state = states.wait_for(|state| *state != other).await;
+        state.map_or(LeaseState::Gone, |state| *state)
     }
 }
 
-/// Goes on after the lease has to be considered lost: an election extends all leases, and a command
-/// that runs under a lock is not stopped.
-async fn keep_renewing(mut renewer: Renewer, lost: CancellationToken) {
-    let _gone = lost.clone().drop_guard();
+/// Goes on while the lease is overdue, so that a candidate keeps its place through an outage.
+async fn keep_renewing(mut renewer: Renewer, state: watch::Sender<LeaseState>) {
     loop {
         let expires = renewer.expires;
         let mut renewal = std::pin::pin!(renewer.next());
         let response = match tokio::time::timeout_at(expires, &mut renewal).await {
             Ok(response) => response,
             Err(_) => {
-                lost.cancel();
+                state.send_replace(LeaseState::Overdue);
                 renewal.await
             }
         };
         if response.is_none() {
+            state.send_replace(LeaseState::Gone);
             return;
         }
+        state.send_replace(LeaseState::Live);
     }
 }

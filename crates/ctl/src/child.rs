@@ -8,6 +8,7 @@ use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
+use tokio::process::Child;
 
 /// Runs a command with additional environment variables and no standard input. The code of a
 /// failure is the exit status; 255 if the command was killed by a signal, 1 if it could not be
@@ -16,18 +17,28 @@ pub(super) async fn run(
     command: &[Arg],
     environment: impl IntoIterator<Item = (&'static str, Vec<u8>)>,
 ) -> Result<(), Failure> {
-    let Some((program, args)) = command.split_first() else {
+    if command.is_empty() {
         return Ok(());
-    };
+    }
+    outcome(spawn(command, environment)?.wait().await?)
+}
+
+/// The first half of [`run`].
+pub(super) fn spawn(
+    command: &[Arg],
+    environment: impl IntoIterator<Item = (&'static str, Vec<u8>)>,
+) -> Result<Child, Failure> {
+    let (program, args) = command
+        .split_first()
+        .ok_or_else(|| Failure::args("no command"))?;
     let mut child = tokio::process::Command::new(OsStr::from_bytes(program));
     child.args(args.iter().map(|arg| OsStr::from_bytes(arg)));
     child.stdin(Stdio::null());
     for (name, value) in environment {
         child.env(name, OsStr::from_bytes(&value));
     }
-    match child.status().await {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(ended(status)),
+    match child.spawn() {
+        Ok(child) => Ok(child),
         Err(error) if !program.contains(&b'/') && error.kind() == ErrorKind::NotFound => {
             let program = quote(program);
             Err(Failure::error(format!(
@@ -41,9 +52,12 @@ pub(super) async fn run(
     }
 }
 
-fn ended(status: ExitStatus) -> Failure {
-    if let Some(code) = status.code() {
-        return Failure::new(code as u8, format!("exit status {code}"));
+/// The second half of [`run`].
+pub(super) fn outcome(status: ExitStatus) -> Result<(), Failure> {
+    match status.code() {
+        Some(0) => return Ok(()),
+        Some(code) => return Err(Failure::new(code as u8, format!("exit status {code}"))),
+        None => {}
     }
     let name = match status.signal().unwrap_or_default() {
         1 => "hangup",
@@ -61,5 +75,5 @@ fn ended(status: ExitStatus) -> Failure {
     };
     let dumped = status.core_dumped();
     let core = if dumped { " (core dumped)" } else { "" };
-    Failure::new(255, format!("signal: {name}{core}"))
+    Err(Failure::new(255, format!("signal: {name}{core}")))
 }

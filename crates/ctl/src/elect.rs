@@ -62,10 +62,10 @@ async fn campaign(
     let session = Session::start(client, TTL_SECONDS_DEFAULT).await?;
     let ended = signals::ended_by_user()?;
     let mut election = Candidate::new(&session, name);
-    election.campaign(Some(proposal), &ended).await?;
+    let revision = election.campaign(Some(proposal), &ended).await?;
     display.show(&client.get(election.key().to_vec(), None).await?)?;
     tokio::select! {
-        () = ended.cancelled() => Ok(election.resign().await?),
-        () = session.lost() => Err(Failure::error("elect: session expired")),
+        () = ended.cancelled() => Ok(election.resign().await.map(drop)?),
+        () = election.lost(revision) => Err(Failure::error("elect: session expired")),
     }
 }

@@ -37,6 +37,7 @@ mod member_stop;
 mod mirror;
 mod move_leader;
 mod offline;
+mod process_tree;
 mod put;
 mod quota;
 mod restore;

@@ -179,6 +179,7 @@ async fn a_session_is_renewed_after_an_outage_but_not_after_it_is_dropped() {
         soon(what, polling).await;
     };
     until("renewal", &|| script.renewals.load(Relaxed) > 0).await;
+    assert!(soon("confirmation", session.is_live()).await);
     drop(session);
     until("end of the task", &|| Arc::strong_count(&client.inner) == 1).await;
 }
