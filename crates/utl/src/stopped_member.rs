@@ -17,18 +17,21 @@ use etcd_admin::scratch::private_scratch;
 use etcd_archive::Replay;
 use etcd_archive::storage::ScratchDirectory;
 use etcd_base::disk::{RealDisk, ScratchDisk, follow_links};
+use etcd_base::pb::authpb::User;
 use etcd_base::pb::raftpb::Entry;
 use etcd_base::types::BoxError;
 use etcd_cli::Flag;
+use etcd_core::auth::ROOT;
 use etcd_core::machine::{Fatal, Request};
 use etcd_core::mvcc::MvccError;
 use etcd_datadir::pairing::{self, Mismatch};
 use etcd_platform::logging::Line;
 use etcd_storage::bbolt::Offline;
 use etcd_storage::store::{
-    self, Bucket, Frozen, Loaded, Remains, RevisionRow, Store, StoreError, shown_key,
+    self, Bucket, BucketRow, Frozen, Loaded, Remains, RevisionRow, Store, StoreError, shown_key,
 };
 use etcd_storage::wal::{self, WalError};
+use prost::Message;
 
 pub(super) const OMIT_DAMAGED: Flag = Flag::bool(
     "omit-damaged",
@@ -295,6 +298,7 @@ impl Files {
         let final_revision = is_partial.then_some(revision);
         if is_partial {
             report_lost_rows(&remains);
+            keep_closed(&mut remains);
         }
         let copied = copy(&remains)?;
         Ok(opened(remains, copied, final_revision))
@@ -453,6 +457,41 @@ fn replay(store: Store, loaded: &Loaded, entries: &[Entry]) -> Result<(Store, i6
     Ok((replay.finish()?.0, revision))
 }
 
+/// Enables authentication if its state is lost. That needs the user root, who gets no password:
+/// only a certificate with that name, which had full access before, still has it.
+fn keep_closed(remains: &mut Remains) {
+    let enabled = BucketRow::auth_enabled();
+    if remains.may_have_lost(enabled.bucket, &enabled.key) {
+        log(Line::warn(
+            "the state of authentication is lost, so it is enabled. If it was disabled, use etcdutl snapshot restore --disable-auth",
+        ));
+        remains.loaded.buckets.push(enabled);
+    }
+    let is_enabled = remains
+        .loaded
+        .buckets
+        .iter()
+        .any(BucketRow::is_auth_enabled);
+    if is_enabled && remains.may_have_lost(Bucket::AuthUsers, ROOT.as_bytes()) {
+        log(Line::warn(
+            "the password of root is lost. Without a client certificate for root, use etcdutl snapshot restore --disable-auth, \
+             then etcdctl user passwd root and etcdctl auth enable",
+        ));
+        let root = User {
+            name: ROOT.into(),
+            roles: vec![ROOT.into()],
+            ..User::default()
+        };
+        remains.loaded.buckets.push(BucketRow {
+            bucket: Bucket::AuthUsers,
+            key: ROOT.into(),
+            value: root.encode_to_vec().into(),
+        });
+    }
+    let rows = &mut remains.loaded.buckets;
+    rows.sort_by(|a, b| (a.bucket.name(), &a.key).cmp(&(b.bucket.name(), &b.key)));
+}
+
 fn report_lost_rows(remains: &Remains) {
     for (first, last) in remains.lost_revisions() {
         let last = last.map_or("the last".to_owned(), |it| it.to_string());
@@ -463,10 +502,8 @@ fn report_lost_rows(remains: &Remains) {
     }
     for (bucket, keys) in &remains.lost_ranges {
         let effect = match bucket {
-            Bucket::Auth => "authentication may be off after a restore: check etcdctl auth status",
-            Bucket::AuthRoles | Bucket::AuthUsers => {
-                "add them again; if root is lost, restore with --disable-auth"
-            }
+            Bucket::Auth => "authentication is enabled, unless it is known to be disabled",
+            Bucket::AuthRoles | Bucket::AuthUsers => "add them again",
             Bucket::Lease => "keys that were attached to them no longer expire",
             Bucket::Meta => "history may be compacted up to the last revision",
             Bucket::Alarm => "these alarms are off",

@@ -101,8 +101,53 @@ fn a_single_member_names_the_rescue_that_saves_its_keys() {
         let rejected = attempt(&etcdutl, &save.replace(" --omit-damaged", ""), b"").unwrap_err();
         assert!(rejected.contains("add --omit-damaged"), "{rejected}");
         attempt(&etcdutl, &save, b"").unwrap();
-        start_restored(&mut member, &file, &[]);
+        // In the last case, nothing shows any longer that authentication was disabled.
+        start_restored(&mut member, &file, &["--disable-auth"]);
         assert_intact(&member);
+    }
+}
+
+#[test]
+fn a_rescue_that_has_lost_the_state_of_authentication_enables_it() {
+    let mut member = Member::start(&["--bcrypt-cost=4"]);
+    fill(&member);
+    for line in ["user add root:old", "auth enable"] {
+        ctl(&member, line).unwrap();
+    }
+    member.terminate();
+    let path = database(&member);
+    destroy(&path, &blocks_with(&path, b"authEnabled"), b"garbage");
+    // Otherwise an earlier checkpoint and the log would rebuild it.
+    fs::remove_dir_all(member_dir(&member).join("wal")).unwrap();
+    let directory = member.data_dir().display().to_string();
+    let file = format!("{directory}/rescued");
+    let save = format!("snapshot save {file} --data-dir={directory} --omit-damaged");
+    attempt(ETCDUTL, &save, b"").unwrap();
+
+    let closed = format!("--data-dir={directory}/closed");
+    attempt(ETCDUTL, &format!("snapshot restore {file} {closed}"), b"").unwrap();
+    member.add_flag(&closed);
+    member.restart();
+    let refused = ctl(&member, "get k").unwrap_err();
+    assert!(refused.contains("user name is empty"), "{refused}");
+    for login in ["--user=root:old", "--user=root:"] {
+        ctl(&member, &format!("{login} get k")).unwrap_err();
+    }
+
+    member.terminate();
+    start_restored(&mut member, &file, &["--disable-auth"]);
+    assert_intact(&member);
+    attempt(
+        env!("CARGO_BIN_EXE_etcdctl"),
+        &format!(
+            "--endpoints={} user passwd root --interactive=false",
+            member.endpoint
+        ),
+        b"new\n",
+    )
+    .unwrap();
+    for line in ["auth enable", "--user=root:new user list"] {
+        ctl(&member, line).unwrap();
     }
 }
 

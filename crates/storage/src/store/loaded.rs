@@ -73,10 +73,18 @@ pub struct BucketRow {
 }
 
 impl BucketRow {
+    /// The row that enables authentication.
+    pub fn auth_enabled() -> Self {
+        Self {
+            bucket: Bucket::Auth,
+            key: Bytes::from_static(AUTH_ENABLED),
+            value: Bytes::from_static(&[1]),
+        }
+    }
+
     /// Whether the row says that authentication is enabled.
     pub fn is_auth_enabled(&self) -> bool {
-        let row = (self.bucket, &*self.key, &*self.value);
-        row == (Bucket::Auth, AUTH_ENABLED, &[1])
+        *self == Self::auth_enabled()
     }
 }
 

@@ -187,6 +187,13 @@ impl Remains {
         })
     }
 
+    /// Whether a row is missing, and may have been in a lost page.
+    pub fn may_have_lost(&self, bucket: Bucket, key: &[u8]) -> bool {
+        let mut rows = self.loaded.buckets.iter();
+        self.tables.all[1].may_have_lost(&bucket_key(bucket, key))
+            && !rows.any(|row| row.bucket == bucket && row.key == key)
+    }
+
     /// Whether the IDs that tie the database to its log are lost.
     pub fn has_lost_ids(&self) -> bool {
         self.tables.all[0].found == 0
