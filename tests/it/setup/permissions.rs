@@ -149,3 +149,52 @@ fn roles_beside_its_own_are_reported_until_an_application_loses_them() {
     );
     assert_eq!(notes(""), "[]");
 }
+
+#[test]
+fn credentials_are_not_issued_while_they_would_permit_more_than_is_asked() {
+    let host = Host::new("a");
+    host.etcd(INIT);
+    let narrow = "cert issue web --prefix /web/ --read-only --renew";
+    // Follows the advice literally.
+    let is_rejected_until = |reason: &str, remedy: &str| {
+        let users = host.etcdctl("user list");
+        host.rejects(
+            narrow,
+            &format!("{reason}: remove that with etcdctl {remedy},"),
+        );
+        assert_eq!(host.etcdctl("user list"), users);
+        host.etcdctl(remedy);
+    };
+    host.etcd("cert issue web --admin");
+    host.rejects("cert issue web --prefix /web/ --record", "full access");
+    is_rejected_until("full access", "user revoke-role web root");
+
+    host.etcd("cert issue web --prefix /web/ --prefix /old/");
+    host.etcdctl("role add audit");
+    host.etcdctl("role grant-permission audit write /web/k");
+    host.etcdctl("user grant-role web audit");
+    is_rejected_until(
+        r#"write access to the key "/web/k""#,
+        "user revoke-role web 'audit'",
+    );
+    host.etcd("cert issue web --renew");
+    host.etcdctl("user delete web");
+    is_rejected_until(
+        r#"the prefix "/old/""#,
+        "role revoke-permission web --prefix -- '/old/'",
+    );
+
+    host.etcdctl("auth disable");
+    host.rejects(narrow, "authentication is disabled");
+    host.etcd(INIT);
+    host.etcd(narrow);
+    let succeeds = |line| {
+        host.as_application("web", line)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
+    let lines = ["get /web/k", "put /web/k v", "get /old/k"];
+    assert_eq!(lines.map(succeeds), [true, false, false]);
+}

@@ -97,6 +97,14 @@ pub(crate) async fn run(host: &Host, options: Issue) -> Outcome {
     let output = CredentialDirectory(std::path::absolute(directory)?);
     let current = current(&state, &output, &options)?;
 
+    let is_auth_enabled = api.is_auth_enabled().await?;
+    // While a cluster is being secured, applications need credentials before authentication can be
+    // enabled, and those give no access that plaintext clients lack.
+    let mut client_urls = members.iter().flat_map(|it| &it.client_urls);
+    let serves_plaintext = client_urls.any(|url| url.starts_with("http://"));
+    if !is_auth_enabled && !serves_plaintext && !options.prefix.is_empty() && !options.record {
+        return Err("authentication is disabled, so this client could read and write all keys: enable it with etcd cluster init".into());
+    }
     grant(host, &api, &output, &options).await?;
     let is_usable = |(_, leaf): &(Pair, Leaf)| !options.renew && !leaf.is_due(now());
     let is_pending = output.text(PENDING)?.is_some();
@@ -161,7 +169,7 @@ pub(crate) async fn run(host: &Host, options: Issue) -> Outcome {
     {
         host.report.note(format!("the certificate works, but can only be listed and revoked on the members that are reachable now; {error}"));
     }
-    if !api.is_auth_enabled().await? {
+    if !is_auth_enabled {
         host.report.note("authentication is disabled, so this client can read and write all keys: enable it with etcd cluster init");
     }
     if let Some((_, leaf)) = issued {
@@ -225,7 +233,7 @@ fn password(output: &CredentialDirectory, is_new: bool) -> Outcome<String> {
     Ok(password)
 }
 
-/// Creates the user, and sets its access to the given prefixes. Its other permissions stay.
+/// Creates the user, and grants it the given access. Fails first if it would have more.
 async fn grant(
     host: &Host,
     api: &Api<'_>,
@@ -236,6 +244,17 @@ async fn grant(
     let is_admin = options.admin || options.kind == ClientKind::Kubernetes;
     let has_password = options.kind == ClientKind::Json;
     let roles = api.roles_of(name).await?;
+    let (access, kind) = if options.read_only {
+        ("only read", permission::Type::Read)
+    } else {
+        ("read and write", permission::Type::Readwrite)
+    };
+    let prefixes = options.prefix.iter();
+    let wanted = Vec::from_iter(prefixes.map(|prefix| permissions::on_prefix(prefix, kind)));
+    if !wanted.is_empty() {
+        let roles = roles.as_deref().unwrap_or_default();
+        permissions::require_no_others(api, options, roles, &wanted).await?;
+    }
     match &roles {
         None if !is_admin && options.prefix.is_empty() => {
             return Err(format!(
@@ -264,11 +283,6 @@ async fn grant(
         Some(_) if has_password => check_password(host, api, output, options).await?,
         Some(_) => {}
     }
-    if !options.prefix.is_empty() && roles.iter().flatten().any(|it| it == "root") {
-        host.report.note(format!(
-            "{name} keeps full access: remove that with etcdctl user revoke-role {name} root"
-        ));
-    }
     let role = if is_admin { "root" } else { name };
     if (is_admin || !options.prefix.is_empty())
         && !roles.unwrap_or_default().iter().any(|it| it == role)
@@ -279,13 +293,6 @@ async fn grant(
         )
         .await?;
     }
-    let (access, kind) = if options.read_only {
-        ("only read", permission::Type::Read)
-    } else {
-        ("read and write", permission::Type::Readwrite)
-    };
-    let prefixes = options.prefix.iter();
-    let wanted = Vec::from_iter(prefixes.map(|prefix| permissions::on_prefix(prefix, kind)));
     if options.record {
         permissions::record(host, api, name, &wanted).await?;
     }

@@ -1,5 +1,5 @@
-//! The permissions that the Ansible role has granted: `etcd cert issue --record` and
-//! `etcd cert prune` (ADR 64).
+//! The permissions of an application: those beyond what `etcd cert issue` grants, and those that
+//! the Ansible role has granted (`etcd cert issue --record` and `etcd cert prune`, ADR 64).
 //!
 //! An application's record is a role that no user has, with a copy of those permissions. So it is
 //! replicated, backed up and restored together with them. A permission is recorded before it is
@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use crate::api::{Api, ROLE_NOT_FOUND, deadline, unless};
-use crate::arguments::Prune;
+use crate::arguments::{Issue, Prune};
 use crate::host::{Host, Outcome};
 use etcd_base::go::quote;
 use etcd_base::pb::authpb::{Permission, permission};
@@ -25,6 +25,98 @@ pub(super) fn on_prefix(prefix: &str, kind: permission::Type) -> Permission {
         key: prefix.to_owned().into(),
         range_end: prefix_end(prefix.as_bytes()).into(),
     }
+}
+
+/// Fails if a user with these roles would have more access than `wanted` once its own role has
+/// that. Nothing is revoked, because a running application may depend on it.
+pub(super) async fn require_no_others(
+    api: &Api<'_>,
+    options: &Issue,
+    roles: &[String],
+    wanted: &[Permission],
+) -> Outcome {
+    let name = &options.name;
+    let reject = |what: &str, remedy: String| {
+        let other = if options.record {
+            ""
+        } else {
+            ", or omit --prefix to keep the user's access as it is"
+        };
+        Err(format!("{name} would keep {what}: remove that with etcdctl {remedy}{other}").into())
+    };
+    let revoke_role = |role: &str| format!("user revoke-role {name} {role}");
+    if roles.iter().any(|it| it == "root") {
+        return reject("full access", revoke_role("root"));
+    }
+    // The Ansible role runs `prune` next, which deals with the rest.
+    if options.record {
+        return Ok(());
+    }
+    for role in roles.iter().filter(|it| *it != name) {
+        let granted = api.permissions_of(role).await?.unwrap_or_default();
+        if let Some(other) = granted.iter().find(|it| !is_within(it, wanted)) {
+            let role = shell_word(role.as_bytes());
+            return reject(&access(other), revoke_role(&role));
+        }
+    }
+    // This role may be left from a deleted user.
+    let granted = api.permissions_of(name).await?.unwrap_or_default();
+    let others = beyond(&granted, wanted);
+    let Some(first) = others.first() else {
+        return Ok(());
+    };
+    let what = Vec::from_iter(others.iter().map(|it| access(it))).join(", and ");
+    let (key, end) = (shell_word(&first.key), &first.range_end);
+    let range = match &end[..] {
+        [] => format!("-- {key}"),
+        _ if *end == prefix_end(&first.key) => format!("--prefix -- {key}"),
+        [0] => format!("--from-key -- {key}"),
+        _ => format!("-- {key} {}", shell_word(end)),
+    };
+    let more = if others.len() > 1 { " and so on" } else { "" };
+    reject(
+        &what,
+        format!("role revoke-permission {name} {range}{more}"),
+    )
+}
+
+/// The permissions of a role that exceed `wanted`, and that granting it does not replace.
+fn beyond<'a>(granted: &'a [Permission], wanted: &[Permission]) -> Vec<&'a Permission> {
+    // A grant only looks at the first permission with its key.
+    let is_replaced = |at: usize, it: &Permission| {
+        let has_range = |other: &Permission| other.key == it.key && other.range_end == it.range_end;
+        granted[..at].iter().all(|other| other.key != it.key)
+            && wanted
+                .iter()
+                .any(|other| has_range(other) && !granted.contains(other))
+    };
+    let all = granted.iter().enumerate();
+    let others = all.filter(|(at, it)| !is_within(it, wanted) && !is_replaced(*at, it));
+    others.map(|(_, it)| it).collect()
+}
+
+/// Whether one of the permissions on prefixes allows all that `permission` does.
+fn is_within(permission: &Permission, prefixes: &[Permission]) -> bool {
+    prefixes.iter().any(|prefix| {
+        let end = &permission.range_end;
+        let ends_within = end.is_empty() || end[..] != [0] && *end <= prefix.range_end;
+        [permission.perm_type, permission::Type::Readwrite as i32].contains(&prefix.perm_type)
+            && permission.key.starts_with(&prefix.key)
+            && ends_within
+    })
+}
+
+fn access(permission: &Permission) -> String {
+    let kind = match permission.perm_type() {
+        permission::Type::Read => "read",
+        permission::Type::Write => "write",
+        permission::Type::Readwrite => "read and write",
+    };
+    format!("{kind} access to {}", keys(permission))
+}
+
+fn shell_word(text: &[u8]) -> String {
+    format!("'{}'", String::from_utf8_lossy(text).replace('\'', r"'\''"))
 }
 
 /// Records the permissions that an application is about to get. An application without any gets an
@@ -180,5 +272,35 @@ fn keys(permission: &Permission) -> String {
         format!("the prefix {key}")
     } else {
         format!("the keys from {key} to {}", quote(end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use permission::Type::{Read, Readwrite, Write};
+
+    #[test]
+    fn only_access_that_would_remain_is_beyond_the_wanted() {
+        let range = |key: &'static str, end: &'static str| Permission {
+            perm_type: Read as i32,
+            key: key.into(),
+            range_end: end.into(),
+        };
+        for (granted, count) in [
+            (vec![on_prefix("/a/", Read), on_prefix("/a/b", Read)], 0),
+            (vec![range("/a/k", ""), range("/a/k", "/a/l")], 0),
+            (vec![on_prefix("/a/", Readwrite)], 0),
+            (vec![range("/a/", ""), on_prefix("/a/", Readwrite)], 1),
+            (vec![on_prefix("/a/", Readwrite), on_prefix("/a/", Read)], 1),
+            (vec![on_prefix("/a/b", Write), on_prefix("/a", Read)], 2),
+            (
+                vec![range("/a/k", "\0"), range("/a/k", "/b"), range("/b", "")],
+                3,
+            ),
+        ] {
+            let others = beyond(&granted, &[on_prefix("/a/", Read)]);
+            assert_eq!(others.len(), count, "{granted:?}");
+        }
     }
 }
