@@ -295,9 +295,10 @@ pub(super) struct Authorities {
 
 #[derive(Args)]
 pub(super) struct TokenSource {
-    /// The join token, or - to read it from standard input
+    /// Pass - to read the join token from standard input. Other users of this host can see a token
+    /// that is passed here
     pub(super) token: Option<String>,
-    /// Read the token from a file, which keeps it out of the process list
+    /// Read the token from a file
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     pub(super) token_file: Option<PathBuf>,
 }
@@ -364,7 +365,8 @@ pub(super) struct Recover {
 
 #[derive(Args)]
 pub(super) struct Repair {
-    /// A join token, for a host that has lost its host key
+    /// For a host that has lost its host key: - to read a join token from standard input, or the
+    /// token
     #[arg(long, value_name = "TOKEN")]
     pub(super) token: Option<String>,
     /// Move the member to this IP address or host name
@@ -471,7 +473,8 @@ pub(super) struct Issue {
     /// Name of the application's user and role
     #[arg(value_parser = name)]
     pub(super) name: String,
-    /// Grant access to the keys with this prefix; can be repeated
+    /// Grant access to the keys with this prefix; can be repeated. Fails if the user would keep
+    /// other access [default: the user's access stays as it is]
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(super) prefix: Vec<String>,
     /// Grant only read access to the prefixes

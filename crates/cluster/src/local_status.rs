@@ -49,7 +49,7 @@ impl HostState {
             Self::Member => ("member", "This host is a member of a cluster."),
             Self::DataLost => (
                 "data-lost",
-                "This host has the cluster's keys, but no data: mount its disk, or run etcd cluster join TOKEN --replace NAME.",
+                "This host has the cluster's keys, but no data: mount its disk, or run etcd cluster join - <<< TOKEN --replace NAME.",
             ),
             Self::Removed => (
                 "removed",

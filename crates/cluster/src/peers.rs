@@ -255,7 +255,7 @@ impl PeerPorts {
         {
             return Ok(());
         }
-        Err("this host's member is no longer in its cluster: run etcd cluster leave --force, then etcd cluster join TOKEN".into())
+        Err("this host's member is no longer in its cluster: run etcd cluster leave --force, then etcd cluster join - <<< TOKEN".into())
     }
 
     /// The members according to a quorum, or else to this member's data.

@@ -86,7 +86,7 @@ pub(super) fn cost_of_leaving(host: &Host) -> String {
     }
     format!(
         "unlike end-drill, etcd cluster leave --force drops the standby's ID, the names in its certificates and its backups. \
-         After that, it needs etcd cluster join TOKEN --learner --replace NAME{options}"
+         After that, it needs etcd cluster join - <<< TOKEN --learner --replace NAME{options}"
     )
 }
 

@@ -673,7 +673,7 @@ fn quorum(facts: &Facts, collector: &mut FindingCollector) {
             format!(
                 "start the members that are down; if a machine is permanently lost: `{}`",
                 if facts.is_enrolled() {
-                    "etcd cluster join TOKEN --replace NAME"
+                    "etcd cluster join - <<< TOKEN --replace NAME"
                 } else {
                     "etcdctl member replace"
                 }

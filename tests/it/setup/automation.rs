@@ -114,3 +114,21 @@ fn the_first_host_is_repaired_after_losing_its_data() {
     etcd_harness::until("the promotion", || a.etcdctl("get key").contains("kept"));
     assert!(!a.etcdctl("doctor").contains("disk damage"));
 }
+
+#[test]
+fn the_printed_join_command_has_no_token_among_its_arguments() {
+    let [a, b] = ["a", "b"].map(Host::new);
+    let printed = String::from_utf8(a.run(super::INIT).stdout).unwrap();
+    let line = printed.lines().find(|it| it.contains("etcd1-")).unwrap();
+    let script = format!(
+        "etcd() {{ echo \"arguments: $*\"; {} \"$@\"; }}\n{line} --address 127.0.0.1",
+        env!("CARGO_BIN_EXE_etcd")
+    );
+    let output = b.command("bash", "-c").arg(script).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        said.starts_with("arguments: ") && !said.contains("etcd1-"),
+        "{said}"
+    );
+}

@@ -187,8 +187,14 @@ fn a_host_with_an_old_etc_gets_its_key_and_the_revocations_back() {
     restore_etc();
     fs::remove_file(c.path("var/lib/etcd-cluster/identity.json")).unwrap();
     c.rejects("cluster repair", "--token");
-    is_repaired(c.etcd(&format!(
-        "cluster repair --token {}",
-        token(&a.etcd("cluster invite"))
-    )));
+    let mut repair = c.command(
+        env!("CARGO_BIN_EXE_etcd"),
+        "cluster repair --token - -w json",
+    );
+    repair.stdin(etcd_harness::input(
+        token(&a.etcd("cluster invite")).as_bytes(),
+    ));
+    let output = repair.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    is_repaired(serde_json::from_slice(&output.stdout).unwrap());
 }

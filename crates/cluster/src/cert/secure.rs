@@ -169,9 +169,9 @@ async fn plan_switch(host: &Host, preparation: &Preparation) -> Outcome<Switch> 
     if !unprepared.is_empty() {
         let names = unprepared.join(", ");
         if close {
-            return Err(format!("run etcd cluster secure TOKEN on {names} first").into());
+            return Err(format!("run etcd cluster secure - <<< TOKEN on {names} first").into());
         }
-        host.report.line(format_args!("Next, run etcd cluster secure TOKEN on {names}. Then run etcd cluster secure here again."));
+        host.report.line(format_args!("Next, run etcd cluster secure - <<< TOKEN on {names}. Then run etcd cluster secure here again."));
         host.report.line("If a member has created CAs too, use only one of the two tokens: it replaces the other CAs.");
         let is_first = state
             .as_ref()

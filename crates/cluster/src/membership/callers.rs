@@ -74,7 +74,7 @@ pub(super) async fn reject(
     };
     Err(format!(
         "a member at {caller} is calling {address}, so this host belongs to a running cluster. To rejoin it, run etcd cluster invite \
-         on a member, and then here: etcd cluster join TOKEN --replace {}. To found a second, empty cluster deliberately, pass --new-cluster",
+         on a member, and then here: etcd cluster join - <<< TOKEN --replace {}. To found a second, empty cluster deliberately, pass --new-cluster",
         own.name
     )
     .into())

@@ -240,7 +240,7 @@ fn check_start_state(
     } else if is_configured && urls.any(|url| !url.is_tls() && !url.is_unix()) {
         "this member still uses plaintext: finish with etcd cluster secure --close-plaintext"
     } else if is_configured && stored.is_none() && config.cluster.join_existing {
-        "this member has lost its data: run etcd cluster join TOKEN --replace NAME if its cluster is running, otherwise etcd cluster restore"
+        "this member has lost its data: run etcd cluster join - <<< TOKEN --replace NAME if its cluster is running, otherwise etcd cluster restore"
     } else {
         return Ok(());
     };

@@ -208,8 +208,9 @@ impl Host {
         self.report.line(format_args!(
             "The token admits {hosts} until {expires}. Keep it secret, and run this as root on each of them:\n"
         ));
+        // Unlike a pipe from echo, this is also in no process's arguments after `sudo` or `ssh`.
         self.report
-            .line(format_args!("    etcd cluster {verb} {token}"));
+            .line(format_args!("    etcd cluster {verb} - <<< {token}"));
         self.report.field("token", token);
         self.report.field("token_id", id);
         self.report.field("token_uses", uses);

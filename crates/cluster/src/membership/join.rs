@@ -54,7 +54,7 @@ pub(crate) async fn plan(host: &Host, options: Join) -> Outcome<JoinPlan> {
     let token = options
         .token
         .read()?
-        .ok_or("the token is missing: create one with etcd cluster invite on a member")?;
+        .ok_or("the token is missing: run etcd cluster invite on a member, and here the command that it prints")?;
     host.begin()?;
     service::require(&[MEMBER, AGENT]).await?;
     let service = host.service_config()?;
@@ -355,7 +355,7 @@ fn require_unused(config: &Config, stored: Option<&StoredMember>) -> Outcome {
         let directory = config.member.member_dir();
         return Err(format!(
             "this host's member has data in {}. If it is no longer needed, set it aside with etcd cluster leave --force. To enable \
-             TLS on a member of the token's cluster, run etcd cluster secure TOKEN",
+             TLS on a member of the token's cluster, run etcd cluster secure - <<< TOKEN",
             directory.display()
         )
         .into());

@@ -60,7 +60,7 @@ pub(crate) async fn plan(host: &Host, force: bool) -> Outcome<LeavePlan> {
         }
         host.report.note(match original {
             Some(address) => format!("the cluster was not contacted, and the member at {address} is not affected"),
-            None => "the cluster was not contacted. If it still lists this member, use etcd cluster join TOKEN --replace NAME, or etcdctl member remove there".to_owned(),
+            None => "the cluster was not contacted. If it still lists this member, use etcd cluster join - <<< TOKEN --replace NAME, or etcdctl member remove there".to_owned(),
         });
         Departure::Forced
     } else if let Some(state) = host.store.load()? {

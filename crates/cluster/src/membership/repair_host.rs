@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use super::join;
 use crate::api::{self, Api};
-use crate::arguments::Repair;
+use crate::arguments::{Repair, TokenSource};
 use crate::backup::ARCHIVER;
 use crate::cert::enrollment::{Enrollment, contact, known_names};
 use crate::data;
@@ -20,9 +20,7 @@ use crate::plan::Steps;
 use etcd_base::disk::RealDisk;
 use etcd_config::Config;
 use etcd_config::diagnostics::quota;
-use etcd_pki::{
-    ClusterMember, Error, HostDetails, HostIdentity, HostKey, PkiState, Token, synchronize,
-};
+use etcd_pki::{ClusterMember, Error, HostDetails, HostIdentity, HostKey, PkiState, synchronize};
 use etcd_platform::net::Url;
 use etcd_storage::store;
 
@@ -83,7 +81,7 @@ pub(crate) async fn plan(host: &Host, options: &Repair) -> Outcome<Option<HostRe
         return Ok(None);
     }
     if !is_enrolled {
-        return Err("this member needs certificates, but has none. If its cluster was set up with etcd cluster, pass --token with a token \
+        return Err("this member needs certificates, but has none. If its cluster was set up with etcd cluster, add --token - <<< TOKEN with a token \
                     from etcd cluster invite; otherwise restore its TLS settings"
             .into());
     }
@@ -403,10 +401,14 @@ async fn plan_pki(
     if let Some(fetched) = fetched {
         return Ok((PkiRepair::Adopt(fetched.clone()), Some(fetched)));
     }
-    let token = Token::parse(token.ok_or(
-        "the other hosts are unreachable, or accept no key of this one. If etcd cluster status there still lists this member, pass --token \
-         with a token from etcd cluster invite; if not, run etcd cluster leave --force",
-    )?)?;
+    let source = TokenSource {
+        token: token.map(str::to_owned),
+        token_file: None,
+    };
+    let token = source.read()?.ok_or(
+        "the other hosts are unreachable, or accept no key of this one. If etcd cluster status there still lists this member, add \
+         --token - <<< TOKEN with a token from etcd cluster invite; if not, run etcd cluster leave --force",
+    )?;
     let key = HostKey::generate()?;
     let _listener = network::listen(&details.peer_address, &token.addresses).await;
     let inviter = contact(&token, &key, details).await?;

@@ -73,7 +73,7 @@ pub(crate) async fn plan_fence(
 
 async fn require_no_quorum(peers: &PeerPorts, own: &Member) -> Outcome {
     if peers.probe(own).await.is_ok() {
-        return Err("quorum is not lost: this member runs with the witness. Replace a dead member with etcd cluster join TOKEN --replace NAME".into());
+        return Err("quorum is not lost: this member runs with the witness. Replace a dead member with etcd cluster join - <<< TOKEN --replace NAME".into());
     }
     Ok(())
 }

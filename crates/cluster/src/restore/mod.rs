@@ -271,7 +271,7 @@ async fn plan_new(
     // Raft's safety depends on a member never forgetting its votes and entries.
     if Some(id_of(&progress)?) == own_id || journal::tokens(host)?.contains(&progress.token) {
         return Err("this member has already taken part in that restore, and cannot go back to its start: replace it with etcd \
-                    cluster join TOKEN --replace NAME, or begin a new restore"
+                    cluster join - <<< TOKEN --replace NAME, or begin a new restore"
             .into());
     }
     let staging = Staging::plan(

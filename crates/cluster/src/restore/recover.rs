@@ -481,7 +481,7 @@ async fn prove_loss(
         if Votes::new(votes(&running), voters).have_quorum() {
             return Err(format!(
                 "quorum is not lost: {} of {voters} voting members are available{}. Replace a dead member with etcd \
-                 cluster join TOKEN --replace NAME; for other problems, see etcdctl doctor",
+                 cluster join - <<< TOKEN --replace NAME; for other problems, see etcdctl doctor",
                 votes(&running),
                 if is_voter { ", counting this one" } else { "" }
             )
