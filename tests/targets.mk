@@ -79,7 +79,7 @@ archive-sim: deps
 upstream-archive: deps
 	$(if $(UPSTREAM_ETCDS),,$(error set UPSTREAM_ETCDS to the paths of etcd 3.5, 3.6 and 3.7))
 	@packaging/deps strace
-	UPSTREAM_ETCDS='$(abspath $(UPSTREAM_ETCDS))' $(TEST) --features diff --test it archive::upstream -- --test-threads 2
+	UPSTREAM_ETCDS='$(abspath $(UPSTREAM_ETCDS))' $(TEST) --features diff --test it -- archive::upstream a_rolling_replacement --test-threads 2
 
 ## operator   run, repeat, mistype and interrupt etcd cluster commands; OPERATOR_SEEDS=first..end
 operator: export OPERATOR_SEEDS ?= 0..200
@@ -135,7 +135,7 @@ watch: deps
 	$(TEST) --test ctl -- watch --restarts $(RESTARTS) \
 		--etcdctl $(RELEASE)/etcdctl --server $(or $(ETCD),$(RELEASE)/etcd)
 
-## lock       test etcdctl lock with $(HAND_OVERS) changes of the holder, and with killed holders
+## lock       test etcdctl lock with $(HAND_OVERS) changes of the holder, and with holders that are killed or lose the lock
 lock: deps
 	$(BUILD_RELEASE) etcd etcdctl
 	$(TEST) --test ctl -- lock --hand-overs $(HAND_OVERS) \

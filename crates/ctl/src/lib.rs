@@ -34,6 +34,7 @@ mod member_change;
 mod member_name;
 mod member_replace;
 mod member_stop;
+mod member_v2_keys;
 mod mirror;
 mod move_leader;
 mod offline;

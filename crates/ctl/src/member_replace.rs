@@ -9,9 +9,10 @@ use std::time::Duration;
 use super::doctor::collect::collect;
 use super::member_address::{self, AddressState};
 use super::member_change::{check_urls, once_settled, peer_urls, print_start_variables};
+use super::member_v2_keys;
 use etcd_admin::GlobalFlags;
 use etcd_admin::global::Spec;
-use etcd_admin::print::{Display, MemberChange, eprint};
+use etcd_admin::print::{Display, Format, MemberChange, eprint, say};
 use etcd_admin::progress;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;
@@ -38,6 +39,7 @@ caught up, it is promoted, and the old member is removed. If this is interrupted
             "peer URLs of the new member, separated by commas",
         ),
         Flag::bool("force", "skip the check of the new peer URLs"),
+        Flag::bool("drop-v2-keys", "proceed although the cluster has keys of the v2 API, which a member of this server discards"),
     ],
     beyond: true,
     run: Some(|invocation| Box::pin(run(invocation))),
@@ -68,6 +70,9 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             other.id, old.id
         )));
     }
+    if !invocation.flags.bool("drop-v2-keys") {
+        member_v2_keys::require_none(&spec, &members).await?;
+    }
     let replacement = Replacement {
         client: &client,
         display: &display,
@@ -83,7 +88,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
                 members: members.clone(),
                 ..pb::MemberAddResponse::default()
             };
-            print_start_variables(&display, &name, &given, &response)?;
+            replacement.print_variables(&response)?;
             say_when_to_start(added.id);
         }
         return replacement.by_learner(added.id).await;
@@ -201,7 +206,7 @@ async fn is_responding(spec: &Spec, member: &pb::Member) -> bool {
 
 fn say_when_to_start(id: u64) {
     eprint(format_args!(
-        "\nStart the new member now. To cancel before it has caught up: etcdctl member remove {id:x}"
+        "\nStart the new member now; if it does not catch up, its log says why. To cancel before it has caught up: etcdctl member remove {id:x}"
     ));
 }
 
@@ -229,6 +234,9 @@ impl Replacement<'_> {
     /// Replaces the old member once the learner has the data.
     async fn by_learner(&self, id: u64) -> Result<(), Failure> {
         let spinner = progress::spinner(format!("waiting for {} to catch up", self.name));
+        while self.is_unstarted(id).await? {
+            tokio::time::sleep(PROMOTE_INTERVAL).await;
+        }
         let response = loop {
             let request = pb::MemberPromoteRequest { id };
             let deadline = self.invocation.deadline();
@@ -243,6 +251,22 @@ impl Replacement<'_> {
         self.display
             .show(&MemberChange(id, "promoted in", response))?;
         self.remove().await
+    }
+
+    /// The leader would also promote a learner that has the log, but refuses to serve.
+    async fn is_unstarted(&self, id: u64) -> Result<bool, Failure> {
+        let request = pb::MemberListRequest { linearizable: true };
+        let listed = self.client.member_list(request, self.invocation.deadline());
+        let mut members = listed.await?.members.into_iter();
+        Ok(members.any(|member| member.id == id && member.name.is_empty()))
+    }
+
+    fn print_variables(&self, response: &pb::MemberAddResponse) -> Result<(), Failure> {
+        print_start_variables(self.display, self.name, self.given, response)?;
+        if self.display.format == Format::Simple && self.invocation.flags.bool("drop-v2-keys") {
+            say("ETCD_DROP_V2_KEYS=\"true\"")?;
+        }
+        Ok(())
     }
 
     async fn remove(&self) -> Result<(), Failure> {
@@ -268,7 +292,7 @@ impl Replacement<'_> {
         };
         let response = once_settled(self.invocation.duration("command-timeout"), add).await?;
         self.display.show(&response)?;
-        print_start_variables(self.display, self.name, self.given, &response)?;
+        self.print_variables(&response)?;
         Ok(response.member.unwrap_or_default().id)
     }
 }

@@ -28,10 +28,11 @@ mod v2_keys;
 mod write;
 
 pub use read::{Found, UpstreamMember, lock, read};
-pub use received::member_corrections;
+pub use received::{member_corrections, received_v2_keys};
 pub use rejection::Rejection;
 pub use summary::{
     StoredMember, has_every_entry, may_have_client_data, may_have_keys, summarize,
     summarize_database,
 };
+pub use v2_keys::V2Keys;
 pub use write::{ExportError, FIRST_NOTED, NEWEST, OLDEST, stored_membership, write};

@@ -1,9 +1,10 @@
-//! The membership in a snapshot from an upstream leader.
+//! The membership and the v2 keys in a snapshot from an upstream leader.
 //!
 //! Up to etcd 3.5, the v2 store in the snapshot's message is authoritative, and the members in the
 //! database can be stale. Raft's configuration is derived from the latter here, so they are
 //! corrected during the import.
 
+use super::V2Keys;
 use super::snap_file::decode_tree;
 use etcd_base::pb::conf_state_eq;
 use etcd_base::pb::raftpb::Snapshot;
@@ -11,6 +12,11 @@ use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership};
 use etcd_storage::bbolt::{BboltError, File};
 use etcd_storage::store::{Bucket, BucketWrite};
+
+/// The keys of the v2 API in a snapshot.
+pub fn received_v2_keys(snapshot: &Snapshot) -> V2Keys {
+    decode_tree(&snapshot.data).unwrap_or_default().v2_keys
+}
 
 /// The rows to write if the v2 store and the leader's configuration agree, and the database does
 /// not.

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::Rejection;
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::V2Change;
@@ -11,7 +13,7 @@ use etcd_core::machine::V2Change;
 const SHOWN_MAX: usize = 5;
 
 /// The names at the top level, and whether each may be a directory.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct V2Keys(pub(super) BTreeMap<String, bool>);
 
 impl V2Keys {
@@ -23,7 +25,8 @@ impl V2Keys {
             .for_each(|change| self.apply(change));
     }
 
-    fn apply(&mut self, change: V2Change) {
+    /// Applies one change.
+    pub fn apply(&mut self, change: V2Change) {
         let (V2Change::Set { path, .. } | V2Change::Delete { path, .. }) = &change;
         let mut parts = path.split('/').filter(|part| !part.is_empty());
         let Some(name) = parts.next() else { return };
@@ -40,7 +43,8 @@ impl V2Keys {
         }
     }
 
-    pub(super) fn check(&self, may_drop: bool) -> Result<(), Rejection> {
+    /// Rejects them, if there are any, unless they may be dropped.
+    pub fn check(&self, may_drop: bool) -> Result<(), Rejection> {
         match self.shown() {
             Some(keys) if !may_drop => Err(Rejection::V2Keys(keys)),
             _ => Ok(()),

@@ -41,6 +41,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod v2_keys;
 mod watch;
 mod witness;
 mod writes;

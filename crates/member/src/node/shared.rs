@@ -29,6 +29,7 @@ use crate::node::threads::apply::status::ApplyStatus;
 use crate::node::threads::checkpoint::status::CheckpointStatus;
 use crate::node::threads::raft::status::{RaftStatus, Role};
 use crate::node::threads::wal::status::WalStatus;
+use crate::node::v2_keys::ReceivedV2Keys;
 use etcd_accounting::Clients;
 use etcd_base::disk::Disk;
 use etcd_base::pb::etcdserverpb::AlarmType;
@@ -101,6 +102,7 @@ pub(crate) struct Shared {
     pub(crate) apply_levels: Mutex<BTreeMap<u64, u32>>,
     pub(crate) confirmed_proofs: Mutex<ConfirmedProofs>,
     pub(crate) backups: Backups,
+    pub(crate) v2_keys: ReceivedV2Keys,
     /// Drain requests. Each gets its response when the in-flight calls have finished.
     pub(crate) drains: mpsc::Sender<oneshot::Sender<()>>,
     /// Raft has at most one request per witness in progress.

@@ -176,6 +176,7 @@ impl Storage {
             &shared.settings,
             &shared.values,
         )?;
+        shared.v2_keys.follow_snapshot(message.get_snapshot());
         // A leader of an earlier release may have sent a wrong one.
         message
             .mut_snapshot()

@@ -12,7 +12,7 @@ etcdctl defrag: data-dir
 etcdctl get: tree decode
 etcdctl member add: promote force
 etcdctl member ok-to-stop: wait
-etcdctl member replace: peer-urls force
+etcdctl member replace: peer-urls force drop-v2-keys
 etcdctl quota set: bytes history-bytes keys
 etcdctl restore: prefix exact-key kubernetes-namespace kubernetes-prefix at revision from timeline accept-earlier identity allow-unencrypted snapshot delete-newer \
     expired-leases dry-run yes

@@ -36,6 +36,7 @@ use crate::node::threads::raft::status::RaftStatus;
 use crate::node::threads::wal::WalStage;
 use crate::node::threads::wal::status::WalStatus;
 use crate::node::threads::watch::WatchStage;
+use crate::node::v2_keys::ReceivedV2Keys;
 use crate::node::watch::inbox;
 use crate::node::watch::streams::Watches;
 use crate::node::witness::health::WitnessHealth;
@@ -155,6 +156,7 @@ pub(crate) fn assemble(
         read_pool: Arc::new(ReadPool::new(cores, Arc::clone(&admission))),
         request_ids: RequestIds::new(identity.member_id, unix_milliseconds),
         backups: Backups::open(&settings, &identity, clock),
+        v2_keys: ReceivedV2Keys::open(disk.clone(), &settings).map_err(failed)?,
         identity,
         clock,
         values: opened.values,

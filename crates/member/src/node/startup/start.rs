@@ -211,6 +211,7 @@ impl Running {
             if settings.corruption_checks.initial && settings.bootstrap.is_none() {
                 corruption::check_before_serving(&node.storage).await?;
             }
+            background::until_no_v2_keys(&node.proposals).await;
             background::publish_attributes(&node.proposals).await;
             Ok(())
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::node::error::NodeError;
 use crate::node::messages::RaftInput;
@@ -33,6 +34,60 @@ const SNAPSHOT_POLL: Duration = Duration::from_millis(50);
 /// Time for which a removed member continues to run, as in etcd.
 const DRAIN: Duration = Duration::from_secs(1);
 
+/// Keeps a new member from publishing itself while it would drop keys of the v2 API, so that
+/// nothing promotes it or replaces another member with it. It stays in raft: a quorum may need it,
+/// and it continues once those keys are deleted.
+pub(crate) async fn until_no_v2_keys(proposals: &Proposals) {
+    let shared = &proposals.shared;
+    let own = shared.identity.member_id;
+    let is_published = || {
+        let membership = shared.view().membership.clone();
+        membership.member(own).is_some_and(|it| it.is_published())
+    };
+    let (mut began, mut reported) = (Instant::now(), None);
+    while shared.v2_keys.are_followed() && !is_published() {
+        let leader = MemberId(shared.raft_status.leader());
+        if leader.0 == 0 {
+            if began.elapsed() >= shared.settings.request_timeout() {
+                warn_unpublished(shared, &shared.timeout());
+                began = Instant::now();
+            }
+            tokio::time::sleep(CATCH_UP_PAUSE).await;
+            continue;
+        }
+        // A leader that runs this server is past that decision, though its log may have such keys.
+        if leader != own && shared.peers.accepts_native_snapshots(leader).await {
+            break;
+        }
+        // Later entries may delete the keys of earlier ones.
+        match proposals
+            .read_index()
+            .await
+            .map(|()| shared.v2_keys.check())
+        {
+            Ok(Ok(())) => break,
+            Ok(Err(rejection)) => {
+                let error = Some(rejection.to_string());
+                if reported != error {
+                    tracing::error!(error = %rejection, "this member does not serve while it would drop v2 keys");
+                    reported = error;
+                }
+            }
+            Err(error) => warn_unpublished(shared, &error),
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+    shared.v2_keys.forget();
+}
+
+fn warn_unpublished(shared: &Shared, error: &NodeError) {
+    tracing::warn!(
+        "local-member-id" = %shared.identity.member_id,
+        %error,
+        "failed to publish local member to cluster through raft"
+    );
+}
+
 /// Publishes name and client URLs through the log. Returns when that is applied and the member is
 /// ready.
 pub(crate) async fn publish_attributes(proposals: &Proposals) {
@@ -58,11 +113,7 @@ pub(crate) async fn publish_attributes(proposals: &Proposals) {
             // applied.
             Err(NodeError::TooManyRequests) => tokio::time::sleep(CATCH_UP_PAUSE).await,
             Err(error) => {
-                tracing::warn!(
-                    "local-member-id" = %identity.member_id,
-                    %error,
-                    "failed to publish local member to cluster through raft"
-                );
+                warn_unpublished(shared, &error);
                 tokio::time::sleep(RETRY).await;
             }
         }

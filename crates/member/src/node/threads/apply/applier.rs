@@ -180,6 +180,9 @@ impl Applier {
             // Even the proposer decodes the request from the entry, so that all members apply the
             // same request.
             let request = Request::of_entry(&entry);
+            if request.is_none() {
+                self.shared.v2_keys.follow_entry(&entry);
+            }
             let is_expensive = request
                 .as_ref()
                 .is_some_and(|request| self.work(&request.command) > SLOW_WORK_MIN);
