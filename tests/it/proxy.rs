@@ -20,6 +20,11 @@ use nix::unistd::Pid;
 use self::connection::Connection;
 use super::http::{exchange, get};
 
+fn json_proxy(endpoints: &str, flags: &[&str]) -> Proxy {
+    let flags = [&["--enable-grpc-gateway"], flags].concat();
+    Proxy::start("grpc-proxy", endpoints, &flags)
+}
+
 /// A call of the JSON API: status line and response.
 fn call(address: &str, path: &str, headers: &str, body: &str) -> (String, String) {
     let request = format!(
@@ -61,7 +66,7 @@ fn the_list_of_proxies_is_complete_and_has_the_clusters_header_even_while_it_is_
     let proxies = ["a:1", "b:1"].map(|url| {
         let url = format!("--advertise-client-url={url}");
         let flags = ["--resolver-prefix=r", "--resolver-ttl=600", url.as_str()];
-        Proxy::start("grpc-proxy", &member.endpoint, &flags)
+        json_proxy(&member.endpoint, &flags)
     });
     let list = |address: &str| {
         let (_, body) = call(address, "cluster/member/list", "", "{}");
@@ -114,7 +119,7 @@ fn a_gateway_forwards_to_a_reachable_member() {
 #[test]
 fn watchers_behind_a_proxy_share_a_watch_and_miss_nothing() {
     let mut member = Member::start(&[]);
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &[]);
+    let proxy = json_proxy(&member.endpoint, &[]);
     let address = proxy.address.as_str();
     let put = |value: &str| {
         let (status, body) = call(
@@ -171,7 +176,7 @@ fn watchers_behind_a_proxy_share_a_watch_and_miss_nothing() {
 #[test]
 fn users_and_codes_pass_through_a_proxy() {
     let member = Member::start(&[]);
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &["--namespace=team/"]);
+    let proxy = json_proxy(&member.endpoint, &["--namespace=team/"]);
     let address = proxy.address.as_str();
     for (path, body) in [
         ("kv/put", r#"{"key":"YQ==","value":"MQ=="}"#),
@@ -208,7 +213,7 @@ fn limits_of_zero_and_an_empty_metrics_host_work_as_in_etcd() {
     let port = free_port();
     let metrics = format!("--metrics-addr=http://:{port}");
     let flags = ["--max-send-bytes=0", "--max-recv-bytes=0", metrics.as_str()];
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &flags);
+    let proxy = json_proxy(&member.endpoint, &flags);
     let (status, body) = call(&proxy.address, "kv/put", "", r#"{"key":"YQ=="}"#);
     assert_eq!(status, "HTTP/1.1 200 OK", "{body}");
     assert!(get(&format!("127.0.0.1:{port}"), "/version").contains("etcdserver"));
@@ -221,7 +226,7 @@ fn a_namespace_hides_the_inspection_service() {
         (&[][..], "200 OK"),
         (&["--namespace=team/"], "501 Not Implemented"),
     ] {
-        let proxy = Proxy::start("grpc-proxy", &member.endpoint, flags);
+        let proxy = json_proxy(&member.endpoint, flags);
         let response = call(
             &proxy.address,
             "inspection/history",
@@ -236,7 +241,7 @@ fn a_namespace_hides_the_inspection_service() {
 fn a_write_waits_until_the_owner_of_its_key_has_given_it_up() {
     let member = Member::start(&[]);
     let flags = ["--namespace=t", "--experimental-leasing-prefix=n"];
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &flags);
+    let proxy = json_proxy(&member.endpoint, &flags);
     let direct = |path: &str, body: &str| call(&member.endpoint, path, "", body).1;
     // The key `ta`, and the note `tna` on it.
     let (key, note) = (r#"{"key":"dGE="}"#, r#"{"key":"dG5h"}"#);
@@ -258,7 +263,7 @@ fn a_write_waits_until_the_owner_of_its_key_has_given_it_up() {
 #[test]
 fn a_write_whose_client_has_gone_does_not_wait_for_the_cluster() {
     let mut member = Member::start(&[]);
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &[]);
+    let proxy = json_proxy(&member.endpoint, &[]);
     let half_closed_put = |key: &str| {
         let body = format!(r#"{{"key":"{key}"}}"#);
         let request = format!(
@@ -306,11 +311,7 @@ fn calls_pass_over_a_learner_among_the_endpoints() {
             .contains("ready to serve client requests")
             .then_some(())
     });
-    let proxy = Proxy::start(
-        "grpc-proxy",
-        &format!("{},{}", learner.endpoint, voter.endpoint),
-        &[],
-    );
+    let proxy = json_proxy(&format!("{},{}", learner.endpoint, voter.endpoint), &[]);
     for _ in 0..6 {
         let (status, body) = call(&proxy.address, "kv/put", "", r#"{"key":"YQ=="}"#);
         assert!(status.contains("200"), "{body}");
@@ -333,7 +334,7 @@ fn shared_watches_prefer_a_member_with_a_leader_but_need_none() {
     wait_for("loss of the leader", || {
         (metric(&minority[0].endpoint, "etcd_server_has_leader ") == "0").then_some(())
     });
-    let alone = Proxy::start("grpc-proxy", &minority[0].endpoint, &[]);
+    let alone = json_proxy(&minority[0].endpoint, &[]);
     assert!(watch(&alone.address, r#"{"key":"YQ=="}"#).any(|line| line.contains("created")));
 
     // It stands for the majority, since a proxy does not compare its endpoints.
@@ -341,7 +342,7 @@ fn shared_watches_prefer_a_member_with_a_leader_but_need_none() {
     let endpoints = format!("{},{}", minority[0].endpoint, majority.endpoint);
     call(&majority.endpoint, "kv/put", "", r#"{"key":"YQ=="}"#);
     for _ in 0..4 {
-        let proxy = Proxy::start("grpc-proxy", &endpoints, &[]);
+        let proxy = json_proxy(&endpoints, &[]);
         // The proxy can only prefer a member to which it is connected.
         wait_for("connection to the majority", || {
             let read = r#"{"key":"YQ==","serializable":true}"#;
@@ -358,7 +359,7 @@ fn a_watch_that_requires_a_leader_does_not_wait_for_a_frozen_member() {
     let mut members = Member::cluster(2, &["--heartbeat-interval=50", "--election-timeout=500"]);
     let endpoints = format!("{},{}", members[0].endpoint, members[1].endpoint);
     // Without pings, nothing else ends the wait.
-    let proxy = Proxy::start("grpc-proxy", &endpoints, &["--dial-keepalive-time=1h"]);
+    let proxy = json_proxy(&endpoints, &["--dial-keepalive-time=1h"]);
     let mut responders = std::collections::BTreeSet::new();
     wait_for("connections to both members", || {
         let (_, status) = call(&proxy.address, "maintenance/status", "", "{}");
@@ -387,7 +388,7 @@ fn a_watch_that_requires_a_leader_does_not_wait_for_a_frozen_member() {
 #[tokio::test]
 async fn unread_streams_of_one_client_do_not_delay_another() {
     let member = Member::start(&[]);
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &[]);
+    let proxy = json_proxy(&member.endpoint, &[]);
     let (stuck, other) = (
         Connection::to(&proxy.address),
         Connection::to(&proxy.address),
@@ -416,10 +417,19 @@ async fn unread_streams_of_one_client_do_not_delay_another() {
 }
 
 #[test]
+fn a_proxy_serves_health_but_no_json_unless_it_is_asked_to() {
+    let member = Member::start(&[]);
+    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &[]);
+    assert!(get(&proxy.address, "/health").contains("health"));
+    let (status, _) = call(&proxy.address, "kv/range", "", r#"{"key":"YQ=="}"#);
+    assert_eq!(status, "HTTP/1.1 404 Not Found");
+}
+
+#[test]
 fn a_proxy_enforces_cors_and_the_host_whitelist() {
     let member = Member::start(&[]);
     let flags = ["--cors=http://a.example", "--host-whitelist=localhost"];
-    let proxy = Proxy::start("grpc-proxy", &member.endpoint, &flags);
+    let proxy = json_proxy(&member.endpoint, &flags);
     let ask = |host: &str, origin: &str| {
         let request = format!(
             "POST /v3/kv/range HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{{}}"

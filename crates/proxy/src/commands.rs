@@ -157,9 +157,9 @@ static GRPC_PROXY: Command = Command {
             Flag::bool("experimental-enable-grpc-logging", "log every gRPC call"),
             Flag::list(
                 "cors",
-                "origins of web pages that may use the JSON API, separated by commas (*: all)",
+                "origins of web pages that may use the proxy, separated by commas (*: all)",
             ),
-            Flag::bool("enable-grpc-gateway", "serve the JSON API under /v3/").or("true"),
+            Flag::bool("enable-grpc-gateway", "serve the JSON API under /v3/"),
             Flag::list(
                 "host-whitelist",
                 "host names accepted from HTTP clients without TLS, separated by commas (*: all)",

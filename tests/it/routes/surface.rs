@@ -253,8 +253,7 @@ fn surface(
         listener("peer", &peer, deployment.peer, "peer", &[]),
         listener("metrics", &metrics, Transport::Plain, "metrics", &[]),
     ];
-    // One for monitoring passes only HTTP. Our proxy has a JSON API on purpose, so its visitors get
-    // gRPC too.
+    // One for monitoring passes only HTTP, and a load balancer also gRPC.
     let certificate = if deployment.client == Transport::ClientCa {
         "root"
     } else {
@@ -271,7 +270,7 @@ fn surface(
             &ALL[1..],
         ),
         listener(
-            "nginx, gRPC proxy",
+            "nginx, HTTP of the gRPC proxy",
             &proxy_http,
             Transport::Plain,
             "proxy",
