@@ -305,10 +305,15 @@ impl Serving {
     }
 
     /// Stops accepting clients and drains the connected ones. Calls that they send before they
-    /// notice are still served.
-    pub(super) fn drain_clients(&self) {
+    /// notice are still served. New connections are refused, so that clients fail over, unless no
+    /// other member could renew their leases.
+    pub(super) fn drain_clients(&self, is_only_voter: bool) {
         self.client.lock().clear();
-        self.serving.shutdown.begin();
+        if is_only_voter {
+            self.serving.shutdown.begin_stalling();
+        } else {
+            self.serving.shutdown.begin();
+        }
     }
 
     /// A handle for temporarily draining clients to other members.

@@ -16,7 +16,8 @@ use etcd_platform::metrics;
 use etcd_platform::systemd::Notifier;
 
 /// As in etcd, clients have the request timeout to finish their calls when the process stops. This
-/// limit keeps the stop within the unit's `TimeoutStopSec=` if the election timeout is long.
+/// limit keeps the stop within the unit's `TimeoutStopSec=` if the election timeout is long, and
+/// below the 20 s for which a Go client waits for a connection.
 const CLIENT_DRAIN_MAX: Duration = Duration::from_secs(15);
 /// Interval for checking for calls and writes during a drain.
 const SILENCE_POLL: Duration = Duration::from_millis(10);
@@ -97,8 +98,10 @@ async fn leave_service(node: &NodeHandle, serving: &Serving, removed: watch::Rec
         Duration::ZERO
     };
     let timeout = node.request_timeout().min(CLIENT_DRAIN_MAX);
+    let own = node.identity().member_id.0;
+    let is_only_voter = node.view().membership.voters().all(|voter| voter.id == own);
     let drained = async {
-        serving.drain_clients();
+        serving.drain_clients(is_only_voter);
         let release_if_removed = async {
             if last_responses(node, removed).await.is_ok() {
                 serving.end_keep_alives();

@@ -132,6 +132,22 @@ fn the_metrics_port_answers_during_the_drain() {
     assert!(http::get(&address, "/metrics").contains("etcd_server_has_leader 1"));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_peers_refuses_new_connections_while_it_renews_leases() {
+    use etcd_base::pb::etcdserverpb::{LeaseKeepAliveRequest, lease_client::LeaseClient};
+
+    let members = Member::cluster(2, &[LONG_DRAIN]);
+    let (leader, follower) = roles(&members);
+    put_large_values(leader);
+    let client = LeaseClient::connect(format!("http://{}", follower.endpoint)).await;
+    let requests = tokio_stream::pending::<LeaseKeepAliveRequest>();
+    let _renewals = client.unwrap().lease_keep_alive(requests).await.unwrap();
+    let slow = begin(follower, "kv/range", RANGE);
+    terminate(follower);
+    wait_for("a refusal", || TcpStream::connect(&follower.endpoint).err());
+    assert!(response(slow).trim_end().ends_with(r#""count":"8"}"#));
+}
+
 #[test]
 fn a_member_that_is_elected_during_its_drain_transfers_leadership() {
     let members = Member::cluster(2, &[LONG_DRAIN]);

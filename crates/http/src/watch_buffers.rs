@@ -14,6 +14,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use http_body::{Body, Frame, SizeHint};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// While the transport holds more than this for the watch streams of the process, each gets only a
 /// small buffer.
@@ -83,6 +84,9 @@ pub(crate) fn is_watch(path: &str) -> bool {
     ["/etcdserverpb.Watch/Watch", "/v3/watch", "/v3beta/watch"].contains(&path)
 }
 
+/// Counts a keep-alive stream for its connection and for the server.
+type KeepAlive = (Arc<()>, TaskTrackerToken);
+
 pin_project_lite::pin_project! {
     pub(crate) struct LimitedBody<B> {
         #[pin]
@@ -91,7 +95,7 @@ pin_project_lite::pin_project! {
         // Only a watch has it.
         unsent: Option<Arc<Unsent>>,
         large_response: Option<Arc<()>>,
-        keep_alive: Option<Arc<()>>,
+        keep_alive: Option<KeepAlive>,
     }
 }
 
@@ -157,7 +161,7 @@ impl<B> LimitedBody<B> {
     }
 
     /// A keep-alive stream holds this reference until it ends, and is never a large response.
-    pub(crate) fn with_keep_alive(self, keep_alive: Option<Arc<()>>) -> Self {
+    pub(crate) fn with_keep_alive(self, keep_alive: Option<KeepAlive>) -> Self {
         Self { keep_alive, ..self }
     }
 }

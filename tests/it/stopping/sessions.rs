@@ -2,7 +2,8 @@
 //!
 //! The model: until the slow clients have their responses, every renewal succeeds. Then each
 //! response is complete, the keep-alive streams end with a status instead of a timeout, and the
-//! leases survive the restart. `STOP_SEEDS=first..end` selects the seeds.
+//! leases survive the restart. A Go client that reconnects meanwhile is not made to back off.
+//! `STOP_SEEDS=first..end` selects the seeds.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use nix::sys::signal::Signal;
 use pb::lease_client::LeaseClient;
 use rand::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
@@ -122,6 +123,26 @@ impl Holder {
     }
 }
 
+/// Reconnects like grpc-go after GOAWAY, until the hold is over. Returns how many attempts have
+/// failed. Each one lengthens the wait after the next, which can then outlast a lease.
+async fn failed_reconnections(address: &str) -> usize {
+    let mut failures = 0;
+    let attempts = async {
+        let mut backoff = Duration::from_secs(1);
+        loop {
+            // An attempt lasts until the server's first frame, or for 20 s.
+            if let Ok(mut stream) = TcpStream::connect(address).await {
+                let _ = stream.read(&mut [0]).await;
+            }
+            failures += 1;
+            tokio::time::sleep(backoff).await;
+            backoff = backoff.mul_f64(1.6);
+        }
+    };
+    let _ = tokio::time::timeout(HOLD, attempts).await;
+    failures
+}
+
 /// Returns once the response has begun. The result reads the rest, and checks it.
 async fn begin_slow(kind: Slow, member: &Member, link: &Link) -> BoxFuture<'static, ()> {
     let channel = link.channel.clone();
@@ -199,7 +220,9 @@ async fn restart(seed: u64) -> Vec<(Slow, bool)> {
     }
 
     member.signal(Signal::SIGTERM);
-    tokio::time::sleep(HOLD).await;
+    let failures = failed_reconnections(&member.endpoint).await;
+    // The first attempt may precede the stop.
+    assert!(failures <= 1, "seed {seed}, {plan:?}: {failures} refusals");
     let released = Instant::now();
     for link in &links {
         link.budget.send_replace(usize::MAX);

@@ -182,7 +182,8 @@ pub fn serve<R, F>(
                 Ok::<_, io::Error>((stream, slot))
             };
             let next = tokio::select! {
-                () = serving.shutdown.closing() => return,
+                biased;
+                () = serving.shutdown.closing() => return serving.shutdown.stall().await,
                 next = next => next,
             };
             let (stream, slot) = match next {

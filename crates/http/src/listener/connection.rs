@@ -150,7 +150,8 @@ pub async fn run_http2<S, H, F, B>(
         remote.eviction.note_request();
         let buffers = buffers.clone();
         let is_watch = is_watch(request.uri().path());
-        let keep_alive = is_keep_alive(request.uri().path()).then(|| keep_alives.clone());
+        let keep_alive = is_keep_alive(request.uri().path())
+            .then(|| (keep_alives.clone(), shutdown.keep_alive()));
         let (request, unread) = IncomingBody::of_http2(request);
         let (call, response) = (calls.clone(), is_within_limit.then(|| handler(request)));
         async move {

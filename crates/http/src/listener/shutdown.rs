@@ -7,8 +7,14 @@
 //! A connection is *busy* unless it only carries keep-alive streams. Those have no end of their
 //! own, and the server ends them when no connection is busy, so that a slow client costs nobody a
 //! lease.
+//!
+//! A Go client reconnects as soon as it is asked to leave, and waits longer after each refusal. If
+//! it has nowhere else to go, it would still wait when the server is back, and its leases would
+//! expire. So the listeners can *stall* instead of closing: they stay bound but accept nothing, and
+//! the client's first attempt lasts until its keep-alive stream ends.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -28,6 +34,9 @@ pub struct Shutdown {
     pub(super) tasks: TaskTracker,
     /// Has a token for each busy connection.
     busy: TaskTracker,
+    /// Has a token for each keep-alive stream over HTTP/2.
+    keep_alives: TaskTracker,
+    stalls: Arc<AtomicBool>,
 }
 
 /// Whether a request with this path renews leases.
@@ -45,6 +54,8 @@ impl Default for Shutdown {
             close: CancellationToken::new(),
             tasks: TaskTracker::new(),
             busy: TaskTracker::new(),
+            keep_alives: TaskTracker::new(),
+            stalls: Arc::default(),
         }
     }
 }
@@ -56,11 +67,17 @@ impl Shutdown {
         self.stop.cancel();
         self.tasks.close();
         self.busy.close();
+        self.keep_alives.close();
+    }
+
+    /// Like [`Self::begin`], but the listeners stall until the keep-alive streams have ended.
+    pub fn begin_stalling(&self) {
+        self.stalls.store(true, Ordering::Release);
+        self.begin();
     }
 
     /// Resolves when the shutdown has begun, and the connections that are left only carry
     /// keep-alive streams.
-    #[doc(hidden)]
     pub async fn only_keep_alives_remain(&self) {
         self.busy.wait().await;
     }
@@ -68,6 +85,11 @@ impl Shutdown {
     /// A connection is busy while it holds this.
     pub(super) fn busy(&self) -> TaskTrackerToken {
         self.busy.token()
+    }
+
+    /// A keep-alive stream holds this.
+    pub(super) fn keep_alive(&self) -> TaskTrackerToken {
+        self.keep_alives.token()
     }
 
     /// Waits up to `grace` for connections to end, then closes the rest. Begins the shutdown if
@@ -94,9 +116,18 @@ impl Shutdown {
         *self.leave.lock() = self.stop.child_token();
     }
 
-    /// Resolves when the listener should close.
+    /// Resolves when the listener should stop accepting.
     pub(super) async fn closing(&self) {
         self.stop.cancelled().await;
+    }
+
+    /// Resolves when a listener that has stopped accepting should close.
+    pub(super) async fn stall(&self) {
+        if self.stalls.load(Ordering::Acquire) {
+            self.close
+                .run_until_cancelled(self.keep_alives.wait())
+                .await;
+        }
     }
 
     /// Resolves when a connection should finish. To be called when it begins.
