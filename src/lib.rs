@@ -17,6 +17,7 @@ pub use etcd_utl::{etcdctl, main as etcdutl};
 /// The program `etcd`: the server, the proxies and the commands for hosts.
 pub fn etcd() -> std::process::ExitCode {
     etcd_base::process::ignore_stray_signals();
+    etcd_base::threads::exit_on_failed_start();
     let first = std::env::args_os().nth(1).unwrap_or_default();
     if first.to_str().is_some_and(etcd_cluster::is_command) {
         return etcd_cluster::main();

@@ -307,7 +307,7 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Mismatch> {
     let (done, looked_up) = tokio::sync::oneshot::channel();
     let thread = std::thread::Builder::new().spawn(move || drop(done.send(look_up())));
-    thread.map_err(|error| format!("cannot start a thread: {error}"))?;
+    thread.map_err(|error| etcd_base::threads::cannot_start(error).to_string())?;
     let looked_up = looked_up.await;
     looked_up.unwrap_or_else(|error| Err(error.to_string().into()))
 }

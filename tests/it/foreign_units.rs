@@ -41,14 +41,16 @@ fn system_calls(groups: &str) -> Option<BTreeSet<String>> {
     Some(calls)
 }
 
-/// Builds the program `filter`, and scripts that run the three programs under it.
-fn write_filtered_programs(directory: &Path, allowed: &BTreeSet<String>) {
+/// Builds the program `filter`, and scripts that run the three programs under it. `defines` is C
+/// code for the filter.
+fn write_filtered_programs(directory: &Path, allowed: &BTreeSet<String>, defines: &str) {
     let allow = |name| format!("#ifdef __NR_{name}\nALLOW(__NR_{name})\n#endif\n");
     let list = directory.join("allowed.h");
     fs::write(&list, String::from_iter(allowed.iter().map(allow))).unwrap();
     let filter = directory.join("filter").display().to_string();
     let compile = format!("-x c -DALLOWED=\"{}\" -o {filter} -", list.display());
-    attempt("cc", &compile, include_bytes!("foreign_units/filter.c")).unwrap();
+    let source = format!("{defines}\n{}", include_str!("foreign_units/filter.c"));
+    attempt("cc", &compile, source.as_bytes()).unwrap();
     for name in ["etcd", "etcdctl", "etcdutl"] {
         let program = PathBuf::from(env!("CARGO_BIN_EXE_etcd")).with_file_name(name);
         let script = format!("#!/bin/sh\nexec {filter} {} \"$@\"\n", program.display());
@@ -67,7 +69,7 @@ fn the_programs_work_under_the_strictest_filter_that_systemd_suggests() {
     };
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
-    write_filtered_programs(directory.path(), &(&service - &denied));
+    write_filtered_programs(directory.path(), &(&service - &denied), "");
     let forbidden = Command::new(path("filter")).args(["nice", "true"]).status();
     assert_eq!(forbidden.unwrap().signal(), Some(libc::SIGSYS));
     // Root would give its files to the owner of this directory. For other users, this fails.
@@ -124,6 +126,47 @@ fn the_programs_work_under_the_strictest_filter_that_systemd_suggests() {
 }
 
 #[test]
+fn a_thread_that_cannot_start_is_reported_with_its_cause() {
+    let Some(mut allowed) = system_calls("@system-service") else {
+        return skip("filters of system calls", "install systemd");
+    };
+    allowed.retain(|it| !it.starts_with("clone"));
+    let member = Member::start(&[]);
+    let saved = tempfile::tempdir().unwrap();
+    let snapshot = saved.path().join("snapshot.db").display().to_string();
+    member.ctl_ok(&["snapshot", "save", &snapshot]);
+    for (errno, cause) in [(libc::EPERM, "seccomp"), (libc::EAGAIN, "TasksMax")] {
+        let directory = tempfile::tempdir().unwrap();
+        let defines = format!("#define OTHERWISE (SECCOMP_RET_ERRNO | {errno})");
+        write_filtered_programs(directory.path(), &allowed, &defines);
+        for (program, arguments) in [
+            ("etcd", "--data-dir=data"),
+            ("etcd", "config check --data-dir=data"),
+            ("etcd", "gateway start"),
+            ("etcd", "grpc-proxy start"),
+            ("etcdctl", "watch a"),
+            ("etcdctl", "snapshot save saved.db"),
+            ("etcdctl", "lock a true"),
+            ("etcdutl", &format!("snapshot restore {snapshot}")),
+        ] {
+            let output = Command::new(directory.path().join(program))
+                .env("ETCDCTL_ENDPOINTS", &member.endpoint)
+                .current_dir(directory.path())
+                .args(arguments.split(' '))
+                .output()
+                .unwrap();
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            let is_misleading = text.contains("panic") || text.contains("log-outputs");
+            assert!(
+                text.contains(cause) && !is_misleading,
+                "{arguments}: {text}"
+            );
+            assert!(matches!(output.status.code(), Some(1 | 78)), "{arguments}");
+        }
+    }
+}
+
+#[test]
 fn root_gives_its_files_away_under_a_filter_that_allows_it() {
     let directory = tempfile::tempdir().unwrap();
     let (Some(allowed), Ok(())) = (
@@ -135,7 +178,7 @@ fn root_gives_its_files_away_under_a_filter_that_allows_it() {
             "install systemd, and run as root",
         );
     };
-    write_filtered_programs(directory.path(), &allowed);
+    write_filtered_programs(directory.path(), &allowed, "");
     let data = directory.path().join("data");
     let mut member = Member::on_data(&directory.path().join("etcd"), "default", &data, &[]);
     member.wait_ready();

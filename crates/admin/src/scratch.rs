@@ -80,6 +80,7 @@ fn handle_signals() -> io::Result<()> {
         .name("signals".to_owned())
         .spawn(handle)
         .map(drop)
+        .map_err(etcd_base::threads::cannot_start)
 }
 
 /// As under `nohup`.

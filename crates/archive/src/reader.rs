@@ -54,7 +54,9 @@ pub fn read(
         unfetched: Vec::new(),
     };
     let thread = std::thread::Builder::new().name("archive".to_owned());
-    thread.spawn(move || runtime.block_on(reading.run(&sender)))?;
+    thread
+        .spawn(move || runtime.block_on(reading.run(&sender)))
+        .map_err(etcd_base::threads::cannot_start)?;
     Ok(pieces)
 }
 

@@ -150,11 +150,15 @@ impl Replay {
         let (values, revision) = (self.values.clone(), self.machine.revision());
         let checkpoint = self.machine.take_checkpoint();
         let thread = std::thread::Builder::new().name("checkpoint".to_owned());
-        self.database = ReplayDatabase::Writing(thread.spawn(move || {
-            store.write(&checkpoint)?;
-            values.durable(revision);
-            Ok(store)
-        })?);
+        self.database = ReplayDatabase::Writing(
+            thread
+                .spawn(move || {
+                    store.write(&checkpoint)?;
+                    values.durable(revision);
+                    Ok(store)
+                })
+                .map_err(etcd_base::threads::cannot_start)?,
+        );
         self.bytes = 0;
         Ok(())
     }
@@ -202,7 +206,7 @@ impl Replayed for Replay {
         std::thread::scope(|scope| {
             let verifying =
                 std::thread::Builder::new().spawn_scoped(scope, || verified.verify_sha256());
-            let verifying = match verifying {
+            let verifying = match verifying.map_err(etcd_base::threads::cannot_start) {
                 Ok(verifying) => verifying,
                 Err(error) => return Ok(Err(error.into())),
             };

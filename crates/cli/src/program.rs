@@ -11,6 +11,7 @@ impl Program {
     /// Runs the program with the arguments of the process; returns the exit code.
     pub fn main(&'static self) -> u8 {
         etcd_base::process::ignore_stray_signals();
+        etcd_base::threads::exit_on_failed_start();
         let argv: Vec<Arg> = std::env::args_os().map(OsStringExt::into_vec).collect();
         match self.run(argv) {
             Ok(()) => 0,
@@ -74,6 +75,7 @@ impl Program {
             .worker_threads(1)
             .enable_all()
             .build()
+            .map_err(etcd_base::threads::cannot_start)
             .map_err(Failure::error)?;
         let result = runtime.block_on(run(invocation));
         // Connections need no graceful close, and a thread blocked on standard input would never

@@ -36,7 +36,9 @@ pub(super) async fn run(mut invocation: Invocation, start: Start) -> Result<(), 
         .worker_threads(etcd_base::threads::workers())
         .enable_all()
         .build();
-    let runtime = runtime.map_err(Failure::error)?;
+    let runtime = runtime
+        .map_err(etcd_base::threads::cannot_start)
+        .map_err(Failure::error)?;
     // A drop-in can make etcd.service run a proxy, with the member's watchdog and reload command.
     runtime.spawn(feed_watchdog_while_running());
     runtime.spawn(refuse_reloads());

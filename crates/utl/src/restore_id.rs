@@ -75,7 +75,9 @@ fn identity(
             received.iter().for_each(|part| hash.update(&part));
             hash.finish()
         };
-        let hashing = thread::Builder::new().spawn_scoped(scope, hash)?;
+        let hashing = thread::Builder::new()
+            .spawn_scoped(scope, hash)
+            .map_err(etcd_base::threads::cannot_start)?;
         let mut data = Data {
             part: Vec::new(),
             parts,

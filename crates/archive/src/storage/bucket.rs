@@ -98,7 +98,7 @@ impl CloudBucket {
             .thread_name("storage")
             .enable_all()
             .build()
-            .map_err(|error| invalid(format!("cannot start a thread: {error}")))?;
+            .map_err(|error| invalid(etcd_base::threads::cannot_start(error).to_string()))?;
         Ok(Self {
             requests: Arc::new(Requests {
                 clients,

@@ -20,9 +20,13 @@ pub(super) fn load(
     marks: CompactMarks,
     values: &Arc<Values>,
 ) -> Result<(Mvcc, Vec<(Bytes, LeaseId)>), LoadError> {
-    let threads = rayon::ThreadPoolBuilder::new().thread_name(|_| "load".to_owned());
-    let threads = threads
+    let threads = rayon::ThreadPoolBuilder::new()
         .num_threads(etcd_base::threads::cpus())
+        .spawn_handler(|pooled| {
+            let thread = std::thread::Builder::new().name("load".to_owned());
+            let spawned = thread.spawn(|| pooled.run());
+            spawned.map(drop).map_err(etcd_base::threads::cannot_start)
+        })
         .build()
         .map_err(|error| LoadError::Index(error.into()))?;
     threads.install(|| {

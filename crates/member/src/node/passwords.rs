@@ -10,7 +10,7 @@
 
 use std::hash::Hash;
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{self, SHA256};
@@ -59,7 +59,7 @@ pub struct Passwords {
     cost: u32,
     threads: usize,
     /// Queue of the threads, which are started on first use.
-    work: OnceLock<flume::Sender<Work>>,
+    work: Mutex<Option<flume::Sender<Work>>>,
     /// One permit per thread.
     free: Arc<Semaphore>,
     /// Allow one task at a time per address; Unix sockets share one.
@@ -84,7 +84,7 @@ impl Passwords {
         Self {
             cost,
             threads,
-            work: OnceLock::new(),
+            work: Mutex::default(),
             free: Arc::new(Semaphore::new(threads)),
             turns: Mutex::default(),
             user_turns: Mutex::default(),
@@ -183,23 +183,34 @@ impl Passwords {
             drop((turn, free));
             let _ = responder.send(result);
         };
-        let threads = self.work.get_or_init(|| start(self.threads));
-        let _ = threads.send(Box::new(work));
+        let _ = self.queue()?.send(Box::new(work));
         let response = response.await.map_err(|_| NodeError::Stopped)?;
         Ok(Some(response))
     }
+
+    /// If no thread can start, the next call tries again.
+    fn queue(&self) -> Result<flume::Sender<Work>, NodeError> {
+        let mut queue = self.work.lock();
+        if queue.is_none() {
+            *queue = start(self.threads);
+        }
+        queue.clone().ok_or(NodeError::TooManyRequests)
+    }
 }
 
-/// Starts the threads. They end when the sender is dropped.
-fn start(threads: usize) -> flume::Sender<Work> {
+/// Starts the threads. They end when the sender is dropped. `None`: not even one has started.
+fn start(threads: usize) -> Option<flume::Sender<Work>> {
     let (sender, receiver) = flume::unbounded::<Work>();
-    for _ in 0..threads {
+    for started in 0..threads {
         let receiver = receiver.clone();
         let thread = std::thread::Builder::new().name("password".to_owned());
-        // If no thread can be started, waiting callers get an error.
-        let _ = thread.spawn(move || receiver.iter().for_each(|work| work()));
+        if let Err(error) = thread.spawn(move || receiver.iter().for_each(|work| work())) {
+            let error = etcd_base::threads::cannot_start(error);
+            tracing::warn!(%error, started, "failed to start the threads for passwords");
+            return (started > 0).then_some(sender);
+        }
     }
-    sender
+    Some(sender)
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ impl AuditSink {
                 )
             })?),
         };
-        started.map_err(|error| format!("--audit-log: cannot start its thread: {error}"))
+        started.map_err(|error| etcd_base::threads::cannot_start(error).to_string())
     }
 
     fn start(output: impl Output) -> io::Result<Self> {

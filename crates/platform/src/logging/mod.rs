@@ -81,7 +81,7 @@ pub enum LogError {
     /// The journal is not available.
     #[error("{0}")]
     Journal(String),
-    #[error("cannot start the log thread: {0}")]
+    #[error("{0}")]
     Thread(#[from] io::Error),
     /// Called twice, or another part of the process has set up `tracing`.
     #[error("logging is already set up")]
@@ -105,6 +105,11 @@ pub fn init(options: &Options) -> Result<(), LogError> {
     tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::Twice)?;
     WRITER.set(writer).map_err(|_| LogError::Twice)?;
     std::panic::set_hook(Box::new(|panic| {
+        if let Some(error) = etcd_base::threads::failed_start(panic) {
+            let line = Line::fatal("cannot continue").with("error", error.to_string());
+            emit(line.exit_reason(message_id::FAILED));
+            std::process::exit(1);
+        }
         let payload = panic.payload();
         let text = payload.downcast_ref::<String>().map(String::as_str);
         let text = text

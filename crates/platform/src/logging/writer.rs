@@ -85,7 +85,8 @@ impl Writer {
         let counter = Arc::clone(&dropped);
         std::thread::Builder::new()
             .name("log".to_owned())
-            .spawn(move || run(&lines, sinks, &counter))?;
+            .spawn(move || run(&lines, sinks, &counter))
+            .map_err(etcd_base::threads::cannot_start)?;
         Ok(Arc::new(Self {
             level,
             sampler: Sampler::new(),

@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::hosts_file::HostsFile;
-use etcd_base::go::os_error_text;
 
 /// A call older than this may be waiting for a packet that was lost, so the next caller makes
 /// another one.
@@ -132,8 +131,7 @@ impl Lookups {
         match thread::Builder::new().name("lookup".to_owned()).spawn(run) {
             Ok(thread) => (answer, Some(thread)),
             Err(error) => {
-                let text = format!("cannot start a thread: {}", os_error_text(&error));
-                self.finish(host, call, &Err(io::Error::other(text)));
+                self.finish(host, call, &Err(etcd_base::threads::cannot_start(error)));
                 (answer, None)
             }
         }

@@ -103,7 +103,7 @@ async fn run(flags: &Flags) -> Result<std::convert::Infallible, String> {
         Duration::ZERO => RETRY_DELAY_DEFAULT,
         delay => delay,
     };
-    let relay = Relay::start().map_err(|error| format!("failed to start threads: {error}"))?;
+    let relay = Relay::start().map_err(|error| format!("failed to start the relay: {error}"))?;
     let endpoints = Arc::new(Endpoints::new(records));
     tokio::spawn(retry(endpoints.clone(), retry_delay));
     Notifier::default().ready();

@@ -42,7 +42,9 @@ impl Relay {
             });
             let running = thread.clone();
             let builder = thread::Builder::new().name("relay".to_owned());
-            builder.spawn(move || running.run())?;
+            builder
+                .spawn(move || running.run())
+                .map_err(etcd_base::threads::cannot_start)?;
             Ok(thread)
         };
         Ok(Self {

@@ -416,9 +416,13 @@ impl NewMember<'_> {
         let importer = Importer::vacant(disk.clone(), self.member_dir, PAGE_CACHE_BYTES)?;
         // All three read everything, and take seconds for each gigabyte.
         let (restore_id, imported) = thread::scope(|scope| {
-            let verifying = thread::Builder::new().spawn_scoped(scope, verify)?;
+            let verifying = thread::Builder::new()
+                .spawn_scoped(scope, verify)
+                .map_err(etcd_base::threads::cannot_start)?;
             let identity = || restore_id::of(file, self.bumped.revision, self.disable_auth);
-            let identity = thread::Builder::new().spawn_scoped(scope, identity)?;
+            let identity = thread::Builder::new()
+                .spawn_scoped(scope, identity)
+                .map_err(etcd_base::threads::cannot_start)?;
             let imported = importer.import(file, &edit);
             // The others may fail because of what this one finds.
             (verifying.join()).map_err(|_| "the snapshot cannot be verified")??;

@@ -59,7 +59,7 @@ async fn cpu(uri: &Uri) -> HttpResponse {
         Ok(_) => recorded
             .await
             .unwrap_or_else(|error| Err(error.to_string())),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(etcd_base::threads::cannot_start(error).to_string()),
     };
     match recorded {
         Ok(profile) => {

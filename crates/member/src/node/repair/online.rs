@@ -156,7 +156,7 @@ async fn repair_values(storage: &Storage, retry: bool) -> Result<(), NodeError> 
         let (values, corruption) = (storage.shared.values.clone(), corruption.clone());
         let (done, ended) = oneshot::channel::<()>();
         // Not on a thread of the runtime, which would not wait for slow members.
-        let _ = etcd_base::threads::spawn_background("repair", move || {
+        let spawned = etcd_base::threads::spawn_background("repair", move || {
             for (revision, _) in corruption.records() {
                 match values.record(revision) {
                     Ok(Some(record)) => corruption.offer(revision, record),
@@ -166,6 +166,9 @@ async fn repair_values(storage: &Storage, retry: bool) -> Result<(), NodeError> 
             }
             drop((values, done));
         });
+        if let Err(error) = spawned {
+            tracing::warn!(%error, "failed to look for copies of corrupt values");
+        }
         let _ = ended.await;
     }
     if corruption.has_copies() {

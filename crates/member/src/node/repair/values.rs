@@ -119,7 +119,10 @@ impl CorruptionHandler for ValueFetcher {
             }
             drop(permit);
         };
-        etcd_base::threads::spawn_background("repair", fetch).ok()?;
+        if let Err(error) = etcd_base::threads::spawn_background("repair", fetch) {
+            tracing::warn!(%error, "failed to fetch a corrupt value from another member");
+            return None;
+        }
         let missing = match result.recv().ok()? {
             Ok(copy) => return Some(copy),
             Err(missing) => missing,

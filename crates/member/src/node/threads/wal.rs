@@ -194,7 +194,9 @@ impl WalStage {
             drop(running);
         };
         // If spawning or deleting fails, the purge is retried after the next snapshot record.
-        let _ = self.shared.host.spawn("purge", Box::new(purge));
+        if let Err(error) = self.shared.host.spawn("purge", Box::new(purge)) {
+            tracing::warn!(%error, "failed to purge old WAL files");
+        }
         Ok(())
     }
 
