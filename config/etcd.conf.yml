@@ -297,8 +297,8 @@
 # TLS 1.2 cipher suites to offer, by IANA name (empty: all secure ones).
 #cipher-suites: []
 
-# Web origins allowed to use the HTTP API (*: all).
-#cors: "*"
+# Origins of other web pages that may use the server without a token (*: all).
+#cors: ""
 
 # Host names accepted from HTTP clients without TLS (*: all).
 #host-whitelist: "*"

@@ -149,7 +149,8 @@ impl Listeners {
         token_kind: rpc::TokenKind,
     ) -> Serving {
         let serving = listener::Serving::new(self.connection_limits)
-            .with_peer_timeout(config.raft.peer_timeout);
+            .with_peer_timeout(config.raft.peer_timeout)
+            .with_origins(access(config).origins().clone());
         let agent = config::host_root().join(etcd_pki::AGENT_SOCKET);
         let peers = serving.apart().with_pki_agent(&agent);
         let endpoints = Arc::new(PeerEndpoints {
@@ -255,7 +256,7 @@ impl Serving {
                     has_browser_certificate: Box::new(move |remote| browsers.contains(remote)),
                 })
             }),
-            access: Access::new(&config.http.host_whitelist, &config.http.cors),
+            access: access(config),
             server_version: config.cluster.reported_version,
             command_line: config::command_line(),
             profiles: config.http.pprof,
@@ -367,6 +368,19 @@ impl Serving {
             tracing::info!(address, "stopped serving peer traffic");
         }
     }
+}
+
+/// A browser may use the names in the member's URLs.
+fn access(config: &Config) -> Access {
+    let (listen, cluster) = (&config.listen, &config.cluster);
+    let urls = [
+        &cluster.advertise_client_urls,
+        &cluster.advertise_peer_urls,
+        &listen.client_urls,
+        &listen.client_http_urls,
+    ];
+    let names = urls.into_iter().flatten().map(Url::host);
+    Access::new(&config.http.host_whitelist, &config.http.cors, names)
 }
 
 /// The TLS configuration for other members; `None` if no URL needs one.

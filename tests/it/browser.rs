@@ -15,10 +15,12 @@ use crate::skip::skip;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const STARTS_MAX: usize = 3;
 const PAUSE: Duration = Duration::from_millis(50);
-/// The protocol goes through descriptors 3 and 4. Nothing but members of the test can be reached.
+/// The protocol goes through descriptors 3 and 4. Nothing but members of the test can be reached,
+/// by their address or by any name below `.test`.
 const START: &str = "exec chromium --headless --remote-debugging-pipe --no-first-run --disable-gpu \
     --disable-dev-shm-usage --disable-extensions --disable-component-update --disable-background-networking \
-    --disable-sync --hide-scrollbars --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' \
+    --disable-sync --hide-scrollbars --host-resolver-rules=\
+    'MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' \
     \"$@\" about:blank 3<&0 4>&1 0</dev/null 1>&2";
 
 pub struct Browser {

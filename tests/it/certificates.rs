@@ -162,10 +162,10 @@ fn a_certificate_names_the_user_of_the_console_and_of_no_other_page() {
     member.restart();
     let own = ask("inspection/session", "same-origin", "{}");
     assert!(own.contains(&format!("\"user\":\"{name}\"")), "{own}");
-    for made_by in ["cross-site", "same-site", "none"] {
+    for (made_by, status) in [("cross-site", 401), ("same-site", 401), ("none", 400)] {
         let response = ask("inspection/session", made_by, "{}");
         assert!(
-            response.starts_with("HTTP/1.1 400"),
+            response.starts_with(&format!("HTTP/1.1 {status}")),
             "{made_by}: {response}"
         );
     }

@@ -91,7 +91,8 @@ fn json_responses_match_the_recording() {
 fn replay(recording: &str) {
     let metrics = free_port();
     let flag = format!("--listen-metrics-urls=http://127.0.0.1:{metrics}");
-    let mut flags = vec![flag.as_str()];
+    // etcd admits every web page by default.
+    let mut flags = vec![flag.as_str(), "--cors=*"];
     flags.extend(flag_for_alarms(recording));
     let member = Member::start_as_recorded(&flags);
     let mut names = Names(vec![

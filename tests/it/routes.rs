@@ -167,12 +167,18 @@ fn admits(who: &str, caller: Caller, listener: &Listener, probe: &Probe) -> Opti
     let is_own_list = listener.pages == "proxy" && probe.route.ends_with("/MemberList");
     let who = if is_own_list { "anyone" } else { who };
     let is_nameless = listener.transport == Transport::ClientCa && protocol == Protocol::Grpc;
-    let is_proxys_json = listener.pages == "proxy" && protocol == Protocol::Json;
-    let caller = match caller {
-        _ if listener.transport == Transport::PeerCa => Member,
-        ForeignPage if protocol == Protocol::WebSocket || is_proxys_json => return Some(false),
+    let is_page_served = match protocol {
+        Protocol::Page => probe.route == "/" || probe.route.starts_with("/console"),
+        // No browser speaks HTTP/2 without TLS.
+        Protocol::Grpc => listener.transport == Transport::Plain,
         // The browser withholds the response.
+        Protocol::Json => listener.pages != "proxy",
+        Protocol::WebSocket => false,
+    };
+    let caller = match caller {
+        ForeignPage if !is_page_served => return Some(false),
         ForeignPage => Root,
+        _ if listener.transport == Transport::PeerCa => Member,
         // Any page can make a browser send its certificate.
         PermittedCertificate | RootCertificate if protocol == Protocol::WebSocket => Anonymous,
         Anonymous | Member if is_nameless => Stranger,
@@ -705,6 +711,7 @@ fn every_route_admits_only_its_callers_through_the_proxies() {
     let metrics = address();
     let flags = [
         CORS,
+        "--enable-grpc-gateway",
         "--enable-pprof",
         &format!("--metrics-addr=http://{metrics}"),
     ];
@@ -724,9 +731,9 @@ fn every_route_admits_only_its_callers_through_the_proxies() {
 fn every_route_admits_only_its_callers_with_passwords_and_separate_listeners() {
     use Transport::*;
 
-    let [grpc, http, peer, auto_tls] = [(); 4].map(|()| address());
+    let [grpc, secure, http, peer, auto_tls] = [(); 5].map(|()| address());
     let flags = format!(
-        "--listen-client-urls=http://{grpc} --advertise-client-urls=http://{grpc} --listen-client-http-urls=http://{http} \
+        "--listen-client-urls=http://{grpc},https://{secure} --auto-tls --advertise-client-urls=http://{grpc} --listen-client-http-urls=http://{http} \
          --listen-peer-urls=http://{peer},https://{auto_tls} --peer-auto-tls"
     );
     let mut world = World::start(&http, &peer, &flags);
@@ -734,6 +741,7 @@ fn every_route_admits_only_its_callers_with_passwords_and_separate_listeners() {
         &mut world,
         &[
             ("gRPC only", &grpc, Plain, "", &[Protocol::Grpc]),
+            ("gRPC only", &secure, Encrypted, "", &[Protocol::Grpc]),
             (
                 "HTTP only",
                 &http,

@@ -25,15 +25,20 @@ async function ask(path, question = {}) {
     let answer, content;
     try {
         answer = await send(path, question, AbortSignal.timeout(PATIENCE));
-        // The rejection of a client certificate is plain text, as in etcd.
-        const isPlain = answer.status === 400 && answer.headers.get('content-type')?.startsWith('text/plain');
-        content = isPlain ? { advice: (await answer.text()).split('\n')[1] } : await answer.json();
+        // The rejections of a client certificate and of an origin are plain text.
+        const isPlain = [400, 401, 403].includes(answer.status) && answer.headers.get('content-type')?.startsWith('text/plain');
+        content = isPlain ? { isPlain, advice: (await answer.text()).split('\n')[1] } : await answer.json();
     } catch {
         const name = here.member || 'This member';
         throw new Problem('unreachable', `${name} is unreachable.`,
             `On ${here.member || 'its host'}, run \`systemctl status etcd\`. The other members also serve this console.`);
     }
     if (answer.ok) return content;
+    if (content.isPlain && answer.status === 401) throw new Problem('login', 'Log in first.');
+    if (content.isPlain && answer.status === 403) {
+        const origin = `${location.protocol}//${location.hostname}:${location.port || (location.protocol === 'https:' ? 443 : 80)}`;
+        throw new Problem('denied', 'The member does not know this address as its own.', `Add \`${origin}\` to \`ETCD_CORS\`, and restart the member.`);
+    }
     if (content.advice) throw new Problem('denied', 'This client certificate is not accepted for the console.', content.advice);
     const text = (content.message || answer.statusText).replace('etcdserver: ', '');
     if (/user name is empty|invalid auth token|auth store is old/.test(text)) throw new Problem('login', 'Log in first.');

@@ -29,7 +29,7 @@ function Console() {
     const overview = useAnswer(api.overview, [], 2000), state = overview.data && verdict(overview.data);
     const clusterId = overview.data?.clusterId;
     useEffect(() => {
-        api.session().then(setSession);
+        api.session().then(setSession, () => {});       // The overview fails for the same reason, and shows it.
         addEventListener('hashchange', () => go(place()));
         addEventListener('answered', () => setLost(false));
         addEventListener('problem', ({ detail }) => {

@@ -703,7 +703,7 @@ mod tests {
 
     #[test]
     fn origins_in_the_go_field_only_warn() {
-        assert_eq!(value("CORS: {a.test: {}}", "cors"), ("*".to_owned(), 1));
+        assert_eq!(value("CORS: {a.test: {}}", "cors"), (String::new(), 1));
     }
 
     #[test]

@@ -210,7 +210,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("self-signed-cert-validity", Uint, "1", Security, "Validity of self-signed certificates in years."),
     opt("peer-crl-file", Text, "", Security, "Certificate revocation list for peer certificates.").not_in_file(),
     opt("cipher-suites", TextList, "", Security, "TLS 1.2 cipher suites to offer, by IANA name (empty: all secure ones).").list(),
-    opt("cors", Origins, "*", Security, "Web origins allowed to use the HTTP API (*: all)."),
+    opt("cors", Origins, "", Security, "Origins of other web pages that may use the server without a token (*: all)."),
     opt("host-whitelist", TextSet, "*", Security, "Host names accepted from HTTP clients without TLS (*: all)."),
     opt("tls-min-version", Text, "TLS1.2", Security, "Minimum TLS version: TLS1.2 or TLS1.3."),
     opt("tls-max-version", Text, "", Security, "Maximum TLS version: TLS1.2 or TLS1.3 (empty: no limit)."),

@@ -43,6 +43,8 @@ fn the_option_table_matches_upstream() {
         assert_eq!(option.variable(), variable, "{name}");
         let unquoted = default.trim_matches('\'');
         let no_value = option.kind.initial(unquoted) == option.kind.initial("");
+        // etcd admits every web page.
+        let unquoted = if name == "cors" { "" } else { unquoted };
         if default != "-" && !(no_value && option.shown_default() == "0") {
             assert_eq!(option.shown_default(), unquoted, "{name}");
         }

@@ -13,11 +13,11 @@ use super::health;
 use super::member::ServedMember;
 use etcd_base::types::BoxError;
 use etcd_http::json_api::JsonApi;
-use etcd_http::listener::Access;
 use etcd_http::listener::Bound;
 use etcd_http::listener::IncomingBody;
 use etcd_http::listener::profiles;
 use etcd_http::listener::scrape_metrics;
+use etcd_http::listener::{Access, Protection};
 use etcd_http::listener::{Audience, Opened, RouteTable, Serving, serve, serve_http};
 use etcd_http::listener::{Http2Settings, RemoteEnd, run_http2};
 use etcd_http::listener::{Idle, run_http1};
@@ -147,8 +147,21 @@ pub fn serve_clients<M, G, F, B>(
                 }
             } else if remote.secure && traffic.http {
                 run_http2(io, settings, &shutdown, &remote, any).await;
+            } else if remote.secure {
+                // A browser can send a gRPC call, with its client certificate.
+                let call = |call: Request<IncomingBody>| {
+                    let admitted = endpoints.access.origins().check(&call, true);
+                    let response = admitted.map(|()| grpc(&remote, call));
+                    async move {
+                        match response {
+                            Ok(response) => response.await.map(Either::Right),
+                            Err(rejection) => rejection.map(Either::Left),
+                        }
+                    }
+                };
+                run_http2(io, settings, &shutdown, &remote, call).await;
             } else if traffic.grpc {
-                // There can be nothing else, so access control for HTTP does not apply.
+                // Browsers use HTTP/2 only with TLS, so access control does not apply.
                 run_http2(io, settings, &shutdown, &remote, |call| grpc(&remote, call)).await;
             }
         }
@@ -175,7 +188,8 @@ where
     let is_grpc = traffic.grpc
         && request.version() == Version::HTTP_2
         && content_type.is_some_and(|value| contains(value.as_bytes(), b"application/grpc"));
-    let admitted = endpoints.access.check(&request, remote);
+    let protection = || protection(&endpoints.member, request.uri().path());
+    let admitted = endpoints.access.check(&request, remote, protection);
     let next = if is_grpc && admitted.is_ok() {
         Either::Right(grpc(remote, request))
     } else {
@@ -197,6 +211,19 @@ where
     }
 }
 
+fn protection(member: &impl ServedMember, path: &str) -> Protection {
+    match PAGES.find(path) {
+        // The console can then say why its calls are rejected.
+        Some(Page::ConsoleFile | Page::Console | Page::Root) => Protection::Needless,
+        _ if is_json(path) && member.requires_login() => Protection::Login,
+        _ => Protection::Absent,
+    }
+}
+
+fn is_json(path: &str) -> bool {
+    path.starts_with("/v3/") || path.starts_with("/v3beta/")
+}
+
 fn contains(text: &[u8], part: &[u8]) -> bool {
     text.windows(part.len()).any(|window| window == part)
 }
@@ -210,9 +237,8 @@ async fn respond<M: ServedMember>(
     if let Some(clean) = clean_path(path) {
         return redirect(&clean, request.uri().query());
     }
-    let is_json = path.starts_with("/v3/") || path.starts_with("/v3beta/");
     match &endpoints.json {
-        Some(json) if is_json => json(remote, request).await,
+        Some(json) if is_json(path) => json(remote, request).await,
         Some(_) if path == "/v3" => redirect("/v3/", request.uri().query()),
         _ => route(endpoints, &request).await,
     }
@@ -283,7 +309,7 @@ async fn observe<M: ServedMember, B>(member: &M, request: &Request<B>) -> HttpRe
     }
 }
 
-/// Serves `/metrics` and health checks until shutdown, without access control.
+/// Serves `/metrics` and health checks until shutdown, without the host whitelist and CORS.
 pub fn serve_metrics<M: ServedMember>(
     bound: Bound,
     serving: &Serving,

@@ -33,6 +33,8 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     /// Members sorted by ID, in the format of `/members`.
     fn members(&self) -> Vec<etcd_core::membership::Member>;
     fn member_id(&self) -> MemberId;
+    /// Whether authentication is known to be enabled.
+    fn requires_login(&self) -> bool;
     /// Whether authentication is enabled, or may be because this member is still joining.
     fn may_require_login(&self) -> bool;
     /// Succeeds if the headers prove that a member has sent them.
@@ -144,6 +146,10 @@ impl ServedMember for NodeHandle {
 
     fn member_id(&self) -> MemberId {
         self.identity().member_id
+    }
+
+    fn requires_login(&self) -> bool {
+        self.is_auth_enabled()
     }
 
     fn may_require_login(&self) -> bool {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use http::header::{ACCEPT_LANGUAGE, AUTHORIZATION, HeaderMap, HeaderValue};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use prost::Message;
@@ -27,7 +27,7 @@ use etcd_core::machine::{APPLY_LEVEL, ApplyError};
 use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_http::listener::Bound;
 use etcd_http::listener::IncomingBody;
-use etcd_http::listener::{Audience, RemoteEnd, RouteTable, Serving, may_be_from_page, serve_http};
+use etcd_http::listener::{Audience, RemoteEnd, RouteTable, Serving, serve_http};
 use etcd_member::node::{
     APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, LEARNER_HASH_QUERY, LIVE_LEASES_PATH,
     NodeError, PROOF_PATH, ProofKey, REPORT_PATH, WITNESS_PATH, has_proof,
@@ -35,6 +35,7 @@ use etcd_member::node::{
 use etcd_peer::{Peers, RESTORE_ID, SnapshotBody};
 use etcd_platform::logging::RateLimit;
 use etcd_platform::net::Url;
+use etcd_platform::net::origins::may_be_from_page;
 use etcd_platform::net::response::{HttpResponse, JSON, error, method_not_allowed, not_found, ok};
 use etcd_platform::tls;
 
@@ -167,6 +168,11 @@ where
         return not_found();
     };
     let (member, headers) = (&endpoints.member, request.headers());
+    // Raft's streams carry keys, and a GET opens them. In some browsers, a script can pass for a
+    // program at the listener, but it cannot remove this header. No member sends it.
+    if route == Route::Raft && headers.contains_key(ACCEPT_LANGUAGE) {
+        return error(StatusCode::FORBIDDEN, "only members may use this route");
+    }
     // A listener only asks for certificates that it verifies.
     if remote.common_name.is_none() {
         let is_suspect = matches!(callers, Callers::Members)

@@ -104,6 +104,10 @@ impl ServedMember for Fake {
         MemberId(10276657743932975437)
     }
 
+    fn requires_login(&self) -> bool {
+        false
+    }
+
     fn may_require_login(&self) -> bool {
         false
     }
@@ -216,7 +220,8 @@ const BOTH: Traffic = Traffic {
 fn endpoints(member: Fake) -> Arc<Endpoints<Fake>> {
     Arc::new(Endpoints {
         member,
-        access: Access::default(),
+        // As in etcd, whose responses are recorded.
+        access: Access::new(&[], &["*".to_owned()], []),
         server_version: "3.7.1",
         json: Some(Box::new(|_, request| {
             let response = format!("json {}", request.uri().path());
@@ -774,6 +779,16 @@ async fn a_web_page_needs_a_proof_even_if_clients_need_no_credentials() {
         let response = ask_peer(&endpoints, request.body(Empty::<Bytes>::new()).unwrap()).await;
         assert_eq!(response.status() == 403, is_denied, "{value}");
     }
+}
+
+#[tokio::test]
+async fn a_browser_gets_no_raft_messages_whatever_it_claims_to_be() {
+    let request = Request::get("/raft/stream/message/1")
+        .header("user-agent", "Go-http-client/1.1")
+        .header("accept-language", "");
+    let request = request.body(Empty::<Bytes>::new()).unwrap();
+    let response = ask_peer(&peer_endpoints(Fake::default()), request).await;
+    assert_eq!(response.status(), 403);
 }
 
 /// An earlier release would stop for a rebuild, and then be refused the database.

@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use etcd_base::pb::archivepb::ReportRequest;
 use etcd_cli::exit::Failure;
 use etcd_platform::metrics::{encode_text, global};
+use etcd_platform::net::Origins;
 
 /// Further connections wait until one of these has ended.
 const CONNECTIONS_MAX: usize = 64;
@@ -23,6 +24,9 @@ const CONNECTIONS_MAX: usize = 64;
 const REQUEST_MAX: Duration = Duration::from_secs(5);
 /// Pause after a failed `accept`, as without free descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+const FOREIGN_PAGE: &str =
+    "a web page of this origin may not read these metrics: open them by the host's IP address\n";
 
 /// Parses `PORT` or `ADDRESS:PORT`.
 #[doc(hidden)]
@@ -45,9 +49,13 @@ pub(super) async fn listen(address: &str) -> Result<TcpListener, Failure> {
 
 /// Runs forever.
 pub(super) async fn serve(listener: TcpListener, report: impl Fn() -> ReportRequest) {
+    let origins = Origins::new(&[], []);
     let respond = |request: http::Request<hyper::body::Incoming>| {
         let mut response = Response::new(String::new());
-        if request.uri().path() == "/metrics" {
+        if !origins.admits(&request, false) {
+            *response.status_mut() = StatusCode::FORBIDDEN;
+            *response.body_mut() = FOREIGN_PAGE.to_owned();
+        } else if request.uri().path() == "/metrics" {
             let text_format = header::HeaderValue::from_static("text/plain; version=0.0.4");
             let headers = response.headers_mut();
             headers.insert(header::CONTENT_TYPE, text_format);
@@ -93,4 +101,33 @@ fn text(report: ReportRequest) -> String {
         .retain(|it| it.name().starts_with("etcd_backup_") || it.name().starts_with("process_"));
     encode_text(&families, &mut text);
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_rebound_web_page_gets_no_metrics() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let asking = async {
+            for (agent, status) in [("Prometheus/3.0", "200"), ("Mozilla/5.0 Gecko/1", "403")] {
+                let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
+                let request = format!(
+                    "GET /metrics HTTP/1.1\r\nHost: any.example\r\nAccept-Language: en\r\nUser-Agent: {agent}\r\n\r\n"
+                );
+                socket.write_all(request.as_bytes()).await.unwrap();
+                let mut response = String::new();
+                socket.read_to_string(&mut response).await.unwrap();
+                assert_eq!(response.split(' ').nth(1), Some(status), "{agent}");
+            }
+        };
+        tokio::select! {
+            () = serve(listener, ReportRequest::default) => unreachable!(),
+            () = asking => {}
+        }
+    }
 }

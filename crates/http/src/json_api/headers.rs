@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use http::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, SEC_WEBSOCKET_PROTOCOL};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, SEC_WEBSOCKET_PROTOCOL};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::Status;
+
+use crate::listener::token_cookie;
 
 /// Prefix of headers that are metadata of the call.
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -40,16 +42,12 @@ pub(super) fn websocket_metadata(headers: &HeaderMap) -> HeaderMap {
             .get(name)
             .and_then(|value: &HeaderValue| value.to_str().ok())
     };
-    let cookies = text(COOKIE).unwrap_or_default().split(';');
-    let cookie = cookies
-        .filter_map(|cookie| cookie.trim().strip_prefix("token="))
-        .next();
     let protocol = text(SEC_WEBSOCKET_PROTOCOL).map(|protocols| {
         let token = protocols.split_once("Bearer,");
         token.map_or("", |(_, token)| token.trim())
     });
     let mut metadata = HeaderMap::new();
-    if let Some(token) = cookie.or(protocol)
+    if let Some(token) = token_cookie(headers).or(protocol)
         && let Ok(token) = HeaderValue::try_from(token)
     {
         metadata.insert(AUTHORIZATION, token);

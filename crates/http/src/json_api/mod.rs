@@ -46,6 +46,7 @@ use call_limits::CallLimits;
 pub use calls::GrpcCall;
 use calls::{Call, Calls};
 use errors::{not_found, reject};
+use etcd_platform::net::origins::SEC_FETCH_SITE;
 use etcd_platform::net::response::{HttpResponse, error};
 #[cfg(any(test, feature = "fuzz"))]
 pub use fuzz::{read_json, read_websocket};
@@ -56,9 +57,6 @@ use routes::{Routes, routes};
 /// once.
 pub type CallBody = Either<IncomingBody, requests::RequestBody>;
 
-/// The header that names the origin of a request's page. Scripts cannot set it, but other clients
-/// can.
-const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Marks a call that a gateway has translated, whose connection has the gateway's certificate and
 /// not the caller's.
 pub const TRANSLATED: HeaderName = HeaderName::from_static("grpcgateway-accept");

@@ -31,8 +31,8 @@ use super::socket::{Io, Socket};
 use etcd_accounting::{cancellable, competing_polls};
 use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics;
-use etcd_platform::net::Stream;
 use etcd_platform::net::response::HttpResponse;
+use etcd_platform::net::{Origins, Stream};
 use etcd_platform::tls;
 
 /// Connection limits by audience. Clients that use up theirs do not affect probes, scrapes and
@@ -60,6 +60,8 @@ pub struct Serving {
     rejections: Arc<RateLimit<String>>,
     /// The socket to which listeners relay PKI connections.
     pki_agent: Option<Arc<Path>>,
+    /// The web pages that [`serve_http`] admits.
+    origins: Arc<Origins>,
 }
 
 impl Serving {
@@ -73,6 +75,7 @@ impl Serving {
             peer_timeout: PEER_TIMEOUT_DEFAULT,
             rejections: Arc::default(),
             pki_agent: None,
+            origins: Arc::default(),
         }
     }
 
@@ -82,6 +85,10 @@ impl Serving {
             peer_timeout,
             ..self
         }
+    }
+
+    pub fn with_origins(self, origins: Arc<Origins>) -> Self {
+        Self { origins, ..self }
     }
 
     /// As in etcd, only peer listeners close idle connections.
@@ -232,6 +239,7 @@ pub fn serve<R, F>(
 }
 
 /// Serves HTTP on a listener until shutdown: with TLS if it is configured, in plaintext otherwise.
+/// Rejects web pages of other origins.
 pub fn serve_http<A, F>(
     bound: Bound,
     serving: &Serving,
@@ -242,12 +250,16 @@ pub fn serve_http<A, F>(
     A: Fn(&Arc<RemoteEnd>, Request<IncomingBody>) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = HttpResponse> + Send + 'static,
 {
-    let shutdown = serving.shutdown.clone();
+    let (shutdown, origins) = (serving.shutdown.clone(), serving.origins.clone());
     let (plain, idle) = (tls.is_none(), serving.idle(audience));
     let run = move |Opened { is_http2, io }, remote: Arc<RemoteEnd>| {
-        let (response, shutdown) = (response.clone(), shutdown.clone());
+        let (response, shutdown, origins) = (response.clone(), shutdown.clone(), origins.clone());
         async move {
-            let response = |request| response(&remote, request);
+            let response =
+                |request: Request<IncomingBody>| match origins.check(&request, remote.secure) {
+                    Ok(()) => Either::Left(response(&remote, request)),
+                    Err(rejection) => Either::Right(std::future::ready(rejection)),
+                };
             if !is_http2 {
                 run_http1(io, idle, &shutdown, &remote, response).await;
             } else if remote.secure {

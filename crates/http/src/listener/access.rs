@@ -1,75 +1,68 @@
-//! Access control for HTTP: host whitelist and CORS.
+//! Access control for HTTP: the host whitelist, web pages of other origins, and CORS.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    CONTENT_LENGTH, HOST, HeaderMap, HeaderValue, ORIGIN, UPGRADE,
+    AUTHORIZATION, CONTENT_LENGTH, COOKIE, HeaderMap, HeaderValue, ORIGIN, SEC_WEBSOCKET_PROTOCOL,
 };
 use http::{Method, Request, StatusCode};
 
 use super::connection::RemoteEnd;
+use etcd_platform::net::Origins;
+use etcd_platform::net::origins::{host, is_websocket};
 use etcd_platform::net::response::{Body, HttpResponse, error};
 
-/// The lists of `--host-whitelist` and `--cors`. An empty list, or one that contains `*`, allows
-/// everything.
+/// The rules of `--host-whitelist` and `--cors`.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     /// Host names accepted in plaintext requests; `None`: any.
     hosts: Option<HashSet<String>>,
-    /// Allowed origins; `None`: any.
-    origins: Option<HashSet<String>>,
+    origins: Arc<Origins>,
 }
 
-fn list(entries: &[String]) -> Option<HashSet<String>> {
-    let all = entries.is_empty() || entries.iter().any(|entry| entry == "*");
-    (!all).then(|| entries.iter().cloned().collect())
+/// What protects a route from a web page whose origin is not listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protection {
+    /// Nothing, so the page is rejected.
+    Absent,
+    /// Authentication. The page is served if it brings a password or a token of its own.
+    Login,
+    /// The route has no data and no effect.
+    Needless,
 }
 
 /// The allowed origin to name in the response, if any.
 pub struct CorsHeaders(Option<HeaderValue>);
 
 impl Access {
-    /// Creates the rules from the values of both options.
-    pub fn new(host_whitelist: &[String], cors: &[String]) -> Self {
+    /// An empty whitelist, or one that contains `*`, allows every host. `names` are the server's.
+    pub fn new<'a>(
+        host_whitelist: &'a [String],
+        cors: &[String],
+        names: impl IntoIterator<Item = &'a str>,
+    ) -> Self {
+        let all = host_whitelist.is_empty() || host_whitelist.iter().any(|entry| entry == "*");
+        let whitelisted = host_whitelist.iter().map(String::as_str);
         Self {
-            hosts: list(host_whitelist),
-            origins: list(cors),
+            hosts: (!all).then(|| host_whitelist.iter().cloned().collect()),
+            origins: Arc::new(Origins::new(cors, names.into_iter().chain(whitelisted))),
         }
     }
 
-    /// Like [`Self::new`], but an empty `cors` allows no origin.
-    pub fn closed(host_whitelist: &[String], cors: &[String]) -> Self {
-        let mut access = Self::new(host_whitelist, cors);
-        if cors.iter().all(String::is_empty) {
-            access.origins = Some(HashSet::new());
-        }
-        access
+    pub fn origins(&self) -> &Arc<Origins> {
+        &self.origins
     }
 
-    /// Rejects the request of a web page whose origin is not listed. CORS alone would only hide the
-    /// response.
-    pub fn require_listed_origin<B>(
-        &self,
-        request: &Request<B>,
-        remote: &RemoteEnd,
-    ) -> Result<(), HttpResponse> {
-        // Some WebSocket libraries name the server as their origin. So does a page whose name was
-        // rebound to the server.
-        let is_own_name = remote.secure || self.hosts.is_some() || is_address(host(request));
-        if self.admits_origin(request, is_own_name) {
-            return Ok(());
-        }
-        let text = "this origin may not use the JSON API: add it to --cors";
-        Err(error(StatusCode::FORBIDDEN, text))
-    }
-
-    /// Checks the host, applies CORS, and responds to OPTIONS requests, in this order. Returns the
+    /// Checks the host and the origin, and responds to OPTIONS requests, in this order. Returns the
     /// headers to add to the response, or the response if the request does not reach an endpoint.
+    /// CORS alone would only hide the response, and not even that of a WebSocket.
     pub fn check<B>(
         &self,
         request: &Request<B>,
         remote: &RemoteEnd,
+        protection: impl FnOnce() -> Protection,
     ) -> Result<CorsHeaders, HttpResponse> {
         if request.method() == Method::OPTIONS && request.uri().path() == "*" {
             return Err(empty());
@@ -86,47 +79,56 @@ impl Access {
                 return Err(error(StatusCode::MISDIRECTED_REQUEST, misdirected(host)));
             }
         }
+        if let Err(rejection) = self.origins.check(request, remote.secure) {
+            match protection() {
+                Protection::Needless => {}
+                Protection::Absent => return Err(rejection),
+                Protection::Login if is_websocket(request) && !self.origins.lists_none() => {
+                    return Err(rejection);
+                }
+                Protection::Login if brings_credentials(request) => {}
+                Protection::Login => {
+                    let text = "a web page of this origin needs a token: log in, or add its \
+                                origin to --cors";
+                    return Err(error(StatusCode::UNAUTHORIZED, text));
+                }
+            }
+        }
         let cors = self.cors(request.headers());
         if request.method() == Method::OPTIONS {
             let mut response = empty();
             cors.apply(response.headers_mut());
             return Err(response);
         }
-        if !self.admits_websocket(request) {
-            let text = "this origin may not open a WebSocket: add it to --cors";
-            return Err(error(StatusCode::FORBIDDEN, text));
-        }
         Ok(cors)
     }
 
-    /// Browsers do not apply CORS to WebSockets, so the server must. They always name the origin;
-    /// other clients name none, or the server's own.
-    fn admits_websocket<B>(&self, request: &Request<B>) -> bool {
-        let upgrades = request.headers().get_all(UPGRADE).iter();
-        let mut upgrades = upgrades.flat_map(|it| it.to_str());
-        !upgrades.any(|it| it.to_ascii_lowercase().contains("websocket"))
-            || self.admits_origin(request, true)
-    }
-
-    fn admits_origin<B>(&self, request: &Request<B>, admits_own: bool) -> bool {
-        let (Some(origins), Some(origin)) = (&self.origins, request.headers().get(ORIGIN)) else {
-            return true;
-        };
-        let origin = without_default_port(origin.to_str().unwrap_or_default());
-        let is_origin = |other: &String| without_default_port(other).eq_ignore_ascii_case(origin);
-        // A reverse proxy may have terminated TLS.
-        let own = ["http", "https"].map(|scheme| format!("{scheme}://{}", authority(request)));
-        origins.iter().any(is_origin) || admits_own && own.iter().any(is_origin)
-    }
-
+    /// Without a list, whoever has been admitted may read the response, as in etcd.
     fn cors(&self, headers: &HeaderMap) -> CorsHeaders {
-        let Some(origins) = &self.origins else {
+        if self.origins.lists_none() || self.origins.lists_all() {
             return CorsHeaders(Some(HeaderValue::from_static("*")));
-        };
-        let origin = headers.get(ORIGIN);
-        let known = |origin: &&HeaderValue| origin.to_str().is_ok_and(|o| origins.contains(o));
-        CorsHeaders(origin.filter(known).cloned())
+        }
+        let known = |origin: &&HeaderValue| origin.to_str().is_ok_and(|it| self.origins.lists(it));
+        CorsHeaders(headers.get(ORIGIN).filter(known).cloned())
     }
+}
+
+/// Whether a request of the JSON API has a password or a token that its page must have known, or is
+/// the preflight of one. A browser adds cookies by itself.
+fn brings_credentials<B>(request: &Request<B>) -> bool {
+    let (headers, path) = (request.headers(), request.uri().path());
+    if is_websocket(request) {
+        return headers.contains_key(SEC_WEBSOCKET_PROTOCOL) && token_cookie(headers).is_none();
+    }
+    let has_them_in_body = ["/auth/authenticate", "/maintenance/snapshot"];
+    request.method() == Method::OPTIONS
+        || headers.contains_key(AUTHORIZATION)
+        || has_them_in_body.iter().any(|route| path.ends_with(route))
+}
+
+pub(crate) fn token_cookie(headers: &HeaderMap) -> Option<&str> {
+    let mut cookies = headers.get(COOKIE)?.to_str().ok()?.split(';');
+    cookies.find_map(|cookie| cookie.trim().strip_prefix("token="))
 }
 
 impl CorsHeaders {
@@ -149,48 +151,6 @@ fn empty() -> HttpResponse {
     response
 }
 
-/// `--cors` requires a port, while browsers omit the default one.
-fn without_default_port(origin: &str) -> &str {
-    let is_tls = origin.starts_with("https://");
-    let port = if is_tls { ":443" } else { ":80" };
-    origin.strip_suffix(port).unwrap_or(origin)
-}
-
-fn authority<B>(request: &Request<B>) -> &str {
-    let header = request.headers().get(HOST);
-    match request.uri().authority() {
-        Some(authority) => authority.as_str(),
-        None => header
-            .and_then(|value| value.to_str().ok())
-            .unwrap_or_default(),
-    }
-}
-
-/// Whether a web page may have made a request: it says so, or its host is a foreign name, as after
-/// DNS rebinding.
-pub fn may_be_from_page<B>(request: &Request<B>, is_own_name: impl Fn(&str) -> bool) -> bool {
-    let (headers, host) = (request.headers(), host(request));
-    headers.contains_key(ORIGIN)
-        || headers.contains_key("sec-fetch-site")
-        || !is_address(host) && !is_own_name(host)
-}
-
-/// Whether nobody can rebind a host. Browsers always send one.
-fn is_address(host: &str) -> bool {
-    ["", "localhost"].contains(&host) || host.parse::<std::net::IpAddr>().is_ok()
-}
-
-/// The host of a request without its port.
-fn host<B>(request: &Request<B>) -> &str {
-    let host = authority(request);
-    let without_port = match host.strip_prefix('[') {
-        Some(rest) => rest.split(']').next(),
-        None if host.matches(':').count() == 1 => host.split(':').next(),
-        None => Some(host),
-    };
-    without_port.unwrap_or(host)
-}
-
 /// The response for a host that is not whitelisted.
 fn misdirected(host: &str) -> String {
     format!(
@@ -205,6 +165,8 @@ fn misdirected(host: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use http::header::HOST;
+
     use super::*;
 
     fn owned(entries: &[&str]) -> Vec<String> {
@@ -232,7 +194,7 @@ mod tests {
             let origin = headers.get(ACCESS_CONTROL_ALLOW_ORIGIN);
             origin.map(|origin| origin.to_str().unwrap().to_owned())
         };
-        match access.check(request, &remote) {
+        match access.check(request, &remote, || Protection::Absent) {
             Err(response) => (response.status().as_u16(), told(response.headers())),
             Ok(cors) => {
                 let mut headers = HeaderMap::new();
@@ -244,7 +206,7 @@ mod tests {
 
     #[test]
     fn hosts_are_checked_on_plain_connections_only() {
-        let access = Access::new(&owned(&["good.example", "::1"]), &[]);
+        let access = Access::new(&owned(&["good.example", "::1"]), &[], []);
         let any = Some("*".to_owned());
         for (host, allowed) in [
             ("good.example", true),
@@ -263,7 +225,7 @@ mod tests {
             assert_eq!(outcome(&access, &request, false), wanted, "{host}");
             assert_eq!(outcome(&access, &request, true), (0, any.clone()), "{host}");
         }
-        for open in [Access::new(&[], &[]), Access::new(&owned(&["x", "*"]), &[])] {
+        for open in [Access::default(), Access::new(&owned(&["x", "*"]), &[], [])] {
             assert_eq!(outcome(&open, &request("GET", "evil", None), false).0, 0);
         }
         let text = error(StatusCode::MISDIRECTED_REQUEST, misdirected("evil.com"));
@@ -274,65 +236,64 @@ mod tests {
     }
 
     #[test]
-    fn only_allowed_origins_open_websockets() {
-        let listed = Access::new(&[], &owned(&["https://a.example:443"]));
-        for (origin, status) in [
-            (None, 0),
-            (Some("https://a.example"), 0),
-            (Some("https://a.example:443"), 0),
-            (Some("http://own:2379"), 0),
-            (Some("https://own:2379"), 0),
-            (Some("http://own:2380"), 403),
-            (Some("http://a.example"), 403),
-            (Some("https://a.example:8443"), 403),
-            (Some("https://b.example"), 403),
-            (Some("null"), 403),
-            (Some(""), 403),
+    fn a_foreign_page_is_served_only_with_credentials_that_it_knows() {
+        const WEBSOCKET: (&str, &str) = ("upgrade", "websocket");
+        const BEARER: (&str, &str) = ("sec-websocket-protocol", "Bearer, t");
+        let listing = Access::new(&[], &owned(&["http://a.example:80"]), []);
+        // The statuses without and with a list of other origins.
+        for (method, path, headers, statuses) in [
+            ("POST", "/v3/auth/status", &[][..], [401, 401]),
+            ("POST", "/v3/auth/authenticate", &[], [0, 0]),
+            ("POST", "/v3/kv/put", &[("authorization", "t")], [0, 0]),
+            ("OPTIONS", "/v3/kv/put", &[], [200, 200]),
+            ("GET", "/v3/watch", &[WEBSOCKET], [401, 403]),
+            ("GET", "/v3/watch", &[WEBSOCKET, BEARER], [0, 403]),
+            (
+                "GET",
+                "/v3/watch",
+                &[WEBSOCKET, BEARER, ("cookie", "a=b; token=t")],
+                [401, 403],
+            ),
         ] {
-            let mut request = request("GET", "own:2379", origin);
-            let upgrade = HeaderValue::from_static("h2c, WebSocket");
-            request.headers_mut().insert(UPGRADE, upgrade);
-            assert_eq!(outcome(&listed, &request, false).0, status, "{origin:?}");
-            assert_eq!(outcome(&Access::default(), &request, false).0, 0);
-        }
-    }
-
-    #[test]
-    fn a_closed_listener_serves_programs_and_listed_origins() {
-        for (cors, host, origin, is_served) in [
-            ("", "name:1", None, true),
-            ("", "127.0.0.1:1", Some("http://127.0.0.1:1"), true),
-            ("", "127.0.0.1:1", Some("http://127.0.0.1:2"), false),
-            ("", "127.0.0.1:1", Some("null"), false),
-            ("", "rebound:1", Some("http://rebound:1"), false),
-            ("http://a:80", "name:1", Some("http://a"), true),
-            ("http://a:80", "name:1", Some("http://b"), false),
-            ("*", "name:1", Some("http://b"), true),
-        ] {
-            let access = Access::closed(&[], &owned(&[cors]));
-            let verdict =
-                access.require_listed_origin(&request("POST", host, origin), &RemoteEnd::default());
-            assert_eq!(verdict.is_ok(), is_served, "{cors} {host} {origin:?}");
+            let mut request = request(method, "127.0.0.1", Some("http://b.example"));
+            *request.uri_mut() = path.parse().unwrap();
+            for (name, value) in headers {
+                request.headers_mut().insert(*name, value.parse().unwrap());
+            }
+            let status = |access: &Access, protection: Protection| {
+                let checked = access.check(&request, &RemoteEnd::default(), || protection);
+                checked.map_or_else(|response| response.status().as_u16(), |_| 0)
+            };
+            for (access, expected) in [&Access::default(), &listing].into_iter().zip(statuses) {
+                assert_eq!(status(access, Protection::Login), expected, "{request:?}");
+                assert_eq!(status(access, Protection::Absent), 403, "{request:?}");
+            }
         }
     }
 
     #[test]
     fn cors_headers_follow_the_allowed_origins() {
-        let access = Access::new(&[], &owned(&["http://a.example:80", "http://b.example:80"]));
+        let access = Access::new(
+            &[],
+            &owned(&["http://a.example:80", "http://b.example:80"]),
+            [],
+        );
         let with = |origin| outcome(&access, &request("GET", "h", origin), false);
         assert_eq!(
             with(Some("http://a.example:80")),
             (0, Some("http://a.example:80".into()))
         );
-        assert_eq!(with(Some("http://c.example:80")), (0, None));
+        assert_eq!(with(Some("http://c.example:80")), (403, None));
+        let short = Some("http://a.example");
+        assert_eq!(with(short), (0, short.map(str::to_owned)));
         assert_eq!(with(None), (0, None));
         let options = |origin| outcome(&access, &request("OPTIONS", "h", origin), false);
         assert_eq!(
             options(Some("http://b.example:80")),
             (200, Some("http://b.example:80".into()))
         );
-        assert_eq!(options(Some("http://c.example:80")), (200, None));
-        let all = Access::new(&[], &owned(&["*"]));
+        assert_eq!(options(Some("http://c.example:80")), (403, None));
+        let all = Access::new(&[], &owned(&["*"]), []);
         assert_eq!(
             outcome(&all, &request("OPTIONS", "h", None), false),
             (200, Some("*".into()))

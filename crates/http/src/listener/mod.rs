@@ -40,7 +40,8 @@ mod sniff;
 mod socket;
 
 pub use accept::{Audience, ConnectionLimits, Opened, Serving, serve, serve_http};
-pub use access::{Access, CorsHeaders, may_be_from_page};
+pub(crate) use access::token_cookie;
+pub use access::{Access, CorsHeaders, Protection};
 pub use bind::{Bound, bind};
 pub use connection::{Http2Settings, RemoteEnd, run_http2};
 pub use eviction::Eviction;

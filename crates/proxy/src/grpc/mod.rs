@@ -45,7 +45,8 @@ use etcd_client::{Client, ClientConfig, Credentials, Endpoint};
 use etcd_http::json_api::JsonApi;
 use etcd_http::json_api::{Backend, TRANSLATED, json_api};
 use etcd_http::listener::{
-    Access, Audience, ConnectionLimits, IncomingBody, RemoteEnd, Serving, bind, serve_requests,
+    Access, Audience, ConnectionLimits, IncomingBody, Protection, RemoteEnd, Serving, bind,
+    serve_requests,
 };
 use etcd_platform::logging::List;
 use etcd_platform::net::response::HttpResponse;
@@ -260,15 +261,21 @@ async fn serve(
             tracing::warn!(address = %url, "serving metrics without TLS; set --cert-file and --key-file, or --auto-tls");
         }
         let (tls, pages) = (listen.tls.clone().filter(|_| url.is_tls()), pages.clone());
+        let origins = listen.access.origins().clone();
         serve_requests(
             bound,
             &serving,
             Audience::Metrics,
             tls,
             listen.http2.clone(),
-            move |_, request| {
-                let pages = pages.clone();
-                async move { pages.respond(&request).await }
+            move |remote: &Arc<RemoteEnd>, request| {
+                let (pages, admitted) = (pages.clone(), origins.check(&request, remote.secure));
+                async move {
+                    match admitted {
+                        Ok(()) => pages.respond(&request).await,
+                        Err(rejection) => rejection,
+                    }
+                }
             },
         );
     }
@@ -302,7 +309,8 @@ async fn serve(
         let content_type = request.headers().get(CONTENT_TYPE);
         let is_grpc = request.version() == Version::HTTP_2
             && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
-        let running = if is_grpc {
+        // Browsers use HTTP/2 only with TLS.
+        let running = if is_grpc && (!remote.secure || access.origins().admits(&request, true)) {
             Either::Left(services.call(remote.address(), request))
         } else {
             Either::Right(Box::pin(page(
@@ -331,7 +339,7 @@ async fn serve(
     Ok(())
 }
 
-/// Everything that is not gRPC.
+/// Everything that is not an admitted gRPC call.
 async fn page(
     access: Arc<Access>,
     json: Option<Arc<JsonApi>>,
@@ -339,19 +347,20 @@ async fn page(
     remote: Arc<RemoteEnd>,
     request: Request<IncomingBody>,
 ) -> HttpResponse {
-    let cors = match access.check(&request, &remote) {
+    // The proxy does not know whether authentication is enabled.
+    let cors = match access.check(&request, &remote, || Protection::Absent) {
         Ok(cors) => cors,
         Err(rejection) => return rejection,
     };
     let path = request.uri().path();
     let is_json = path.starts_with("/v3/") || path.starts_with("/v3beta/");
     let mut response = match json.filter(|_| is_json) {
-        Some(json) => match access.require_listed_origin(&request, &remote) {
-            Ok(()) => json(remote, request).await,
-            Err(rejection) => rejection,
-        },
+        Some(json) => json(remote, request).await,
         None => pages.respond(&request).await,
     };
-    cors.apply(response.headers_mut());
+    // etcd's proxy sends no CORS headers.
+    if !access.origins().lists_none() {
+        cors.apply(response.headers_mut());
+    }
     response
 }

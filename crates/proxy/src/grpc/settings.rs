@@ -22,7 +22,7 @@ pub(super) struct Listen {
     pub(super) tls: Option<Arc<tls::Server>>,
     pub(super) metrics: Option<Url>,
     pub(super) http2: Http2Settings,
-    /// Who may use anything but gRPC.
+    /// Which hosts and web pages are served.
     pub(super) access: Access,
     pub(super) serves_json: bool,
 }
@@ -89,12 +89,22 @@ pub(super) fn listen(flags: &Flags) -> Result<Listen, String> {
         url => Some(Url::parse(url).map_err(|reason| format!("cannot parse {url:?}: {reason}"))?),
     };
     let interval = flags.duration("grpc-keepalive-interval");
+    let (whitelist, advertised) = (
+        flags.list("host-whitelist"),
+        flags.text("advertise-client-url"),
+    );
+    let advertised = Address::parse(advertised.rsplit("://").next().unwrap_or_default());
+    let names = advertised
+        .iter()
+        .chain([&address])
+        .map(Address::server_name);
+    let access = Access::new(&whitelist, &flags.list("cors"), names);
     Ok(Listen {
         tls: listen_tls(flags, &address)?,
         address,
         text,
         metrics,
-        access: Access::closed(&flags.list("host-whitelist"), &flags.list("cors")),
+        access,
         serves_json: flags.bool("enable-grpc-gateway"),
         http2: Http2Settings {
             concurrent_streams_max: u32::try_from(flags.uint("max-concurrent-streams"))
