@@ -61,7 +61,7 @@ use etcd_base::secrets::without_secrets;
 use etcd_base::threads;
 use etcd_config::{self as config, Config, Done, Start};
 use etcd_member::node::{NodeHandle, Running};
-use etcd_platform::logging::{self, Line, message_id};
+use etcd_platform::logging::{self, Line, LogError, message_id};
 use etcd_platform::metrics;
 use etcd_platform::net::HttpClient;
 use etcd_platform::systemd::{self, Notifier};
@@ -107,8 +107,12 @@ pub(crate) fn main(other_commands: fn() -> Vec<clap::Command>) -> ExitCode {
         }
         Start::Done(done) => return end(done),
     };
-    if let Err(error) = check::open_log(&run.config, logging::init) {
-        return end(config::log_rejected(&run.config.settings, error));
+    match check::open_log(&run.config, logging::init) {
+        Ok(()) => {}
+        Err(LogError::Thread(error)) => {
+            return Stop::Failure(error.to_string()).report(&run.config);
+        }
+        Err(error) => return end(config::log_rejected(&run.config.settings, error)),
     }
     run.notes.into_iter().for_each(logging::emit);
     serve(run.config)
@@ -133,7 +137,7 @@ fn end(done: Done) -> ExitCode {
 fn serve(config: Config) -> ExitCode {
     let result = match runtime() {
         Ok(runtime) => run_to_end(runtime, &config),
-        Err(error) => Err(Stop::Failure(format!("cannot start the runtime: {error}"))),
+        Err(error) => Err(Stop::Failure(threads::cannot_start(error).to_string())),
     };
     let code = result.map_or_else(|stop| stop.report(&config), |()| ExitCode::SUCCESS);
     logging::flush();

@@ -170,7 +170,9 @@ fn find_problems(check: &Check, mut config: Config) -> Vec<Diagnostic> {
     let (mut found, of_peers) = match runtime {
         Ok(runtime) => runtime.block_on(startup_errors(check, config, state, &running)),
         Err(error) => (
-            vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
+            vec![Stop::Failure(
+                etcd_base::threads::cannot_start(error).to_string(),
+            )],
             Vec::new(),
         ),
     };

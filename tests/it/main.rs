@@ -31,6 +31,7 @@ mod migration;
 mod ml_dsa;
 mod one_connection;
 mod options;
+mod origins;
 mod package;
 mod peer_check;
 mod proxy;

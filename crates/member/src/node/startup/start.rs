@@ -282,5 +282,5 @@ fn spawn(
             });
         }
     });
-    spawned.map_err(|error| Failure::new(name, format!("cannot start thread: {error}")))
+    spawned.map_err(|error| Failure::new(name, etcd_base::threads::cannot_start(error)))
 }
