@@ -197,6 +197,44 @@ fn a_witness_that_fails_a_later_test_stays_unavailable() {
 }
 
 #[test]
+fn a_witness_does_not_vote_until_its_store_passes_again() {
+    let Some(mut pair) = Pair::with_witness() else {
+        return;
+    };
+    // The store keeps no proof of this failure.
+    pair.store.set(json!({"ignored_header": "if-none-match"}));
+    assert!(pair.add(0).contains("ignores the condition"));
+    pair.store.set(json!({"ignored_header": ""}));
+    for survivor in 0..2 {
+        pair.members[survivor].kill();
+        pair.members[survivor].restart();
+        let before = pair.record();
+        pair.members[1 - survivor].kill();
+        let written = pair.members[survivor].ctl("--command-timeout=10s put alone 1");
+        assert!(!written.is_success);
+        assert_eq!(pair.record(), before);
+        pair.members[1 - survivor].restart();
+    }
+    assert_eq!(pair.add(0), "");
+    let (leader, follower) = pair.await_redundancy();
+    pair.members[leader].kill();
+    put(&pair.members[follower], "alone");
+}
+
+#[test]
+fn a_test_that_fails_at_one_member_counts_for_both() {
+    let Some(pair) = Pair::with_witness() else {
+        return;
+    };
+    let proof = "its conditional writes are not atomic";
+    pair.store.write(&pair.names(".test")[0], proof);
+    assert!(pair.add(0).contains(proof));
+    for member in &pair.members {
+        wait_for("a verdict", || states(member).find("unavailable"));
+    }
+}
+
+#[test]
 fn a_store_that_ignores_a_condition_is_rejected_and_an_outage_only_warns() {
     let Some(pair) = Pair::start(&[]) else { return };
     for (header, expected) in [

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use http::{Request, StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -12,6 +12,7 @@ use super::claim::Claim;
 use super::conditions;
 use super::object::{REVOKED, WitnessObject, witness_test_name};
 use super::store::witness_timeout;
+use super::verdict;
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
 use crate::node::messages::RaftInput;
@@ -37,6 +38,8 @@ pub enum WitnessCommand {
     Remove,
     /// Between members: tests the store, and reads this witness if there is one.
     Test(String, Option<u64>),
+    /// Between members: the store of this witness has failed a test, for this reason.
+    Unfit(u64, String),
     /// Between members: fails if the settings would add the witness again.
     MayRemove,
     /// Between members: fails at 0.2.0+d6e76ab, whose tests pass on stores with which it cannot
@@ -82,6 +85,7 @@ impl NodeHandle {
             WitnessCommand::AddWithin(url, limit) => self.add_witness_within(&url, limit).await?,
             WitnessCommand::Remove => self.remove_witness().await?,
             WitnessCommand::Test(url, id) => self.test_store(&url, id).await?,
+            WitnessCommand::Unfit(id, reason) => self.keep_verdict(id, Some(reason)).await?,
             WitnessCommand::MayRemove if self.shared.settings.witness.location.is_some() => {
                 return Err(
                     "ETCD_WITNESS would add it again: unset that, and restart the member".into(),
@@ -166,6 +170,10 @@ impl NodeHandle {
 
     async fn probe_witness(&self) -> Result<(), BoxError> {
         let object = self.current_witness()?;
+        let health = self.shared.witness_health.borrow().clone();
+        if let Some(Err(verdict)) = health.test.filter(|_| health.id == object.id) {
+            return Err(verdict.into());
+        }
         let write = async {
             let _turn = self.shared.witness_test.lock().await;
             Ok(conditions::overwrite(&object.location, &self.test_object(), &object.name).await?)
@@ -259,8 +267,7 @@ impl NodeHandle {
                 )
                 .into());
             }
-            self.ask_all(&WitnessCommand::Test(url.to_owned(), Some(witness.id)))
-                .await?;
+            self.test_again(url, witness.id).await?;
             return Ok(None);
         }
         let voters = membership
@@ -311,17 +318,52 @@ impl NodeHandle {
         let verified = conditions::verify(&object.location, &self.test_object()).await;
         let verdict = verified.clone().err();
         // A request that has failed says nothing about the store's conditions.
-        if verdict
-            .as_ref()
-            .is_none_or(|it| it.contains(conditions::UNFIT))
+        let is_conclusive = (verdict.as_ref()).is_none_or(|it| it.contains(conditions::UNFIT));
+        let kept = match id.filter(|_| is_conclusive) {
+            Some(id) => self.keep_verdict(id, verdict).await,
+            None => Ok(()),
+        };
+        verified?;
+        kept
+    }
+
+    /// Has all members test the store of the cluster's witness. An unfit one may pass at one of
+    /// them by chance, so all get the verdict of the other once their own test has ended.
+    async fn test_again(&self, url: &str, id: u64) -> Result<(), BoxError> {
+        let membership = self.view().membership.clone();
+        let test = WitnessCommand::Test(url.to_owned(), Some(id));
+        let tests = (membership.members()).map(|member| self.ask_about_witness(member, &test));
+        let errors = join_all(tests).await.into_iter().filter_map(Result::err);
+        let errors = Vec::from_iter(errors.map(|error| error.to_string()));
+        let Some(verdict) = errors.iter().find(|it| it.contains(conditions::UNFIT)) else {
+            return errors
+                .into_iter()
+                .next()
+                .map_or(Ok(()), |it| Err(it.into()));
+        };
+        // A member that misses it is the only one to use the witness, so its writes race with none.
+        let unfit = WitnessCommand::Unfit(id, verdict.clone());
+        join_all((membership.members()).map(|member| self.ask_about_witness(member, &unfit))).await;
+        Err(verdict.clone().into())
+    }
+
+    /// `None`: the store has passed.
+    async fn keep_verdict(&self, id: u64, verdict: Option<String>) -> Result<(), BoxError> {
+        if self
+            .view()
+            .membership
+            .witness()
+            .is_none_or(|it| it.id != id)
         {
-            super::task::update(&self.shared.witness_health, |health| {
-                if Some(health.id) == id {
-                    health.unfit = verdict;
-                }
-            });
+            return Ok(());
         }
-        Ok(verified?)
+        let saved = verdict::save(&self.shared, id, verdict.clone()).await;
+        super::task::update(&self.shared.witness_health, |health| {
+            if health.id == id {
+                health.test = Some(verdict.map_or(Ok(()), Err));
+            }
+        });
+        saved.map_err(|error| format!("cannot save the result of the test: {error}").into())
     }
 
     fn test_object(&self) -> String {

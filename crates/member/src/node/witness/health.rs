@@ -30,8 +30,8 @@ pub(crate) struct WitnessHealth {
     pub(in crate::node) write: Option<Result<(), String>>,
     /// Why and when the last swap failed. A hold or a policy may protect the record alone.
     pub(in crate::node) swap_error: Option<(String, Instant)>,
-    /// Why the last test has found the store unfit, although its requests may succeed.
-    pub(in crate::node) unfit: Option<String>,
+    /// The verdict of the last test. The requests to an unfit store may succeed.
+    pub(in crate::node) test: Option<Result<(), String>>,
     /// The highest serial number that the object is known to have had.
     pub(in crate::node) serial: u64,
 }
@@ -42,7 +42,7 @@ impl WitnessHealth {
         let claim = self.claim.clone().filter(|_| self.id == id)?;
         let outcomes = [
             Some(claim.map_err(|error| error.to_string())),
-            Some(self.unfit.clone().map_or(Ok(()), Err)),
+            self.test.clone(),
             self.read.clone(),
             self.write.clone(),
             Some(

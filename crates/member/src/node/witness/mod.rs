@@ -8,6 +8,7 @@ mod location;
 mod object;
 pub(super) mod store;
 pub(crate) mod task;
+mod verdict;
 
 pub use changes::{WITNESS_PATH, WitnessCommand, WitnessState};
 pub use claim::CLAIM_INTERVAL;

@@ -6,6 +6,7 @@
 //! Invariants:
 //! - No request reaches the store unless this member's claim has been verified, and has not been
 //!   found lost since.
+//! - Nor does one unless the store has passed its last test. To raft, an unfit store is down.
 //! - Every failure is reported to raft as an unknown outcome, because a swap may still take effect.
 //!   A claim that was superseded or revoked fences this member.
 
@@ -17,10 +18,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::claim::{CLAIM_INTERVAL, Claim};
-use super::conditions;
 use super::health::{ClaimError, WitnessHealth};
-use super::object::witness_test_name;
 use super::object::{REVOKED, WitnessObject};
+use super::verdict;
 use crate::node::messages::RaftInput;
 use crate::node::queue::SendError;
 use crate::node::shared::Shared;
@@ -96,12 +96,13 @@ async fn execute(
 ) -> StoreResponse {
     let has_claim = |it: &WitnessHealth| it.claim == Some(Ok(()));
     let mut changes = health.subscribe();
-    let is_settled = |it: &WitnessHealth| has_claim(it) || it.lost_claim().is_some();
+    let is_settled =
+        |it: &WitnessHealth| has_claim(it) && it.test.is_some() || it.lost_claim().is_some();
     let _ = timeout(object.location.timeout, changes.wait_for(is_settled)).await;
     let state = health.borrow().clone();
     match state.lost_claim() {
         Some((lost, _)) if lost.is_fencing() => return StoreResponse::Fenced,
-        _ if !has_claim(&state) => return StoreResponse::Unknown,
+        _ if !has_claim(&state) || state.test != Some(Ok(())) => return StoreResponse::Unknown,
         _ => object.expect_serial(state.serial),
     }
     let record = execute_once(object, health, request).await;
@@ -146,12 +147,16 @@ async fn keep_claim(
 ) {
     let id = health.borrow().id;
     let recalling = async {
-        let name = witness_test_name(shared.identity.cluster_id, shared.identity.member_id);
-        loop {
-            match conditions::recorded_failure(&object.location, &name, &object.name).await {
-                Ok(Some(verdict)) => break update(health, |it| it.unfit = Some(verdict)),
-                Ok(None) => break,
-                Err(_) => sleep(LOST_CLAIM_RETRY).await,
+        // A test that has ended meanwhile knows better.
+        while health.borrow().test.is_none() {
+            match verdict::recall(shared, object).await {
+                Ok(verdict) => update(health, |it| {
+                    it.test.get_or_insert(verdict.map_or(Ok(()), Err));
+                }),
+                Err(error) => {
+                    update(health, |it| it.read = Some(Err(error)));
+                    sleep(CLAIM_RETRY).await;
+                }
             }
         }
         std::future::pending().await
