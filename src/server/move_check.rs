@@ -80,7 +80,7 @@ pub(super) fn differences(replaced: &str, packaged: &Unit, config: &Config) -> V
     }
     if config.cluster.force_new {
         problems.push(error(
-            "the packaged unit would remove all other members",
+            "the packaged unit may remove all other members",
             "remove force-new-cluster from its settings",
         ));
     }

@@ -3,6 +3,7 @@
 pub(crate) mod bootstrap;
 mod configuration;
 pub(crate) mod first_run;
+pub(crate) mod forcing;
 pub(crate) mod foreign_data;
 pub(crate) mod lines;
 pub(crate) mod log_end;
