@@ -29,7 +29,7 @@ use etcd_base::disk::RealDisk;
 use etcd_config::diagnostics::{ProblemKind, pitfalls, protection, quota};
 use etcd_config::{self as config, Check, Config, Diagnostic, Done, EXIT_CONFIG, Problem, Unit};
 use etcd_datadir::migration::{has_every_entry, may_have_keys, summarize};
-use etcd_member::node::has_begun;
+use etcd_member::node::{Forcing, has_begun};
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_storage::store::{self, Bucket};
@@ -285,7 +285,14 @@ async fn startup_errors(
     }
     let has_begun = settings::has_begun(&config);
     let mut options = None;
-    step(settings::node(&config).map(|node| options = Some(node.http)));
+    let node = settings::node(&config);
+    let forcing = match &node {
+        Ok(node) => Box::pin(Forcing::predict(node)).await.zip(Some(node)),
+        Err(_) => None,
+    };
+    let removes_others = forcing.is_some_and(|(it, _)| it == Forcing::RemovesOthers);
+    let forcing = forcing.and_then(|(it, node)| it.warning(node));
+    step(node.map(|node| options = Some(node.http)));
     step(check_audit(check, &config));
     step(super::old_settings::reject_migration(&config));
     step(
@@ -316,9 +323,12 @@ async fn startup_errors(
         .map(Err)
         .for_each(&mut step);
 
+    if let Some(state) = state.as_mut().filter(|_| removes_others) {
+        state.unconnected.clear();
+    }
     let stored_peers = state
         .as_ref()
-        .filter(|_| !config.cluster.force_new)
+        .filter(|_| !removes_others)
         .map(|state| peer_urls(state.member_id, &state.membership));
     let mut peers = stored_peers.unwrap_or_default();
     match has_begun {
@@ -366,6 +376,7 @@ async fn startup_errors(
             of_peers.extend(diagnosis::diagnose(&config, &http, state, false).await);
         }
     }
+    of_peers.extend(forcing.map(|(text, fix)| Diagnostic::warning(text).with_fix(fix)));
     (found, of_peers)
 }
 

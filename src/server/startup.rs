@@ -20,7 +20,7 @@ use etcd_base::disk::{self, RealDisk};
 use etcd_config::diagnostics::{pitfalls, protection};
 use etcd_config::{Config, EXIT_CONFIG, InitialCluster, host_root};
 use etcd_member::node::{
-    self, Bootstrap, ProofKey, RepairRequest, Repairer, Running, Settings, StartError,
+    self, Bootstrap, Forcing, ProofKey, RepairRequest, Repairer, Running, Settings, StartError,
 };
 use etcd_pki::{PkiStore, Registry};
 use etcd_platform::logging;
@@ -86,6 +86,7 @@ pub(super) async fn run(
     // Not a configuration error: a restart succeeds once those peers have stopped.
     let rejected = Box::pin(old_peers::reject_migration(config, &settings.http)).await;
     rejected.map_err(Stop::Failure)?;
+    Box::pin(Forcing::resolve(&mut settings)).await;
     let mut startup = Startup {
         config,
         member_dir: config.member.member_dir(),

@@ -19,6 +19,7 @@ mod durability;
 mod entries;
 mod failover;
 mod files;
+mod forcing;
 mod foreign_units;
 mod gateway;
 mod golden_http;

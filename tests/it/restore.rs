@@ -100,6 +100,68 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     }
 }
 
+/// Each start gives the same cluster ID, restore ID and first entries. `None`: a bootstrap.
+fn repeat_on_two_of_three(snapshot: Option<&str>, is_missed_first: bool) {
+    let mut members = Member::cluster(3, &[]);
+    let begin_again = |members: &mut [Member], count| {
+        members.iter_mut().for_each(Member::kill);
+        for number in 0..count {
+            fs::remove_dir_all(members[number].data_dir()).expect("remove");
+            snapshot.inspect(|snapshot| restore(members, number, snapshot));
+        }
+    };
+    members[0].ctl_ok(&["put", "k", "saved"]);
+    if let Some(snapshot) = snapshot {
+        members[0].ctl_ok(&["snapshot", "save", snapshot]);
+        begin_again(&mut members, 3);
+        members.iter_mut().for_each(Member::start_again);
+        members.iter_mut().for_each(Member::wait_ready);
+    }
+    members[2].ctl_ok(&["put", "k", "discarded"]);
+    members[2].ctl_ok(&["put", "other", "discarded"]);
+    begin_again(&mut members, 2);
+    if is_missed_first {
+        members[2].start_again();
+        members[2].wait_for_line("serving peer traffic");
+    }
+    members[..2].iter_mut().for_each(Member::start_again);
+    members[..2].iter_mut().for_each(Member::wait_ready);
+    if !is_missed_first {
+        members[2].start_again();
+    }
+    let (status, log) = (members[2].wait(), members[2].log());
+    assert_eq!(status.code(), Some(EXIT_CONFIG), "{log}");
+    assert!(log.contains("has diverged from that of"), "{log}");
+    assert!(!log.contains("serving client traffic"), "{log}");
+    for member in &members[..2] {
+        assert!(!member.ctl_ok(&["get", "k"]).contains("discarded"));
+    }
+}
+
+#[test]
+fn a_member_that_has_missed_a_repeated_restore_stops_whichever_starts_first() {
+    for is_missed_first in [false, true] {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        repeat_on_two_of_three(directory.path().join("snapshot").to_str(), is_missed_first);
+    }
+}
+
+#[test]
+fn a_member_that_has_missed_a_repeated_bootstrap_stops() {
+    repeat_on_two_of_three(None, false);
+}
+
+/// As in the data of an earlier release, or in a copy of only the log and the database.
+#[test]
+fn a_member_without_its_directory_ids_still_belongs_to_its_cluster() {
+    let mut members = Member::cluster(3, &[]);
+    for member in &mut members {
+        member.terminate();
+        fs::remove_file(member.data_dir().join("member/directory-ids")).expect("remove");
+        member.restart();
+    }
+}
+
 /// After a power failure, a member may start first, and without the disk that was to be mounted. It
 /// has acknowledged a write that the next one to start does not have, so these two must not
 /// continue without the third.

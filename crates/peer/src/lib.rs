@@ -54,4 +54,5 @@ pub use peers::Peers;
 pub use receiver::{Receiver, SnapshotBody, SnapshotRejected};
 pub use restore_id::{RESTORE_ID, has_other_data, known_restore_id, question};
 pub use restore_id::{has_same_data, header as restore_id_header};
+pub use restore_id::{name_directories, named_directories};
 pub use transfer::Transfer;

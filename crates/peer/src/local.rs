@@ -78,6 +78,7 @@ impl Local {
     /// The headers of a request to another member.
     pub(super) fn handshake(&self) -> HeaderMap {
         let mut headers = self.headers.clone();
+        restore_id::name_directories(&mut headers, &self.receiver.directory_ids());
         if self.receiver.is_new() {
             headers.insert(IS_NEW, HeaderValue::from_static("true"));
         }

@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use http::HeaderValue;
+use http::HeaderMap;
 use parking_lot::RwLock;
 
 use super::clock_offset::ClockOffset;
@@ -20,6 +20,7 @@ use super::local::{Local, Settings};
 use super::receiver::Receiver;
 use super::rejection::{MESSAGE_OF_REMOVED, MESSAGE_TO_OTHER, Rejection};
 use super::remote::{Remote, Urls};
+use super::restore_id::RESTORE_ID;
 use super::stream_kind::StreamKind;
 use super::transfer::Transfer;
 use super::{post, probe, queue, reader, restore_id, snapshot_sender};
@@ -250,9 +251,11 @@ impl Peers {
         self.0.remotes.read().find(id).cloned()
     }
 
-    /// The header in which this member says from which snapshot its cluster was restored.
-    pub fn restore_id_header(&self) -> HeaderValue {
-        restore_id::header(self.local().settings.restore_id)
+    /// Adds the headers by which another member can compare its history with this one's.
+    pub fn describe_history(&self, headers: &mut HeaderMap) {
+        let local = self.local();
+        headers.insert(RESTORE_ID, restore_id::header(local.settings.restore_id));
+        restore_id::name_directories(headers, &local.receiver.directory_ids());
     }
 
     pub(super) fn is_removed(&self, id: MemberId) -> bool {

@@ -16,8 +16,10 @@ use super::append_reorderer::AppendReorderer;
 use super::codec::{self, AppendDecoder, MESSAGE_BYTES_MAX, Malformed};
 use super::handshake::{PeerError, RAFT_TO, is_from};
 use super::remote::Remote;
+use super::restore_id::named_directories;
 use super::status::Direction;
 use super::stream_kind::StreamKind;
+use etcd_core::reaction::handshake::History;
 use etcd_platform::net::{ResponseBody, Url};
 
 /// Interval between connection attempts.
@@ -112,7 +114,14 @@ async fn dial(remote: &Remote, kind: StreamKind, url: &Url) -> Result<ResponseBo
     let response = local.streams.send(url, request).await?;
     let cluster = local.settings.cluster_id;
     match response.status() {
-        StatusCode::OK if is_from(&response, cluster) => Ok(response.into_body()),
+        StatusCode::OK if is_from(&response, cluster) => {
+            // The other member has only compared the IDs with those of its own peers.
+            let ids = named_directories(response.headers());
+            match local.receiver.admit(remote.id, ids).await {
+                History::Same => Ok(response.into_body()),
+                _ => Err(PeerError::OtherData { has_leader: false }),
+            }
+        }
         StatusCode::NOT_FOUND => Err(PeerError::NotKnown {
             peer: remote.id,
             local: local.settings.member_id,

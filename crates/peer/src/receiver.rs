@@ -8,8 +8,10 @@ use futures_util::stream::BoxStream;
 
 use etcd_base::types::MemberId;
 use etcd_core::raft::eraftpb::Message;
+use etcd_core::reaction::directory_ids::DirectoryIds;
+use etcd_core::reaction::handshake::History;
 
-/// Handles what is received from other members. Only `snapshot` may take time.
+/// Handles what is received from other members. Only `admit` and `snapshot` may take time.
 pub trait Receiver: Send + Sync + 'static {
     fn message(&self, message: Message);
     /// A message to this member was lost. [`Peers::send`](super::Peers::send) may call this, too.
@@ -46,6 +48,14 @@ pub trait Receiver: Send + Sync + 'static {
     }
     /// Whether this member has never taken part: all that it has is what it began with.
     fn is_new(&self) -> bool;
+    /// The directory IDs that this member names to the others.
+    fn directory_ids(&self) -> DirectoryIds;
+    /// What the directory IDs that a sender names say about its history.
+    fn compare(&self, sender: MemberId, ids: &DirectoryIds) -> History;
+    /// Compares again, and stores the IDs of a member whose messages are about to be accepted.
+    fn admit(&self, member: MemberId, ids: DirectoryIds) -> BoxFuture<'_, History>;
+    /// A stream of this member has ended, or could not be opened.
+    fn disconnected(&self, member: MemberId);
     /// Stores a snapshot with its database (a bbolt file) and passes the message to raft. The
     /// sender is told only after that. The future is dropped if the sender disconnects.
     fn snapshot(

@@ -107,6 +107,7 @@ impl Remote {
 
     pub(super) fn close(&self) {
         self.closed.cancel();
+        self.local.receiver.disconnected(self.id);
         self.local.receiver.objection(self.id, false);
         self.appends.close();
         self.messages.close();
@@ -222,6 +223,7 @@ impl Remote {
     /// The connection is gone. Another process may respond next, with other data.
     pub(super) fn disconnected(&self) {
         *self.data.lock() = History::Unknown;
+        self.local.receiver.disconnected(self.id);
     }
 
     pub(super) fn data(&self) -> History {

@@ -1,5 +1,5 @@
-//! The header in which members tell each other from which snapshot their cluster was restored. etcd
-//! ignores it.
+//! The headers in which members tell each other from which snapshot their cluster was restored, and
+//! into which directories. etcd ignores them.
 
 use bytes::Bytes;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
@@ -7,9 +7,11 @@ use http::{Request, Uri};
 
 use super::handshake::IS_NEW;
 use etcd_base::types::RestoreId;
+use etcd_core::reaction::directory_ids::DirectoryIds;
 use etcd_core::reaction::handshake::{History, SenderFacts, compare};
 
 pub const RESTORE_ID: HeaderName = HeaderName::from_static("x-etcd-restore-id");
+const DIRECTORY_IDS: HeaderName = HeaderName::from_static("x-etcd-directory-ids");
 /// Sent by a member that does not know.
 const UNKNOWN: HeaderValue = HeaderValue::from_static("unknown");
 
@@ -31,6 +33,19 @@ pub fn question(path: &'static str) -> Request<Bytes> {
 pub fn known_restore_id(headers: &HeaderMap) -> Option<RestoreId> {
     let text = headers.get(RESTORE_ID)?.to_str().ok()?;
     u64::from_str_radix(text, 16).ok().map(RestoreId)
+}
+
+pub fn name_directories(headers: &mut HeaderMap, ids: &DirectoryIds) {
+    if let Ok(value) = HeaderValue::try_from(ids.to_string())
+        && !value.is_empty()
+    {
+        headers.insert(DIRECTORY_IDS, value);
+    }
+}
+
+pub fn named_directories(headers: &HeaderMap) -> DirectoryIds {
+    let text = headers.get(DIRECTORY_IDS).and_then(|it| it.to_str().ok());
+    DirectoryIds::parse(text.unwrap_or_default())
 }
 
 pub(super) fn sender(headers: &HeaderMap) -> SenderFacts {

@@ -26,7 +26,7 @@ use super::writer::Writer;
 use super::{probe, snapshot_receiver, snapshot_sender};
 use etcd_base::types::{BoxError, MemberId};
 use etcd_core::raft::eraftpb::{Message, MessageType};
-use etcd_core::reaction::handshake::{self, Handshake, HandshakeFacts};
+use etcd_core::reaction::handshake::{self, Handshake, HandshakeFacts, History};
 use etcd_platform::metrics;
 use etcd_platform::net::response::{self, HttpResponse, JSON, PLAIN_TEXT};
 
@@ -48,7 +48,7 @@ impl Peers {
             return response::method_not_allowed(Some(allowed));
         }
         let headers = &head.headers;
-        let outcome = match self.check(headers, stream.is_some()) {
+        let outcome = match self.check(headers, stream.is_some()).await {
             Err(rejection) => Err(rejection),
             Ok(()) => match stream {
                 Some(stream) => self.begin_stream(stream, headers),
@@ -73,6 +73,7 @@ impl Peers {
         if stream.is_some() {
             let version = HeaderValue::from_static(settings.server_version);
             headers.insert(SERVER_VERSION, version);
+            restore_id::name_directories(headers, &self.local().receiver.directory_ids());
         }
         response
     }
@@ -88,7 +89,7 @@ impl Peers {
     }
 
     /// Checks the version and the data of the sender.
-    fn check(&self, headers: &HeaderMap, is_stream: bool) -> Result<(), Rejection> {
+    async fn check(&self, headers: &HeaderMap, is_stream: bool) -> Result<(), Rejection> {
         let settings = &self.local().settings;
         if !is_compatible(headers, settings.server_version) {
             return Err(rejection::INCOMPATIBLE);
@@ -106,9 +107,15 @@ impl Peers {
             Handshake::Diverged if has_leader => Err(rejection::OF_OTHER_DATA_THAN_CLUSTER),
             Handshake::Diverged => Err(rejection::OF_OTHER_DATA),
         }?;
-        if let Some(from) = from {
-            self.add_remote(from, text(headers, &PEER_URLS));
+        let Some(from) = from else { return Ok(()) };
+        let (receiver, ids) = (
+            &self.local().receiver,
+            restore_id::named_directories(headers),
+        );
+        if self.member(from).is_some() && receiver.admit(from, ids).await != History::Same {
+            return Err(rejection::OF_UNKNOWN_DATA);
         }
+        self.add_remote(from, text(headers, &PEER_URLS));
         Ok(())
     }
 
@@ -123,6 +130,7 @@ impl Peers {
             is_sender_published: receiver.is_published(from),
             has_sender_participated: receiver.has_participated(from),
             sender_verdict: self.member(from).map(|member| member.data()),
+            directories: receiver.compare(from, &restore_id::named_directories(headers)),
         };
         handshake::judge(own, restore_id::sender(headers))
     }

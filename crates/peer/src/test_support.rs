@@ -8,6 +8,8 @@ use futures_util::future::BoxFuture;
 use crate::{Peers, Receiver, Settings, SnapshotBody, SnapshotRejected};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::{ClusterId, MemberId};
+use etcd_core::reaction::directory_ids::DirectoryIds;
+use etcd_core::reaction::handshake::History;
 use etcd_platform::net::HttpOptions;
 
 /// Raft that ignores everything.
@@ -32,6 +34,20 @@ impl Receiver for Discard {
     fn is_new(&self) -> bool {
         false
     }
+    fn directory_ids(&self) -> DirectoryIds {
+        DirectoryIds::default()
+    }
+
+    fn compare(&self, _: MemberId, _: &DirectoryIds) -> History {
+        History::Same
+    }
+
+    fn admit(&self, _: MemberId, _: DirectoryIds) -> BoxFuture<'_, History> {
+        Box::pin(async { History::Same })
+    }
+
+    fn disconnected(&self, _: MemberId) {}
+
     fn snapshot(&self, _: Message, _: SnapshotBody) -> BoxFuture<'_, Result<(), SnapshotRejected>> {
         Box::pin(async { Ok(()) })
     }

@@ -26,6 +26,8 @@ use super::*;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::membership::{ConfigurationChange, Member, Membership};
 use etcd_core::raft::eraftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
+use etcd_core::reaction::directory_ids::DirectoryIds;
+use etcd_core::reaction::handshake::History;
 use etcd_platform::net::{HttpOptions, response};
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -99,6 +101,20 @@ impl Receiver for Ear {
     }
 
     /// Raft rejects the snapshot at index 13.
+    fn directory_ids(&self) -> DirectoryIds {
+        DirectoryIds::default()
+    }
+
+    fn compare(&self, _: MemberId, _: &DirectoryIds) -> History {
+        History::Same
+    }
+
+    fn admit(&self, _: MemberId, _: DirectoryIds) -> BoxFuture<'_, History> {
+        Box::pin(async { History::Same })
+    }
+
+    fn disconnected(&self, _: MemberId) {}
+
     fn snapshot(
         &self,
         message: Message,

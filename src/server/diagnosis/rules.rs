@@ -55,7 +55,7 @@ impl<'a> Situation<'a> {
     }
 
     pub(super) fn members_to_ask(&self) -> Vec<Member> {
-        if self.config.cluster.force_new {
+        if self.config.cluster.force_new && self.state.unconnected.is_empty() {
             return Vec::new();
         }
         let MemberState {

@@ -183,6 +183,7 @@ impl World {
             is_sender_published: inbox.is_published(sender),
             has_sender_participated: inbox.has_participated(sender),
             sender_verdict: is_known.then(|| verdict.unwrap_or(History::Unknown)),
+            directories: History::Same,
         };
         let sender = SenderFacts {
             is_upstream: false,

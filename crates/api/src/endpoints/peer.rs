@@ -278,8 +278,7 @@ async fn respond<M: ServedMember>(
             let mut response = members(member);
             // Upstream etcd never sends this request.
             if request.headers().contains_key(RESTORE_ID) {
-                let restore_id = endpoints.peers.restore_id_header();
-                response.headers_mut().insert(RESTORE_ID, restore_id);
+                endpoints.peers.describe_history(response.headers_mut());
             }
             response
         }

@@ -190,8 +190,12 @@ impl Expected {
             self.contradiction(
                 "force-new-cluster",
                 Urgency::Misdirected,
-                "every start with --force-new-cluster removes all other members".to_owned(),
-                format!("use {} for one start only, after a majority is lost; remove it before members are added", self.settings.spelling("force-new-cluster")),
+                "--force-new-cluster is set, which is meant for one start".to_owned(),
+                format!(
+                    "remove {} once the member has started; to make it act again, delete {}/forced",
+                    self.settings.spelling("force-new-cluster"),
+                    self.member_dir
+                ),
             )
         })
     }

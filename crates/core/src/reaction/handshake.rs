@@ -42,6 +42,8 @@ pub struct HandshakeFacts {
     pub has_sender_participated: Option<bool>,
     /// The sender's verdict on the receiver; `None` if it is not a known member.
     pub sender_verdict: Option<History>,
+    /// What the [directory IDs](super::directory_ids) of the two say.
+    pub directories: History,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +70,10 @@ pub fn compare(own: Option<RestoreId>, sender: SenderFacts, is_published: bool) 
 }
 
 pub fn judge(own: HandshakeFacts, sender: SenderFacts) -> Handshake {
-    let mut history = compare(own.restore_id, sender, own.is_sender_published);
+    let mut history = match own.directories {
+        History::Other => History::Other,
+        _ => compare(own.restore_id, sender, own.is_sender_published),
+    };
     match own.has_sender_participated {
         _ if !own.is_sender_of_cluster => return Handshake::OtherCluster,
         // The members that `etcd cluster recover` has removed have another history. So has a
@@ -89,8 +94,8 @@ pub fn judge(own: HandshakeFacts, sender: SenderFacts) -> Handshake {
         history = own.sender_verdict.unwrap_or(History::Same);
     }
     match history {
-        History::Same => Handshake::Accept,
-        History::Unknown => Handshake::Defer,
+        History::Same if own.directories == History::Same => Handshake::Accept,
+        History::Same | History::Unknown => Handshake::Defer,
         History::Other => Handshake::Diverged,
     }
 }
@@ -147,8 +152,10 @@ mod tests {
             is_sender_published: true,
             has_sender_participated: Some(true),
             sender_verdict: Some(History::Unknown),
+            directories: History::Same,
         };
         let restored = HandshakeFacts { restore_id: Some(RestoreId(7)), is_sender_published: false, ..own };
+        let repeated = HandshakeFacts { directories: History::Other, ..own };
         let new = |sender_verdict| HandshakeFacts { is_new: true, sender_verdict, ..own };
         let empty = SenderFacts { is_new: true, ..SENDER };
         let upstream = SenderFacts { is_upstream: true, restore_id: None, ..SENDER };
@@ -160,6 +167,9 @@ mod tests {
             (HandshakeFacts { has_sender_participated: None, ..own }, empty, Handshake::Defer),
             (HandshakeFacts { has_sender_participated: Some(false), ..own }, empty, Handshake::Accept),
             (restored, SENDER, Handshake::Diverged),
+            (repeated, SENDER, Handshake::Diverged),
+            (HandshakeFacts { is_sender_removed: true, has_leader: false, ..repeated }, SENDER, Handshake::Defer),
+            (HandshakeFacts { directories: History::Unknown, ..own }, SENDER, Handshake::Defer),
             (restored, upstream, Handshake::Accept),
             (HandshakeFacts { is_sender_removed: true, ..restored }, SENDER, Handshake::Removed),
             (HandshakeFacts { is_sender_removed: true, has_leader: false, ..restored }, SENDER, Handshake::Defer),

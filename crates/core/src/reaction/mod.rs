@@ -9,6 +9,7 @@
 //!
 //! Decisions about leadership are in `raft`.
 
+pub mod directory_ids;
 pub mod disk_space;
 pub mod early_compaction;
 pub mod full_disk;

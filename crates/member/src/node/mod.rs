@@ -16,6 +16,7 @@
 
 mod backups;
 mod clock;
+mod directory_ids;
 mod disk_space;
 mod drain;
 mod error;
@@ -71,6 +72,7 @@ pub use settings::{
     Settings,
 };
 pub use startup::bootstrap::Bootstrap;
+pub use startup::forcing::Forcing;
 pub use startup::foreign_data::reject_foreign_data;
 pub use startup::open::{has_begun, open};
 pub use startup::start::{Running, start};

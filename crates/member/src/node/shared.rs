@@ -15,6 +15,7 @@ use super::writes::admission::Admission;
 use super::writes::request_id::RequestIds;
 use crate::node::backups::Backups;
 use crate::node::clock::{Clock, Timed};
+use crate::node::directory_ids::KnownDirectories;
 use crate::node::disk_space::DiskSpace;
 use crate::node::error::NodeError;
 use crate::node::host::{Host, Limits};
@@ -66,6 +67,7 @@ pub struct Status {
 /// State used by all parts of the member. Each piece has one writer.
 pub(crate) struct Shared {
     pub(crate) identity: Identity,
+    pub(crate) directories: Arc<KnownDirectories>,
     pub(crate) settings: Settings,
     pub(crate) limits: Limits,
     pub(crate) host: Arc<dyn Host>,

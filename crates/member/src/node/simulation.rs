@@ -190,6 +190,7 @@ impl Pipeline {
             clock: Clock::start(now),
             limits,
             cores: 1,
+            directories: Arc::default(),
             simulated_host: Some(host.clone()),
         };
         let (node, stages, channels) = assemble(opened, settings, surroundings)?;

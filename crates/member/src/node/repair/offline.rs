@@ -34,6 +34,7 @@ use futures_util::future::join_all;
 use http::{Response, StatusCode};
 use http_body_util::BodyDataStream;
 
+use crate::node::directory_ids;
 use crate::node::disk_space::{StartSpace, Volume};
 use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::repair::protocol::{self, MEMBERS_BYTES_MAX, RepairClient, collect, number};
@@ -655,7 +656,8 @@ impl Repairer {
         ids: (ClusterId, MemberId),
         restore_id: Option<etcd_base::types::RestoreId>,
     ) -> RepairClient {
-        RepairClient::new(self.http(), ids, restore_id)
+        let known = directory_ids::load(&*self.disk, &self.settings.member_dir, ids);
+        RepairClient::new(self.http(), ids, restore_id).naming(&known.unwrap_or_default())
     }
 }
 

@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 use crate::node::proof::ProofKey;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::membership::{Member, Membership, Votes};
+use etcd_core::reaction::directory_ids::DirectoryIds;
 use etcd_core::reaction::full_disk::{self, Necessity, VoterReport};
-use etcd_peer::{RESTORE_ID, restore_id_header};
+use etcd_peer::{RESTORE_ID, name_directories, restore_id_header};
 use etcd_platform::net::{HttpClient, ResponseBody, Url};
 
 pub const REPAIR_PATH: &str = "/members/repair/";
@@ -91,6 +92,12 @@ impl RepairClient {
                 .chain([(RESTORE_ID, restore_id_header(restore_id))])
                 .collect(),
         }
+    }
+
+    /// For requests for data, which a member with another history must not serve.
+    pub(crate) fn naming(mut self, ids: &DirectoryIds) -> Self {
+        name_directories(&mut self.headers, ids);
+        self
     }
 
     /// Tries the URLs of one member in turn. A request with a body is a POST.

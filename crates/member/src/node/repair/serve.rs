@@ -14,7 +14,8 @@ use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::types::{BoxError, MemberId, Revision};
 use etcd_core::membership::{ConfigurationChange, Member, Votes};
-use etcd_peer::{RESTORE_ID, has_same_data, restore_id_header};
+use etcd_core::reaction::handshake::History;
+use etcd_peer::{RESTORE_ID, has_same_data, named_directories, restore_id_header};
 use etcd_platform::net::response::{HttpResponse, JSON, error, not_found, ok};
 
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
@@ -29,7 +30,11 @@ impl NodeHandle {
         let membership = self.view().membership.clone();
         let from = number(headers, &protocol::FROM, 16);
         let sender = from.and_then(|id| membership.member(MemberId(id)));
-        let is_same = |it: &Member| has_same_data(identity.restore_id, headers, it.is_published());
+        let is_same = |it: &Member| {
+            let (known, ids) = (self.shared.directories.lock(), named_directories(headers));
+            has_same_data(identity.restore_id, headers, it.is_published())
+                && known.compare(MemberId(it.id), &ids) == History::Same
+        };
         let path = request.uri().path().strip_prefix(REPAIR_PATH);
         let served = match (request.method(), path.unwrap_or_default()) {
             // Its sender is no member any more if it repeats the request.

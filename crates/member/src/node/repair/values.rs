@@ -22,6 +22,7 @@ use crate::node::settings::{AutoRepair, Identity, Settings};
 use crate::node::threads::apply::status::ApplyStatus;
 use etcd_base::types::Revision;
 use etcd_core::membership::Member;
+use etcd_core::reaction::directory_ids::DirectoryIds;
 use etcd_platform::net::{HttpClient, HttpOptions};
 use etcd_storage::store::{CorruptionHandler, RevisionRow, is_record_of, shown_key};
 
@@ -70,6 +71,7 @@ impl ValueFetcher {
     pub(crate) fn new(
         settings: &Settings,
         identity: &Identity,
+        directory_ids: &DirectoryIds,
         published: &Arc<ApplyStatus>,
         repairs: &Arc<Repairs>,
     ) -> Self {
@@ -82,7 +84,7 @@ impl ValueFetcher {
         Self {
             is_enabled: settings.auto_repair >= AutoRepair::Data,
             own: identity.member_id.0,
-            client: RepairClient::new(http, ids, identity.restore_id),
+            client: RepairClient::new(http, ids, identity.restore_id).naming(directory_ids),
             published: Arc::downgrade(published),
             repairs: repairs.clone(),
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),

@@ -4,7 +4,11 @@
 //! Members that know their restore IDs reject each other anyway (`etcd_peer`), but upstream etcd
 //! does not: it would replicate entries from a different history. A cluster that is still running
 //! lists this member as started, whereas one that was restored together with it does not.
+//!
+//! A minority that was merely left out of a restore does not hold up the others, if it names its
+//! directory IDs: it cannot elect a leader, and stops once they have one.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,7 +19,8 @@ use crate::node::settings::{Identity, Settings};
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::open::Opened;
 use etcd_base::types::{MemberId, RestoreId};
-use etcd_core::membership::Member;
+use etcd_core::membership::{Member, Membership, majority};
+use etcd_core::reaction::directory_ids::DirectoryIds;
 use etcd_core::reaction::rejection::{self, Standing};
 use etcd_peer as peer;
 use etcd_platform::net::{HttpClient, Url};
@@ -30,6 +35,7 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 pub(crate) fn check(
     opened: &Opened,
     settings: &Settings,
+    own_ids: &DirectoryIds,
     rejoin_advice: &str,
 ) -> Result<(), StartError> {
     let own = &opened.identity;
@@ -45,11 +51,15 @@ pub(crate) fn check(
     if !is_restored || !is_first_run || settings.bootstrap.is_some() || urls.is_empty() {
         return Ok(());
     }
+    let voters = opened.known_members.voter_ids();
     let http = HttpClient::new(settings.http.clone());
     let asked = urls.iter().map(|(id, url)| async {
         let asked = http.ask(url, peer::question("/members"), RESPONSE_BYTES_MAX);
         let response = tokio::time::timeout(TIMEOUT, asked).await.ok()?.ok()?;
-        has_diverged_from(own, &response).then(|| (*id, url.to_string()))
+        let ids = peer::named_directories(response.headers());
+        let is_kept_out =
+            own_ids.contradict(own.member_id, *id, &ids) && listed_voters(&response) == voters;
+        has_diverged_from(own, &response).then(|| (*id, url.to_string(), is_kept_out))
     });
     let asked = join_all(asked);
     // The caller may be a task, which must not block on another one.
@@ -63,22 +73,30 @@ pub(crate) fn check(
     });
     let responses = asking.map_err(|_| failed("failed to query the other members"))?;
     let running: Vec<_> = responses.map_err(failed)?.into_iter().flatten().collect();
-    let Some((_, url)) = running.first() else {
+    let objectors = BTreeSet::from_iter(running.iter().map(|(id, ..)| *id));
+    let can_be_outvoted = running.iter().all(|(.., is_kept_out)| *is_kept_out)
+        && voters.iter().filter(|id| !objectors.contains(id)).count() >= majority(voters.len());
+    let Some((_, url, _)) = running.first().filter(|_| !can_be_outvoted) else {
         return Ok(());
     };
     let cause = format!(
         "the cluster of member {} is still running at {url}, and its data has diverged from the restored snapshot: ",
         own.member_id
     );
-    let objectors = running.iter().map(|(id, _)| *id);
-    Err(
-        match rejection::judge(&opened.known_members.voter_ids(), &objectors.collect()) {
-            Standing::Diverged => failed(format!("{cause}{rejoin_advice}")),
-            _ => failed(format!(
-                "{cause}to restore the whole cluster, stop that member and restore the same snapshot there, with the same program"
-            )),
-        },
-    )
+    Err(match rejection::judge(&voters, &objectors) {
+        Standing::Diverged => failed(format!("{cause}{rejoin_advice}")),
+        _ => failed(format!(
+            "{cause}to restore the whole cluster, stop that member and restore the same snapshot there, with the same program"
+        )),
+    })
+}
+
+fn listed_members(response: &Response<impl AsRef<[u8]>>) -> Vec<Member> {
+    serde_json::from_slice(response.body().as_ref()).unwrap_or_default()
+}
+
+fn listed_voters(response: &Response<impl AsRef<[u8]>>) -> Vec<MemberId> {
+    Membership::from_iter(listed_members(response)).voter_ids()
 }
 
 /// Whether another member's response to `/members` shows that the cluster does not need this data.
@@ -87,7 +105,7 @@ fn has_diverged_from(own: &Identity, response: &Response<impl AsRef<[u8]>>) -> b
     if cluster.is_none_or(|id| id.as_bytes() != own.cluster_id.to_string().as_bytes()) {
         return false;
     }
-    let members: Vec<Member> = serde_json::from_slice(response.body().as_ref()).unwrap_or_default();
+    let members = listed_members(response);
     let has_run = |member: &Member| MemberId(member.id) == own.member_id && member.is_published();
     members.iter().any(has_run) || peer::has_other_data(own.restore_id, response.headers())
 }

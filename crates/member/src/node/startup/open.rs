@@ -11,9 +11,12 @@ use std::time::Instant;
 
 use super::configuration;
 use crate::node::clock::Clock;
+use crate::node::directory_ids::LogAge;
 use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::settings::{Identity, Settings};
-use crate::node::startup::bootstrap::{force_new_cluster, initial_members, removed};
+use crate::node::startup::bootstrap::{
+    BOOTSTRAP_TERM, force_new_cluster, initial_members, removed,
+};
 use crate::node::startup::foreign_data::reject_foreign_data;
 use crate::node::startup::lines;
 use crate::node::startup::log_end::{check_log, check_term, continue_after, may_lose_end};
@@ -50,6 +53,17 @@ pub struct Opened {
     pub snapshot_index: u64,
     /// Whether the stored configuration differed from the membership.
     pub is_corrected: bool,
+}
+
+impl Opened {
+    pub(crate) fn log_age(&self) -> LogAge {
+        let (entries, (_, term)) = (&self.restored.entries, self.restored.snapshot);
+        match entries.last().map_or(term, |entry| entry.term) {
+            0 => LogAge::Empty,
+            BOOTSTRAP_TERM => LogAge::Founded,
+            _ => LogAge::Led,
+        }
+    }
 }
 
 /// Opens the data directory, or creates it for a new member.

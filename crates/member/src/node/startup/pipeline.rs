@@ -7,6 +7,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::node::backups::Backups;
 use crate::node::clock::{Clock, Timed};
+use crate::node::directory_ids::KnownDirectories;
 use crate::node::disk_space::DiskSpace;
 use crate::node::error::{Failure, StartError, failed};
 use crate::node::handle::NodeHandle;
@@ -59,6 +60,7 @@ pub(crate) struct Surroundings {
     pub(crate) clock: Clock,
     pub(crate) limits: Limits,
     pub(crate) cores: usize,
+    pub(crate) directories: Arc<KnownDirectories>,
     /// Replaces the network and all threads.
     pub(crate) simulated_host: Option<Arc<dyn Host>>,
 }
@@ -97,6 +99,7 @@ pub(crate) fn assemble(
         clock,
         limits,
         cores,
+        directories,
         simulated_host,
     } = surroundings;
     let (raft_sender, raft_inputs) = queue(limits.raft_inputs);
@@ -134,6 +137,7 @@ pub(crate) fn assemble(
         published: published.clone(),
         failures: failure_sender,
         known_members: opened.known_members.clone(),
+        directories: directories.clone(),
         objectors: watch::Sender::default(),
         snapshots: snapshots_incoming_sender,
         diversion,
@@ -158,6 +162,7 @@ pub(crate) fn assemble(
         backups: Backups::open(&settings, &identity, clock),
         v2_keys: ReceivedV2Keys::open(disk.clone(), &settings).map_err(failed)?,
         identity,
+        directories,
         clock,
         values: opened.values,
         corruption: opened.store.corruption(),

@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::node::clock::Clock;
+use crate::node::directory_ids::KnownDirectories;
 use crate::node::disk_space::{StartSpace, Volume};
 use crate::node::error::{Exclusion, Failure, StartError};
 use crate::node::handle::NodeHandle;
@@ -20,7 +21,7 @@ use crate::node::repair::values::{IS_APPLYING, ValueFetcher};
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
 use crate::node::startup::pipeline::{Stages, Surroundings, assemble, rejoin_advice};
-use crate::node::startup::{first_run, open};
+use crate::node::startup::{first_run, forcing, open};
 use crate::node::tasks::{
     background, backup_reports, compaction, corruption, forwarded, full_disk, learners,
     lease_clock, objections, promotion, renewals, snapshot_receiver, snapshot_sender, space,
@@ -58,7 +59,12 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let disk: Arc<dyn Disk> = Arc::new(reserve_disk.clone());
     let space = StartSpace::new(disk.clone(), &settings, Volume::measure);
     let opened = open::open(&disk, &settings).inspect_err(|error| space.failed(error))?;
-    first_run::check(&opened, &settings, &rejoin_advice(&settings))?;
+    if settings.force_new_cluster {
+        forcing::record(&*disk, &settings)?;
+    }
+    let directories = KnownDirectories::open(&disk, &settings, &opened.identity, opened.log_age());
+    let own_ids = directories.lock().named();
+    first_run::check(&opened, &settings, &own_ids, &rejoin_advice(&settings))?;
     let cores = etcd_base::threads::cpus();
     let seed = jiff::Timestamp::now().as_millisecond() as u64;
     let surroundings = Surroundings {
@@ -66,6 +72,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         clock: Clock::start(Instant::now),
         limits: Limits::new(&settings, opened.identity.member_id, seed),
         cores,
+        directories: Arc::new(directories),
         simulated_host: None,
     };
     let (node, stages, channels) = assemble(opened, settings, surroundings)?;
@@ -73,6 +80,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let fetcher = ValueFetcher::new(
         &shared.settings,
         &shared.identity,
+        &own_ids,
         &shared.published,
         &shared.repairs,
     );

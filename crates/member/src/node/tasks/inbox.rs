@@ -5,11 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
+use parking_lot::MutexGuard;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::node::directory_ids::KnownDirectories;
 use crate::node::error::Failure;
 use crate::node::messages::RaftInput;
 use crate::node::queue::{SendError, Sender};
+use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::tasks::forwarded::Diversion;
 use crate::node::tasks::snapshot_receiver::Incoming;
 use crate::node::threads::apply::status::ApplyStatus;
@@ -17,6 +20,8 @@ use crate::node::threads::raft::status::{RaftStatus, Role};
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership};
 use etcd_core::raft::eraftpb::Message;
+use etcd_core::reaction::directory_ids::{Acquaintances, DirectoryIds};
+use etcd_core::reaction::handshake::History;
 use etcd_core::reaction::rejection::{self, Standing};
 use etcd_peer::{Receiver, SnapshotBody, SnapshotRejected};
 use etcd_platform::metrics;
@@ -38,6 +43,7 @@ pub(crate) struct Inbox {
     /// The members at startup. One that joins has them from the others, long before it applies
     /// their entries.
     pub(crate) known_members: Membership,
+    pub(crate) directories: Arc<KnownDirectories>,
     /// The members that reject the data of this one now.
     pub(crate) objectors: watch::Sender<BTreeSet<MemberId>>,
     pub(crate) snapshots: mpsc::Sender<Incoming>,
@@ -45,6 +51,14 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
+    fn acquaintances(&self) -> MutexGuard<'_, Acquaintances> {
+        let mut known = self.directories.lock();
+        if self.raft_status.leader() != 0 || self.published.load().applied_term > BOOTSTRAP_TERM {
+            known.settle();
+        }
+        known
+    }
+
     /// The verdict on the current objections.
     pub(crate) fn standing(&self) -> Standing {
         let (own, published) = (self.member_id, self.published.load());
@@ -139,6 +153,26 @@ impl Receiver for Inbox {
             self.is_new.store(false, Ordering::Relaxed);
         }
         self.is_new.load(Ordering::Relaxed)
+    }
+
+    fn directory_ids(&self) -> DirectoryIds {
+        self.acquaintances().named()
+    }
+
+    fn compare(&self, sender: MemberId, ids: &DirectoryIds) -> History {
+        self.acquaintances().compare(sender, ids)
+    }
+
+    fn admit(&self, member: MemberId, ids: DirectoryIds) -> BoxFuture<'_, History> {
+        let history = self.acquaintances().admit(member, &ids);
+        Box::pin(async move {
+            self.directories.save().await;
+            history
+        })
+    }
+
+    fn disconnected(&self, member: MemberId) {
+        self.acquaintances().disconnect(member);
     }
 
     fn snapshot(
