@@ -149,6 +149,31 @@ fn a_cluster_grows_replaces_a_member_and_recovers() {
 }
 
 #[test]
+fn the_registries_of_recorded_releases_open_whole() {
+    // The other statuses depend on today's date.
+    let facts = |listed: &Value| {
+        let certificates = listed["certificates"].as_array().unwrap().iter();
+        Vec::from_iter(certificates.map(|it| {
+            json!([
+                it["name"],
+                it["kind"],
+                it["serial"],
+                it["expires"],
+                it["status"] == "revoked"
+            ])
+        }))
+    };
+    for commit in crate::released::RECORDED {
+        let (stored, host) = (crate::released::unpack(commit), Host::new("a"));
+        fs::rename(stored.path().join("pki"), host.path("etc/etcd/pki")).unwrap();
+        let recorded = fs::read(stored.path().join("certificates.json")).unwrap();
+        let recorded = facts(&serde_json::from_slice(&recorded).unwrap());
+        assert_eq!(recorded.len(), 7, "{commit}");
+        assert_eq!(facts(&host.etcd("cert list")), recorded, "{commit}");
+    }
+}
+
+#[test]
 fn a_unit_in_a_restart_loop_ends_the_wait() {
     let host = Host::installed("a");
     fs::write(host.path("run/etcd-pki.service.failing"), "").unwrap();

@@ -250,6 +250,18 @@ fn a_compressed_archive_of_0_3_0_is_restored() {
     assert_eq!(keys(&archive, &["--revision=4"]), "a b c");
 }
 
+#[test]
+fn the_archives_of_recorded_releases_are_restored() {
+    let own = crate::released::RECORDED.map(|commit| (commit, "archive"));
+    for (commit, name) in own.into_iter().chain([("e7c3399c", "upstream-archive")]) {
+        let stored = crate::released::unpack(commit);
+        let archive = format!("--from={}/{name}", stored.path().display());
+        assert_eq!(keys(&archive, &[]), "b c leased", "{commit}");
+        assert_eq!(keys(&archive, &["--revision=4"]), "a b c", "{commit}");
+        etcdutl(&[], &["backup", "verify", &archive]).expect(commit);
+    }
+}
+
 /// As 0.3.0 leaves it: a host has begun a parallel timeline and is lost, and retention has deleted
 /// the other one's log of that time.
 #[test]

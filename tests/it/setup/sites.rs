@@ -223,6 +223,29 @@ fn a_standby_and_a_drill_of_0_5_0_are_recognized() {
     drill.rejects("cluster recover", "a standby cannot tell a lost site");
 }
 
+#[test]
+fn the_drills_of_recorded_releases_end() {
+    for commit in &crate::released::RECORDED[2..] {
+        let (stored, host) = (crate::released::unpack(commit), Host::new("b"));
+        fs::remove_dir_all(host.path("var")).unwrap();
+        fs::rename(stored.path().join("drill/var"), host.path("var")).unwrap();
+        // The record has absolute paths, and the identity is that of another machine.
+        let record = host.path("var/lib/etcd-cluster/before-drill");
+        let text = fs::read_to_string(&record).unwrap();
+        fs::write(
+            record,
+            text.replace("/srv/b/", host.path("").to_str().unwrap()),
+        )
+        .unwrap();
+        fs::remove_file(host.path("var/lib/etcd-cluster/identity.json")).unwrap();
+        fs::rename(stored.path().join("drill/pki"), host.path("etc/etcd/pki")).unwrap();
+        host.etcd("cluster end-drill --timeout 10s");
+        assert!(host.settings().contains("a=https://127.0.0.1:23791"));
+        assert!(host.data_directories()[1].starts_with("member.before-end-drill-"));
+        host.rejects("cluster recover", "a standby cannot tell a lost site");
+    }
+}
+
 /// Through the JSON API, as the application `web`.
 fn post(issuer: &Host, at: &Host, path: &str, body: &Value, token: &str) -> Value {
     let file = |name| issuer.path("etc/etcd/clients/web").join(name);
