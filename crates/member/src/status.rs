@@ -44,7 +44,7 @@ statuses! {
         FailedPrecondition "etcdserver: cluster version not found during downgrade";
     watch_canceled = Cancelled "etcdserver: watch canceled";
     /// `Unavailable` makes clients resume their watches on a new stream, for which they log in.
-    login_required = Unavailable "etcdserver: permission denied: authentication was enabled, or the password has changed; log in and watch again";
+    login_required = Unavailable "etcdserver: permission denied: authentication was enabled, or the user has changed; log in and watch again";
     missing_leader = Unknown "\"leader\" field must be provided";
     unknown_health_service = NotFound "unknown service";
 }

@@ -9,7 +9,7 @@ mod writing;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body::Body;
@@ -37,6 +37,9 @@ use etcd_storage::store::StoreError;
 const CREATES_OPEN_MAX: usize = 4096;
 /// The ID in responses that concern no watcher, or all of them.
 const NO_WATCH_ID: i64 = -1;
+/// etcd's Go client panics if a stream's progress closely follows a cancellation that it has not
+/// requested. For this long, requests for progress get no response, as while a watcher is behind.
+const PROGRESS_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Watch<B> {
     server: Arc<Server>,
@@ -56,6 +59,8 @@ pub(super) struct Watch<B> {
     /// Fires at the next progress interval; set from the first watcher on that requests
     /// notifications.
     interval: Option<Pin<Box<Sleep>>>,
+    /// When a watcher last ended without a request or a compaction.
+    ended_at: Option<Instant>,
 }
 
 type Checking = Pin<Box<dyn Future<Output = Result<(Reader, WatchCreateRequest), Status>> + Send>>;
@@ -110,6 +115,7 @@ impl Server {
             stream: self.node.watches().open(&context.meter),
             writing: None,
             interval: None,
+            ended_at: None,
         })
     }
 }
@@ -250,6 +256,11 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
     fn deliver(&mut self, delivery: Delivery, out: &mut Outgoing) -> Result<(), Status> {
         let began = Instant::now();
         let is_progress = matches!(delivery, Delivery::Progress { .. });
+        if matches!(delivery, Delivery::Denied { .. } | Delivery::Damaged { .. }) {
+            self.ended_at = Some(began);
+        } else if is_progress && self.ended_at.is_some_and(|it| began < it + PROGRESS_PAUSE) {
+            return Ok(());
+        }
         let header = |revision| self.server.header_at(revision);
         let response = match delivery {
             Delivery::Events(events) => {

@@ -193,6 +193,15 @@ impl Auth {
         changed.map(|(name, _)| name.as_str())
     }
 
+    /// Whether a user may have been deleted since an earlier state, added again and granted a role.
+    /// A snapshot or a batch of entries can hide those three changes, but not the new password.
+    pub(crate) fn may_have_replaced(&self, former: &Self, name: &str) -> bool {
+        let (then, now) = (former.users.get(name), self.users.get(name));
+        self.revision >= former.revision.saturating_add(3)
+            && (then.zip(now))
+                .is_some_and(|(then, now)| then.record.password != now.record.password)
+    }
+
     /// The names of all roles, in order.
     pub fn roles(&self) -> impl Iterator<Item = &str> {
         in_byte_order(&self.roles)

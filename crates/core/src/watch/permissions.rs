@@ -64,7 +64,7 @@ impl Permissions {
         let mut concerned = BTreeSet::new();
         for name in self.auth.users_changed_since(former) {
             let is_unaffected = |used: &BTreeMap<Bytes, Bytes>| {
-                self.auth.password_hash(name) == former.password_hash(name)
+                !self.auth.may_have_replaced(former, name)
                     && (used.iter()).all(|(begin, end)| self.auth.may_read(name, begin, end))
             };
             if !self.used.get(name).is_none_or(is_unaffected) {

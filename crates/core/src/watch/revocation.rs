@@ -30,25 +30,27 @@ impl Hub {
     }
 
     fn check_stream(&mut self, id: StreamId, former: &Auth, outbox: &mut impl Outbox) {
-        let (stream, auth) = (&self.streams[id.0 as usize], &self.permissions.auth);
-        // A user who was deleted and added again also has another hash. Snapshots and batches of
-        // entries can hide the steps in between.
-        let needs_login = match &stream.reader {
-            Reader::Anonymous => true,
+        let stream = &self.streams[id.0 as usize];
+        let has_stale_login = match &stream.reader {
             Reader::Token(name) => {
-                auth.user(name).is_ok() && auth.password_hash(name) != former.password_hash(name)
+                !former.is_enabled() || self.permissions.auth.may_have_replaced(former, name)
             }
-            Reader::Certificate(_) => false,
+            Reader::Anonymous | Reader::Certificate(_) => false,
         };
         let mut denied = Vec::new();
         for (watch_id, at) in &stream.watchers {
             let range = &self.watchers[*at as usize].range;
-            if needs_login || self.permissions.admit(&stream.reader, range).is_err() {
+            if has_stale_login || self.permissions.admit(&stream.reader, range).is_err() {
                 denied.push(*watch_id);
             }
         }
-        if needs_login {
+        if denied.is_empty() {
+            return;
+        }
+        // While authentication was disabled, a client with a password could not get a token.
+        if has_stale_login || !former.is_enabled() {
             outbox.send(id, Delivery::LoginRequired);
+            denied = stream.watchers.keys().copied().collect();
         } else if denied.len() == stream.watchers.len() {
             outbox.send(id, Delivery::AllDenied);
         } else {

@@ -205,20 +205,28 @@ impl World {
     fn change_auth(&mut self, changes: Vec<AuthChange>) {
         let former = self.users.clone();
         changes.into_iter().for_each(|it| self.users.change(it));
+        let mut sent = Queues::new(0);
+        self.hub.set_auth(self.users.auth.clone(), &mut sent);
         let asked = self.asked.iter_mut().flat_map(|(stream, asked)| {
             (asked.iter_mut()).map(move |(request, permit)| (*stream, &*request, permit))
         });
         let created = self.watchers.iter_mut();
         let created = created.map(|((stream, _), it)| (*stream, &it.request, &mut it.permit));
         for (StreamId(stream), request, permit) in asked.chain(created) {
+            let sent = sent.queues.get(&StreamId(stream));
+            let needs_login = sent.is_some_and(|it| it.contains(&Delivery::LoginRequired));
             let stream = stream as usize;
-            let is_lost =
-                self.users.ends_login(&former, stream) || !self.users.permits(stream, request);
+            assert!(!needs_login || self.users.may_end_login(&former, stream));
+            let is_lost = needs_login
+                || self.users.ends_login(&former, stream)
+                || !self.users.permits(stream, request);
             if is_lost && *permit == Permit::Held {
                 *permit = Permit::Lost(self.past.mvcc.revision());
             }
         }
-        self.hub.set_auth(self.users.auth.clone(), &mut self.queues);
+        for (stream, sent) in sent.queues {
+            self.queues.queues.entry(stream).or_default().extend(sent);
+        }
     }
 
     fn take(&mut self, stream: StreamId, count: usize) {

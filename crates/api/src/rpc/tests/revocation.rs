@@ -70,11 +70,11 @@ fn deleting_a_user_ends_its_streams() {
 }
 
 #[test]
-fn clients_must_log_in_after_authentication_is_enabled_or_their_password_changes() {
+fn a_client_must_log_in_once_authentication_is_enabled_but_its_watch_outlives_the_token() {
     run(async |world| {
         let anonymous = watching(world, &User::anonymous(), &["a"]).await;
         let (root, user) = root_and(world, "s", &[(Read, "a", "z")]).await;
-        let logged_in = watching(world, &user, &["a"]).await;
+        let mut logged_in = watching(world, &user, &["a"]).await;
         let change = AuthUserChangePasswordRequest {
             name: "s".into(),
             password: "new".into(),
@@ -83,7 +83,7 @@ fn clients_must_log_in_after_authentication_is_enabled_or_their_password_changes
         root.must(world, "Auth/UserChangePassword", &change).await;
         root.put(world, "a", 0).await;
         assert_ends(anonymous, "14").await;
-        assert_ends(logged_in, "14").await;
+        assert_eq!(logged_in.next::<WatchResponse>().await.events.len(), 1);
     });
 }
 
@@ -108,5 +108,21 @@ fn a_revocation_ends_the_observation_of_an_election() {
         let key = std::str::from_utf8(&leader.key).unwrap();
         root.put(world, key, leader.lease).await;
         assert_eq!(stream.end().await["grpc-message"], DENIED);
+    });
+}
+
+#[test]
+fn no_progress_closely_follows_a_cancellation() {
+    run(async |world| {
+        let (root, user) = root_and(world, "s", &[(Read, "a", "b"), (Read, "k", "l")]).await;
+        let mut stream = watching(world, &user, &["a", "k"]).await;
+        revoke(world, &root, "a", "b").await;
+        stream.watch(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        root.put(world, "k", 0).await;
+        // The stream is first polled now, so it finds the cancellation and the request together.
+        assert!(stream.next::<WatchResponse>().await.canceled);
+        stream.watch(RequestUnion::CreateRequest(create("k", 0)));
+        assert_eq!(stream.next::<WatchResponse>().await.events.len(), 1);
+        assert!(stream.next::<WatchResponse>().await.created);
     });
 }
