@@ -291,6 +291,9 @@ async fn startup_errors(
         Err(_) => None,
     };
     let removes_others = forcing.is_some_and(|(it, _)| it == Forcing::RemovesOthers);
+    if let Some(refusal) = forcing.and_then(|(it, _)| it.refusal()) {
+        step(Err(Stop::Configuration(refusal)));
+    }
     let forcing = forcing.and_then(|(it, node)| it.warning(node));
     step(node.map(|node| options = Some(node.http)));
     step(check_audit(check, &config));

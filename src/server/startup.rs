@@ -86,7 +86,8 @@ pub(super) async fn run(
     // Not a configuration error: a restart succeeds once those peers have stopped.
     let rejected = Box::pin(old_peers::reject_migration(config, &settings.http)).await;
     rejected.map_err(Stop::Failure)?;
-    Box::pin(Forcing::resolve(&mut settings)).await;
+    let resolved = Box::pin(Forcing::resolve(&mut settings)).await;
+    resolved.map_err(Stop::Configuration)?;
     let mut startup = Startup {
         config,
         member_dir: config.member.member_dir(),

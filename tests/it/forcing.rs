@@ -100,15 +100,20 @@ fn a_copy_is_forced_and_a_start_without_the_flag_lets_it_act_again() {
     assert_eq!(member_count(&forced), 1);
 }
 
-/// As after an upgrade from upstream etcd or an earlier release, which leave no record.
+/// The flag is left over from upstream etcd or an earlier release, or the data is a copy.
 #[test]
-fn the_flag_is_ignored_beside_a_running_quorum() {
+fn the_flag_is_refused_beside_a_running_quorum() {
     let mut members = Member::cluster(3, &[]);
     members[0].terminate();
     put(&members[1], "new");
+    let text = check(&members[0]);
+    assert!(text.contains("a quorum of the other members"), "{text}");
     members[0].add_flag(FLAG);
+    members[0].start_again();
+    assert_eq!(members[0].wait().code(), Some(78));
+    assert!(!members[0].data_dir().join("member/forced").exists());
+    members[0].add_flag("--force-new-cluster=false");
     members[0].restart();
     assert_eq!(members[0].ctl_ok(&["get", "k"]), "k\nnew\n");
     assert_eq!(member_count(&members[0]), 3);
-    assert!(members[0].data_dir().join("member/forced").exists());
 }

@@ -5,7 +5,7 @@
 //! between the two, the member is still alone, so that forcing it again changes nothing.
 //!
 //! Upstream etcd and earlier releases leave no such file. Without it, only a running quorum of the
-//! other members shows that the option is left over.
+//! other members shows that something is wrong, and the member does not start.
 
 use std::io;
 use std::path::PathBuf;
@@ -34,6 +34,8 @@ pub enum Forcing {
     RemovesNobody,
     RemovesOthers,
     AlreadyDone,
+    /// It has acted, and the data may since have been moved or copied.
+    MayBeCopy,
     QuorumRuns,
 }
 
@@ -54,6 +56,8 @@ struct Facts {
 fn decide(facts: Facts) -> Forcing {
     if facts.has_running_original || facts.has_other_urls && (facts.is_moved || !facts.has_record) {
         Forcing::RemovesOthers
+    } else if facts.has_record && (facts.is_moved || facts.has_other_urls) {
+        Forcing::MayBeCopy
     } else if facts.has_record {
         Forcing::AlreadyDone
     } else if facts.has_running_quorum {
@@ -107,44 +111,61 @@ impl Forcing {
         Some(decide(facts))
     }
 
-    /// What the operator may not expect, and what to do about it.
-    pub fn warning(self, settings: &Settings) -> Option<(&'static str, String)> {
-        let cause = match self {
-            Self::RemovesNobody => return None,
-            Self::RemovesOthers => {
-                let fix = "remove the option, unless a majority is lost or this data is a copy";
-                let text = "--force-new-cluster removes all other members at the next start";
-                return Some((text, fix.to_owned()));
-            }
-            Self::AlreadyDone => "--force-new-cluster is ignored, because it acts only once",
-            Self::QuorumRuns => {
-                "--force-new-cluster is ignored, because a quorum of the other members is running"
-            }
+    /// Why the member must not start. Ignoring the option would let a copy join the cluster in
+    /// place of its stopped original, and pass on the writes that were meant for the copy.
+    pub fn refusal(self) -> Option<String> {
+        let (cause, otherwise) = match self {
+            Self::RemovesNobody | Self::RemovesOthers | Self::AlreadyDone => return None,
+            Self::MayBeCopy => (
+                "it has already acted on this data, in another directory or with other peer URLs",
+                "give it both another directory and another --initial-advertise-peer-urls instead",
+            ),
+            Self::QuorumRuns => (
+                "a quorum of the other members is running",
+                "give it another --initial-advertise-peer-urls instead; to abandon the other members, stop them first",
+            ),
         };
-        let fix = format!(
-            "remove the option; to force a new cluster after all, stop all members, delete {}, and start this one",
-            path(settings).display()
-        );
-        Some((cause, fix))
+        Some(format!(
+            "--force-new-cluster is set, but {cause}: remove the option. If this data is a copy, {otherwise}"
+        ))
     }
 
-    /// Clears the option in `settings` unless it is to act at this start.
-    pub async fn resolve(settings: &mut Settings) {
+    /// What the operator may not expect, and what to do about it.
+    pub fn warning(self, settings: &Settings) -> Option<(&'static str, String)> {
+        match self {
+            Self::RemovesNobody | Self::MayBeCopy | Self::QuorumRuns => None,
+            Self::RemovesOthers => Some((
+                "--force-new-cluster removes all other members at the next start",
+                "remove the option, unless a majority is lost or this data is a copy".to_owned(),
+            )),
+            Self::AlreadyDone => Some((
+                "--force-new-cluster is ignored, because it acts only once",
+                format!(
+                    "remove the option; to force a new cluster after all, stop all members, delete {}, and start this one",
+                    path(settings).display()
+                ),
+            )),
+        }
+    }
+
+    /// Clears the option in `settings` if it has acted before. Fails with [`Self::refusal`].
+    pub async fn resolve(settings: &mut Settings) -> Result<(), String> {
         let updated = match Self::predict(settings).await {
             None => forget(settings),
-            Some(Self::RemovesNobody | Self::RemovesOthers) => Ok(()),
-            Some(ignored) => {
-                if let Some((cause, fix)) = ignored.warning(settings) {
+            Some(Self::AlreadyDone) => {
+                if let Some((cause, fix)) = Self::AlreadyDone.warning(settings) {
                     tracing::warn!(fix, "{cause}");
                 }
                 settings.force_new_cluster = false;
-                write(&RealDisk, settings)
+                Ok(())
             }
+            Some(other) => return other.refusal().map_or(Ok(()), Err),
         };
         if let Err(error) = updated {
             let path = path(settings);
             tracing::warn!(path = %path.display(), %error, "failed to update the record of --force-new-cluster");
         }
+        Ok(())
     }
 }
 
@@ -201,7 +222,7 @@ mod tests {
     #[test]
     #[rustfmt::skip]
     fn the_option_acts_once_except_on_a_copy() {
-        use Forcing::{AlreadyDone, QuorumRuns, RemovesOthers};
+        use Forcing::{AlreadyDone, MayBeCopy, QuorumRuns, RemovesOthers};
         let first = Facts::default();
         let healthy = Facts { has_running_quorum: true, ..first };
         let again = Facts { has_record: true, ..first };
@@ -211,8 +232,8 @@ mod tests {
             (Facts { has_other_urls: true, ..healthy }, RemovesOthers),
             (Facts { has_running_original: true, ..healthy }, RemovesOthers),
             (again, AlreadyDone),
-            (Facts { is_moved: true, ..again }, AlreadyDone),
-            (Facts { has_other_urls: true, ..again }, AlreadyDone),
+            (Facts { is_moved: true, ..again }, MayBeCopy),
+            (Facts { has_other_urls: true, ..again }, MayBeCopy),
             (Facts { is_moved: true, has_other_urls: true, ..again }, RemovesOthers),
             (Facts { has_running_original: true, ..again }, RemovesOthers),
         ] {
