@@ -133,9 +133,17 @@ pub fn lost_locks(options: &Options) -> Result<String, String> {
     for (holder, code) in holders {
         ends_with(holder, code)?;
     }
+    let mut killed = hold("lock killed yes")?;
+    killed.0.kill().map_err(words)?;
+    killed.0.wait().map_err(words)?;
+    let mut output = killed.0.stdout.take().ok_or("no output")?.take(16 << 20);
+    std::io::copy(&mut output, &mut std::io::sink()).map_err(words)?;
+    ensure(output.limit() > 0, || {
+        "a command outlives its etcdctl".to_owned()
+    })?;
     member.signal(Signal::SIGSTOP);
     ends_with(silenced, 5)?;
-    Ok("4 holders".to_owned())
+    Ok("5 holders".to_owned())
 }
 
 /// Forwards one connection to a member, and counts the bytes of its responses.

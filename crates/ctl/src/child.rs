@@ -20,13 +20,14 @@ pub(super) async fn run(
     if command.is_empty() {
         return Ok(());
     }
-    outcome(spawn(command, environment)?.wait().await?)
+    outcome(spawn(command, environment, |_| {})?.wait().await?)
 }
 
 /// The first half of [`run`].
 pub(super) fn spawn(
     command: &[Arg],
     environment: impl IntoIterator<Item = (&'static str, Vec<u8>)>,
+    prepare: impl FnOnce(&mut std::process::Command),
 ) -> Result<Child, Failure> {
     let (program, args) = command
         .split_first()
@@ -37,6 +38,7 @@ pub(super) fn spawn(
     for (name, value) in environment {
         child.env(name, OsStr::from_bytes(&value));
     }
+    prepare(child.as_std_mut());
     match child.spawn() {
         Ok(child) => Ok(child),
         Err(error) if !program.contains(&b'/') && error.kind() == ErrorKind::NotFound => {

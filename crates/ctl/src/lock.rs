@@ -9,6 +9,7 @@ use etcd_admin::signals;
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Arg, Command, Flag, Invocation};
 use etcd_client::{Candidate, Session};
+use etcd_platform::process::end_with_this_thread;
 
 /// Timeout for releasing a lost lock, in case its lease has survived.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -72,7 +73,8 @@ async fn run_command(lock: &Candidate<'_>, revision: i64, command: &[Arg]) -> Re
     let unset = environment.filter(|(name, _)| std::env::var_os(name).is_none());
     let lost = |what: &str| Failure::new(code::INTERRUPTED, format!("the lock was lost{what}"));
     let running = async {
-        let mut tree = ProcessTree::start(|| child::spawn(command, unset))?;
+        // This is the main thread. Without this process, the lease runs out.
+        let mut tree = ProcessTree::start(|| child::spawn(command, unset, end_with_this_thread))?;
         tokio::select! {
             status = tree.wait() => child::outcome(status?).map(|()| None),
             () = lock.lost(revision) => Ok(Some(tree)),

@@ -6,6 +6,7 @@ pub mod environment;
 pub mod logging;
 pub mod metrics;
 pub mod net;
+pub mod process;
 mod released;
 pub mod systemd;
 pub mod tls;
