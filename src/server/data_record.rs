@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use etcd_base::disk::{RealDisk, parent_of};
 use etcd_base::types::{BoxError, ClusterId, MemberId, RestoreId};
+use etcd_config::diagnostics::contradictions::Expected;
 use etcd_config::{Config, Diagnostic, EXIT_CONFIG, EXIT_FAILURE, Fix, host_root};
 use etcd_datadir::migration::{StoredMember, may_have_keys, summarize};
 use etcd_member::node::NodeHandle;
@@ -181,7 +182,7 @@ impl DataRecord {
     fn is_succeeded_by(&self, own: &Place, index: u64, config: &Config) -> bool {
         match own.read(config) {
             // It gets the keys from its cluster, or fails.
-            Ok(None) => config.cluster.join_existing,
+            Ok(None) => config.cluster.join_existing && Expected::of(config).may_name_others(),
             Ok(Some((owner, stored))) => {
                 let (last_index, last_term) = stored.last_entry;
                 // The entries of a restore have the first term.
@@ -233,8 +234,9 @@ pub(super) fn refusal(config: &Config) -> Option<(Diagnostic, u8)> {
         return None;
     }
     // The record is behind while the member runs, and after a crash.
-    let index = match old.read(config) {
-        Ok(Some((owner, stored))) if owner == record.owner => stored.last_entry.0,
+    let stored = old.read(config).ok().flatten();
+    let index = match &stored {
+        Some((owner, stored)) if *owner == record.owner => stored.last_entry.0,
         _ => record.index,
     };
     if record.is_succeeded_by(&own, index, config) {
@@ -252,6 +254,12 @@ pub(super) fn refusal(config: &Config) -> Option<(Diagnostic, u8)> {
     let mut fix = settings.assign("data-dir", &old.data_dir.to_string_lossy());
     if old.dedicated_wal_dir != own.dedicated_wal_dir {
         fix = fix.then(settings.assign("wal-dir", &old.wal_dir().to_string_lossy()));
+    }
+    let expected = Expected::of(config);
+    let alone = stored.and_then(|(_, it)| expected.alone_by_mistake(it.member_id, &it.membership));
+    if alone.is_some() {
+        fix = fix
+            .remarking("with that data it stays a cluster of its own, and joins no other member");
     }
     // A restart could find a copy that is still incomplete.
     let problem = error(text, fix).about(settings, &["data-dir"]);

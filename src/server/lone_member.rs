@@ -42,7 +42,13 @@ fn find(config: &Config) -> Option<(Diagnostic, MemberState, bool)> {
     let metadata = wal::metadata(&RealDisk, &wal_dir).ok()?;
     // This spares most members a second reading of their WAL.
     let is_founder = cluster_id([metadata.node_id]) == metadata.cluster_id;
-    if !is_founder || !expected.may_name_others() || may_have_keys(&RealDisk, &wal_dir) {
+    if !is_founder || !expected.may_name_others() {
+        return None;
+    }
+    // Only clients fill a segment. Reading them all would keep up to 320 MB of memory for good.
+    let files = wal_dir.read_dir().ok()?.flatten();
+    let segments = files.filter(|it| it.path().extension().is_some_and(|end| end == "wal"));
+    if segments.count() > 1 || may_have_keys(&RealDisk, &wal_dir) {
         return None;
     }
     let stored = summarize(&RealDisk, &member_dir, &wal_dir, config.learners_max()).ok()??;

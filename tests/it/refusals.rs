@@ -250,6 +250,23 @@ fn a_member_that_was_always_alone_and_lists_others_serves_only_if_it_has_keys() 
 }
 
 #[test]
+fn a_single_member_that_has_no_cluster_to_join_is_told_where_its_keys_are() {
+    let mut host = Host::with_key();
+    host.set("--data-dir=typo");
+    host.set("--initial-cluster-state=existing");
+    host.assert_refused("which has none");
+}
+
+#[test]
+fn the_way_back_to_the_data_of_a_lone_member_says_that_it_joins_nobody() {
+    let mut host = Host::with_key();
+    host.set("--data-dir=cluster");
+    host.list_others();
+    let problem = host.assert_refused("which has none");
+    assert!(problem["fix"].as_str().unwrap().contains("of its own"));
+}
+
+#[test]
 fn a_first_member_that_is_being_grown_may_list_all_members() {
     let mut host = Host::new();
     let url = format!("http://127.0.0.1:{}", free_port());

@@ -180,6 +180,7 @@ async fn check_unit(
                 host.report.note(format!(
                     "{unit} was not restarted: its main process is not {PROGRAM}"
                 ));
+                report_next_start(host, unit, is_migration).await;
             }
             let will_start = process.is_some() || service::is_enabled(unit).await?;
             if is_used || will_start {
@@ -278,7 +279,8 @@ async fn check(
 ) -> Outcome<Config> {
     let next = Installation::current(&host.root).service(unit)?;
     // Only the process shows what a wrapper program passes on.
-    let (flags, variables, config) = if next.program.is_some() {
+    let is_wrapped = next.program.is_none();
+    let (flags, variables, config) = if !is_wrapped {
         (Vec::new(), String::new(), next.config)
     } else {
         let (flags, variables) = process.invocation()?.additions_to(&next);
@@ -286,8 +288,13 @@ async fn check(
     };
     process.require_same_data(&config)?;
     check_migration(&config).await?;
-    check_configuration(unit, &flags, &variables).await?;
-    Ok(config)
+    match check_configuration(unit, &flags, &variables).await {
+        Err(error) if is_wrapped => Err(format!(
+            "{error}\nThese are the settings of the running process, so a correction counts only once the member has stopped"
+        )
+        .into()),
+        checked => checked.map(|()| config),
+    }
 }
 
 /// Runs `etcd config check` in a child process, because the check switches to the unit's user.
@@ -311,6 +318,18 @@ async fn check_configuration(unit: &str, flags: &[String], variables: &str) -> O
         return Err(format!("the check of its new settings fails:\n{}", text.trim_end()).into());
     }
     Ok(())
+}
+
+/// For a member behind a shell or another parent process, whose own settings are unknown.
+async fn report_next_start(host: &Host, unit: &str, is_migration: bool) {
+    let next = Installation::current(&host.root).service(unit);
+    if !is_migration
+        && next.is_ok_and(|it| !running::runs_other_program(host, &it))
+        && let Err(error) = check_configuration(unit, &[], "").await
+    {
+        host.report
+            .note(format!("{unit} may not start again: {error}"));
+    }
 }
 
 /// For a unit that does not run the replaced program now: reports a migration that would fail at
