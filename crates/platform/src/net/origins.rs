@@ -87,7 +87,9 @@ impl Origins {
             "http" => (is_marked || is_same) && self.is_own_name(without_port(page)),
             _ => false,
         };
-        is_own || self.listed.contains(&origin) || is_library && (is_same || page.contains('/'))
+        // A reverse proxy may have removed the port from the host.
+        let names_host = without_port(page).eq_ignore_ascii_case(host(request));
+        is_own || self.listed.contains(&origin) || is_library && (names_host || page.contains('/'))
     }
 
     fn admits_without_origin<B>(&self, request: &Request<B>, is_secure: bool) -> bool {
@@ -219,6 +221,7 @@ mod tests {
             "GET any.example:2379 - monitor",
             // Python's websocket-client, and Go's x/net/websocket.
             "GET any.example:2379 http://any.example:2379 websocket",
+            "GET any.example http://any.example:8080 websocket",
             "GET any.example:2379 http://localhost/ websocket",
         ] {
             assert!(admits(&origins(""), line), "{line}");
