@@ -306,8 +306,8 @@ async fn blocking<T: Send + 'static>(
     look_up: impl FnOnce() -> Result<T, Mismatch> + Send + 'static,
 ) -> Result<T, Mismatch> {
     let (done, looked_up) = tokio::sync::oneshot::channel();
-    let thread = std::thread::Builder::new().spawn(move || drop(done.send(look_up())));
-    thread.map_err(|error| etcd_base::threads::cannot_start(error).to_string())?;
+    // The panic hook reports a thread that cannot start. That is no mistake in the settings.
+    std::thread::spawn(move || drop(done.send(look_up())));
     let looked_up = looked_up.await;
     looked_up.unwrap_or_else(|error| Err(error.to_string().into()))
 }

@@ -46,9 +46,10 @@ pub(super) async fn require_none(spec: &Spec, members: &[pb::Member]) -> Result<
     let named = keys.iter().take(NAMED_KEYS_MAX).map(|it| quote(&it.key));
     Err(Failure::error(format!(
         "the cluster has keys of the v2 API, such as {}, which this etcd does not serve. Move their clients to v3 (Patroni: etcd3 \
-         instead of etcd) and delete them (curl -X DELETE '{url}/v2/keys/NAME?recursive=true'). To drop them instead, or if the \
+         instead of etcd) and delete them (curl -X DELETE '{url}/v2/keys{}?recursive=true'). To drop them instead, or if the \
          new member runs upstream etcd, add --drop-v2-keys",
-        Vec::from_iter(named).join(", ")
+        Vec::from_iter(named).join(", "),
+        keys[0].key
     )))
 }
 

@@ -103,7 +103,7 @@ pub(crate) async fn run(host: &Host, options: Issue) -> Outcome {
     let mut client_urls = members.iter().flat_map(|it| &it.client_urls);
     let serves_plaintext = client_urls.any(|url| url.starts_with("http://"));
     if !is_auth_enabled && !serves_plaintext && !options.prefix.is_empty() && !options.record {
-        return Err("authentication is disabled, so this client could read and write all keys: enable it with etcd cluster init".into());
+        return Err("authentication is disabled, so this client could read and write all keys: enable it with etcd cluster init, or omit --prefix (for a new user, pass --admin)".into());
     }
     grant(host, &api, &output, &options).await?;
     let is_usable = |(_, leaf): &(Pair, Leaf)| !options.renew && !leaf.is_due(now());

@@ -102,7 +102,7 @@ pub enum Rejection {
     #[error(
         "the data has keys of the v2 API ({0}), which this etcd does not serve and a rollback does not restore. With the \
          previous etcd, move their clients to v3 (Patroni: etcd3 instead of etcd) and delete them (curl -X DELETE \
-         'URL/v2/keys/NAME?recursive=true'). To drop them instead: ETCD_DROP_V2_KEYS=true (--drop-v2-keys)"
+         'URL/v2/keys/service?recursive=true' for \"/service\"). To drop them instead: ETCD_DROP_V2_KEYS=true (--drop-v2-keys)"
     )]
     V2Keys(String),
     #[error(transparent)]

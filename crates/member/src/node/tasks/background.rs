@@ -35,8 +35,8 @@ const SNAPSHOT_POLL: Duration = Duration::from_millis(50);
 const DRAIN: Duration = Duration::from_secs(1);
 
 /// Keeps a new member from publishing itself while it would drop keys of the v2 API, so that
-/// nothing promotes it or replaces another member with it. It stays in raft: a quorum may need it,
-/// and it continues once those keys are deleted.
+/// it does not count as started, and replaces no other member. It stays in raft: a quorum may need
+/// it, and it continues once those keys are deleted.
 pub(crate) async fn until_no_v2_keys(proposals: &Proposals) {
     let shared = &proposals.shared;
     let own = shared.identity.member_id;
