@@ -5,7 +5,8 @@
 //! between the two, the member is still alone, so that forcing it again changes nothing.
 //!
 //! Upstream etcd and earlier releases leave no such file. Without it, only a running quorum of the
-//! other members shows that something is wrong, and the member does not start.
+//! other members shows that something is wrong, and the member does not start. It notes that in the
+//! same file, because a supervisor repeats the start until one finds another member down.
 
 use std::io;
 use std::path::PathBuf;
@@ -23,6 +24,8 @@ use etcd_platform::net::{HttpClient, Url};
 use etcd_storage::wal;
 
 const NAME: &str = "forced";
+/// The content of the record after a refusal beside a running quorum.
+const REFUSED: &[u8] = b"refused\n";
 /// How long the other members are waited for. In a recovery, they are gone.
 const TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -42,8 +45,10 @@ pub enum Forcing {
 #[derive(Clone, Copy, Debug, Default)]
 struct Facts {
     has_record: bool,
-    /// The record was written in another directory.
+    /// The record does not name this directory.
     is_moved: bool,
+    /// An earlier start has found a running quorum.
+    was_refused: bool,
     /// The settings have none of the member's registered peer URLs.
     has_other_urls: bool,
     /// Another process responds at those URLs.
@@ -56,6 +61,8 @@ struct Facts {
 fn decide(facts: Facts) -> Forcing {
     if facts.has_running_original || facts.has_other_urls && (facts.is_moved || !facts.has_record) {
         Forcing::RemovesOthers
+    } else if facts.was_refused {
+        Forcing::QuorumRuns
     } else if facts.has_record && (facts.is_moved || facts.has_other_urls) {
         Forcing::MayBeCopy
     } else if facts.has_record {
@@ -78,6 +85,7 @@ impl Forcing {
         let mut facts = Facts {
             has_record: !matches!(record, Ok(None)),
             is_moved: matches!(&record, Ok(Some(recorded)) if *recorded != place(settings)),
+            was_refused: matches!(&record, Ok(Some(recorded)) if recorded[..] == *REFUSED),
             ..Facts::default()
         };
         let stored = summarize(disk, &settings.member_dir, wal_dir, settings.learners_max);
@@ -114,19 +122,21 @@ impl Forcing {
     /// Why the member must not start. Ignoring the option would let a copy join the cluster in
     /// place of its stopped original, and pass on the writes that were meant for the copy.
     pub fn refusal(self) -> Option<String> {
-        let (cause, otherwise) = match self {
+        let (cause, other) = match self {
             Self::RemovesNobody | Self::RemovesOthers | Self::AlreadyDone => return None,
             Self::MayBeCopy => (
                 "it has already acted on this data, in another directory or with other peer URLs",
-                "give it both another directory and another --initial-advertise-peer-urls instead",
+                "another directory, and other",
             ),
             Self::QuorumRuns => (
-                "a quorum of the other members is running",
-                "give it another --initial-advertise-peer-urls instead; to abandon the other members, stop them first",
+                "a quorum of the other members is running, or was at an earlier start",
+                "other",
             ),
         };
         Some(format!(
-            "--force-new-cluster is set, but {cause}: remove the option. If this data is a copy, {otherwise}"
+            "--force-new-cluster is set, but {cause}: remove the option. If this data is a copy, keep the option, and give it \
+             {other} --listen-peer-urls and --initial-advertise-peer-urls. To abandon the other members, stop them, and delete \
+             member/{NAME} in the data directory"
         ))
     }
 
@@ -150,7 +160,8 @@ impl Forcing {
 
     /// Clears the option in `settings` if it has acted before. Fails with [`Self::refusal`].
     pub async fn resolve(settings: &mut Settings) -> Result<(), String> {
-        let updated = match Self::predict(settings).await {
+        let forcing = Self::predict(settings).await;
+        let updated = match forcing {
             None => forget(settings),
             Some(Self::AlreadyDone) => {
                 if let Some((cause, fix)) = Self::AlreadyDone.warning(settings) {
@@ -159,13 +170,14 @@ impl Forcing {
                 settings.force_new_cluster = false;
                 Ok(())
             }
-            Some(other) => return other.refusal().map_or(Ok(()), Err),
+            Some(Self::QuorumRuns) => write(&RealDisk, settings, REFUSED),
+            Some(Self::RemovesNobody | Self::RemovesOthers | Self::MayBeCopy) => Ok(()),
         };
         if let Err(error) = updated {
             let path = path(settings);
             tracing::warn!(path = %path.display(), %error, "failed to update the record of --force-new-cluster");
         }
-        Ok(())
+        forcing.and_then(Self::refusal).map_or(Ok(()), Err)
     }
 }
 
@@ -184,15 +196,15 @@ async fn lists(http: &HttpClient, member: &Member, cluster: ClusterId, own: u64)
 
 /// Records that the option has acted.
 pub(crate) fn record(disk: &dyn Disk, settings: &Settings) -> Result<(), StartError> {
-    write(disk, settings)
+    write(disk, settings, &place(settings))
         .map_err(|error| failed(format!("write {}: {error}", path(settings).display())))
 }
 
-fn write(disk: &dyn Disk, settings: &Settings) -> io::Result<()> {
-    let (path, place) = (path(settings), place(settings));
+fn write(disk: &dyn Disk, settings: &Settings, content: &[u8]) -> io::Result<()> {
+    let path = path(settings);
     match read_file(disk, &path) {
-        Ok(Some(recorded)) if recorded == place => Ok(()),
-        _ => replace_file(disk, &path, &place),
+        Ok(Some(recorded)) if recorded[..] == *content => Ok(()),
+        _ => replace_file(disk, &path, content),
     }
 }
 
@@ -226,11 +238,14 @@ mod tests {
         let first = Facts::default();
         let healthy = Facts { has_running_quorum: true, ..first };
         let again = Facts { has_record: true, ..first };
+        let refused = Facts { is_moved: true, was_refused: true, ..again };
         for (facts, expected) in [
             (first, RemovesOthers),
             (healthy, QuorumRuns),
             (Facts { has_other_urls: true, ..healthy }, RemovesOthers),
             (Facts { has_running_original: true, ..healthy }, RemovesOthers),
+            (refused, QuorumRuns),
+            (Facts { has_other_urls: true, ..refused }, RemovesOthers),
             (again, AlreadyDone),
             (Facts { is_moved: true, ..again }, MayBeCopy),
             (Facts { has_other_urls: true, ..again }, MayBeCopy),
