@@ -219,7 +219,7 @@
 # Interval between background checks of the database and the WAL (0: only with etcdctl scrub).
 #scrub-interval: 86400000000000 # 24h
 
-# Migrate an upstream etcd data directory even if it contains v2 keys, which are discarded.
+# Migrate or join upstream etcd even if it has v2 keys, which are discarded.
 #drop-v2-keys: false
 
 # Deprecation stage of the v2 store, which this server does not implement. Stages after write-only imply drop-v2-keys. Default: write-only.

@@ -157,7 +157,7 @@ pub const OPTIONS: &[Opt] = &[
         .beyond(),
     opt("scrub-interval", Duration, "24h", Clustering, "Interval between background checks of the database and the WAL (0: only with etcdctl scrub).")
         .beyond(),
-    opt("drop-v2-keys", Bool, "false", Clustering, "Migrate an upstream etcd data directory even if it contains v2 keys, which are discarded.")
+    opt("drop-v2-keys", Bool, "false", Clustering, "Migrate or join upstream etcd even if it has v2 keys, which are discarded.")
         .beyond(),
     opt("v2-deprecation", Stages(V2_STAGES), "", Clustering, "Deprecation stage of the v2 store, which this server does not implement. Stages after write-only imply drop-v2-keys.")
         .effectively("write-only")
