@@ -14,10 +14,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::Instant;
 
 /// Shortest and longest delay before reconnecting.
 const RECONNECT_MIN: Duration = Duration::from_millis(20);
 const RECONNECT_MAX: Duration = Duration::from_secs(2);
+/// An outage divided by the longest delay within it, so that a lock's holder is back in time.
+const RECONNECTS_PER_OUTAGE: u32 = 20;
 
 /// Connections to all endpoints of a client.
 pub(super) struct Balancer {
@@ -241,6 +244,7 @@ async fn keep_connected(
     options: ConnectionOptions,
 ) {
     let mut pause = RECONNECT_MIN;
+    let mut lost_at: Option<Instant> = None;
     loop {
         let opening = Connection::open(&endpoint, &options);
         let opened = tokio::time::timeout(CONNECT_TIMEOUT, opening).await;
@@ -251,7 +255,7 @@ async fn keep_connected(
                 shared.changes.send_replace(());
                 driver.await;
                 shared.set_connection(&endpoint, None);
-                pause = RECONNECT_MIN;
+                (pause, lost_at) = (RECONNECT_MIN, Some(Instant::now()));
             }
             Err(error) => {
                 *shared.last_error.lock() = Some(error);
@@ -259,8 +263,30 @@ async fn keep_connected(
                 shared.changes.send_replace(());
                 let jitter = rand::rng().random_range(0.8..1.2);
                 tokio::time::sleep(pause.mul_f64(jitter)).await;
-                pause = pause.mul_f64(1.6).min(RECONNECT_MAX);
+                pause = next_pause(pause, lost_at.map(|it| it.elapsed()));
             }
         }
+    }
+}
+
+/// `outage`: how long ago the connection was lost, if there has been one.
+fn next_pause(pause: Duration, outage: Option<Duration>) -> Duration {
+    let longest = outage.map_or(RECONNECT_MAX, |it| it / RECONNECTS_PER_OUTAGE);
+    (pause.mul_f64(1.6)).min(longest.clamp(RECONNECT_MIN, RECONNECT_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reconnection_adds_little_to_an_outage() {
+        let (mut pause, mut outage) = (RECONNECT_MIN, Duration::ZERO);
+        while outage < Duration::from_secs(100) {
+            outage += pause;
+            pause = next_pause(pause, Some(outage));
+            assert!(pause <= RECONNECT_MIN.max(outage / 10), "{outage:?}");
+        }
+        assert_eq!(pause, RECONNECT_MAX);
     }
 }

@@ -25,6 +25,9 @@ const RETRY_PAUSE_ONCE: Duration = Duration::from_millis(10);
 /// The TTL divided by the hedging delay. A renewal starts with two thirds of the TTL left, enough
 /// for seven endpoints.
 const HEDGES_PER_TTL: u32 = 10;
+/// Hedging delays after which silent endpoints are asked again. A follower of etcd waits 7 seconds
+/// for a frozen leader, even if there is a new one.
+const HEDGES_PER_ROUND: u32 = 3;
 
 /// The TTL divided by the interval between renewals.
 const RENEWALS_PER_TTL: u32 = 3;
@@ -169,8 +172,8 @@ impl Renewer {
         Some(response)
     }
 
-    /// Returns the first response of any endpoint, with at most one attempt per connection in
-    /// flight.
+    /// Returns the first response of any endpoint, with one attempt per connection and round. No
+    /// round begins after the lease has expired.
     async fn renew(&mut self) -> Result<Renewed, Status> {
         let (client, id, is_once) = (&self.client, self.id, self.is_once);
         let hedging_delay = self.hedging_delay;
@@ -190,6 +193,8 @@ impl Renewer {
             attempts.push(attempt(stream.connection.clone(), Some(stream)));
             delay = hedging_delay;
         }
+        let round = hedging_delay * HEDGES_PER_ROUND;
+        let (mut next_round, expires) = (Instant::now() + round, self.expires);
         loop {
             let next = async {
                 sleep(delay).await;
@@ -212,6 +217,10 @@ impl Renewer {
                     } else {
                         RETRY_PAUSE.min(hedging_delay)
                     };
+                }
+                () = sleep_until(next_round), if !is_once && next_round < expires => {
+                    busy.clear();
+                    (delay, next_round) = (Duration::ZERO, next_round + round);
                 }
                 connection = next => {
                     busy.push(connection.peer.clone());

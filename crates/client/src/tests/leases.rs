@@ -149,6 +149,20 @@ async fn one_healthy_member_is_enough_for_a_renewal() {
     assert!(needless_logins.into_inner() < valid_rounds.into_inner() / 2);
 }
 
+/// As a follower of etcd does while it waits for a frozen leader.
+#[tokio::test]
+async fn a_member_that_holds_one_renewal_is_asked_again() {
+    let (script, client) = one().await;
+    *script.condition.lock() = Condition::Silent;
+    let mut renewer = Renewer::granted(&client, 7, 600);
+    let recover = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        *script.condition.lock() = Condition::Healthy;
+    };
+    let (renewed, ()) = tokio::join!(soon("renewal", renewer.next()), recover);
+    assert!(renewed.is_some());
+}
+
 #[tokio::test]
 async fn a_single_renewal_ends_at_its_deadline() {
     let (script, client) = one().await;
