@@ -40,7 +40,8 @@ pub(super) async fn require_no_others(
         let other = if options.record {
             ""
         } else {
-            ", or omit --prefix to keep the user's access as it is"
+            ", or omit --prefix to keep the user's access as it is. If the application is running, \
+             grant it the new prefixes before you remove anything, or its watches end"
         };
         Err(format!("{name} would keep {what}: remove that with etcdctl {remedy}{other}").into())
     };
