@@ -1,6 +1,6 @@
 //! Replays HTTP/1.1 requests recorded from etcd 3.7.1 (`http.jsonl` and `gateway.jsonl` in
-//! `tests/golden`) and compares the raw responses: status line, headers and body, except for `Date`
-//! and `Connection`.
+//! `tests/golden`) and compares the raw responses: status line, headers and body, except for `Date`,
+//! `Connection` and our directory IDs.
 //!
 //! Each line of the recording is a request with its response, a WebSocket session, or a gRPC call
 //! that affects later responses. IDs, tokens and addresses are replaced by names; `Content-Length`
@@ -222,7 +222,7 @@ impl Exchange {
                     .any(|want| want.starts_with(name))
             };
             match name {
-                "Date" | "Connection" => true,
+                "Date" | "Connection" | "X-Etcd-Directory-Ids" => true,
                 "Content-Length" | "Transfer-Encoding" => !is_recorded(),
                 _ => false,
             }
