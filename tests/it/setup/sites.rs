@@ -229,16 +229,11 @@ fn the_drills_of_recorded_releases_end() {
         let (stored, host) = (crate::released::unpack(commit), Host::new("b"));
         fs::remove_dir_all(host.path("var")).unwrap();
         fs::rename(stored.path().join("drill/var"), host.path("var")).unwrap();
-        // The record has absolute paths, and the identity is that of another machine.
+        // The record has absolute paths, and its agent would listen on a fixed port.
         let record = host.path("var/lib/etcd-cluster/before-drill");
         let text = fs::read_to_string(&record).unwrap();
-        fs::write(
-            record,
-            text.replace("/srv/b/", host.path("").to_str().unwrap()),
-        )
-        .unwrap();
-        fs::remove_file(host.path("var/lib/etcd-cluster/identity.json")).unwrap();
-        fs::rename(stored.path().join("drill/pki"), host.path("etc/etcd/pki")).unwrap();
+        let text = text.replace("/srv/b/", host.path("").to_str().unwrap());
+        fs::write(record, text.replace(r#","etcd-pki.service""#, "")).unwrap();
         host.etcd("cluster end-drill --timeout 10s");
         assert!(host.settings().contains("a=https://127.0.0.1:23791"));
         assert!(host.data_directories()[1].starts_with("member.before-end-drill-"));
