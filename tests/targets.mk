@@ -79,7 +79,7 @@ archive-sim: deps
 upstream-archive: deps
 	$(if $(UPSTREAM_ETCDS),,$(error set UPSTREAM_ETCDS to the paths of etcd 3.5, 3.6 and 3.7))
 	@packaging/deps strace
-	UPSTREAM_ETCDS='$(abspath $(UPSTREAM_ETCDS))' $(TEST) --features diff --test it -- archive::upstream a_rolling_replacement --test-threads 2
+	UPSTREAM_ETCDS='$(abspath $(UPSTREAM_ETCDS))' $(TEST) --features diff --test it -- archive::upstream v2_keys:: --test-threads 2
 
 ## operator   run, repeat, mistype and interrupt etcd cluster commands; OPERATOR_SEEDS=first..end
 operator: export OPERATOR_SEEDS ?= 0..200

@@ -1,6 +1,6 @@
 //! Replays HTTP/1.1 requests recorded from etcd 3.7.1 (`http.jsonl` and `gateway.jsonl` in
-//! `tests/golden`) and compares the raw responses: status line, headers and body, except for `Date`,
-//! `Connection` and our directory IDs.
+//! `tests/golden`) and compares the raw responses: status line, headers and body, except for
+//! `Date`, `Connection` and our directory IDs.
 //!
 //! Each line of the recording is a request with its response, a WebSocket session, or a gRPC call
 //! that affects later responses. IDs, tokens and addresses are replaced by names; `Content-Length`

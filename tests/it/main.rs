@@ -51,6 +51,8 @@ mod stopping;
 mod store;
 mod tenants;
 mod unit_check;
+#[cfg(feature = "diff")]
+mod v2_keys;
 mod websocket;
 mod witness;
 
