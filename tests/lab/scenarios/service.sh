@@ -107,7 +107,7 @@ scenario_discarded_data_dir() {
         drop_in data "Environment=ETCD_DATA_DIR=${case%:*}" "${case#*:}"
         ! run m1 systemctl restart etcd 2>/dev/null || fail "the member started with $case"
         assert_prints m1 "systemd deletes ${case%:*}" systemctl show -P StatusText etcd
-        run m1 rm -r "${case%:*}/member"
+        run m1 rm -rf "${case%:*}/member"
     done
     ! sh_in m1 'echo ETCD_BACKUP_TO=/var/tmp/archive >>/etc/etcd/backup.conf; systemctl start etcd-backup-now' 2>/dev/null ||
         fail "a backup went to a private /var/tmp"
