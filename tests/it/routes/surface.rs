@@ -352,6 +352,7 @@ fn surface(
 fn is_turned_away(response: &str) -> bool {
     let reasons = [
         "CommonName of client",
+        "needs a token",
         "unknown service",
         "unknown method",
         "<html>",
