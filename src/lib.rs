@@ -12,7 +12,7 @@ pub mod fuzz;
 pub mod internals;
 mod server;
 
-pub use etcd_utl::{etcdctl, main as etcdutl};
+pub use etcd_tools::{etcdctl, etcdutl};
 
 /// The program `etcd`: the server, the proxies and the commands for hosts.
 pub fn etcd() -> std::process::ExitCode {

@@ -3,7 +3,7 @@
 use std::fs;
 
 const SERVER: &[&str] = &["accounting", "api", "http", "member", "peer", "proxy"];
-const TOOLS: &[&str] = &["admin", "archive", "ctl", "doctor", "utl"];
+const TOOLS: &[&str] = &["archive", "doctor", "tools"];
 /// Like the root package, it may use both wings.
 const TOP: &[&str] = &["cluster"];
 

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use crate::arguments::MemberLayout;
 use crate::host::{Host, Outcome};
-use etcd_admin::archive_keys::variable;
-use etcd_admin::backup_details::WAL_VARIABLE;
-use etcd_admin::latest_state::connect;
+use etcd_tools::archive_keys::variable;
+use etcd_tools::backup_details::WAL_VARIABLE;
+use etcd_tools::latest_state::connect;
 use etcd_base::pb::etcdserverpb::MemberListRequest;
 use etcd_config::Config;
 use etcd_config::replacement::Installation;
@@ -90,7 +90,7 @@ pub(super) async fn find(
                 continue;
             }
         };
-        match etcd_ctl::check_upstream(client.clone(), &wal_dir).await {
+        match etcd_tools::ctl::check_upstream(client.clone(), &wal_dir).await {
             Ok(Ok(metadata)) => {
                 let deadline = Some(Instant::now() + host.timeout());
                 let listed = client

@@ -4,7 +4,7 @@ use crate::api::{Api, deadline};
 use crate::host::service::{self, MEMBER};
 use crate::host::{Host, Outcome};
 use crate::plan::Steps;
-use etcd_admin::archive_keys::IDENTITY_VARIABLE;
+use etcd_tools::archive_keys::IDENTITY_VARIABLE;
 use etcd_base::pb::etcdserverpb::{AuthRoleAddRequest, AuthRoleListRequest};
 use etcd_base::pb::inspectpb::BackupsRequest;
 use etcd_client::{Client, Error};

@@ -15,7 +15,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use super::host::{Host, Outcome};
 use super::plan::Steps;
 use crate::host::service::MEMBER;
-use etcd_admin::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
+use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
 use etcd_archive::Catalog;
 use etcd_archive::storage::{self, Storage, StorageError};
 use etcd_base::secrets::without_secrets;

@@ -27,13 +27,13 @@ use crate::host::service::{self, MEMBER};
 use crate::host::settings::initial_cluster;
 use crate::{data, standby};
 use decision::{Earlier, Facts, RestoreVerdict, Wanted, decide};
-use etcd_admin::latest_state::MemberRevision;
+use etcd_tools::latest_state::MemberRevision;
 use etcd_archive::{Target, local};
 use etcd_base::types::ClusterId;
 use etcd_config::Config;
 use etcd_core::membership::Votes;
 use etcd_pki::{ClusterMember, now, random_hex, time_text};
-use etcd_utl::restore::{RestorePoint, cluster_id};
+use etcd_tools::utl::restore::{RestorePoint, cluster_id};
 use members::{current_members, members_of, own_member};
 use new_data::{Staging, check_space};
 use recover::running;
@@ -72,7 +72,7 @@ pub(super) async fn plan(host: &Host, options: Restore) -> Outcome<RestorePlan> 
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
     // The restore's log is not needed, because the command's report lists the steps.
-    etcd_admin::log::disable();
+    etcd_tools::log::disable();
     let source = RestoreSource::new(host, &options)?;
     if options.prepare {
         data::check_movable(&config)?;

@@ -26,7 +26,7 @@ use etcd_config::Config;
 use etcd_core::membership::{Member, Votes};
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::{ClusterMember, random_hex};
-use etcd_utl::Recovery;
+use etcd_tools::utl::Recovery;
 
 /// How long the others must stay unreachable. Longer than systemd takes to restart a member.
 const OBSERVATION: Duration = Duration::from_secs(5);

@@ -16,10 +16,10 @@ use crate::host::service;
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
 use crate::status::gather;
-use etcd_admin::archive_keys::{ReaderKeys, identity_argument};
-use etcd_admin::latest_state::{ARCHIVER_LAG_MAX, MemberRevision};
-use etcd_admin::recovery_flags;
-use etcd_admin::scratch::private_scratch;
+use etcd_tools::archive_keys::{ReaderKeys, identity_argument};
+use etcd_tools::latest_state::{ARCHIVER_LAG_MAX, MemberRevision};
+use etcd_tools::recovery_flags;
+use etcd_tools::scratch::private_scratch;
 use etcd_archive::storage::ScratchDirectory;
 use etcd_archive::{
     Archive, Catalog, Coverage, RecoveryError, RecoveryOptions, SnapshotName, Target, Timeline,
@@ -29,8 +29,8 @@ use etcd_base::secrets::without_secrets;
 use etcd_base::types::ClusterId;
 use etcd_cli::exit::Failure;
 use etcd_config::Config;
-use etcd_utl::BUMP_MARGIN;
-use etcd_utl::restore::{RestorePoint, snapshot_revision};
+use etcd_tools::utl::BUMP_MARGIN;
+use etcd_tools::utl::restore::{RestorePoint, snapshot_revision};
 
 /// Interval between listings while an archiver may still be sending the target.
 const LISTING_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,163 @@
+//! The archiver's environment: clock, member connections, journal and systemd status line.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use jiff::Timestamp;
+use tokio_util::sync::CancellationToken;
+
+use super::connection::MemberConnection;
+use super::upstream::WalDirectory;
+use crate::backup_details::{ARCHIVED_STATUS, ArchiveDescription};
+use crate::global::Spec;
+use crate::member_disk::shared_disk;
+use crate::print::eprint;
+use etcd_archive::{ArchiverEvent, Environment, Source, local};
+use etcd_base::disk::DiskCapacity;
+use etcd_base::go::escape_controls;
+use etcd_base::pb::archivepb::ReportRequest;
+use etcd_platform::systemd::Notifier;
+
+/// For how long a gap in the archive of an upstream member counts as a failure.
+const LOSS_SHOWN: Duration = Duration::from_secs(3600);
+
+pub(super) struct ArchiverHost {
+    spec: Spec,
+    archive: ArchiveDescription,
+    wal: Option<WalDirectory>,
+    notifier: Notifier,
+    /// The last report and the last loss, each with its time.
+    report: RefCell<(ReportRequest, Instant)>,
+    loss: RefCell<Option<(String, Instant)>>,
+    /// Stops an archiver that saves a single snapshot.
+    once: Option<CancellationToken>,
+    /// The result of saving a single snapshot.
+    outcome: RefCell<Option<Result<(), String>>>,
+}
+
+impl ArchiverHost {
+    pub(super) fn new(
+        spec: Spec,
+        archive: ArchiveDescription,
+        wal: Option<WalDirectory>,
+        once: Option<CancellationToken>,
+    ) -> Self {
+        Self {
+            spec,
+            archive,
+            wal,
+            notifier: Notifier::default(),
+            report: RefCell::new((ReportRequest::default(), Instant::now())),
+            loss: RefCell::default(),
+            once,
+            outcome: RefCell::default(),
+        }
+    }
+
+    /// Whether the one snapshot was saved.
+    pub(super) fn outcome(&self) -> Result<(), String> {
+        let interrupted = || Err("interrupted before a snapshot was saved".to_owned());
+        self.outcome.take().unwrap_or_else(interrupted)
+    }
+
+    /// The archiver's health now.
+    pub(super) fn current_report(&self) -> ReportRequest {
+        let (report, time) = self.report.borrow().clone();
+        let aged = |age: u64| age.saturating_add(time.elapsed().as_millis() as u64);
+        ReportRequest {
+            recovery_point_age_milliseconds: report.recovery_point_age_milliseconds.map(aged),
+            snapshot_age_milliseconds: report.snapshot_age_milliseconds.map(aged),
+            error: self.recent_loss().unwrap_or(report.error),
+            details: Some(self.archive.details()),
+            ..report
+        }
+    }
+
+    fn recent_loss(&self) -> Option<String> {
+        let (what, time) = self.loss.borrow().clone()?;
+        (self.wal.is_some() && time.elapsed() < LOSS_SHOWN).then_some(what)
+    }
+
+    fn end_once(&self, outcome: Result<(), String>) {
+        if let Some(stop) = &self.once {
+            self.outcome.borrow_mut().get_or_insert(outcome);
+            stop.cancel();
+        }
+    }
+}
+
+#[async_trait(?Send)]
+impl Environment for ArchiverHost {
+    fn endpoints(&self) -> usize {
+        self.spec.client.endpoints.len()
+    }
+
+    async fn connect(&self, endpoint: usize) -> Result<Rc<dyn Source>, String> {
+        let endpoint = self.spec.client.endpoints.get(endpoint);
+        let endpoint = endpoint.ok_or("there is no endpoint")?;
+        let name = nix::unistd::gethostname().unwrap_or_default();
+        // A single snapshot says nothing about continuous archiving.
+        let name = self
+            .once
+            .is_none()
+            .then(|| name.to_string_lossy().into_owned());
+        let (archive, wal) = (self.archive.clone(), self.wal.clone());
+        let connection = MemberConnection::open(&self.spec, endpoint, name, archive, wal);
+        Ok(Rc::new(connection.await?))
+    }
+
+    async fn shared_disk(&self) -> Option<DiskCapacity> {
+        let location = self.archive.location.trim();
+        let path = location
+            .strip_prefix("file://")
+            .unwrap_or(location)
+            .to_owned();
+        tokio::task::spawn_blocking(move || shared_disk(path.as_ref()))
+            .await
+            .ok()?
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp::now()
+    }
+
+    fn random(&self) -> u64 {
+        rand::random()
+    }
+
+    fn report(&self, report: &ReportRequest) {
+        self.report.replace((report.clone(), Instant::now()));
+    }
+
+    fn notify(&self, event: ArchiverEvent<'_>) {
+        let text = |text: &str| escape_controls(text.as_bytes()).into_owned();
+        match event {
+            // With one snapshot to save, the service's start ends with this process.
+            ArchiverEvent::Ready if self.once.is_some() => {}
+            ArchiverEvent::Ready => self.notifier.ready(),
+            ArchiverEvent::Saved(name) => {
+                eprint(format_args!("saved {name}"));
+                self.end_once(Ok(()));
+            }
+            ArchiverEvent::Archived(until) => {
+                let mut status = format!("{ARCHIVED_STATUS} {} is archived", local(until));
+                if let Some(what) = self.recent_loss() {
+                    status += &format!(", except for a gap: {what}");
+                }
+                self.notifier.status(&status);
+            }
+            ArchiverEvent::Failing(cause) => {
+                eprint(format_args!("etcd-backup: {}; trying again", text(cause)))
+            }
+            ArchiverEvent::Status(cause) => self.notifier.problem(cause.map(text)),
+            ArchiverEvent::AttemptFailed(cause) => self.end_once(Err(text(cause))),
+            ArchiverEvent::Notice(notice) => eprint(format_args!("etcd-backup: {}", text(notice))),
+            ArchiverEvent::Lost(what) => {
+                self.loss.replace(Some((text(what), Instant::now())));
+                eprint(format_args!("etcd-backup: gave up: {}", text(what)))
+            }
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Which archive a command reads: that of `--from`, or the one that this host writes.
+
+use std::io::ErrorKind;
+
+use crate::archive_keys::{ReaderKeys, variable};
+use crate::recovery_flags::open_location;
+use etcd_archive::Archive;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Flag, Invocation};
+
+pub(super) const LOCATION_VARIABLE: &str = "ETCD_BACKUP_TO";
+const SETTINGS: &str = "etc/etcd/backup.conf";
+const STORE_PREFIXES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
+
+pub(super) const FROM: Flag = Flag::text(
+    "from",
+    "archive location: a directory, s3://bucket/directory, gs://… or az://… (default: ETCD_BACKUP_TO, also in /etc/etcd/backup.conf)",
+)
+.beyond();
+
+pub(super) struct BackupLocation {
+    pub(super) location: String,
+    /// This host's settings, as far as they apply to the location.
+    pub(super) variables: Vec<(String, String)>,
+}
+
+impl BackupLocation {
+    pub(super) fn of(invocation: &Invocation) -> Result<Self, Failure> {
+        let flags = &invocation.flags;
+        let given = flags.is_given("from").then(|| flags.text("from"));
+        if given.is_none() {
+            invocation.takes(0..=0, "pass the location with --from")?;
+        }
+        Self::at(given)
+    }
+
+    fn at(given: Option<String>) -> Result<Self, Failure> {
+        let Some(location) = given.or_else(|| variable(LOCATION_VARIABLE, &[])) else {
+            let missing =
+                |why| Failure::error(format!("required flag(s) \"from\" not set, and {why}"));
+            let variables = settings().map_err(missing)?;
+            let location = variable(LOCATION_VARIABLE, &variables);
+            let location = location
+                .ok_or_else(|| missing(format!("/{SETTINGS} has no {LOCATION_VARIABLE}")))?;
+            return Ok(Self {
+                location,
+                variables,
+            });
+        };
+        // Whoever names a location need not be able to read the settings.
+        let mut variables = settings().unwrap_or_default();
+        let configured = variables
+            .iter()
+            .rfind(|(name, _)| name == LOCATION_VARIABLE);
+        let is_configured = configured
+            .is_some_and(|(_, it)| it.trim_end_matches('/') == location.trim_end_matches('/'));
+        if !is_configured && !std::path::Path::new(&location).is_file() {
+            variables.clear();
+        }
+        // The caller's own credentials are not mixed with the host's.
+        for prefix in STORE_PREFIXES {
+            if std::env::vars_os().any(|(name, _)| name.to_string_lossy().starts_with(prefix)) {
+                variables.retain(|(name, _)| !name.starts_with(prefix));
+            }
+        }
+        Ok(Self {
+            location,
+            variables,
+        })
+    }
+
+    /// Like [`Self::of`], but `--from` stands alone: scripts rely on that to read an archive with
+    /// other credentials or keys than those in this host's settings.
+    pub(super) fn given_or_configured(invocation: &Invocation) -> Result<Self, String> {
+        if !invocation.flags.is_given("from") {
+            return Self::at(None).map_err(|failure| failure.message.unwrap_or_default());
+        }
+        Ok(Self {
+            location: invocation.flags.text("from"),
+            variables: Vec::new(),
+        })
+    }
+
+    pub(super) async fn open(&self, keys: &ReaderKeys) -> Result<Archive, Failure> {
+        open_location(&self.location, &self.variables, keys).await
+    }
+}
+
+pub(super) fn settings() -> Result<Vec<(String, String)>, String> {
+    match std::fs::read(etcd_config::host_root().join(SETTINGS)) {
+        Ok(file) => {
+            etcd_config::variables(&file).map_err(|why| format!("/{SETTINGS} is invalid: {why}"))
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(format!(
+            "/{SETTINGS} cannot be read ({error}): run this command as root"
+        )),
+    }
+}
