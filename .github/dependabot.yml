@@ -8,13 +8,6 @@ updates:
       compatible:
         update-types: [minor, patch]
     ignore:
-      # Released Rust items name their types.
-      - dependency-name: hickory-resolver
-        versions: [">=0.26"]
-      - dependency-name: jiff
-        versions: [">=1"]
-      - dependency-name: nix
-        versions: [">=0.31"]
       # See Cargo.toml. A test fails for a later version that does the same.
       - dependency-name: rustls
         versions: ["0.23.49"]

@@ -8,8 +8,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 mod discovery;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-#[doc(hidden)]
-pub mod internals;
 mod server;
 
 pub use etcd_tools::{etcdctl, etcdutl};

@@ -13,7 +13,6 @@ mod fan_out;
 mod memory;
 mod meter;
 mod registry;
-mod released;
 mod report;
 mod reserve;
 mod stages;

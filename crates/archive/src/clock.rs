@@ -122,9 +122,12 @@ pub fn local(time: Timestamp) -> String {
 }
 
 fn in_zone(time: Timestamp, zone: TimeZone) -> String {
-    let time = time.to_zoned(zone.clone());
+    let time = time.to_zoned_datetime(zone.clone());
     // The hour after the end of daylight saving time occurs twice.
-    if zone.to_ambiguous_zoned(time.datetime()).is_ambiguous() {
+    if zone
+        .to_ambiguous_zoned_datetime(time.datetime())
+        .is_ambiguous()
+    {
         time.strftime("%Y-%m-%d %H:%M:%S%:z").to_string()
     } else {
         time.strftime("%Y-%m-%d %H:%M:%S").to_string()

@@ -36,7 +36,6 @@ mod position;
 mod reader;
 mod recovery;
 mod recovery_target;
-mod released;
 mod replay;
 mod retention;
 mod retention_record;
@@ -78,9 +77,3 @@ pub use selection::{RecoveryError, RecoveryOptions};
 pub use snapshot::{index_and_revision, last_revision};
 pub use timeline::{KeyPeriod, RecoveryWindow, Target, Timeline};
 pub use verification::verify;
-
-// Earlier releases exported these names.
-pub use {
-    ArchiverEvent as News, LogReadResult as Piece, RecoveryOptions as Wanted,
-    RecoveryWindow as Stretch,
-};

@@ -215,7 +215,7 @@ impl Name {
         let timeline = TimelineId::parse(timeline)?;
         let (time, rest) = name.strip_prefix("etcd-")?.split_once('-')?;
         let time = DateTime::strptime(TIME, time).ok()?;
-        let time = time.to_zoned(TimeZone::UTC).ok()?.timestamp();
+        let time = time.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp();
         let rest = rest.strip_suffix(".age").unwrap_or(rest);
         let name = if let Some(rest) = rest.strip_suffix(".log.gz") {
             Self::Log(parse_log(timeline, time, rest)?)

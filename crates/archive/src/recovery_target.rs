@@ -7,7 +7,7 @@
 use jiff::civil::{Date, Time};
 use jiff::fmt::temporal::DateTimeParser;
 use jiff::tz::{AmbiguousOffset, TimeZone};
-use jiff::{SignedDuration, Span, Timestamp, Zoned};
+use jiff::{SignedDuration, Span, Timestamp, ZonedDateTime};
 
 /// Example times for error messages.
 const FORMS: &str = "use a format such as \"2026-12-23 10:15:30\", 2026-12-23T10:15:30Z, @1798020930 or \"10 minutes ago\"";
@@ -24,7 +24,7 @@ const LEAP_YEARS_APART_MAX: i16 = 8;
 
 /// Reads a time, as of `now`, in whose time zone it is unless it names one. Future times are
 /// rejected.
-pub fn parse(text: &str, now: &Zoned) -> Result<Timestamp, String> {
+pub fn parse(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
     let text = text.trim();
     let time = match epoch(text).or_else(|| relative(text, now)) {
         Some(time) => time,
@@ -51,7 +51,7 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-fn relative(text: &str, now: &Zoned) -> Option<Timestamp> {
+fn relative(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     if text.eq_ignore_ascii_case("now") {
         return Some(now.timestamp());
     }
@@ -64,7 +64,7 @@ fn relative(text: &str, now: &Zoned) -> Option<Timestamp> {
 }
 
 /// An error continues a sentence that begins with the text.
-fn absolute(text: &str, now: &Zoned) -> Result<Timestamp, String> {
+fn absolute(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
     let malformed = || format!("is not a valid time: {FORMS}");
     // systemctl appends the age, rounded.
     let text = match text.split_once(';') {
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn times_are_read_as_people_type_them() {
-        let now: Zoned = "2026-12-23T10:15:30+01:00[Europe/Berlin]".parse().unwrap();
+        let now: ZonedDateTime = "2026-12-23T10:15:30+01:00[Europe/Berlin]".parse().unwrap();
         let utc = |text: &str| match parse(text, &now) {
             Ok(time) => time.to_string(),
             Err(error) => error,
@@ -290,7 +290,7 @@ mod tests {
     }
 
     fn in_berlin(text: &str) -> String {
-        let now: Zoned = "2026-12-25T20:00:00+01:00[Europe/Berlin]".parse().unwrap();
+        let now: ZonedDateTime = "2026-12-25T20:00:00+01:00[Europe/Berlin]".parse().unwrap();
         parse(text, &now).map_or_else(|error| error, |time| time.to_string())
     }
 

@@ -290,7 +290,7 @@ fn day(time: Timestamp) -> i64 {
 }
 
 fn week(time: Timestamp) -> i64 {
-    let week = time.to_zoned(TimeZone::UTC).date().iso_week_date();
+    let week = time.to_zoned_datetime(TimeZone::UTC).date().iso_week_date();
     100 * i64::from(week.year()) + i64::from(week.week())
 }
 

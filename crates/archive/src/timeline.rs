@@ -123,7 +123,6 @@ impl Timeline {
     }
 
     /// Whether its archiver has never read an entry, as when an upstream member's WAL is unusable.
-    #[doc(hidden)]
     pub fn is_snapshot_only(&self) -> bool {
         let is_bare = |log: &LogName| log.is_idle() && log.proof.is_some_and(|it| it.anchor == 0);
         !self.logs.is_empty() && self.logs.iter().all(is_bare)

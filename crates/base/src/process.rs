@@ -18,7 +18,6 @@ const STRAY_SIGNALS: [c_int; 9] = [
 ];
 
 /// Lets the process survive the signals that etcd survives, such as logrotate's SIGUSR1.
-#[doc(hidden)]
 pub fn ignore_stray_signals() {
     // Unlike `SIG_IGN`, a handler is not inherited by the programs that this one runs.
     extern "C" fn ignore(_: c_int) {}
@@ -41,7 +40,6 @@ pub fn ignore_stray_signals() {
 /// # Safety
 ///
 /// `call` must only make system calls, because it may run after a fork of a process with threads.
-#[doc(hidden)]
 pub unsafe fn survives(call: impl FnOnce()) -> bool {
     // SAFETY: none of these calls takes a pointer, except that to `status`. The child runs nothing
     // but system calls.
@@ -70,7 +68,6 @@ pub(crate) fn may_change_owners() -> bool {
 }
 
 /// Whether this process may try to access files as another user.
-#[doc(hidden)]
 pub fn may_change_file_user() -> bool {
     // SAFETY: a system call that ignores an invalid ID.
     static MAY: LazyLock<bool> = LazyLock::new(|| unsafe { survives(|| _ = libc::setfsuid(!0)) });

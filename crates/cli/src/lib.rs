@@ -23,9 +23,6 @@ pub use output::{emit, eprint, say};
 pub use plural::counted;
 pub use program::HELP as HELP_COMMAND;
 
-// Earlier releases exported these names.
-pub use output::eprint as complain;
-
 use exit::Failure;
 use std::ops::RangeBounds;
 use std::pin::Pin;

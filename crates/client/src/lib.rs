@@ -126,7 +126,6 @@ impl Client {
     }
 
     /// Completes once a client of [`Client::connect_once`] has lost its connection.
-    #[doc(hidden)]
     pub async fn closed(&self) {
         self.inner.balancer.closed().await
     }

@@ -49,7 +49,6 @@ impl Settings {
     }
 
     /// The command that checks these settings, if they are those of a unit.
-    #[doc(hidden)]
     pub fn check_command(&self) -> Option<Fix> {
         let unit = format!("--unit={}", self.unit()?);
         Some(Fix::run(&["etcd", "config", "check", &unit]))
@@ -75,7 +74,6 @@ impl Settings {
     }
 
     /// The step that gives an option a value, such as ``set `ETCD_NAME=n1` in /etc/default/etcd``.
-    #[doc(hidden)]
     pub fn assign(&self, option: &'static str, value: &str) -> Fix {
         let place = self.place(option);
         Fix::of(Step::Set {
@@ -90,20 +88,17 @@ impl Settings {
     }
 
     /// The step that starts the member.
-    #[doc(hidden)]
     pub fn start(&self) -> Fix {
         self.service_step("start")
     }
 
     /// The step that stops the member.
-    #[doc(hidden)]
     pub fn stop(&self) -> Fix {
         let by_systemd = |unit| Fix::run(&["systemctl", "stop", unit]);
         self.unit().map_or_else(|| "stop etcd".into(), by_systemd)
     }
 
     /// The step that restarts the member.
-    #[doc(hidden)]
     pub fn restart(&self) -> Fix {
         self.service_step("restart")
     }
@@ -130,7 +125,6 @@ impl Settings {
 
 /// An `etcdctl member` command for an endpoint. It sets a variable, because `etcdctl` rejects the
 /// flag if the operator has exported that variable.
-#[doc(hidden)]
 pub fn member_command(endpoint: &str, arguments: &[&str], peer_urls: &str) -> Fix {
     let endpoint = format!("ETCDCTL_ENDPOINTS={endpoint}");
     let peer_urls = format!("--peer-urls={peer_urls}");
@@ -140,7 +134,6 @@ pub fn member_command(endpoint: &str, arguments: &[&str], peer_urls: &str) -> Fi
 
 impl Config {
     /// The URL at which `etcdctl` reaches this member and no other.
-    #[doc(hidden)]
     pub fn own_endpoint(&self) -> String {
         let advertised = self.cluster.advertise_client_urls.iter();
         let mut listening = self.listen.client_urls.iter();
@@ -155,7 +148,6 @@ impl Config {
     }
 
     /// The steps that start this member again without its data. The data is renamed, not deleted.
-    #[doc(hidden)]
     pub fn reset(&self) -> Fix {
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
         let (member, wal) = (

@@ -9,13 +9,11 @@ use crate::problem::{Pitfall, Problem, ProblemKind};
 use crate::settings::Settings;
 
 /// The next step of a status line that has no room for the fix.
-#[doc(hidden)]
 pub const IN_THE_JOURNAL: &str = "the journal has the details";
 
 /// A mistake, or a setting without effect. [`Problem`] is the same as text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct Diagnostic {
     pub kind: ProblemKind,
     pub is_error: bool,

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 
 /// Steps that are taken in order, on the member's host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Fix {
     explanation: Option<String>,
     condition: Option<String>,

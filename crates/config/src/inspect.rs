@@ -211,7 +211,6 @@ impl Check {
     }
 
     /// The output, including what was found on this host.
-    #[doc(hidden)]
     pub fn finish(mut self, found: Vec<Diagnostic>) -> Done {
         self.report.problems.extend(found);
         if self.report.verdict.is_none() {

@@ -490,7 +490,7 @@ fn described(start: Start) -> String {
                 }
             }
         }
-        Start::Check(check) => return described(Start::Done(check.done(Vec::new()))),
+        Start::Check(check) => return described(Start::Done(check.finish(Vec::new()))),
         Start::CheckDiscovery(config, warnings) => {
             text.push_str(&warnings);
             let (name, cluster) = (&config.member.name, &config.cluster);

@@ -222,7 +222,6 @@ impl Unit {
     }
 
     /// Whether the host has no file for the unit, so that the packaged one stands in for it.
-    #[doc(hidden)]
     pub fn is_absent(&self) -> bool {
         self.paths.is_empty()
     }

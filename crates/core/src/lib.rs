@@ -17,5 +17,4 @@ pub mod mvcc;
 pub mod quota;
 pub mod raft;
 pub mod reaction;
-mod released;
 pub mod watch;

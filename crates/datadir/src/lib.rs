@@ -5,5 +5,4 @@
 
 pub mod migration;
 pub mod pairing;
-mod released;
 pub mod state;

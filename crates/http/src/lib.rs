@@ -8,5 +8,4 @@
 pub mod grpc;
 pub mod json_api;
 pub mod listener;
-mod released;
 mod watch_buffers;

@@ -4,9 +4,6 @@
 //! the caller.
 
 pub mod node;
-mod released;
 pub mod status;
 #[cfg(any(test, feature = "test-support"))]
 pub mod test_support;
-
-pub use released::{http, json_api, peer, rpc, takeover};

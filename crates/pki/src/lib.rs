@@ -25,7 +25,6 @@ mod invitation;
 mod protocol;
 mod registry;
 mod rehearsal;
-mod released;
 mod replication;
 mod rotation;
 mod server_chain;

@@ -7,7 +7,6 @@ pub mod logging;
 pub mod metrics;
 pub mod net;
 pub mod process;
-mod released;
 pub mod systemd;
 pub mod tls;
 pub mod traces;

@@ -6,6 +6,5 @@
 #![forbid(unsafe_code)]
 
 pub mod bbolt;
-mod released;
 pub mod store;
 pub mod wal;

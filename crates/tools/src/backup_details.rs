@@ -18,13 +18,10 @@ use etcd_base::pb::archivepb::BackupDetails;
 /// The file in the state directory that names the last log file that the archiver has uploaded.
 pub const LAST_SENT: &str = "queue/last-sent";
 /// Names the WAL directory of an upstream member, from which the archiver then reads.
-#[doc(hidden)]
 pub const WAL_VARIABLE: &str = "ETCD_BACKUP_WAL_DIR";
 /// Names the address at which the archiver serves its metrics.
-#[doc(hidden)]
 pub const METRICS_VARIABLE: &str = "ETCD_BACKUP_METRICS";
 /// How the status line of an archiver without a problem begins.
-#[doc(hidden)]
 pub const ARCHIVED_STATUS: &str = "every change until";
 const FILE: &str = ".verification";
 

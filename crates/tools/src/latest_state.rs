@@ -103,7 +103,6 @@ pub async fn reachable_members(defaults: &[(String, String)]) -> Vec<MemberRevis
 }
 
 /// Connects to one member. `setting` returns the value of an `ETCDCTL_*` variable.
-#[doc(hidden)]
 pub async fn connect(
     endpoint: &str,
     setting: &dyn Fn(&str) -> Option<String>,

@@ -18,7 +18,6 @@ pub mod print;
 pub mod progress;
 pub mod prompt;
 pub mod recovery_flags;
-mod released;
 pub mod scratch;
 pub mod signals;
 pub mod utl;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use parking_lot::Mutex;
 
 use super::archive_keys::ReaderKeys;
@@ -103,7 +103,7 @@ pub fn target(
         (Some(at), None, None) if at.trim().is_empty() => Err(Failure::args(
             "--at is empty; leave it out to restore the latest state",
         )),
-        (Some(at), None, None) => parse_time(at, &Zoned::now())
+        (Some(at), None, None) => parse_time(at, &ZonedDateTime::now())
             .map(Target::Time)
             .map_err(Failure::args),
         (None, Some(revision), None) => number("revision", revision).map(Target::Revision),

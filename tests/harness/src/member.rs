@@ -157,7 +157,6 @@ impl Member {
     }
 
     /// Changes the program for the next start.
-    #[doc(hidden)]
     pub fn set_binary(&mut self, binary: &Path) {
         self.binary = binary.to_owned();
     }

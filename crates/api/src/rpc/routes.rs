@@ -300,7 +300,6 @@ impl Services {
     }
 
     /// Lets later keep-alive streams outlast the other streams, until `end` is cancelled.
-    #[doc(hidden)]
     pub fn end_keep_alives_with(&self, end: CancellationToken) {
         // Set only once.
         let _ = self.server.keep_alives_end.set(end);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use prost::Message;
 use tonic::Status;
 
@@ -87,7 +87,7 @@ impl Slow {
             .zip(sync)
             .map(|(all, sync)| all.saturating_sub(sync));
         let text = |time: Option<Duration>| time.map(|it| GoDuration::from(it).to_string());
-        let now = Zoned::now();
+        let now = ZonedDateTime::now();
         let started = now.checked_sub(took).unwrap_or(now);
         macro_rules! emit {
             ($level:ident) => {
@@ -120,7 +120,7 @@ impl Slow {
 }
 
 /// A time in the format of the log's `ts`.
-fn go_time(time: &Zoned) -> String {
+fn go_time(time: &ZonedDateTime) -> String {
     let text = time.strftime("%Y-%m-%dT%H:%M:%S.%6f").to_string();
     match time.offset().seconds() {
         0 => text + "Z",

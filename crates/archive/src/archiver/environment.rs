@@ -32,7 +32,6 @@ pub trait Environment {
         self.tell(event);
     }
     /// Gets the archiver's health every few seconds, even while no member responds.
-    #[doc(hidden)]
     fn report(&self, _report: &ReportRequest) {}
     /// Implementations for 0.2.0 define this in place of [`Self::notify`].
     fn tell(&self, _event: ArchiverEvent<'_>) {}
@@ -54,7 +53,6 @@ pub trait Source {
     async fn report(&self, report: ReportRequest);
     /// The member, if it is upstream etcd on this host. The archiver then reads its WAL, and asks
     /// for no barrier, entry or hash.
-    #[doc(hidden)]
     fn upstream(&self) -> Option<Rc<dyn UpstreamMember>> {
         None
     }
@@ -63,7 +61,6 @@ pub trait Source {
 /// One connection to an upstream etcd member on this host, and its WAL directory. Calls fail once
 /// the connection is lost.
 #[async_trait(?Send)]
-#[doc(hidden)]
 pub trait UpstreamMember {
     async fn status(&self) -> Result<StatusResponse, String>;
     /// Returns once the member has applied every entry that was committed before the call.

@@ -34,7 +34,6 @@ const ATTEMPTS_MAX: u32 = 10;
 
 /// Checks that a directory has the WAL of a running member whose entries can be archived, and
 /// returns its metadata. The outer error says that the member does not respond.
-#[doc(hidden)]
 pub async fn check_wal(member: &dyn UpstreamMember) -> Result<Result<Metadata, String>, String> {
     member.linearizable_read().await?;
     let status = member.status().await?;

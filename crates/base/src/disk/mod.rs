@@ -40,9 +40,6 @@ pub use space::{DiskCapacity, capacity, unreserved_capacity};
 pub use unreadable::{Unreadable, read_around};
 pub use wait::{set_wait_handler, wait_for_disk};
 
-// Earlier releases exported these names.
-pub use owner::{copy_owner_and_mode as resemble, inherit_directory_owner as hand_over_directory};
-
 /// The unit that a disk writes atomically.
 pub const SECTOR_BYTES: u64 = 512;
 
@@ -195,7 +192,6 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Takes the exclusive lock on the whole file; `false` if another open file holds it.
     fn try_lock(&self) -> io::Result<bool>;
     /// Whether another open file holds that lock. Takes none.
-    #[doc(hidden)]
     fn is_locked(&self) -> io::Result<bool> {
         Err(io::ErrorKind::Unsupported.into())
     }

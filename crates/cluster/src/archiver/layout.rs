@@ -9,14 +9,14 @@ use tokio::time::Instant;
 
 use crate::arguments::MemberLayout;
 use crate::host::{Host, Outcome};
-use etcd_tools::archive_keys::variable;
-use etcd_tools::backup_details::WAL_VARIABLE;
-use etcd_tools::latest_state::connect;
 use etcd_base::pb::etcdserverpb::MemberListRequest;
 use etcd_config::Config;
 use etcd_config::replacement::Installation;
 use etcd_pki::files;
 use etcd_storage::wal::Metadata;
+use etcd_tools::archive_keys::variable;
+use etcd_tools::backup_details::WAL_VARIABLE;
+use etcd_tools::latest_state::connect;
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 /// The certificate that kubeadm creates for clients on the node, beside the CA's.

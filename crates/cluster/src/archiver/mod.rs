@@ -19,14 +19,14 @@ use crate::backup::{self, SETTINGS};
 use crate::host::service::{self, StartWait, property, systemctl};
 use crate::host::{Host, Outcome};
 use crate::plan::{Plan, Steps};
-use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
-use etcd_tools::backup_details::{ARCHIVED_STATUS, LAST_SENT, METRICS_VARIABLE};
-use etcd_tools::signals;
 use etcd_archive::{Catalog, PrivateKey, PublicKey};
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::ClusterId;
 use etcd_config as config;
 use etcd_pki::files::{self, FileAccess};
+use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
+use etcd_tools::backup_details::{ARCHIVED_STATUS, LAST_SENT, METRICS_VARIABLE};
+use etcd_tools::signals;
 
 const ARCHIVER: &str = "etcd-archiver.service";
 const VERIFICATION: &str = "etcd-archiver-verify.service";

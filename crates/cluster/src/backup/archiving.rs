@@ -15,9 +15,6 @@ use crate::data;
 use crate::host::service;
 use crate::host::{Host, Outcome};
 use crate::plan::{Plan, Steps};
-use etcd_tools::backup_details::LAST_SENT;
-use etcd_tools::backup_details::WAL_VARIABLE;
-use etcd_tools::latest_state::ARCHIVER_LAG_MAX;
 use etcd_archive::{Catalog, Timeline, local};
 use etcd_base::pb::etcdserverpb::StatusRequest;
 use etcd_base::secrets::without_secrets;
@@ -25,6 +22,9 @@ use etcd_base::types::{ClusterId, RestoreId};
 use etcd_client::Client;
 use etcd_config::{self as config, Config};
 use etcd_pki::files;
+use etcd_tools::backup_details::LAST_SENT;
+use etcd_tools::backup_details::WAL_VARIABLE;
+use etcd_tools::latest_state::ARCHIVER_LAG_MAX;
 use etcd_tools::utl::BUMP_MARGIN;
 
 /// The journal entry with the [`EarlierBackups`], until the new settings have been proved.

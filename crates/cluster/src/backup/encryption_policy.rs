@@ -4,11 +4,11 @@ use crate::api::{Api, deadline};
 use crate::host::service::{self, MEMBER};
 use crate::host::{Host, Outcome};
 use crate::plan::Steps;
-use etcd_tools::archive_keys::IDENTITY_VARIABLE;
 use etcd_base::pb::etcdserverpb::{AuthRoleAddRequest, AuthRoleListRequest};
 use etcd_base::pb::inspectpb::BackupsRequest;
 use etcd_client::{Client, Error};
 use etcd_core::auth::ENCRYPTION_ROLE;
+use etcd_tools::archive_keys::IDENTITY_VARIABLE;
 
 async fn has_role(client: &Client) -> Result<bool, Error> {
     let listed = client.role_list(AuthRoleListRequest {}, deadline()).await?;

@@ -15,12 +15,12 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use super::host::{Host, Outcome};
 use super::plan::Steps;
 use crate::host::service::MEMBER;
-use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
 use etcd_archive::Catalog;
 use etcd_archive::storage::{self, Storage, StorageError};
 use etcd_base::secrets::without_secrets;
 use etcd_config as config;
 use etcd_pki::{files, names, random_hex};
+use etcd_tools::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
 
 pub(super) const SETTINGS: &str = "/etc/etcd/backup.conf";
 pub(super) const ARCHIVER: &str = "etcd-backup.service";

@@ -5,9 +5,9 @@ use crate::data;
 use crate::host::restore_journal;
 use crate::host::service::{self, MEMBER};
 use crate::host::{Host, Outcome};
-use etcd_tools::latest_state::{MemberRevision, reachable_members};
 use etcd_archive::Timeline;
 use etcd_config::Config;
+use etcd_tools::latest_state::{MemberRevision, reachable_members};
 use etcd_tools::utl::{BUMP_MARGIN, committed_revision, database_revision};
 
 /// The journal entry with the highest revision to which a command has raised this host's data. It

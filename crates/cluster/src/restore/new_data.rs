@@ -13,11 +13,11 @@ use crate::data;
 use crate::host::restore_journal::Progress;
 use crate::host::service::{self, MEMBER};
 use crate::host::{Host, Outcome};
-use etcd_tools::latest_state::MemberRevision;
-use etcd_tools::recovery_flags;
 use etcd_archive::{Target, local};
 use etcd_base::go::HumanBytes;
 use etcd_config::Config;
+use etcd_tools::latest_state::MemberRevision;
+use etcd_tools::recovery_flags;
 use etcd_tools::utl::restore::{DataFormat, RestoreOptions, restore};
 use etcd_tools::utl::{BUMP_MARGIN, Bump, database_revision};
 

@@ -16,10 +16,6 @@ use crate::host::service;
 use crate::host::{Host, Outcome};
 use crate::peers::PeerPorts;
 use crate::status::gather;
-use etcd_tools::archive_keys::{ReaderKeys, identity_argument};
-use etcd_tools::latest_state::{ARCHIVER_LAG_MAX, MemberRevision};
-use etcd_tools::recovery_flags;
-use etcd_tools::scratch::private_scratch;
 use etcd_archive::storage::ScratchDirectory;
 use etcd_archive::{
     Archive, Catalog, Coverage, RecoveryError, RecoveryOptions, SnapshotName, Target, Timeline,
@@ -29,6 +25,10 @@ use etcd_base::secrets::without_secrets;
 use etcd_base::types::ClusterId;
 use etcd_cli::exit::Failure;
 use etcd_config::Config;
+use etcd_tools::archive_keys::{ReaderKeys, identity_argument};
+use etcd_tools::latest_state::{ARCHIVER_LAG_MAX, MemberRevision};
+use etcd_tools::recovery_flags;
+use etcd_tools::scratch::private_scratch;
 use etcd_tools::utl::BUMP_MARGIN;
 use etcd_tools::utl::restore::{RestorePoint, snapshot_revision};
 
@@ -336,7 +336,7 @@ pub(crate) fn named_time(earlier: &Progress, options: &Restore) -> Option<Timest
         }) => Timestamp::from_millisecond(*time).ok(),
         _ => {
             let then = Timestamp::from_second(earlier.time.saturating_add(1)).ok()?;
-            Some(parse_time(at, &then.to_zoned(TimeZone::system())).unwrap_or(then))
+            Some(parse_time(at, &then.to_zoned_datetime(TimeZone::system())).unwrap_or(then))
         }
     }
 }

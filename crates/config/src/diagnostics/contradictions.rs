@@ -101,7 +101,6 @@ impl Expected {
     }
 
     /// Compares the settings with the members as they are now.
-    #[doc(hidden)]
     pub fn diagnose(&self, identity: &Identity, members: &Membership) -> Vec<Diagnostic> {
         let Some(own) = members.member(identity.member_id) else {
             return Vec::new();

@@ -8,7 +8,6 @@ use crate::fix::Fix;
 use crate::model::{Config, Tls};
 use crate::problem::{Pitfall, ProblemKind};
 use crate::process::host_root;
-pub use crate::released::{REPAIR, find_pitfalls as find, unauthenticated_peer_port};
 use crate::settings::Settings;
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership};
@@ -27,7 +26,6 @@ fn repair() -> Fix {
 }
 
 /// The error of a member that [`is_locked_out`].
-#[doc(hidden)]
 pub fn lost_settings() -> Diagnostic {
     let fix = repair().remarking("keep configuration management from overwriting the settings");
     Diagnostic::error(LOST_SETTINGS).with_fix(fix)
@@ -35,7 +33,6 @@ pub fn lost_settings() -> Diagnostic {
 
 /// `stored`: this member's ID and the membership, if it has data. `unread`: files with settings
 /// that its unit does not read.
-#[doc(hidden)]
 pub fn diagnose(
     config: &Config,
     stored: Option<(MemberId, &Membership)>,
@@ -205,7 +202,6 @@ fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Diagnostic> {
 
 /// For a member whose clients need credentials. [`diagnose`] cannot know whether authentication is
 /// enabled.
-#[doc(hidden)]
 pub fn peer_port_without_authentication(config: &Config) -> Option<Diagnostic> {
     let (url, kind) = (
         config.unauthenticated_peer_url()?,

@@ -14,7 +14,6 @@ const GIB: u64 = 1 << 30;
 
 /// `content_bytes` is the size of the stored keys and values. `is_harmless` says that a start
 /// cannot stop any more writes, as for a standby or after an alarm.
-#[doc(hidden)]
 pub fn problem(config: &Config, content_bytes: u64, is_harmless: bool) -> Option<Diagnostic> {
     let quota = config.storage.quota_bytes?;
     if content_bytes < quota / 100 * WARNING_PERCENT {

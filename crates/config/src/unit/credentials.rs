@@ -25,7 +25,6 @@ impl Unit {
     /// For the path of a credential: the files that may have its contents, in systemd's order. The
     /// list is empty if the unit does not declare it. It ends with `path` if only systemd may be
     /// able to make the file, as by decrypting it.
-    #[doc(hidden)]
     pub fn credential_sources(&self, path: &Path) -> Option<Vec<PathBuf>> {
         let directory = lookup(&self.directory_variables, "CREDENTIALS_DIRECTORY");
         let name = path.strip_prefix(directory).ok()?.to_str()?;

@@ -7,7 +7,6 @@ use crate::diagnostic::Diagnostic;
 
 impl Unit {
     /// Only warnings, because the start of the unit may mount or create these paths.
-    #[doc(hidden)]
     pub fn missing_paths(&self) -> Vec<Diagnostic> {
         let is_missing = |path: &&PathBuf| {
             let mut made = MANAGED_DIRECTORIES

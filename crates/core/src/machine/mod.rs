@@ -422,7 +422,6 @@ impl Machine {
 
     /// Does nothing, and remains for callers of earlier releases. Checkpoints derive the
     /// configuration from the membership.
-    #[doc(hidden)]
     pub fn set_conf_state(&mut self, _: ConfState) {}
 
     /// Removes the compacted history of up to `entries_max` keys. Returns the compact revision if

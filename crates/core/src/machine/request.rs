@@ -49,7 +49,6 @@ impl Request {
     }
 
     /// Whether this release cannot interpret an entry, which therefore stops a replay.
-    #[doc(hidden)]
     pub fn is_unknown(entry: &Entry) -> bool {
         let types = [EntryType::EntryNormal, EntryType::EntryConfChange].map(i32::from);
         !types.contains(&entry.entry_type) || Self::decode(entry).is_err()

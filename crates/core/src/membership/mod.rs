@@ -25,9 +25,6 @@ pub use identity::{cluster_id, member_id};
 pub use quorum::{ChangeRejected, check_learner};
 pub use votes::{Votes, majority};
 
-// Earlier releases exported these names.
-pub use ChangeRejected as ChangeRefused;
-
 /// A member as stored in the members bucket and in configuration changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {

@@ -15,7 +15,6 @@ pub struct Shape {
 
 impl Mvcc {
     /// Panics if an invariant of the index, the tallies or the value cache is violated.
-    #[doc(hidden)]
     pub fn check_invariants(&self) -> Shape {
         self.values.check_invariants();
         if let Some(tallies) = self.tallies.as_ref().filter(|_| self.pruning.is_empty()) {

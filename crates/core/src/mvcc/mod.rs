@@ -73,7 +73,6 @@ pub use engine::{ColdReads, Mvcc, Pruned};
 pub use fork::Fork;
 pub use growth::Growth;
 pub use hash::{CompactionHashes, KvHash};
-#[doc(hidden)]
 pub use invariants::Shape;
 pub use levels::Visible;
 pub use limits::StoreLimits;
@@ -86,9 +85,6 @@ pub use tally::Tallies;
 pub use txn::{is_read_only, is_serializable, nested_outcomes, only_reads};
 pub use view::View;
 pub use work::EAGER_WORK_MAX;
-
-// Earlier releases exported these names.
-pub use {PlannedResponse as Answer, ResponseSummary as About};
 
 use etcd_base::types::Revision;
 use etcd_storage::store::StoreError;

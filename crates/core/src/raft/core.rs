@@ -445,7 +445,6 @@ impl Core {
     }
 
     /// The name of [`Self::fast_forward_election`] in earlier releases.
-    #[doc(hidden)]
     pub fn hurry(&mut self) {
         self.fast_forward_election()
     }

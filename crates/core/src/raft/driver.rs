@@ -48,7 +48,6 @@ pub struct Actions<W, R> {
     /// [`Driver::applied`]. From now on, a restart finds the snapshot in the log.
     pub install: Option<u64>,
     /// Always empty. Earlier releases exported it.
-    #[doc(hidden)]
     pub committed_by_write: Vec<(Entry, Option<W>)>,
     /// Afterwards apply these in order, each with its waiting caller, then call
     /// [`Driver::applied`].

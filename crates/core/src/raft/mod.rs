@@ -103,6 +103,3 @@ pub use restore::{CoreError, Restored};
 pub use retention::Space;
 pub use validate::Rejected;
 pub use witness::WitnessStatus;
-
-// Earlier releases exported these names.
-pub use RequestRejected as Refused;

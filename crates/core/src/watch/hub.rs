@@ -186,7 +186,6 @@ impl Hub {
     }
 
     /// For tests: panics unless the index, the streams and the counts agree with the watchers.
-    #[doc(hidden)]
     pub fn check_invariants(&self) {
         assert_eq!(self.behind.check_invariants(&self.watchers), self.unsynced);
         let synced = self.watchers.len() - self.unsynced;

@@ -58,9 +58,6 @@ pub use hub::{Hub, StreamId};
 pub use permissions::Reader;
 pub use watcher::Watcher;
 
-// Earlier releases exported these names.
-pub use WatchRejected as WatchRefused;
-
 /// Receives the deliveries for all streams.
 pub trait Outbox {
     /// Queues a delivery; returns `false` if the stream has no room. The hub then sends nothing

@@ -76,7 +76,6 @@ impl NodeHandle {
 
     /// Fails the calls that wait for the cluster, which a removed member never hears from again.
     /// Reads that have begun continue.
-    #[doc(hidden)]
     pub fn stop_consensus(&self) {
         // If the inbox is full, the calls end at their timeout.
         let _ = self.proposals.send(RaftInput::Stop);

@@ -91,8 +91,3 @@ pub use witness::{
 };
 pub use writes::admission::{CHEAP_WORK_MAX, Permit};
 pub use writes::apply_level::APPLY_LEVEL_PATH;
-
-// Earlier releases exported these names.
-pub use etcd_datadir::state::State;
-pub use reject_foreign_data as refuse_others_data;
-pub use repair::protocol::REPAIR_PATH;

@@ -101,7 +101,7 @@ impl Encoder {
         let Ok(time) = jiff::Timestamp::try_from(time) else {
             return String::new();
         };
-        let time = time.to_zoned(self.zone.clone());
+        let time = time.to_zoned_datetime(self.zone.clone());
         let utc = time.offset().is_zero();
         let offset = if utc { "Z" } else { self.offset_format };
         let format = format!("{}{offset}", self.time_format);

@@ -172,7 +172,6 @@ pub fn flush() {
 }
 
 /// Opens the log files again, because logrotate may have renamed them. May block for two seconds.
-#[doc(hidden)]
 pub fn reopen() {
     if let Some(writer) = WRITER.get() {
         writer.reopen();

@@ -82,7 +82,7 @@ impl RotatingFile {
         };
         let now = jiff::Timestamp::try_from((self.clock)())
             .unwrap_or_default()
-            .to_zoned(zone);
+            .to_zoned_datetime(zone);
         let (stem, extension) = self.name_parts();
         let time = now.strftime(NAME_TIME_FORMAT);
         self.path

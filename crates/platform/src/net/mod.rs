@@ -40,11 +40,6 @@ pub use send_queue::SendQueue;
 pub use stream::{Stream, address_text};
 pub use url::Url;
 
-// Earlier releases exported these names.
-pub mod reply {
-    pub use super::response::{HttpResponse as Reply, *};
-}
-
 /// The first bytes of a connection that a member's peer port relays to its host's PKI agent (ADR
 /// 34).
 pub const PKI_PREAMBLE: &[u8] = b"etcd-pki/1\n";

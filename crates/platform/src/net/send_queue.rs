@@ -9,7 +9,6 @@ const RETRANSMISSIONS_MAX: u8 = 4;
 
 /// The send queue of a TCP socket. The default one is always empty.
 #[derive(Clone, Copy, Default)]
-#[doc(hidden)]
 pub struct SendQueue(Option<RawFd>);
 
 impl SendQueue {

@@ -4,10 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 /// A longer line is not read at a glance.
-#[doc(hidden)]
 pub const STATUS_WORDS_MAX: usize = 40;
 
-#[doc(hidden)]
 pub fn word_count(text: &str) -> usize {
     text.split_whitespace().count()
 }
@@ -76,7 +74,6 @@ impl StatusText {
     }
 
     /// How many words a warning may have.
-    #[doc(hidden)]
     pub fn words_left(&self) -> usize {
         let bare = Self {
             warning: Some(String::new()),
@@ -87,7 +84,6 @@ impl StatusText {
 
     /// Omits the routine figures if a warning needs their room.
     #[must_use]
-    #[doc(hidden)]
     pub fn fitted(self) -> Self {
         if self.warning.is_some() && word_count(&self.to_string()) > STATUS_WORDS_MAX {
             self.essentials()

@@ -147,7 +147,6 @@ impl Client {
 
     /// The certificates that a server presents, leaf first and not verified. They are also returned
     /// if the handshake then fails, as it does in TLS 1.2 if the server rejects this client.
-    #[doc(hidden)]
     pub async fn presented_chain<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         host: &str,

@@ -67,6 +67,3 @@ pub use self_signed::self_signed;
 pub use server::{Server, ServerOptions};
 pub use signature::rsa_key_bits;
 pub use verify::{common_name, serial_number};
-
-// Earlier releases exported these names.
-pub use VerificationError as Distrust;

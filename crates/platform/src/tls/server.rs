@@ -141,7 +141,6 @@ impl Server {
 
     /// Like [`Self::config_async`], but the client may resume a session. The result serves a single
     /// handshake.
-    #[doc(hidden)]
     pub async fn resuming_config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, TlsError> {
         self.config_async().await;
         let loaded = self.current.load();

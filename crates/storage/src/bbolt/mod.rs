@@ -32,7 +32,7 @@ mod sha256;
 #[cfg(test)]
 mod tests;
 
-pub use atomic_file::{write_beside, write_offline_snapshot_beside};
+pub use atomic_file::{write_beside, write_offline_snapshot_beside, write_snapshot_beside};
 pub use buckets::Bucket;
 pub use defragmented::defragmented_bytes;
 pub use error::{BboltError, WriteError};
@@ -42,7 +42,3 @@ pub use offline::Offline;
 pub use page::{KEY_BYTES_MAX, has_magic};
 pub use rows::Rows;
 pub use sha256::{SHA256_BYTES, Sha256Mismatch, has_sha256, verify_sha256};
-
-// Earlier releases exported these names.
-pub use atomic_file::write_snapshot_beside;
-pub use etcd_base::disk::{StagedFile as AtomicFile, sync_parent};

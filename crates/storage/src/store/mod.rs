@@ -98,6 +98,3 @@ pub use store::{Defragmented, Remover, Size, Store, Written};
 pub use stream::{STREAM_MAGIC, StreamReader, StreamWriter};
 pub use unfinished::{Mark, Unfinished};
 pub use values::{Lookup, RevisionSource, Values};
-
-// Earlier releases exported these names.
-pub use Corruption as Damage;

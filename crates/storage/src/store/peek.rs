@@ -14,7 +14,6 @@ pub fn peek(disk: &dyn Disk, member_dir: &Path) -> Result<Loaded, StoreError> {
 }
 
 /// Like [`peek`], and the total size of all keys and values.
-#[doc(hidden)]
 pub fn peek_with_size(disk: &dyn Disk, member_dir: &Path) -> Result<(Loaded, u64), StoreError> {
     let path = location::locate(disk, member_dir);
     let file = disk.open(&path, Access::Read);

@@ -460,7 +460,6 @@ impl Store {
     }
 
     /// The name of [`Self::corruption`] in earlier releases.
-    #[doc(hidden)]
     pub fn damage(&self) -> Arc<Corruption> {
         self.corruption()
     }

@@ -325,7 +325,6 @@ impl Values {
     }
 
     /// For tests: panics if recent changes have a gap, or if the cache's index or size is wrong.
-    #[doc(hidden)]
     pub fn check_invariants(&self) {
         let recent = self.recent.read();
         for (main, batch) in (recent.base..).zip(&recent.batches) {

@@ -59,9 +59,6 @@ pub use scrub::{CorruptSegment, LogScrub};
 pub use segment::{is_in_use, set_aside};
 pub use tailer::LogTailer;
 
-// Earlier releases exported these names.
-pub use replay::read_until_corruption;
-
 use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::{ClusterId, MemberId, Origin, RestoreId};
 

@@ -183,22 +183,6 @@ pub struct Salvaged {
     pub loss: Option<WalError>,
 }
 
-/// The intact entries after `applied`, for callers of 0.2.0. [`salvage`] also reports the loss.
-pub fn read_until_corruption(
-    disk: &dyn Disk,
-    dir: &Path,
-    applied: u64,
-) -> Result<Vec<Entry>, WalError> {
-    let names = segment::list(disk, dir)?;
-    let start = names.iter().rposition(|name| name.first_index <= applied);
-    let segments = open_all(disk, dir, &names[start.unwrap_or(0)..], Access::Read)?;
-    let mut replay = Replay::new(Keep::Behind(applied));
-    match replay.segments(dir, &segments, true) {
-        Err(error) if !error.is_corruption() => Err(error),
-        _ => Ok(replay.entries),
-    }
-}
-
 /// Reads the entries after the one that a database has applied, and skips corruption before them.
 /// For rescuing data, never for starting a member: what is skipped may be a vote.
 pub fn salvage(

@@ -56,7 +56,6 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<Name>, WalError> {
 
 /// Whether a running member has the log open. It locks the segments that it needs, but upstream
 /// etcd briefly unlocks a new one.
-#[doc(hidden)]
 pub fn is_in_use(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
     for name in list(disk, dir)?.iter().rev().take(2) {
         let path = name.path(dir);

@@ -5,8 +5,8 @@
 
 use super::destination::Destination;
 use super::download_writer::{DownloadWriter, QUEUED_CHUNKS};
-use bytes::Bytes;
 use crate::progress;
+use bytes::Bytes;
 use etcd_base::go::{GoDuration, HumanBytes, os_error_text};
 use etcd_base::pb::etcdserverpb::SnapshotResponse;
 use etcd_client::log::Logger;

@@ -27,10 +27,10 @@ mod tests;
 
 use std::io::{IsTerminal, Write};
 
-use cluster::Connected;
 use crate::GlobalFlags;
 use crate::print::{Format, emit, eprint};
 use crate::{progress, prompt, signals};
+use cluster::Connected;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
 use etcd_client::text;

@@ -13,7 +13,7 @@ pub(super) const TERM: u64 = 1;
 
 /// A cluster to be bootstrapped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NewCluster {
+pub(crate) struct NewCluster {
     pub(super) cluster_id: ClusterId,
     /// The ID of this member.
     pub(super) own: MemberId,

@@ -37,7 +37,7 @@ pub enum Bump {
 
 /// The revisions in the backups that a restore comes from.
 #[derive(Clone, Debug, Default)]
-pub(super) struct KnownRevisions {
+pub(crate) struct KnownRevisions {
     /// The highest revision of the cluster being restored.
     highest: i64,
     /// The highest revision of any cluster at the backup location.
@@ -48,7 +48,7 @@ pub(super) struct KnownRevisions {
 
 /// The revision of the new cluster.
 #[derive(Clone, Debug, Default)]
-pub(super) struct BumpedRevision {
+pub(crate) struct BumpedRevision {
     /// `None`: it stays.
     pub(super) revision: Option<Revision>,
     /// The number for `--bump-revision` that gives the same result.

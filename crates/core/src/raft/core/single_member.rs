@@ -31,7 +31,6 @@ impl Core {
 
     /// Whether these entries, which follow `delivered`, are committed once they are on this
     /// member's disk, whatever happens until then. Unused, but earlier releases exported it.
-    #[doc(hidden)]
     #[must_use]
     pub fn commits_alone(&self, delivered: u64, entries: &[Entry]) -> bool {
         self.writes.in_flight() <= 1

@@ -42,7 +42,6 @@ impl Bootstrap {
     }
 
     /// The name of [`Self::new_cluster`] in earlier releases.
-    #[doc(hidden)]
     pub fn found(member_id: MemberId, members: Vec<Member>) -> Self {
         Self::new_cluster(member_id, members)
     }

@@ -10,8 +10,8 @@ use tonic::{Code, Status};
 
 use super::calls::{CALL_MAX, health_read, soon};
 use super::upstream::{UpstreamConnection, WalDirectory, is_upstream};
-use crate::ctl::download::download_with;
 use crate::backup_details::ArchiveDescription;
+use crate::ctl::download::download_with;
 use crate::global::Spec;
 use crate::member_disk::shared_disk;
 use etcd_archive::{

@@ -29,7 +29,6 @@ const FOREIGN_PAGE: &str =
     "a web page of this origin may not read these metrics: open them by the host's IP address\n";
 
 /// Parses `PORT` or `ADDRESS:PORT`.
-#[doc(hidden)]
 pub fn metrics_address(text: &str) -> Result<SocketAddr, String> {
     let port = text.trim_start_matches(':').parse();
     let address = port.map(|port| (Ipv4Addr::UNSPECIFIED, port).into());

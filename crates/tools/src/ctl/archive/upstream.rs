@@ -41,7 +41,6 @@ pub(super) struct UpstreamConnection {
 
 /// Checks that an archiver could read this WAL directory of the member that a client is connected
 /// to. The outer error says that the member does not respond.
-#[doc(hidden)]
 pub async fn check_upstream(
     client: Client,
     wal_dir: &Path,

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 
 use super::plan::RestorePolicy;
 use super::selection::{self, Selector};
@@ -174,7 +174,7 @@ fn wanted(invocation: &Invocation) -> Result<PastState, Failure> {
         _ => return rejected("--revision is out of range: revisions begin at 1"),
     };
     let time = flags.is_given(AT.name).then(|| flags.text(AT.name));
-    let time = time.map(|text| parse_time(&text, &Zoned::now()));
+    let time = time.map(|text| parse_time(&text, &ZonedDateTime::now()));
     let time = time.transpose().map_err(Failure::args)?;
     if time.is_some() && revision.is_some() {
         return rejected("--at and --revision are mutually exclusive");

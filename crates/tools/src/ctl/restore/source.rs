@@ -265,6 +265,6 @@ fn when(change: &UndecidedChange) -> String {
 
 /// Formats a local time as `--at` reads it.
 pub(super) fn local(time: Timestamp) -> String {
-    let zoned = time.to_zoned(TimeZone::system());
+    let zoned = time.to_zoned_datetime(TimeZone::system());
     zoned.strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string()
 }

@@ -8,9 +8,9 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::utl::backup_location;
 use crate::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, variable};
 use crate::print::eprint;
+use crate::utl::backup_location;
 use etcd_archive::Retention;
 use etcd_base::go::path_error;
 use etcd_cli::exit::Failure;

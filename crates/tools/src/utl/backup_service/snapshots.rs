@@ -13,15 +13,15 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 
 use super::settings::BackupSettings;
-use crate::utl::prune::prune;
-use crate::utl::status::verified_status;
 use crate::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption, keys_in_name};
 use crate::member_disk::shared_disk;
 use crate::print::{eprint, say};
 use crate::scratch::{private_scratch, remove_on_signal};
+use crate::utl::prune::prune;
+use crate::utl::status::verified_status;
 use etcd_archive::{Encryption, IdentityFile, KeySet, Keyring, require_headroom};
 use etcd_base::disk::parent_of;
 use etcd_base::go::path_error;
@@ -139,7 +139,9 @@ fn take_timer_event(settings: &BackupSettings) -> Result<bool, Failure> {
     let stamp = settings.variable("ETCD_BACKUP_TIMER_STAMP");
     let modified =
         fs::metadata(stamp.as_deref().unwrap_or(TIMER_STAMP)).and_then(|it| it.modified());
-    let modified = modified.ok().and_then(|it| Zoned::try_from(it).ok());
+    let modified = modified
+        .ok()
+        .and_then(|it| ZonedDateTime::try_from(it).ok());
     // As `stat -c %y` prints it, with which earlier releases compare the file.
     let now = modified
         .map(|it| it.strftime("%F %T%.9f %z").to_string())

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use super::create::check_sha256;
 use super::version::check_version;
-use crate::utl::{bootstrap, diagnosis};
 use crate::progress::Shown;
+use crate::utl::{bootstrap, diagnosis};
 use etcd_archive::last_revision;
 use etcd_base::disk::RealDisk;
 use etcd_base::types::{BoxError, ClusterId};

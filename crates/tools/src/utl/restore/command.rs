@@ -3,11 +3,11 @@
 use super::create::restore;
 use super::options::{DataFormat, RestoreOptions, RestorePoint};
 use super::other_members;
+use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
+use crate::recovery_flags;
 use crate::utl::backup_location::BackupLocation;
 use crate::utl::bump::{self, Bump};
 use crate::utl::stopped_member::OMIT_DAMAGED;
-use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
-use crate::recovery_flags;
 use etcd_base::go::quote;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};

@@ -34,12 +34,12 @@ use etcd_storage::store::{
 use super::options::{DataFormat, RestoreOptions, RestorePoint, RestoreResult};
 use super::source::RestoreSource;
 use super::version::check_version;
+use crate::log::log;
 use crate::utl::bootstrap::{self, NewCluster, TERM};
 use crate::utl::bump::{Bump, BumpedRevision};
 use crate::utl::member::compacted_until;
 use crate::utl::stopped_member;
 use crate::utl::{diagnosis, restore_id, upstream_member};
-use crate::log::log;
 
 /// Creates the data directory of a member. It blocks, except while it waits for an archive.
 pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> {

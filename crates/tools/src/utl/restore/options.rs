@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use jiff::Timestamp;
 
-use crate::utl::bump::Bump;
 use crate::archive_keys::ReaderKeys;
 use crate::latest_state::MemberRevision;
+use crate::utl::bump::Bump;
 use etcd_archive::RecoveryOptions;
 use etcd_core::membership::Member;
 

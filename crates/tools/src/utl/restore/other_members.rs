@@ -1,9 +1,9 @@
 //! The commands with which the other members of a cluster restore exactly what the first one did.
 
 use super::options::{RestorePoint, RestoreResult};
-use crate::utl::backup_location::LOCATION_VARIABLE;
 use crate::archive_keys::{IDENTITY, identity_argument};
 use crate::print::say;
+use crate::utl::backup_location::LOCATION_VARIABLE;
 use etcd_archive::Target;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;

@@ -7,11 +7,11 @@ use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use super::options::RestorePoint;
-use crate::utl::bump::{KnownRevisions, MARGIN};
 use crate::archive_keys::ReaderKeys;
 use crate::latest_state::{ARCHIVER_LAG_MAX, MemberRevision, reachable_members};
 use crate::log::log;
 use crate::recovery_flags;
+use crate::utl::bump::{KnownRevisions, MARGIN};
 use etcd_archive::{
     Archive, Name, Recovered, RecoveryOptions, Replay, Replayed, SnapshotName, Target,
 };

@@ -8,9 +8,9 @@ use etcd_platform::logging::Line;
 use etcd_storage::bbolt::{BboltError, File};
 use etcd_storage::store::Bucket;
 
+use crate::log::log;
 use crate::utl::edited::KEY_BUCKET;
 use crate::utl::etcd_version::parse;
-use crate::log::log;
 
 /// The newest version that this server implements.
 const OWN: (u64, u64) = (3, 7);
