@@ -4,6 +4,7 @@ mod cycles;
 mod lookups;
 mod map;
 mod names;
+mod visibility;
 mod wings;
 
 use std::fs;
