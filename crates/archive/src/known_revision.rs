@@ -6,26 +6,7 @@
 
 use std::cmp::Reverse;
 
-use prost::Message;
-
-/// After the entry `index`, the member's revision was between `min` and `max`. They differ if the
-/// member was applying entries while it was asked.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(super) struct KnownRevision {
-    #[prost(uint64, tag = "1")]
-    pub(super) index: u64,
-    #[prost(int64, tag = "2")]
-    pub(super) min: i64,
-    #[prost(int64, tag = "3")]
-    pub(super) max: i64,
-}
-
-/// A further field of the message `LogFile`, whose released Rust type cannot get one.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct LogFileRevisions {
-    #[prost(message, repeated, tag = "11")]
-    pub(super) revisions: Vec<KnownRevision>,
-}
+use etcd_base::pb::archivepb::KnownRevision;
 
 /// Compares a replay with the known revisions as it passes them.
 pub(super) struct RevisionCheck {

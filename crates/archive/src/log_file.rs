@@ -11,11 +11,10 @@ use prost::Message;
 
 use super::clock::{Observed, TimeBounds};
 use super::encryption::Encryption;
-use super::known_revision::{KnownRevision, LogFileRevisions};
 use super::name::LogName;
 use super::position::{Digest, DigestKey, LogPosition, is_anchor};
 use super::storage::{Storage, StorageError};
-use etcd_base::pb::archivepb::{Batch, KnownHash, LogFile, Redaction};
+use etcd_base::pb::archivepb::{Batch, KnownHash, KnownRevision, LogFile, Redaction};
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::{Command, Request};
 
@@ -111,17 +110,9 @@ impl FileError {
 }
 
 /// The content of an unencrypted file.
-#[cfg(any(test, feature = "test-support"))]
 pub fn pack(file: &LogFile) -> std::io::Result<Bytes> {
-    pack_with(file, &[])
-}
-
-fn pack_with(file: &LogFile, revisions: &[KnownRevision]) -> std::io::Result<Bytes> {
-    let revisions = revisions.to_vec();
     let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
-    // Two encoded messages in a row are one, with the fields of both.
     packed.write_all(&file.encode_to_vec())?;
-    packed.write_all(&LogFileRevisions { revisions }.encode_to_vec())?;
     Ok(packed.finish()?.into())
 }
 
@@ -129,10 +120,9 @@ fn pack_with(file: &LogFile, revisions: &[KnownRevision]) -> std::io::Result<Byt
 pub(super) fn seal(
     name: LogName,
     file: &LogFile,
-    revisions: &[KnownRevision],
     encryption: Option<&Encryption>,
 ) -> std::io::Result<(LogName, Bytes)> {
-    let mut content = pack_with(file, revisions)?;
+    let mut content = pack(file)?;
     if let Some(encryption) = encryption {
         content = encryption.encrypt(&content[..], Vec::new())?.into();
     }
@@ -171,11 +161,7 @@ impl DecodedLog {
         decoded.map_err(|why| FileError::Lost(format!("{name} {why}")))
     }
 
-    fn of(
-        name: LogName,
-        (file, known): (LogFile, LogFileRevisions),
-        floor: i64,
-    ) -> Result<Self, String> {
+    fn of(name: LogName, file: LogFile, floor: i64) -> Result<Self, String> {
         let previous = Digest(file.previous_digest);
         let named = name.proof.map_or(Digest(0), |proof| proof.previous);
         let digest_key = DigestKey::from_bytes(&file.digest_key, name.keys.is_some());
@@ -202,7 +188,7 @@ impl DecodedLog {
             name,
             entries,
             hashes: file.hashes,
-            revisions: known.revisions,
+            revisions: file.revisions,
             covered,
             digest_key,
             previous,
@@ -263,7 +249,7 @@ fn last_anchor(entries: &[ArchivedEntry]) -> Option<usize> {
     entries.rposition(|archived| is_anchor(archived.request.as_ref()))
 }
 
-fn unpack(name: &LogName, content: &[u8]) -> Result<(LogFile, LogFileRevisions), String> {
+fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
     if content.is_empty() {
         return Err("is empty".to_owned());
     }
@@ -273,7 +259,6 @@ fn unpack(name: &LogName, content: &[u8]) -> Result<(LogFile, LogFileRevisions),
         .read_to_end(&mut unpacked);
     read.map_err(|error| format!("is truncated or damaged ({error})"))?;
     let foreign = "is not a log file of this archive";
-    let known = LogFileRevisions::decode(&unpacked[..]).map_err(|_| foreign)?;
     let file = LogFile::decode(Bytes::from(unpacked)).map_err(|_| foreign)?;
     let entries: usize = file.batches.iter().map(|batch| batch.entries.len()).sum();
     let timeline = name.timeline;
@@ -282,7 +267,7 @@ fn unpack(name: &LogName, content: &[u8]) -> Result<(LogFile, LogFileRevisions),
         && file.first_index == name.first_index
         && name.first_index + entries as u64 == name.last_index + 1;
     if is_named {
-        Ok((file, known))
+        Ok(file)
     } else {
         Err(MISMATCH.to_owned())
     }
@@ -354,6 +339,22 @@ mod tests {
                 (0, 2_000)
             ]
         );
+    }
+
+    #[test]
+    fn known_revisions_are_stored_in_field_11() {
+        let known = KnownRevision {
+            index: 9,
+            min: 3,
+            max: 4,
+        };
+        let file = LogFile {
+            cluster_id: 7,
+            revisions: vec![known],
+            ..LogFile::default()
+        };
+        let stored = [0x08, 7, 11 << 3 | 2, 6, 0x08, 9, 0x10, 3, 0x18, 4];
+        assert_eq!(file.encode_to_vec(), stored);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
 use super::key_id::KeySet;
-use super::known_revision::{KnownRevision, RevisionCheck};
+use super::known_revision::RevisionCheck;
 use super::log_file::DecodedLog;
 use super::name::SnapshotName;
 use super::reader::{LogReadResult, read};
@@ -15,7 +15,7 @@ use super::recovery::{Archive, Replayed};
 use super::replay::Replay;
 use super::selection::RecoveryOptions;
 use super::timeline::{Target, Timeline};
-use etcd_base::pb::archivepb::KnownHash;
+use etcd_base::pb::archivepb::{KnownHash, KnownRevision};
 use etcd_base::types::BoxError;
 
 /// Files fetched at once.

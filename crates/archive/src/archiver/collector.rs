@@ -14,11 +14,12 @@ use tokio::time::Instant;
 
 use crate::clock::{Observed, TOLERANCE_MILLISECONDS, TimeBounds, second_after, second_before};
 use crate::encryption::Encryption;
-use crate::known_revision::KnownRevision;
 use crate::log_file::{ArchivedEntry, seal};
 use crate::name::{LogName, LogProof, TimelineId};
 use crate::position::{DigestKey, LogPosition, redaction_of};
-use etcd_base::pb::archivepb::{Batch, FollowResponse, KnownHash, LogFile, Redaction};
+use etcd_base::pb::archivepb::{
+    Batch, FollowResponse, KnownHash, KnownRevision, LogFile, Redaction,
+};
 use etcd_core::machine::V2Change;
 
 /// Size at which a file is closed early.
@@ -88,7 +89,6 @@ impl Tip {
 pub(super) struct Closed {
     name: LogName,
     pub(super) file: LogFile,
-    revisions: Vec<KnownRevision>,
     /// It completes the log up to this instant.
     pub(super) current_at: Option<Instant>,
 }
@@ -98,7 +98,7 @@ impl Closed {
         &self,
         encryption: Option<&Encryption>,
     ) -> std::io::Result<(LogName, Bytes)> {
-        seal(self.name, &self.file, &self.revisions, encryption)
+        seal(self.name, &self.file, encryption)
     }
 }
 
@@ -347,6 +347,7 @@ impl Collector {
             batches: std::mem::take(&mut self.batches),
             redactions: std::mem::take(&mut self.redactions),
             hashes: std::mem::take(&mut self.hashes),
+            revisions: std::mem::take(&mut self.revisions),
             previous_digest: before.position.digest.0,
             floor_milliseconds: std::mem::replace(&mut self.file_floor, self.floor),
             covered_milliseconds: tip.covered,
@@ -355,7 +356,6 @@ impl Collector {
         Closed {
             name,
             file,
-            revisions: std::mem::take(&mut self.revisions),
             current_at: self.current_at.take(),
         }
     }

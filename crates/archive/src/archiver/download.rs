@@ -12,12 +12,11 @@ use super::member::Upstream;
 use crate::clock::second_after;
 use crate::compression::compress_file;
 use crate::encryption::Encryption;
-use crate::known_revision::KnownRevision;
 use crate::name::SnapshotName;
 use crate::position::Digest;
 use crate::storage::{ScratchDirectory, scratch_in};
 use etcd_base::go::path_error;
-use etcd_base::pb::archivepb::KnownHash;
+use etcd_base::pb::archivepb::{KnownHash, KnownRevision};
 
 /// A snapshot without a name.
 pub(super) struct Fetched {

@@ -23,18 +23,12 @@ pub trait Environment {
     fn endpoints(&self) -> usize;
     async fn connect(&self, endpoint: usize) -> Result<Rc<dyn Source>, String>;
     /// The file system of the archive, if a member may be using it too.
-    async fn shared_disk(&self) -> Option<DiskCapacity> {
-        None
-    }
+    async fn shared_disk(&self) -> Option<DiskCapacity>;
     fn now(&self) -> Timestamp;
     fn random(&self) -> u64;
-    fn notify(&self, event: ArchiverEvent<'_>) {
-        self.tell(event);
-    }
+    fn notify(&self, event: ArchiverEvent<'_>);
     /// Gets the archiver's health every few seconds, even while no member responds.
-    fn report(&self, _report: &ReportRequest) {}
-    /// Implementations for 0.2.0 define this in place of [`Self::notify`].
-    fn tell(&self, _event: ArchiverEvent<'_>) {}
+    fn report(&self, report: &ReportRequest);
 }
 
 /// One connection to a member. Calls fail once it is lost: after a reconnect, another history may
@@ -53,9 +47,7 @@ pub trait Source {
     async fn report(&self, report: ReportRequest);
     /// The member, if it is upstream etcd on this host. The archiver then reads its WAL, and asks
     /// for no barrier, entry or hash.
-    fn upstream(&self) -> Option<Rc<dyn UpstreamMember>> {
-        None
-    }
+    fn upstream(&self) -> Option<Rc<dyn UpstreamMember>>;
 }
 
 /// One connection to an upstream etcd member on this host, and its WAL directory. Calls fail once

@@ -16,8 +16,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::environment::{Entries, FollowError, UpstreamMember};
-use crate::known_revision::KnownRevision;
-use etcd_base::pb::archivepb::{FollowResponse, Origin};
+use etcd_base::pb::archivepb::{FollowResponse, KnownRevision, Origin};
 use etcd_base::pb::etcdserverpb::{ResponseHeader, StatusResponse};
 use etcd_base::pb::raftpb::Entry;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};

@@ -104,6 +104,8 @@ impl Environment for Host {
         self.random.borrow_mut().random()
     }
 
+    fn report(&self, _: &ReportRequest) {}
+
     fn notify(&self, event: ArchiverEvent<'_>) {
         if event == ArchiverEvent::Ready {
             self.is_ready.set(true);
