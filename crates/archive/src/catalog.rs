@@ -150,8 +150,8 @@ impl Catalog {
         self.files().find(|name| name.is_data(is_encrypted))
     }
 
-    /// Fails if a writer would mix encrypted and unencrypted files. An earlier release would then
-    /// restore the last unencrypted state as the latest.
+    /// Fails if a writer would mix encrypted and unencrypted files. A reader with a key rejects
+    /// unencrypted files, because anybody with access to the store could have written them.
     pub fn check_writer(&self, is_encrypting: bool) -> Result<(), String> {
         match self.find_data(!is_encrypting) {
             None => Ok(()),

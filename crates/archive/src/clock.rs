@@ -47,7 +47,7 @@ impl Observed {
             earliest: before.min(after.saturating_sub(round_trip)),
             latest: after.max(before.saturating_add(round_trip)),
         };
-        // Members of earlier releases do not report their time.
+        // An upstream member does not report its time.
         if response.time_milliseconds == 0 {
             return Self {
                 bounds: own,

@@ -1,8 +1,6 @@
 //! Compresses snapshots with Zstandard, as streams (ADR 53).
 //!
-//! Only its first bytes mark a snapshot as compressed. Its name does not, so earlier releases still
-//! count it in retention and as a sign of a later state, and reject it as corrupt when they read
-//! it.
+//! Only its first bytes mark a snapshot as compressed; its name is that of any snapshot.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

@@ -30,8 +30,9 @@ impl Archive {
         }
     }
 
-    /// Retention of earlier releases has deleted the log at the end of `shorter`. Until the next
-    /// compaction, the following snapshot has all of its revisions.
+    /// Compares timelines whose logs no longer overlap, as in an archive that an earlier release has
+    /// pruned. Until the next compaction, the next snapshot of `longer` has all revisions of
+    /// `shorter`.
     async fn has_revisions_of(
         &self,
         longer: &Timeline,

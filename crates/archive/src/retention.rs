@@ -132,7 +132,7 @@ impl Retention {
         let snapshots = lineage.iter().flat_map(|timeline| &timeline.snapshots);
         let hours: BTreeSet<_> = snapshots.clone().map(|it| hour(it.time)).collect();
         let oldest = hours.into_iter().rev().take(self.hours).min();
-        // Every point from then on can be restored.
+        // The recovery window begins with the oldest retained hour.
         let window = oldest.and_then(|hour| Timestamp::from_second(hour * 3600).ok());
         let Some(window) = window.or(snapshots.map(|it| it.time).max()) else {
             return Vec::new();
@@ -140,7 +140,7 @@ impl Retention {
         let mut obsolete = Vec::new();
         for timeline in &lineage {
             let mut needed = window_snapshots(timeline, window, timeline.id == own);
-            // While archivers use different keys, each restores the latest state.
+            // While archivers use different keys, each key alone must restore the latest state.
             for period in timeline
                 .key_periods()
                 .iter()
@@ -169,13 +169,14 @@ impl Retention {
                 needed.clear();
             }
             let proofs = fork_proofs(catalog, timeline);
-            // A verification fails without the hash of this snapshot.
+            // A verification needs the log file with the hash of the latest snapshot.
             let verified = timeline.snapshots.last().filter(|_| timeline.id == own);
             let is_needed = |name: &Name| match name {
                 _ if proofs.contains(name) => true,
                 Name::Snapshot(snapshot) => snapshot.is_kept || needed.contains(&snapshot),
                 Name::Log(log) if verified.is_some_and(|it| log.may_have_hash_of(it)) => true,
-                // A file that ends at the base shows for how long that was the state.
+                // A log file that ends at the base snapshot shows until when the cluster kept the
+                // state of that snapshot.
                 Name::Log(log) => base.is_some_and(|base| {
                     log.last_index > base || log.last_index == base && log.time >= window
                 }),

@@ -37,10 +37,6 @@ impl RetentionRecord {
         (record.to_string() == path).then_some(record)
     }
 
-    pub(super) fn is_of_host_named(&self, host_name: &str) -> bool {
-        self.owner.rsplitn(3, '.').nth(2) == Some(&plain_name(host_name))
-    }
-
     pub(super) fn is_of_host_of(&self, owner: &str) -> bool {
         let [own, other] =
             [&*self.owner, owner].map(|it| it.rsplit_once('.').map(|(host, _)| host));

@@ -41,8 +41,6 @@ pub trait Source {
     /// Fails before the transfer unless the disk has room for so many copies.
     async fn snapshot(&self, to: &Path, copies: u64) -> Result<Downloaded, String>;
     async fn hash(&self) -> Result<KnownHash, String>;
-    /// The hosts whose archivers report the same location as those of an earlier release do.
-    async fn earlier_neighbours(&self) -> Result<Vec<String>, String>;
     /// A report that does not arrive shows as a stale backup, so its failure needs no handling.
     async fn report(&self, report: ReportRequest);
     /// The member, if it is upstream etcd on this host. The archiver then reads its WAL, and asks

@@ -107,7 +107,7 @@ impl Upstream {
             Some(wal) => wal.follow(first_index),
             None => self.source.follow(first_index).await?,
         };
-        // WAL files and members of earlier releases have secrets.
+        // The entries in an upstream member's WAL still have their secrets.
         let redacted = entries.map_ok(|mut response| {
             redact(&mut response);
             response
@@ -119,7 +119,8 @@ impl Upstream {
     /// The position after the entries `first..=last`, which the member must have applied. `None`
     /// without an anchor among them.
     ///
-    /// The second one is what an archiver of an earlier release computes, which ignores redactions.
+    /// The second position ignores redactions. Archivers before 0.3.0 have named their files with
+    /// that digest, and their timelines can still be continued.
     async fn read(&self, first: u64, last: u64) -> Result<Option<[LogPosition; 2]>, FollowError> {
         let (_, mut entries) = self.follow(first).await?;
         let (mut position, mut earlier) = (LogPosition::default(), LogPosition::default());

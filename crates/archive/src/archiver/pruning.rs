@@ -19,9 +19,6 @@ pub(super) struct Pruner<'a> {
     /// The latest snapshot when a shorter setting was announced. It applies from the next one, so
     /// that a mistake can be corrected.
     announced_at: Option<Option<SnapshotName>>,
-    /// Whether an archiver of an earlier release writes here. It prunes by itself, and may keep
-    /// more than the archive has by now.
-    is_suspended: bool,
     /// The policy after the last audit.
     policy: Option<Retention>,
     /// The errors of the last attempts to record and to delete, each of which is logged once.
@@ -37,29 +34,12 @@ impl<'a> Pruner<'a> {
         Self {
             context,
             settings,
-            is_suspended: false,
             announced_at: None,
             policy: None,
             errors: [None, None],
             known: None,
             refusals: None,
         }
-    }
-
-    /// Whether an archiver of an earlier release writes to this store; `None`: the member does not
-    /// say. Its report alone proves nothing, because each host may have a directory of that name.
-    async fn has_earlier_neighbour(&self, catalog: &Catalog) -> Option<bool> {
-        if !self.context.outbox.has_other_writer(catalog) {
-            return Some(false);
-        }
-        let source = self.context.connected.borrow().clone()?;
-        let names = source.earlier_neighbours().await.ok()?;
-        // A member of an earlier release makes all reports look like that.
-        Some(
-            names
-                .iter()
-                .any(|name| !catalog.retention.iter().any(|it| it.is_of_host_named(name))),
-        )
     }
 
     /// Brings this archiver's record up to date. Returns whether pruning is due. `may_be_full`:
@@ -92,9 +72,7 @@ impl<'a> Pruner<'a> {
         let recorded = policy_of(&own);
         let mut wanted = self.settings.record(recorded);
         let mut outdated = Vec::new();
-        let has_earlier_neighbour = self.has_earlier_neighbour(catalog).await;
-        self.is_suspended = has_earlier_neighbour != Some(false);
-        let infers_all = own.is_empty() && others.is_empty() || has_earlier_neighbour == Some(true);
+        let infers_all = own.is_empty() && others.is_empty();
         // A new archiver cannot tell whether a record has expired. Surplus hours and days may just
         // await their deletion.
         let infers_weeks = own.is_empty() && known.is_empty() && refreshes;
@@ -191,7 +169,7 @@ impl<'a> Pruner<'a> {
     /// Follows [`Self::update`] with the same catalog. Returns whether it has deleted files.
     /// Nothing is lost if it fails.
     pub(super) async fn prune(&mut self, catalog: &Catalog, id: TimelineId) -> bool {
-        let Some(policy) = self.policy.filter(|_| !self.is_suspended) else {
+        let Some(policy) = self.policy else {
             return false;
         };
         let mut obsolete = policy.obsolete(catalog, id);

@@ -357,9 +357,8 @@ fn remove_abandoned(directory: &Path) {
     }
 }
 
-/// Files and the directories of earlier releases have no lock, and a network file system may hide
-/// another host's, so their age decides. That of an upload queue says nothing: it grows old while
-/// uploads fail.
+/// Age decides for what has no lock, and for the directories of other hosts, whose locks a network
+/// file system may hide. The age of an upload queue says nothing: it grows old while uploads fail.
 fn is_abandoned(path: &Path) -> bool {
     let lock = path.join(LOCK);
     if lock.is_file() {

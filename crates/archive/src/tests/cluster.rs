@@ -138,7 +138,6 @@ pub(super) struct Life {
     pub(super) members: Vec<ModelMember>,
     pub(super) term: u64,
     pub(super) ended: Option<i64>,
-    pub(super) has_earlier_archiver: bool,
     /// The times of the puts that have no timestamp.
     pub(super) upstream_puts: Vec<i64>,
 }
@@ -170,7 +169,6 @@ impl Life {
             members,
             term: 1,
             ended: None,
-            has_earlier_archiver: false,
             upstream_puts: Vec::new(),
         }
     }
@@ -288,7 +286,7 @@ impl ModelSource {
                     entries: entries.take(7).map(|it| it.data.clone()).collect(),
                     ..FollowResponse::default()
                 };
-                // Each restart is an upgrade or a rollback.
+                // Digests must not depend on whether the member or the archiver redacts.
                 if (self.run + self.member as u64).is_multiple_of(2) {
                     redact(&mut response);
                 }
@@ -362,17 +360,6 @@ impl Source for ModelSource {
     async fn hash(&self) -> Result<KnownHash, String> {
         assert!(self.upstream.is_none(), "a hash would block its writes");
         self.view().map(|_| KnownHash::default())
-    }
-
-    async fn earlier_neighbours(&self) -> Result<Vec<String>, String> {
-        self.view().map(|_| {
-            Vec::from_iter(
-                self.life
-                    .borrow()
-                    .has_earlier_archiver
-                    .then(|| "earlier".to_owned()),
-            )
-        })
     }
 
     async fn report(&self, report: ReportRequest) {

@@ -28,10 +28,6 @@ pub(super) struct Counts {
     pub(super) conflicts: u64,
     pub(super) missing_keys: u64,
     pub(super) rotations: u64,
-    /// Restores from a compressed snapshot that an earlier release makes from an older one, and
-    /// that it fails.
-    pub(super) fallbacks: u64,
-    pub(super) unreadable: u64,
 }
 
 impl Counts {
@@ -46,8 +42,6 @@ impl Counts {
         self.conflicts += other.conflicts;
         self.missing_keys += other.missing_keys;
         self.rotations += other.rotations;
-        self.fallbacks += other.fallbacks;
-        self.unreadable += other.unreadable;
     }
 }
 
@@ -173,39 +167,6 @@ pub(super) async fn check_missing_keys(
         check_exact(lives, &archive.catalog, wanted, found);
     }
     false
-}
-
-/// A release that takes compressed snapshots for corrupt fails, or restores the same target.
-/// Returns whether it succeeded; `None`: `expected` is not from a compressed snapshot.
-pub(super) async fn check_earlier_release(
-    files: &Files,
-    lives: &[Life],
-    wanted: &RecoveryOptions,
-    expected: &Recovered<Model>,
-    scratch: &Path,
-) -> Option<bool> {
-    let is_compressed = |content: &[u8]| content.starts_with(b"\x28\xb5\x2f\xfd");
-    if !is_compressed(&files[&expected.snapshot.to_string()]) {
-        return None;
-    }
-    let mut files = files.clone();
-    for content in files.values_mut().filter(|it| is_compressed(it)) {
-        *content = vec![0; content.len()].into();
-    }
-    let archive = open(&files, StoreFault::None, Keyring::default());
-    let archive = archive.await.unwrap();
-    let Ok(found) = archive.recover::<Model>(wanted, scratch).await else {
-        return Some(false);
-    };
-    check_exact(lives, &archive.catalog, wanted, &found);
-    // Within the tolerance, a time may have several states.
-    if found.shortfall.is_none() && !matches!(wanted.target, Target::Time(_)) {
-        assert_eq!(
-            found.state.content, expected.state.content,
-            "an earlier release restores another state for {wanted:?}"
-        );
-    }
-    Some(true)
 }
 
 /// Nothing of an encrypted archive is plaintext, apart from names and links.

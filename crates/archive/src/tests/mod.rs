@@ -109,8 +109,6 @@ fn life_cycle(is_encrypted: bool) {
     let has_checked = totals.restored > 0 && totals.offered > 0 && totals.healthy > 0;
     let has_checked =
         has_checked && (totals.missing_keys > 0 && totals.rotations > 0) == is_encrypted;
-    let has_checked =
-        has_checked && (is_encrypted || totals.fallbacks > 0 && totals.unreadable > 0);
     assert!(
         totals.foreseen * 10 >= totals.rejected * 9 || is_traced,
         "{totals:?}"

@@ -50,11 +50,6 @@ impl World {
                 Ok(found) => {
                     check_exact(&lives, &archive.catalog, &wanted, found);
                     self.counts.restored += 1;
-                    let earlier =
-                        invariants::check_earlier_release(&files, &lives, &wanted, found, &scratch);
-                    let has_succeeded = earlier.await;
-                    self.counts.fallbacks += u64::from(has_succeeded == Some(true));
-                    self.counts.unreadable += u64::from(has_succeeded == Some(false));
                 }
                 Err(RecoveryError::Failed(cause)) => panic!("{wanted:?}: {cause}"),
                 Err(_) => self.counts.rejected += 1,

@@ -1,5 +1,5 @@
-//! A year of one cluster, whose hosts have different retention settings, releases and keys, and
-//! join, leave and lag.
+//! A year of one cluster, whose hosts have different retention settings and keys, and join, leave
+//! and lag.
 
 use std::collections::BTreeMap;
 
@@ -90,35 +90,24 @@ impl Year {
         sleep(Duration::from_secs(12)).await;
     }
 
-    /// Its archiver leaves no record. A host of this release joins with the defaults while the
-    /// archive is young, and later takes over.
+    /// Builds an archive without a retention record, as earlier releases have left it, and then
+    /// restarts its archiver with the defaults.
     async fn run_earlier_release(&mut self) {
         self.reach("earlier release");
         self.world.processes[0].retention = None;
-        self.world.lives[0].borrow_mut().has_earlier_archiver = true;
         self.world.start(0);
         self.promised.insert(usize::MAX, EARLIER);
-        for weeks in [self.world.random.random_range(1..16), EARLIER.weeks as u64] {
-            let ends = Instant::now() + Duration::from_secs(weeks * 7 * DAY);
-            while Instant::now() < ends {
-                self.pass_days().await;
-                self.check_deletions();
-                let catalog = self.catalog();
-                let obsolete = EARLIER.obsolete(&catalog, catalog.timelines[0].id);
-                self.world
-                    .store
-                    .shared
-                    .lock()
-                    .files
-                    .retain(|name, _| !obsolete.contains(name));
-            }
-            if self.world.processes.len() == 1 {
-                let at = self.add_host();
-                self.start(at, [None; 3]).await;
-            }
+        let weeks = EARLIER.weeks as u64 + self.world.random.random_range(1..16);
+        let ends = Instant::now() + Duration::from_secs(weeks * 7 * DAY);
+        while Instant::now() < ends {
+            self.pass_days().await;
+            self.check_deletions();
+            let catalog = self.catalog();
+            let obsolete = EARLIER.obsolete(&catalog, catalog.timelines[0].id);
+            let files = &mut self.world.store.shared.lock().files;
+            files.retain(|name, _| !obsolete.contains(name));
         }
-        self.world.stop(0).await;
-        self.world.lives[0].borrow_mut().has_earlier_archiver = false;
+        self.start(0, [None; 3]).await;
     }
 
     /// Its member gets a snapshot, so its log begins after the archive's end.
