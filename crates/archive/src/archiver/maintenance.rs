@@ -11,6 +11,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use jiff::Timestamp;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -30,9 +31,13 @@ const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Interval between checks of the latest snapshot and log file, and between listings.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const AUDIT_INTERVAL: Duration = Duration::from_secs(300);
-/// Backoff before retrying a snapshot, which may be gigabytes.
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_secs(10);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(600);
+/// The pauses before a snapshot is tried again, which may be gigabytes.
+const SNAPSHOT_BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(SNAPSHOT_PAUSE_MIN)
+    .with_max_delay(SNAPSHOT_PAUSE_MAX)
+    .without_max_times();
 /// How long a snapshot waits for the log files before it.
 const LOG_WAIT_MAX: Duration = Duration::from_secs(120);
 /// Time after which an audit that is still under way is reported.
@@ -66,7 +71,7 @@ struct TimelineState {
     needs_snapshot: bool,
     is_pruned: bool,
     retry_at: Instant,
-    retry_pause: Duration,
+    retry_pauses: ExponentialBackoff,
 }
 
 impl<'a> Maintenance<'a> {
@@ -116,7 +121,7 @@ impl<'a> Maintenance<'a> {
                 needs_snapshot: false,
                 is_pruned: false,
                 retry_at: Instant::now(),
-                retry_pause: SNAPSHOT_PAUSE_MIN,
+                retry_pauses: SNAPSHOT_BACKOFF.build(),
             });
             if context.wants_audit.take() {
                 tended.recheck_at = Some(next);
@@ -320,11 +325,13 @@ impl<'a> Maintenance<'a> {
         match self.take_snapshot(tended.id, tended.base).await {
             Ok(None) => false,
             Ok(Some(name)) => {
-                (self.keeps_next, tended.needs_snapshot) = (false, false);
+                self.keeps_next = false;
+                tended.needs_snapshot = false;
                 self.set_base(tended, Some(name));
                 context.environment.notify(ArchiverEvent::Saved(&name));
-                (tended.audit_at, tended.is_pruned) = (Instant::now(), false);
-                tended.retry_pause = SNAPSHOT_PAUSE_MIN;
+                tended.audit_at = Instant::now();
+                tended.is_pruned = false;
+                tended.retry_pauses = SNAPSHOT_BACKOFF.build();
                 true
             }
             Err(_) if context.stop.is_cancelled() => false,
@@ -333,10 +340,10 @@ impl<'a> Maintenance<'a> {
                 context
                     .environment
                     .notify(ArchiverEvent::AttemptFailed(&cause));
-                tended.retry_at = Instant::now() + tended.retry_pause;
+                let pause = tended.retry_pauses.next().unwrap_or(SNAPSHOT_PAUSE_MAX);
+                tended.retry_at = Instant::now() + pause;
                 // A shorter retention may be waiting for this snapshot, and the snapshot for room.
-                let is_first_failure = tended.retry_pause == SNAPSHOT_PAUSE_MIN;
-                tended.retry_pause = (2 * tended.retry_pause).min(SNAPSHOT_PAUSE_MAX);
+                let is_first_failure = pause == SNAPSHOT_PAUSE_MIN;
                 if is_first_failure {
                     tended.audit_at = Instant::now();
                 }

@@ -12,7 +12,6 @@
 //! members are unreachable, their logs retain the entries. Whenever a member's log cannot be proved
 //! to continue the archive, a new timeline starts.
 
-mod backoff;
 mod collector;
 mod context;
 mod download;

@@ -14,11 +14,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::backoff::Backoff;
 use super::environment::{ArchiverEvent, Environment};
 use super::health::{Activity, Health, PastInstant};
 use crate::catalog::Catalog;
@@ -45,6 +45,11 @@ const RESPONSE_MAX: Duration = Duration::from_secs(30);
 const RECENT_SECONDS: i64 = 120;
 const RECENT_FILES: usize = 32;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The pauses between failed uploads.
+const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(500))
+    .with_max_delay(PAUSE_MAX)
+    .without_max_times();
 
 /// The local directory for files that await upload.
 pub struct Spool {
@@ -319,7 +324,7 @@ impl Outbox {
 
     /// Uploads queued files forever.
     pub(super) async fn keep_sending(&self) {
-        let mut backoff = Backoff::up_to(PAUSE_MAX);
+        let mut pauses = BACKOFF.build();
         loop {
             let first = self.waiting.borrow().front().cloned();
             let Some(first) = first else {
@@ -342,10 +347,10 @@ impl Outbox {
                 never = is_slow => never,
             };
             match sent {
-                Ok(()) => backoff.reset(),
+                Ok(()) => pauses = BACKOFF.build(),
                 Err(cause) => {
                     self.health.fails(Activity::Sending, &cause);
-                    backoff.wait().await;
+                    sleep(pauses.next().unwrap_or(PAUSE_MAX)).await;
                 }
             }
         }

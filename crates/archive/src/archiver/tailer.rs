@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::backoff::Backoff;
 use super::collector::{Collector, Tip};
 use super::context::{ArchiverContext, SnapshotOrder};
 use super::environment::ArchiverEvent;
@@ -20,6 +20,11 @@ use crate::name::TimelineId;
 use etcd_base::fault::{Fault, is_planted};
 
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The pauses between rounds in which every endpoint has failed.
+const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(500))
+    .with_max_delay(PAUSE_MAX)
+    .without_max_times();
 /// A session that lasted this long was no failed attempt.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// How long a new timeline waits for the files of the old one. A full store may take none before
@@ -80,7 +85,7 @@ impl<'a> Tailer<'a> {
     pub(super) async fn run(mut self) {
         let context = self.context;
         let endpoints = context.environment.endpoints().max(1);
-        let mut backoff = Backoff::up_to(PAUSE_MAX);
+        let mut pauses = BACKOFF.build();
         let mut failures = 0;
         for endpoint in (0..endpoints).cycle() {
             let began = Instant::now();
@@ -90,7 +95,7 @@ impl<'a> Tailer<'a> {
                 return;
             }
             if began.elapsed() > STABLE_AFTER {
-                backoff.reset();
+                pauses = BACKOFF.build();
             }
             let Err(cause) = result else { continue };
             context.health.fails(Activity::Following, &cause);
@@ -99,7 +104,8 @@ impl<'a> Tailer<'a> {
                 context
                     .environment
                     .notify(ArchiverEvent::AttemptFailed(&cause));
-                context.stop.run_until_cancelled(backoff.wait()).await;
+                let pause = sleep(pauses.next().unwrap_or(PAUSE_MAX));
+                context.stop.run_until_cancelled(pause).await;
             }
         }
     }

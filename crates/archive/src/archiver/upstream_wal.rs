@@ -10,6 +10,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use backon::{ConstantBuilder, Retryable};
 use futures_util::{StreamExt, stream};
 use prost::Message;
 use tokio::sync::watch;
@@ -29,7 +30,7 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Interval between reads of a committed entry that is not in the files yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Attempts after which a read has failed. A record that is being written can look corrupt.
-const ATTEMPTS_MAX: u32 = 10;
+const ATTEMPTS_MAX: usize = 10;
 
 /// Checks that a directory has the WAL of a running member whose entries can be archived, and
 /// returns its metadata. The outer error says that the member does not respond.
@@ -50,19 +51,22 @@ pub async fn check_wal(member: &dyn UpstreamMember) -> Result<Result<Metadata, S
             dir.display()
         )))
     };
-    let inspect = async || {
-        let (disk, dir) = (disk.clone(), dir.clone());
+    let inspect = || {
+        let disk = disk.clone();
+        let dir = dir.clone();
         blocking(move || {
             let mut log = LogTailer::new(disk.clone(), &dir, committed.saturating_add(1));
             let later = log.read((u64::MAX, 0), BATCH_BYTES)?;
             // Without the next entry, the log has a snapshot after it.
             let beyond = later.map_or(1, |entries| entries.len() as u64);
             let is_in_use = wal::is_in_use(&*disk, &dir)?;
-            Ok((wal::metadata(&*disk, &dir)?, is_in_use, beyond))
+            Ok::<_, WalError>((wal::metadata(&*disk, &dir)?, is_in_use, beyond))
         })
-        .await
     };
-    let (metadata, is_in_use, beyond) = match with_retries(inspect).await {
+    let pauses = ConstantBuilder::new()
+        .with_delay(POLL_INTERVAL)
+        .with_max_times(ATTEMPTS_MAX - 1);
+    let (metadata, is_in_use, beyond) = match inspect.retry(pauses).await {
         Ok(found) => found,
         Err(WalError::NotFound { .. }) => return foreign("it is missing or has no WAL files"),
         Err(error) => return Ok(Err(format!("cannot read the member's WAL: {error}"))),
@@ -199,16 +203,6 @@ impl UpstreamWal {
         }
         Err(FollowError::NotInLog)
     }
-}
-
-async fn with_retries<T>(read: impl AsyncFn() -> Result<T, WalError>) -> Result<T, WalError> {
-    for _ in 1..ATTEMPTS_MAX {
-        if let Ok(found) = read().await {
-            return Ok(found);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    read().await
 }
 
 /// Runs on another thread, because the member's disk may stall.

@@ -1,45 +1,51 @@
 //! The retry policy: exponential backoff with jitter, for a limited time after the last progress.
 
+use std::iter::Enumerate;
 use std::time::{Duration, Instant};
+
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 
 /// Retries that are made however long they take: one attempt at a large part on a slow link may
 /// outlast the timeout.
-const RETRIES_MIN: u32 = 3;
+const RETRIES_MIN: usize = 3;
 /// The longest delay is this many times the first.
 const GROWTH_MAX: u32 = 64;
 
 /// The failures of one request since its last progress.
 pub(super) struct Retries {
-    first_delay: Duration,
+    backoff: ExponentialBuilder,
     timeout: Duration,
-    first_failure: Option<Instant>,
-    count: u32,
+    /// The time of the first failure, and the numbered delays that are left.
+    failing: Option<(Instant, Enumerate<ExponentialBackoff>)>,
 }
 
 impl Retries {
     pub(super) fn new(first_delay: Duration, timeout: Duration) -> Self {
+        // The jitter up to doubles a delay.
+        let shortest = first_delay / 2;
+        let backoff = ExponentialBuilder::new()
+            .with_min_delay(shortest)
+            .with_max_delay(GROWTH_MAX * shortest)
+            .with_jitter()
+            .without_max_times();
         Self {
-            first_delay,
+            backoff,
             timeout,
-            first_failure: None,
-            count: 0,
+            failing: None,
         }
     }
 
     /// Forgets the failures so far.
     pub(super) fn progressed(&mut self) {
-        *self = Self::new(self.first_delay, self.timeout);
+        self.failing = None;
     }
 
     /// The delay before the next attempt; `None`: give up.
     pub(super) fn failed(&mut self, now: Instant) -> Option<Duration> {
-        let since = *self.first_failure.get_or_insert(now);
-        if self.count >= RETRIES_MIN && now.duration_since(since) >= self.timeout {
-            return None;
-        }
-        let delay = self.first_delay * 2u32.saturating_pow(self.count).min(GROWTH_MAX);
-        self.count = self.count.saturating_add(1);
-        Some(delay.mul_f64(rand::random_range(0.5..=1.0)))
+        let first_failure = || (now, self.backoff.build().enumerate());
+        let (since, delays) = self.failing.get_or_insert_with(first_failure);
+        let (retries, delay) = delays.next()?;
+        (retries < RETRIES_MIN || now.duration_since(*since) < self.timeout).then_some(delay)
     }
 }
 
