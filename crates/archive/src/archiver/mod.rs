@@ -47,9 +47,9 @@ use self::outbox::Outbox;
 pub use self::outbox::Spool;
 use self::tailer::Tailer;
 pub use self::upstream_wal::check_wal;
-use super::encryption::{Decrypting, Encryption};
+use super::encryption::Encryption;
 use super::policy::RetentionSettings;
-use super::storage::Storage;
+use super::storage::{Decrypting, Storage};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for sending the last files when the archiver stops.

@@ -1,15 +1,13 @@
 //! Encryption of an archive's files with [age](https://c2sp.org/age) (ADR 45).
 //!
 //! Writers encrypt a file before they name it, because its name states its size and its keys.
-//! Readers get plaintext from [`Decrypting`], which decides from the name alone whether a key is
-//! missing.
+//! Readers get plaintext from `storage::Decrypting`, which decides from the name alone whether a
+//! key is missing.
 
 mod cipher;
-mod decrypting;
 mod keys;
 #[cfg(test)]
 mod tests;
 
 pub use cipher::{DecryptionError, Encryption, Keyring, is_encrypted};
-pub(crate) use decrypting::Decrypting;
 pub use keys::{IdentityFile, PrivateKey, PublicKey};

@@ -9,6 +9,7 @@
 
 mod bucket;
 mod conditional;
+mod decrypting;
 mod directory;
 mod failure;
 mod http;
@@ -23,6 +24,7 @@ mod variables;
 use std::sync::Arc;
 
 pub use conditional::{ConditionalBucket, ObjectVersion};
+pub(crate) use decrypting::Decrypting;
 pub use directory::{ScratchDirectory, scratch_in};
 pub use interface::{RetryNotice, Storage, StorageError};
 

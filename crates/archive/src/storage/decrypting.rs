@@ -9,10 +9,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
-use super::cipher::{DecryptionError, Keyring};
+use super::interface::{Storage, StorageError};
+use crate::encryption::{DecryptionError, Keyring};
 use crate::key_id::KeySet;
 use crate::name::Name;
-use crate::storage::{Storage, StorageError};
 use etcd_base::disk::with_suffix;
 use etcd_base::fault::{Fault, is_planted};
 
