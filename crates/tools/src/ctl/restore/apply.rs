@@ -48,7 +48,7 @@ pub(super) async fn apply_in_order(
     let settled = plan
         .differences
         .iter()
-        .filter(|it| it.fate != WriteStatus::Pending);
+        .filter(|it| it.status != WriteStatus::Pending);
     let total = settled.count() + order.len();
     let mut differences: Vec<_> = plan.differences.iter_mut().map(Some).collect();
     // The next one is last.
@@ -78,7 +78,7 @@ pub(super) async fn apply_in_order(
                 match error.is("etcdserver: too many operations in txn request") {
                     true if keys == 1 => return Err(error.into()),
                     true => keys_max = keys / 2,
-                    false if keys == 1 => batch[0].fate = WriteStatus::TooLarge,
+                    false if keys == 1 => batch[0].status = WriteStatus::TooLarge,
                     false => bytes_max = bytes / 2,
                 }
             }
@@ -94,7 +94,7 @@ pub(super) async fn apply_in_order(
             Err(_) => cluster.pause().await,
             Ok(()) => {}
         }
-        batch.retain(|difference| difference.fate == WriteStatus::Pending);
+        batch.retain(|difference| difference.status == WriteStatus::Pending);
         if batch.len() < keys {
             attempts = 0;
         } else if attempts >= ATTEMPTS_MAX {
@@ -122,14 +122,14 @@ async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result
     match cluster.txn(request).await {
         Ok(response) if response.succeeded => {
             for difference in batch {
-                difference.fate = WriteStatus::Done;
+                difference.status = WriteStatus::Done;
                 difference.intact_revision = response.header.as_ref().map_or(0, |it| it.revision);
             }
         }
         // Not in the failure branch, which would make every request larger.
         Ok(_) => {
             for difference in batch {
-                difference.fate = examine(cluster, difference).await?;
+                difference.status = examine(cluster, difference).await?;
             }
         }
         Err(error) if error.is(text::LEASE_NOT_FOUND) => {
@@ -137,7 +137,7 @@ async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result
             for lease in leases.into_iter().filter(|lease| *lease != 0) {
                 if !cluster.has_lease(lease).await? {
                     let attached = batch.iter_mut().filter(|it| it.lease_to_write() == lease);
-                    attached.for_each(|it| it.fate = WriteStatus::LeaseExpired);
+                    attached.for_each(|it| it.status = WriteStatus::LeaseExpired);
                 }
             }
         }
@@ -156,7 +156,7 @@ async fn examine(
     };
     let mut found = cluster.range(request).await?;
     let pair = found.kvs.pop().map(|pair| pair.into_fields());
-    let is_as_wanted = match (&pair, difference.remedy) {
+    let is_as_wanted = match (&pair, difference.action) {
         (pair, RestoreAction::Delete) => pair.is_none(),
         (None, _) => false,
         (Some(pair), _) => {
@@ -185,7 +185,7 @@ fn guard(difference: &Difference) -> Compare {
 
 fn operation(difference: &Difference) -> RequestOp {
     let key = difference.key.clone();
-    let request = match difference.remedy {
+    let request = match difference.action {
         RestoreAction::Delete => Request::RequestDeleteRange(DeleteRangeRequest {
             key,
             ..DeleteRangeRequest::default()

@@ -72,7 +72,7 @@ pub(super) async fn protect_claims(
     let objects = &plan.differences;
     if !objects
         .iter()
-        .any(|it| matches!(it.remedy, Update | Delete))
+        .any(|it| matches!(it.action, Update | Delete))
     {
         return Ok(());
     }
@@ -92,7 +92,7 @@ pub(super) async fn protect_claims(
         let planned = objects.binary_search_by_key(&&claim.key, |it| &it.key);
         let is_same = planned
             .map(|at| &objects[at])
-            .is_ok_and(|it| match it.remedy {
+            .is_ok_and(|it| match it.action {
                 Unchanged => true,
                 Update => match uids(&it.value).zip(uids(&claim.value)) {
                     Some((restored, current)) => restored == current,

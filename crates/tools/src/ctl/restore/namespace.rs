@@ -58,7 +58,7 @@ fn split(key: &[u8]) -> (&[u8], &[u8]) {
 }
 
 fn is_pending(object: &Difference) -> bool {
-    object.is_write() && object.fate == WriteStatus::Pending
+    object.is_write() && object.status == WriteStatus::Pending
 }
 
 fn is_terminating(value: &[u8]) -> Option<bool> {
@@ -122,7 +122,7 @@ impl Namespace {
             self.write_rounds(cluster, plan, true, &progress).await?;
         }
         let left = plan.differences.iter_mut().filter(|it| is_pending(it));
-        left.for_each(|it| it.fate = WriteStatus::Lost);
+        left.for_each(|it| it.status = WriteStatus::Lost);
         Ok(())
     }
 
@@ -223,23 +223,23 @@ impl Namespace {
             let exists = revisions.contains_key(&plan.differences[self.root].key);
             for (at, object) in plan.differences.iter_mut().enumerate() {
                 let (created, modified) = revisions.get(&object.key).copied().unwrap_or_default();
-                let is_unchanged = object.remedy == RestoreAction::Unchanged;
+                let is_unchanged = object.action == RestoreAction::Unchanged;
                 let is_put =
-                    object.fate == WriteStatus::Done && object.remedy != RestoreAction::Delete;
+                    object.status == WriteStatus::Done && object.action != RestoreAction::Delete;
                 let is_restored = is_unchanged || is_put;
                 if is_restored && is_deleted(cluster, object, created, modified, exists).await? {
                     quiet = 0;
                     if is_unchanged {
                         plan.unchanged -= 1;
-                        object.remedy = RestoreAction::Create;
+                        object.action = RestoreAction::Create;
                     }
-                    object.fate = WriteStatus::Lost;
+                    object.status = WriteStatus::Lost;
                 }
                 // An object with a finalizer is first marked as terminating, and may stay so.
                 let is_collected = created == 0 && !self.may_finish(at, object);
                 let may_write = !self.exists && (is_collected || !exists);
-                if quiet == QUIET_PAUSES && may_write && object.fate == WriteStatus::Lost {
-                    (object.fate, object.seen_revision) = (WriteStatus::Pending, modified);
+                if quiet == QUIET_PAUSES && may_write && object.status == WriteStatus::Lost {
+                    (object.status, object.seen_revision) = (WriteStatus::Pending, modified);
                 }
             }
         }

@@ -70,7 +70,7 @@ pub(super) enum WriteStatus {
 #[derive(Clone, Debug)]
 pub(super) struct Difference {
     pub(super) key: Bytes,
-    pub(super) remedy: RestoreAction,
+    pub(super) action: RestoreAction,
     /// The key's `mod_revision` in the cluster; 0: it is absent.
     pub(super) seen_revision: i64,
     /// The latest revision at which the cluster is known to have had the restored key.
@@ -84,13 +84,13 @@ pub(super) struct Difference {
     pub(super) is_lease_gone: bool,
     /// The length of its value in the cluster.
     pub(super) seen_value_bytes: Option<usize>,
-    pub(super) fate: WriteStatus,
+    pub(super) status: WriteStatus,
 }
 
 impl Difference {
     pub(super) fn is_write(&self) -> bool {
         use RestoreAction::{Create, Delete, Update};
-        matches!(self.remedy, Create | Update | Delete)
+        matches!(self.action, Create | Update | Delete)
     }
 
     pub(super) fn grows(&self) -> bool {
@@ -162,7 +162,7 @@ pub(super) async fn compare(
             let found = difference(was, is, is_lease_gone, policy);
             if found
                 .as_ref()
-                .is_none_or(|it| it.remedy == RestoreAction::Unchanged)
+                .is_none_or(|it| it.action == RestoreAction::Unchanged)
             {
                 plan.unchanged += 1;
             }
@@ -185,7 +185,7 @@ fn difference(
     is_lease_gone: bool,
     policy: RestorePolicy,
 ) -> Option<Difference> {
-    let remedy = match (&was, &is) {
+    let action = match (&was, &is) {
         (None, _) if policy.deletes_newer => RestoreAction::Delete,
         (None, _) => RestoreAction::Keep,
         (Some(_), _) if is_lease_gone && !policy.detaches => RestoreAction::Skip,
@@ -200,14 +200,14 @@ fn difference(
         }
     };
     let (value, lease) = match &was {
-        Some(was) if remedy != RestoreAction::Skip => (&was.value[..], was.lease),
+        Some(was) if action != RestoreAction::Skip => (&was.value[..], was.lease),
         was => (&[][..], was.as_ref().map_or(0, |was| was.lease)),
     };
     let seen_revision = is.as_ref().map_or(0, |is| is.mod_revision);
     // Copied, or they would keep their whole page in memory.
     Some(Difference {
         key: Bytes::copy_from_slice(&was.as_ref().or(is.as_ref())?.key),
-        remedy,
+        action,
         seen_value_bytes: is.as_ref().map(|is| is.value.len()),
         seen_revision,
         intact_revision: seen_revision,
@@ -215,7 +215,7 @@ fn difference(
         value: Bytes::copy_from_slice(value),
         lease,
         is_lease_gone,
-        fate: WriteStatus::Pending,
+        status: WriteStatus::Pending,
     })
 }
 

@@ -51,7 +51,7 @@ fn shortage(quota: &Quota, plan: &RestorePlan) -> Option<String> {
     for write in writes {
         let record =
             |value_bytes: usize, overhead: u64| (write.key.len() + value_bytes) as u64 + overhead;
-        let is_deletion = write.remedy == RestoreAction::Delete;
+        let is_deletion = write.action == RestoreAction::Delete;
         let after = (!is_deletion).then(|| record(write.value.len(), RECORD_BYTES_MIN));
         let overhead = if is_deletion {
             RECORD_BYTES_MAX
@@ -92,9 +92,9 @@ mod tests {
 
     #[test]
     fn deletions_of_small_keys_make_room_for_their_whole_records() {
-        let write = |remedy, value_bytes, seen_value_bytes| Difference {
+        let write = |action, value_bytes, seen_value_bytes| Difference {
             key: "a".into(),
-            remedy,
+            action,
             seen_revision: 0,
             intact_revision: 0,
             create_revision: 0,
@@ -102,7 +102,7 @@ mod tests {
             lease: 0,
             is_lease_gone: false,
             seen_value_bytes,
-            fate: WriteStatus::Pending,
+            status: WriteStatus::Pending,
         };
         // A hundred leased records of 25 bytes each.
         let quota = Quota {

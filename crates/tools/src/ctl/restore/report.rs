@@ -51,7 +51,7 @@ pub(super) fn difference(origin: &RestoredFrom, plan: &RestorePlan) -> String {
         let _ = write!(out, " at {}", local(time));
     }
     let _ = writeln!(out, ", revision {}", origin.revision);
-    for (remedy, is_lease_gone, sign, heading) in [
+    for (action, is_lease_gone, sign, heading) in [
         (RestoreAction::Create, false, '+', "to create"),
         (
             RestoreAction::Create,
@@ -81,7 +81,7 @@ pub(super) fn difference(origin: &RestoredFrom, plan: &RestorePlan) -> String {
         ),
     ] {
         list(&mut out, plan, sign, heading, |it| {
-            it.remedy == remedy && it.is_lease_gone == is_lease_gone
+            it.action == action && it.is_lease_gone == is_lease_gone
         });
     }
     let _ = writeln!(out, "{} unchanged", counted(plan.unchanged, "key"));
@@ -97,12 +97,12 @@ pub(super) fn result(plan: &RestorePlan) -> String {
     if !plan.was_started {
         return out;
     }
-    for (fate, why, _) in FAILURES {
+    for (status, why, _) in FAILURES {
         list(&mut out, plan, '!', &format!("{why}, not restored"), |it| {
-            it.fate == fate
+            it.status == status
         });
     }
-    let done = count(plan, |it| it.fate == WriteStatus::Done);
+    let done = count(plan, |it| it.status == WriteStatus::Done);
     let _ = writeln!(out, "Restored {done} of {}", counted(plan.writes(), "key"));
     out
 }
@@ -110,10 +110,10 @@ pub(super) fn result(plan: &RestorePlan) -> String {
 /// Why a restore that ran to its end is no success.
 pub(super) fn shortfall(plan: &RestorePlan, accepts_skipped: bool) -> Option<String> {
     let failed =
-        FAILURES.map(|(fate, why, advice)| (count(plan, |it| it.fate == fate), why, advice));
+        FAILURES.map(|(status, why, advice)| (count(plan, |it| it.status == status), why, advice));
     let skipped = (
         count(plan, |it| {
-            it.remedy == RestoreAction::Skip && !accepts_skipped
+            it.action == RestoreAction::Skip && !accepts_skipped
         }),
         "whose lease is gone",
         "accept that with --expired-leases=skip, or make such keys permanent with --expired-leases=detach",
@@ -168,7 +168,7 @@ pub(super) fn json(origin: &RestoredFrom, plan: &RestorePlan) -> Result<(), Fail
     )?;
     let mut separator = "";
     for difference in &plan.differences {
-        let action = match difference.remedy {
+        let action = match difference.action {
             RestoreAction::Create => "create",
             RestoreAction::Update => "update",
             RestoreAction::Delete => "delete",
@@ -176,7 +176,7 @@ pub(super) fn json(origin: &RestoredFrom, plan: &RestorePlan) -> Result<(), Fail
             RestoreAction::Skip => "skip",
             RestoreAction::Unchanged => continue,
         };
-        let result = match difference.fate {
+        let result = match difference.status {
             _ if !difference.is_write() => "none",
             WriteStatus::Pending => "pending",
             WriteStatus::Done => "done",

@@ -264,11 +264,11 @@ fn simulate(seed: u64) -> Vec<WriteStatus> {
         return Vec::new();
     };
     let writes = first.differences.iter().filter(|it| it.is_write());
-    let fates: Vec<_> = writes.map(|it| it.fate).collect();
-    assert!(!has_ended || !fates.contains(&WriteStatus::Pending));
-    assert!(!is_alone || !fates.contains(&WriteStatus::Conflict));
+    let statuses: Vec<_> = writes.map(|it| it.status).collect();
+    assert!(!has_ended || !statuses.contains(&WriteStatus::Pending));
+    assert!(!is_alone || !statuses.contains(&WriteStatus::Conflict));
     if has_ended {
-        let is_complete = fates.iter().all(|fate| *fate == WriteStatus::Done);
+        let is_complete = statuses.iter().all(|status| *status == WriteStatus::Done);
         assert_eq!(shortfall(&first, true).is_none(), is_complete);
     }
 
@@ -277,7 +277,7 @@ fn simulate(seed: u64) -> Vec<WriteStatus> {
     cluster.borrow_mut().transactions_left = usize::MAX;
     let mut expected = cluster.borrow().keys();
     let Some((second, has_ended)) = restore(&source, &cluster, policy) else {
-        return fates;
+        return statuses;
     };
     assert!(has_ended);
     let model = cluster.borrow();
@@ -288,13 +288,13 @@ fn simulate(seed: u64) -> Vec<WriteStatus> {
         let shown = second.differences.iter().find(|it| it.key == key);
         if pair.lease != 0 && !model.leases.contains(&pair.lease) {
             if !policy.detaches {
-                assert_eq!(shown.unwrap().remedy, RestoreAction::Skip);
+                assert_eq!(shown.unwrap().action, RestoreAction::Skip);
                 assert!(shortfall(&second, false).is_some());
                 continue;
             }
             pair.lease = 0;
         }
-        if shown.is_some_and(|it| it.fate == WriteStatus::TooLarge) {
+        if shown.is_some_and(|it| it.status == WriteStatus::TooLarge) {
             assert!(pair.value.len() > model.request_bytes_max)
         } else {
             drop(expected.insert(key, pair))
@@ -310,26 +310,26 @@ fn simulate(seed: u64) -> Vec<WriteStatus> {
         third
             .differences
             .iter()
-            .all(|it| it.fate != WriteStatus::Done)
+            .all(|it| it.status != WriteStatus::Done)
     );
-    fates
+    statuses
 }
 
 #[test]
 fn a_restore_overwrites_only_what_it_showed_and_converges_when_repeated() {
-    let mut fates = Vec::new();
+    let mut statuses = Vec::new();
     for seed in 0..300 {
         let result = std::panic::catch_unwind(|| simulate(seed));
-        fates.extend(result.unwrap_or_else(|_| panic!("seed {seed}")));
+        statuses.extend(result.unwrap_or_else(|_| panic!("seed {seed}")));
     }
-    for fate in [
+    for status in [
         WriteStatus::Pending,
         WriteStatus::Done,
         WriteStatus::Conflict,
         WriteStatus::LeaseExpired,
         WriteStatus::TooLarge,
     ] {
-        assert!(fates.contains(&fate), "{fate:?} never occurred");
+        assert!(statuses.contains(&status), "{status:?} never occurred");
     }
 }
 

@@ -380,7 +380,7 @@ fn simulate(seed: u64) -> Vec<&'static str> {
     let failed = plan
         .differences
         .iter()
-        .filter(|it| it.is_write() && it.fate != WriteStatus::Done);
+        .filter(|it| it.is_write() && it.status != WriteStatus::Done);
     let reported: BTreeSet<_> = failed.map(|it| it.key.clone()).collect();
     assert_eq!(reported, model.lost());
     assert_eq!(shortfall(&plan, false).is_none(), reported.is_empty());
