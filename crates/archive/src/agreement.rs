@@ -5,10 +5,12 @@
 //! chain end is enough, however long the overlap is.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::catalog::{CONFLICTING, Catalog};
 use super::clock::TOLERANCE_MILLISECONDS;
-use super::log_file::{DecodedLog, FileError};
+use super::file_error::{FileError, UnreadableFile};
+use super::log_file::DecodedLog;
 use super::name::{LogName, Name, TimelineId};
 use super::position::DigestKey;
 use super::storage::Storage;
@@ -34,13 +36,14 @@ async fn compare(
     storage: &dyn Storage,
     (end, foreign_key): (&LogName, Option<DigestKey>),
     timeline: &Timeline,
-    unchecked: &mut Vec<(u64, String)>,
+    unchecked: &mut Vec<(u64, FileError)>,
 ) -> Result<Agreement, FileError> {
     let Some(position) = end.end() else {
         return Ok(Agreement::Unknown);
     };
     let index = position.index;
-    let (mut agreement, mut missing_key) = (Agreement::Unknown, None);
+    let mut agreement = Agreement::Unknown;
+    let mut missing_key = None;
     for log in spanning(timeline, index).filter(|log| *log != end) {
         let (digest, is_early) = match log.proof {
             Some(proof) if log.last_index == index && foreign_key.is_none() => {
@@ -58,9 +61,9 @@ async fn compare(
                     let digest = log.unkeyed_digest_at(index, None);
                     (digest.map(|digest| key.apply(digest)), is_early)
                 }
-                Err(FileError::Lost(_)) => continue,
-                Err(FileError::MissingKey(why)) => {
-                    missing_key = Some((index, why));
+                Err(FileError::Lost { .. }) => continue,
+                Err(error @ FileError::MissingKey { .. }) => {
+                    missing_key = Some((index, error));
                     continue;
                 }
                 Err(unavailable) => return Err(unavailable),
@@ -93,7 +96,7 @@ async fn is_from_wal(
     for log in [end].into_iter().chain(others) {
         match DecodedLog::fetch(storage, *log).await {
             Ok(log) if !log.revisions.is_empty() => return Ok(true),
-            Ok(_) | Err(FileError::Lost(_) | FileError::MissingKey(_)) => {}
+            Ok(_) | Err(FileError::Lost { .. } | FileError::MissingKey { .. }) => {}
             Err(unavailable) => return Err(unavailable),
         }
     }
@@ -117,14 +120,14 @@ pub(super) async fn compare_timelines(
         None => longer.is_encrypted().then(DigestKey::default),
         Some(_) => match DecodedLog::fetch(storage, tip).await {
             Ok(log) => Some(log.digest_key),
-            Err(FileError::Lost(_)) => return Ok(Agreement::Unknown),
+            Err(FileError::Lost { .. }) => return Ok(Agreement::Unknown),
             Err(unavailable) => return Err(unavailable),
         },
     };
     let mut unchecked = Vec::new();
     let agreement = compare(storage, (&tip, foreign_key), longer, &mut unchecked).await?;
     match unchecked.pop() {
-        Some((_, why)) => Err(FileError::MissingKey(why)),
+        Some((_, missing_key)) => Err(missing_key),
         None => Ok(agreement),
     }
 }
@@ -148,11 +151,12 @@ fn find_stalled_log(timeline: &Timeline) -> Option<&LogName> {
 async fn find_conflict(
     storage: &dyn Storage,
     timeline: &Timeline,
-    unchecked: &mut Vec<(u64, String)>,
+    unchecked: &mut Vec<(u64, FileError)>,
     mut failures_max: usize,
 ) -> Result<Option<u64>, FileError> {
     // The latest file for each position, and the positions from which a hash chain continues.
-    let (mut ends, mut continued) = (BTreeMap::new(), BTreeMap::new());
+    let mut ends = BTreeMap::new();
+    let mut continued = BTreeMap::new();
     for log in &timeline.logs {
         let Some(proof) = log.proof else { continue };
         let end: &mut &LogName = ends.entry((log.last_index, proof.digest)).or_insert(log);
@@ -202,6 +206,14 @@ async fn find_conflict(
     Ok(conflict)
 }
 
+fn shared(unchecked: Vec<(u64, FileError)>) -> Vec<(u64, Arc<FileError>)> {
+    Vec::from_iter(
+        unchecked
+            .into_iter()
+            .map(|(index, error)| (index, Arc::new(error))),
+    )
+}
+
 impl Catalog {
     /// Finds out whether two clusters wrote to a timeline, as a running clone of a member can with
     /// an archiver of its own. What they wrote after they diverged becomes unusable.
@@ -215,7 +227,7 @@ impl Catalog {
         };
         let mut unchecked = Vec::new();
         let conflict = find_conflict(storage, timeline, &mut unchecked, 0).await?;
-        timeline.unchecked = unchecked;
+        timeline.unchecked = shared(unchecked);
         let Some(index) = conflict else {
             return Ok(());
         };
@@ -235,7 +247,7 @@ impl Catalog {
         &mut self,
         storage: &dyn Storage,
         id: TimelineId,
-        why: String,
+        error: FileError,
     ) {
         let Some(timeline) = self.timelines.iter_mut().find(|it| it.id == id) else {
             return;
@@ -243,7 +255,8 @@ impl Catalog {
         let mut unchecked = Vec::new();
         let earliest =
             find_conflict(storage, timeline, &mut unchecked, FAILED_COMPARISONS_MAX).await;
-        timeline.unchecked = unchecked;
-        timeline.unreadable = Some((earliest.ok().flatten().unwrap_or(0), why));
+        timeline.unchecked = shared(unchecked);
+        let agreed = earliest.ok().flatten().unwrap_or(0);
+        timeline.unreadable = Some((agreed, UnreadableFile(Arc::new(error))));
     }
 }

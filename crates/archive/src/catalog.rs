@@ -2,16 +2,28 @@
 
 use std::collections::HashSet;
 
-use jiff::Timestamp;
-
-use super::clock::local;
 use super::key_id::KeyId;
 use super::name::{Name, TimelineId};
+use super::recovery_error::Gap;
 use super::retention_record::RetentionRecord;
-use super::timeline::{RecoveryWindow, Target, Timeline};
+use super::timeline::Timeline;
 
 /// Why a file is not used.
 pub(super) const CONFLICTING: &str = "is of one of two clusters that wrote to the same timeline";
+
+/// A location has a file that is encrypted while a writer's would not be, or the reverse.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum MixedEncryption {
+    #[error(
+        "this location has unencrypted files, such as {example}: use a new location for an encrypted archive, or move them away"
+    )]
+    HasPlaintext { example: String },
+    #[error(
+        "this location has encrypted files, such as {example}, and no key is configured: set ETCD_BACKUP_IDENTITY_FILE and \
+         ETCD_BACKUP_RECIPIENTS (or pass --backup-recipient to etcd cluster init), or use another location"
+    )]
+    HasCiphertext { example: String },
+}
 
 /// The files of an archive.
 #[derive(Clone, Debug, Default)]
@@ -152,26 +164,17 @@ impl Catalog {
 
     /// Fails if a writer would mix encrypted and unencrypted files. A reader with a key rejects
     /// unencrypted files, because anybody with access to the store could have written them.
-    pub fn check_writer(&self, is_encrypting: bool) -> Result<(), String> {
-        match self.find_data(!is_encrypting) {
+    pub fn check_writer(&self, is_encrypting: bool) -> Result<(), MixedEncryption> {
+        match self.find_data(!is_encrypting).map(|name| name.to_string()) {
             None => Ok(()),
-            Some(name) if is_encrypting => Err(format!(
-                "this location has unencrypted files, such as {name}: use a new location for an encrypted archive, or move them away"
-            )),
-            Some(name) => Err(format!(
-                "this location has encrypted files, such as {name}, and no key is configured: set ETCD_BACKUP_IDENTITY_FILE and \
-                 ETCD_BACKUP_RECIPIENTS (or pass --backup-recipient to etcd cluster init), or use another location"
-            )),
+            Some(example) if is_encrypting => Err(MixedEncryption::HasPlaintext { example }),
+            Some(example) => Err(MixedEncryption::HasCiphertext { example }),
         }
     }
 
     /// What shows that the history went on after the end of a timeline, as in a partial copy.
     /// `selector`: as in a recovery.
-    pub(super) fn sign_of_later_state(
-        &self,
-        of: &Timeline,
-        selector: Option<&str>,
-    ) -> Option<String> {
+    pub(super) fn sign_of_later_state(&self, of: &Timeline, selector: Option<&str>) -> Option<Gap> {
         let last_index = of.last_index();
         let is_selected = |id: TimelineId| selector.is_none_or(|it| id.is_selected_by(it));
         let generations = self.timelines.iter().filter(|it| it.ends().is_some());
@@ -180,18 +183,20 @@ impl Catalog {
         let is_newer = |id: TimelineId| is_selected(id) && Some(id.generation) > newest;
         let mut ids = self.timelines.iter().map(|it| &it.id).chain(&self.empty);
         if let Some(id) = ids.find(|id| is_newer(**id)) {
-            return Some(format!("the later timeline {id} lacks its files"));
+            return Some(Gap::EmptyLaterTimeline(*id));
         }
         let mut forks = self
             .timelines
             .iter()
             .filter_map(|it| Some((it.id, it.parent()?)));
-        if let Some((child, (_, index, _))) =
+        if let Some((child, (_, fork_index, _))) =
             forks.find(|(_, (parent, index, _))| *parent == of.id && *index > last_index)
         {
-            return Some(format!(
-                "the archive ends at entry {last_index}, but timeline {child} forked from it at entry {index}"
-            ));
+            return Some(Gap::LaterFork {
+                last_index,
+                child,
+                fork_index,
+            });
         }
         let is_later = |(_, name): &&(_, Name)| match name {
             name if name.timeline() != of.id => is_newer(name.timeline()),
@@ -200,7 +205,7 @@ impl Catalog {
             Name::Link(_) => false,
         };
         let (path, _) = self.incomplete.iter().find(is_later)?;
-        Some(format!("{path} is an incomplete copy of a later file"))
+        Some(Gap::IncompleteCopy { path: path.clone() })
     }
 
     /// The timelines of one cluster: those with its ID, and those that were restored from them or
@@ -230,35 +235,10 @@ fn incomplete_name(path: &str) -> Option<Name> {
     ends.find_map(|name| Name::parse(&format!("{directory}/{name}")))
 }
 
-/// The recovery points on either side of a target, to add to an error.
-pub(super) fn nearest(timelines: &[&Timeline], target: Target) -> String {
-    let windows = timelines.iter().flat_map(|timeline| timeline.windows());
-    let (before, after): (Vec<_>, Vec<_>) = windows.partition(|it| target.is_after(&it.first));
-    let order = |time: Timestamp, window: &RecoveryWindow| match target {
-        Target::Revision(_) | Target::Index(_) => (window.first.revision, time),
-        Target::Latest | Target::Time(_) => (0, time),
-    };
-    let before = before.iter().max_by_key(|it| order(it.last_time, it));
-    let after = after.iter().min_by_key(|it| order(it.first_time, it));
-    let said = |window: &RecoveryWindow| {
-        let (from, to) = (local(window.first_time), local(window.last_time));
-        let revision = window.first.revision;
-        if from == to {
-            format!("{from} (revision {revision})")
-        } else {
-            format!("{from} (revision {revision}) to {to}")
-        }
-    };
-    let said: Vec<_> = before.into_iter().chain(after).map(said).collect();
-    if said.is_empty() {
-        "it has no usable snapshot at all".to_owned()
-    } else {
-        format!("it has {}", said.join(" and "))
-    }
-}
-
 #[cfg(test)]
 pub(super) mod tests {
+    use jiff::Timestamp;
+
     use super::*;
 
     /// Files given as `timeline minute kind`, where a kind is `s5` (a snapshot at entry 5), `6-9`,

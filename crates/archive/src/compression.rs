@@ -6,8 +6,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use super::local_file::{begins_with, create};
-use etcd_base::go::path_error;
+use super::local_file::{PathError, begins_with, create};
 
 /// An uncompressed snapshot begins with the number of its first page, 0.
 const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
@@ -28,14 +27,14 @@ pub enum DecompressionError {
     #[error(
         "is truncated or damaged (zstd: {0}); if `zstd -t` accepts it, unpack it with `zstd -d`"
     )]
-    Corrupt(String),
+    Corrupt(io::Error),
     /// This machine failed, which says nothing about the file.
     #[error("could not be decompressed: {0}")]
-    Failed(String),
+    Failed(PathError),
 }
 
 /// Replaces a file with one frame that records the size and checksum of its content.
-pub(crate) fn compress_file(path: &Path) -> Result<(), String> {
+pub(crate) fn compress_file(path: &Path) -> Result<(), PathError> {
     let compress = || {
         let mut input = File::open(path)?;
         let mut encoder = zstd::Encoder::new(create(path)?, LEVEL)?;
@@ -47,13 +46,13 @@ pub(crate) fn compress_file(path: &Path) -> Result<(), String> {
         )?;
         encoder.finish().map(drop)
     };
-    compress().map_err(|error| path_error("compress", path, &error))
+    compress().map_err(|error| PathError::new("compress", path, error))
 }
 
 /// The paths may be the same. The file `to` only remains if it is complete.
 pub fn decompress_file(from: &Path, to: &Path) -> Result<(), DecompressionError> {
     let failed = |action, path, error: io::Error| {
-        DecompressionError::Failed(path_error(action, path, &error))
+        DecompressionError::Failed(PathError::new(action, path, error))
     };
     let decoder = File::open(from).and_then(|input| {
         let mut decoder = zstd::Decoder::new(input)?;
@@ -72,7 +71,7 @@ pub fn decompress_file(from: &Path, to: &Path) -> Result<(), DecompressionError>
                 }
             }
             Err(error) if error.raw_os_error().is_some() => break failed("read", from, error),
-            Err(error) => break DecompressionError::Corrupt(error.to_string()),
+            Err(error) => break DecompressionError::Corrupt(error),
         }
     };
     let _ = std::fs::remove_file(to);

@@ -10,13 +10,13 @@ use std::path::Path;
 
 use jiff::Timestamp;
 
-use super::catalog::nearest;
-use super::clock::local;
+use super::file_error::FileError;
 use super::key_id::KeySet;
-use super::log_file::{DecodedLog, FileError};
+use super::log_file::DecodedLog;
 use super::name::{LogName, SnapshotName};
-use super::recovery::{Archive, uncertain};
-use super::selection::{RecoveryError, RecoveryOptions};
+use super::recovery::Archive;
+use super::recovery_error::{Gap, Nearest, NotCovered, RecoveryError, RecoveryFailure, Shortfall};
+use super::selection::{RecoveryOptions, no_snapshot};
 use super::timeline::{Target, Timeline};
 
 /// Where a replay is expected to find a target.
@@ -63,11 +63,13 @@ impl Archive {
             rejection = rejection.or(shortfall);
         }
         let selected = self.catalog.selected(wanted.selector.as_deref())?;
-        Err(RecoveryError::NotCovered(format!(
-            "{}: add --accept-earlier to restore the nearest earlier recovery point. According to the archive's file names, {}",
-            rejection.unwrap_or_default(),
-            nearest(&selected, wanted.target)
-        )))
+        Err(RecoveryError::NotCovered(match rejection {
+            Some(shortfall) => NotCovered::Foreseen {
+                shortfall,
+                nearest: Nearest::of(&selected, wanted.target),
+            },
+            None => no_snapshot(&selected, wanted.target),
+        }))
     }
 
     /// Adds how far the keys at hand lead, if other keys are missing.
@@ -80,9 +82,10 @@ impl Archive {
             .readable(timeline)
             .and_then(|it| Some(it.reach(it.snapshots.last()?)));
         match (error, end) {
-            (RecoveryError::Failed(why), Some(end)) => RecoveryError::Failed(format!(
-                "{why}. The latest state that the given keys restore is that of --index={end}"
-            )),
+            (RecoveryError::Failed(failure), Some(index)) => {
+                let source = Box::new(failure);
+                RecoveryFailure::ReadableUpTo { index, source }.into()
+            }
             (error, _) => error,
         }
     }
@@ -104,7 +107,8 @@ impl Archive {
             .rfind(|it| wanted.target.is_after(it))
         {
             Some(snapshot) => {
-                self.shortfall(&readable, snapshot, wanted, longest).await == Ok(None)
+                let shortfall = self.shortfall(&readable, snapshot, wanted, longest);
+                matches!(shortfall.await, Ok(None))
             }
             None => false,
         }
@@ -118,9 +122,11 @@ impl Archive {
         snapshot: &SnapshotName,
         wanted: &RecoveryOptions,
         longest: &Timeline,
-    ) -> Result<Option<String>, RecoveryError> {
+    ) -> Result<Option<Shortfall>, RecoveryError> {
         self.require_key(snapshot.keys)?;
-        let (mut index, mut revision, mut last) = (snapshot.index, snapshot.revision, None);
+        let mut index = snapshot.index;
+        let mut revision = snapshot.revision;
+        let mut last = None;
         for log in timeline.path_after(index) {
             let is_needed = match wanted.target {
                 Target::Latest => true,
@@ -134,40 +140,32 @@ impl Archive {
             // In format 1, each entry may have added a revision.
             let bound = revision.saturating_add_unsigned(log.last_index - index);
             revision = log.proof.map_or(bound, |proof| proof.revision);
-            (index, last) = (log.last_index, Some(log));
+            index = log.last_index;
+            last = Some(log);
         }
-        let gap = (index < longest.last_index())
-            .then(|| format!("the archive lacks entry {}", index + 1));
-        let missing = |what: String| {
-            let cause = gap.as_deref().unwrap_or("its timeline ends earlier");
-            format!("{what} is not in the archive: {cause}")
-        };
-        Ok(match wanted.target {
-            Target::Latest => {
-                let later = self
-                    .catalog
-                    .sign_of_later_state(longest, wanted.selector.as_deref());
-                gap.or(later)
-                    .map(|cause| format!("the latest state cannot be restored: {cause}"))
-            }
-            Target::Revision(target) => {
-                (revision < target).then(|| missing(format!("revision {target}")))
-            }
-            Target::Index(target) => (index < target).then(|| missing(format!("entry {target}"))),
-            Target::Time(target) if timeline.snapshots.iter().any(|name| name.time == target) => {
-                None
-            }
-            Target::Time(target) => match timeline.uncertainty_at(target) {
-                Some((from, to)) => Some(uncertain(target, from, to)),
-                None if self
-                    .reaches(timeline, (snapshot.index..=index, last), target)
-                    .await? =>
-                {
-                    None
+        let is_reached = match wanted.target {
+            Target::Latest => index >= longest.last_index(),
+            Target::Revision(target) => revision >= target,
+            Target::Index(target) => index >= target,
+            Target::Time(time) if timeline.snapshots.iter().any(|name| name.time == time) => true,
+            Target::Time(time) => {
+                if let Some((from, to)) = timeline.uncertainty_at(time) {
+                    return Ok(Some(Shortfall::UncertainTime { time, from, to }));
                 }
-                None => Some(missing(local(target))),
-            },
-        })
+                self.reaches(timeline, (snapshot.index..=index, last), time)
+                    .await?
+            }
+        };
+        let target = wanted.target;
+        let gap = match target {
+            Target::Latest if is_reached => self
+                .catalog
+                .sign_of_later_state(longest, wanted.selector.as_deref()),
+            _ if is_reached => None,
+            _ if index < longest.last_index() => Some(Gap::MissingEntry(index + 1)),
+            _ => Some(Gap::EndsEarlier),
+        };
+        Ok(gap.map(|gap| Shortfall::Unreached { target, gap }))
     }
 
     /// Whether a range of entries, which ends with the file `last`, has every change up to a time.
@@ -186,7 +184,7 @@ impl Archive {
         let candidates = logs.filter(|log| log.time.as_second() == time.as_second());
         for name in candidates.chain(last) {
             let log = match DecodedLog::fetch(&*self.storage, name).await {
-                Err(FileError::Lost(_)) => continue,
+                Err(FileError::Lost { .. }) => continue,
                 log => log?,
             };
             let time = time.as_millisecond();
@@ -198,13 +196,10 @@ impl Archive {
         Ok(false)
     }
 
-    fn require_key(&self, keys: Option<KeySet>) -> Result<(), RecoveryError> {
+    fn require_key(&self, keys: Option<KeySet>) -> Result<(), RecoveryFailure> {
         match keys {
             Some(keys) if !self.keyring.can_read(Some(keys)) => {
-                Err(RecoveryError::Failed(format!(
-                    "the recovery target needs {}, which is missing: pass its file with --identity",
-                    keys.describe()
-                )))
+                Err(RecoveryFailure::MissingKey(keys))
             }
             _ => Ok(()),
         }

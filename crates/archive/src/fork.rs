@@ -4,12 +4,13 @@
 use std::path::Path;
 
 use super::agreement::{Agreement, compare_timelines};
-use super::log_file::FileError;
+use super::file_error::FileError;
 use super::recovery::Archive;
+use super::recovery_error::{RecoveryError, RecoveryFailure};
 use super::replay::Replay;
-use super::selection::RecoveryError;
 use super::timeline::{Target, Timeline};
 use etcd_base::pb::archivepb::KnownHash;
+use etcd_core::mvcc::MvccError;
 
 impl Archive {
     /// Whether `shorter` is provably a prefix of `longer`. Needs the directory for itself.
@@ -30,8 +31,8 @@ impl Archive {
         }
     }
 
-    /// Compares timelines whose logs no longer overlap, as in an archive that an earlier release has
-    /// pruned. Until the next compaction, the next snapshot of `longer` has all revisions of
+    /// Compares timelines whose logs no longer overlap, as in an archive that an earlier release
+    /// has pruned. Until the next compaction, the next snapshot of `longer` has all revisions of
     /// `shorter`.
     async fn has_revisions_of(
         &self,
@@ -39,9 +40,8 @@ impl Archive {
         shorter: &Timeline,
         scratch: &Path,
     ) -> Result<bool, RecoveryError> {
-        let (end, failed) = (shorter.last_index(), |error| {
-            RecoveryError::Failed(format!("{error}"))
-        });
+        let end = shorter.last_index();
+        let failed = |error: MvccError| RecoveryFailure::State(error.into());
         let Some(next) = longer.snapshots.iter().find(|it| it.index >= end) else {
             return Ok(false);
         };
@@ -60,7 +60,7 @@ impl Archive {
         };
         match self.load::<Replay>(next, scratch).await {
             Ok(state) => Ok(state?.compare(&known).map_err(failed)? == Some(true)),
-            Err(FileError::Lost(_)) => Ok(false),
+            Err(FileError::Lost { .. }) => Ok(false),
             Err(unavailable) => Err(unavailable.into()),
         }
     }

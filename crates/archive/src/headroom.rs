@@ -11,13 +11,24 @@ pub fn headroom_bytes(disk: DiskCapacity) -> u64 {
     HEADROOM_BYTES_MAX.min(disk.total_bytes / 4)
 }
 
+/// A write would take the space that is left to the member.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "the backup would leave less than {} of the disk to the member: delete older backups and shorten the retention, or use another disk",
+    HumanBytes(*headroom_bytes)
+)]
+pub struct NoHeadroom {
+    headroom_bytes: u64,
+}
+
 /// Fails if writing so many bytes would take the headroom. `None`: no member uses that file system.
-pub fn require_headroom(disk: Option<DiskCapacity>, bytes: u64) -> Result<(), String> {
+pub fn require_headroom(disk: Option<DiskCapacity>, bytes: u64) -> Result<(), NoHeadroom> {
     match disk.filter(|_| !is_planted(Fault::FillMembersDisk)) {
-        Some(disk) if disk.free_bytes < bytes.saturating_add(headroom_bytes(disk)) => Err(format!(
-            "the backup would leave less than {} of the disk to the member: delete older backups and shorten the retention, or use another disk",
-            HumanBytes(headroom_bytes(disk))
-        )),
+        Some(disk) if disk.free_bytes < bytes.saturating_add(headroom_bytes(disk)) => {
+            Err(NoHeadroom {
+                headroom_bytes: headroom_bytes(disk),
+            })
+        }
         _ => Ok(()),
     }
 }

@@ -8,6 +8,29 @@ use std::cmp::Reverse;
 
 use etcd_base::pb::archivepb::KnownRevision;
 
+/// A replay has another revision than the member had.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "the replay differs from the archived member: after entry {}, the member had revision {}, and the replay has {replayed}. \
+     The last point that agrees is revision {agreed}: restore it with --revision={agreed}, or choose a target after the next \
+     snapshot",
+    known.index,
+    range(known)
+)]
+pub struct RevisionMismatch {
+    known: KnownRevision,
+    replayed: i64,
+    agreed: i64,
+}
+
+fn range(known: &KnownRevision) -> String {
+    if known.min == known.max {
+        known.min.to_string()
+    } else {
+        format!("{} to {}", known.min, known.max)
+    }
+}
+
 /// Compares a replay with the known revisions as it passes them.
 pub(super) struct RevisionCheck {
     /// The next one is last.
@@ -31,22 +54,17 @@ impl RevisionCheck {
     }
 
     /// Fails if the member had another revision after this entry.
-    pub(super) fn compare(&mut self, index: u64, revision: i64) -> Result<(), String> {
+    pub(super) fn compare(&mut self, index: u64, revision: i64) -> Result<(), RevisionMismatch> {
         while let Some(known) = self.pending.pop_if(|known| known.index <= index) {
             if known.index < index {
                 continue;
             }
             if !(known.min..=known.max).contains(&revision) {
-                let expected = match known.max - known.min {
-                    0 => known.min.to_string(),
-                    _ => format!("{} to {}", known.min, known.max),
-                };
-                let agreed = self.agreed;
-                return Err(format!(
-                    "the replay differs from the archived member: after entry {index}, the member had revision {expected}, and the \
-                     replay has {revision}. The last point that agrees is revision {agreed}: restore it with --revision={agreed}, or \
-                     choose a target after the next snapshot"
-                ));
+                return Err(RevisionMismatch {
+                    known,
+                    replayed: revision,
+                    agreed: self.agreed,
+                });
             }
             if known.min == known.max {
                 self.agreed = revision;
@@ -70,9 +88,9 @@ mod tests {
             max,
         })));
         for (index, revision) in [(9, 4), (10, 5), (20, 7), (29, 8)] {
-            assert_eq!(check.compare(index, revision), Ok(()));
+            check.compare(index, revision).unwrap();
         }
-        let error = check.compare(30, 8).unwrap_err();
+        let error = check.compare(30, 8).unwrap_err().to_string();
         assert!(error.contains("had revision 9 to 10, and the replay has 8"));
         assert!(error.contains("--revision=5,"), "{error}");
     }

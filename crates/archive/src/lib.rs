@@ -24,6 +24,7 @@ mod clock;
 mod compression;
 mod coverage;
 mod encryption;
+mod file_error;
 mod fork;
 mod headroom;
 mod key_id;
@@ -35,6 +36,7 @@ mod policy;
 mod position;
 mod reader;
 mod recovery;
+mod recovery_error;
 mod recovery_target;
 mod replay;
 mod retention;
@@ -48,18 +50,21 @@ mod timeline;
 mod verification;
 
 pub use archiver::{
-    Archiver, ArchiverEvent, Downloaded, Entries, Environment, FollowError, Source, Spool,
-    UpstreamMember, check_wal,
+    Archiver, ArchiverEvent, Downloaded, Entries, Environment, MemberError, Source, Spool,
+    UnusableWal, UpstreamMember, check_wal,
 };
-pub use catalog::Catalog;
+pub use catalog::{Catalog, MixedEncryption};
 pub use clock::{TimeBounds, at_millisecond, local};
 pub use compression::{DecompressionError, decompress_file, is_compressed};
 pub use coverage::Coverage;
 pub use encryption::{
-    DecryptionError, Encryption, IdentityFile, Keyring, PrivateKey, PublicKey, is_encrypted,
+    DecryptionError, Encryption, IdentityFile, InvalidRecoveryKey, KeyError, Keyring, PrivateKey,
+    PublicKey, is_encrypted,
 };
-pub use headroom::{headroom_bytes, require_headroom};
+pub use file_error::{FileError, UnreadableFile};
+pub use headroom::{NoHeadroom, headroom_bytes, require_headroom};
 pub use key_id::{KeyId, KeySet};
+pub use local_file::PathError;
 pub use log_file::ArchivedEntry;
 #[cfg(any(test, feature = "test-support"))]
 pub use log_file::pack;
@@ -69,11 +74,12 @@ pub use name::{Name, SnapshotName, TimelineId};
 pub use policy::{RetentionSettings, describe, loss, policy_of};
 pub use reader::{LogReadResult, read};
 pub use recovery::{Archive, Recovered, Replayed};
-pub use recovery_target::parse as parse_time;
+pub use recovery_error::{RecoveryError, Shortfall};
+pub use recovery_target::{InvalidTime, parse as parse_time};
 pub use replay::Replay;
 pub use retention::Retention;
 pub use retention_record::RetentionRecord;
-pub use selection::{RecoveryError, RecoveryOptions};
+pub use selection::RecoveryOptions;
 pub use snapshot::{index_and_revision, last_revision};
 pub use timeline::{KeyPeriod, RecoveryWindow, Target, Timeline};
-pub use verification::verify;
+pub use verification::{VerificationError, verify};

@@ -1,9 +1,36 @@
-//! File operations that encryption and compression share.
+//! Operations on local files that encryption, compression and the archiver share.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use etcd_base::go::path_error;
+
+/// A failed operation on a local file, which is worded as in Go.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", path_error(operation, path, source))]
+pub struct PathError {
+    pub operation: &'static str,
+    pub path: PathBuf,
+    pub source: io::Error,
+}
+
+impl PathError {
+    pub fn new(operation: &'static str, path: &Path, source: io::Error) -> Self {
+        Self {
+            operation,
+            path: path.to_owned(),
+            source,
+        }
+    }
+}
+
+impl From<PathError> for io::Error {
+    fn from(error: PathError) -> Self {
+        Self::new(error.source.kind(), error)
+    }
+}
 
 /// Only reads regular files: a pipe would lose its first bytes.
 pub(crate) fn begins_with(path: &Path, magic: &[u8]) -> bool {

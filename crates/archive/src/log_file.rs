@@ -11,16 +11,16 @@ use prost::Message;
 
 use super::clock::{Observed, TimeBounds};
 use super::encryption::Encryption;
+use super::file_error::{Defect, FileError};
 use super::name::LogName;
 use super::position::{Digest, DigestKey, LogPosition, is_anchor};
-use super::storage::{Storage, StorageError};
+use super::storage::Storage;
 use etcd_base::pb::archivepb::{Batch, KnownHash, KnownRevision, LogFile, Redaction};
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::{Command, Request};
 
 /// Size of a file's content, which is in memory as a whole. Writers stay far below.
 const CONTENT_BYTES_MAX: u64 = 1 << 30;
-const MISMATCH: &str = "contains entries that do not match its name";
 
 /// An entry, decoded, with its time.
 #[derive(Clone, Debug, PartialEq)]
@@ -82,33 +82,6 @@ impl From<&Batch> for Observed {
     }
 }
 
-/// Why a file of the archive cannot be used. Each text names the file.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FileError {
-    /// It could not be fetched, and may be intact.
-    #[error("{0}")]
-    Unavailable(String),
-    /// None of its keys is available, and it may be intact.
-    #[error("{0}")]
-    MissingKey(String),
-    /// It is corrupt, or was deleted.
-    #[error("{0}")]
-    Lost(String),
-}
-
-impl FileError {
-    pub(super) fn of(name: &impl std::fmt::Display, error: StorageError) -> Self {
-        match error {
-            StorageError::Missing(_) => Self::Lost(format!("{name} no longer exists")),
-            StorageError::Corrupt(text) => Self::Lost(text),
-            StorageError::MissingKey(text) => Self::MissingKey(text),
-            StorageError::Unavailable(cause) => {
-                Self::Unavailable(format!("could not fetch {name}: {cause}"))
-            }
-        }
-    }
-}
-
 /// The content of an unencrypted file.
 pub fn pack(file: &LogFile) -> std::io::Result<Bytes> {
     let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
@@ -158,15 +131,15 @@ impl DecodedLog {
     /// `floor`: the earliest time of the entry before the file, which format 1 does not record.
     pub(super) fn decode(name: LogName, content: &[u8], floor: i64) -> Result<Self, FileError> {
         let decoded = unpack(&name, content).and_then(|file| Self::of(name, file, floor));
-        decoded.map_err(|why| FileError::Lost(format!("{name} {why}")))
+        decoded.map_err(|defect| FileError::lost(&name, defect))
     }
 
-    fn of(name: LogName, file: LogFile, floor: i64) -> Result<Self, String> {
+    fn of(name: LogName, file: LogFile, floor: i64) -> Result<Self, Defect> {
         let previous = Digest(file.previous_digest);
         let named = name.proof.map_or(Digest(0), |proof| proof.previous);
         let digest_key = DigestKey::from_bytes(&file.digest_key, name.keys.is_some());
         let digest_key = digest_key.filter(|key| key.apply(previous) == named);
-        let digest_key = digest_key.ok_or(MISMATCH)?;
+        let digest_key = digest_key.ok_or(Defect::MisnamedLog)?;
         let mut floor = name.proof.map_or(floor, |_| file.floor_milliseconds);
         let mut entries = Vec::new();
         for batch in &file.batches {
@@ -174,7 +147,7 @@ impl DecodedLog {
                 let index = name.first_index + entries.len() as u64;
                 let archived = ArchivedEntry::decode(data.clone(), batch.into(), floor);
                 let archived = archived.filter(|archived| archived.entry.index == index);
-                let archived = archived.ok_or_else(|| format!("lacks entry {index}"))?;
+                let archived = archived.ok_or(Defect::LacksEntry(index))?;
                 floor = archived.time.earliest;
                 entries.push(archived);
             }
@@ -198,7 +171,7 @@ impl DecodedLog {
         if digest.is_none() || digest == log.digest_at(name.last_index, None) {
             Ok(log)
         } else {
-            Err(MISMATCH.to_owned())
+            Err(Defect::MisnamedLog)
         }
     }
 
@@ -249,17 +222,16 @@ fn last_anchor(entries: &[ArchivedEntry]) -> Option<usize> {
     entries.rposition(|archived| is_anchor(archived.request.as_ref()))
 }
 
-fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
+fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, Defect> {
     if content.is_empty() {
-        return Err("is empty".to_owned());
+        return Err(Defect::Empty);
     }
     let mut unpacked = Vec::new();
     let read = GzDecoder::new(content)
         .take(CONTENT_BYTES_MAX)
         .read_to_end(&mut unpacked);
-    read.map_err(|error| format!("is truncated or damaged ({error})"))?;
-    let foreign = "is not a log file of this archive";
-    let file = LogFile::decode(Bytes::from(unpacked)).map_err(|_| foreign)?;
+    read.map_err(Defect::Gzip)?;
+    let file = LogFile::decode(Bytes::from(unpacked)).map_err(|_| Defect::NotALog)?;
     let entries: usize = file.batches.iter().map(|batch| batch.entries.len()).sum();
     let timeline = name.timeline;
     let is_named = (file.cluster_id, file.restore_id)
@@ -269,7 +241,7 @@ fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
     if is_named {
         Ok(file)
     } else {
-        Err(MISMATCH.to_owned())
+        Err(Defect::MisnamedLog)
     }
 }
 

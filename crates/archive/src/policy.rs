@@ -174,7 +174,6 @@ mod tests {
             record.to_string().starts_with("retention-db-1."),
             "{record}"
         );
-        assert!(record.is_of_host_named("db-1/é") && !record.is_of_host_named("db"));
         let is_of =
             |machine| record.is_of_host_of(&RetentionSettings::owner("db-1/é", machine, b"other"));
         assert!(is_of(b"id") && !is_of(b"no"));

@@ -8,7 +8,8 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
-use super::log_file::{DecodedLog, FileError};
+use super::file_error::{Defect, FileError};
+use super::log_file::DecodedLog;
 use super::name::{LogName, SnapshotName};
 use super::position::Digest;
 use super::storage::{Storage, StorageError};
@@ -25,9 +26,9 @@ pub enum LogReadResult {
     /// A file, without the entries that came before.
     Log(DecodedLog),
     /// A file that is skipped. Another archiver's file may have the same entries.
-    Lost(String),
+    Lost(Arc<FileError>),
     /// A file with the next entry could not be fetched, or its key is missing. Nothing follows.
-    Unavailable(String),
+    Unavailable(Arc<FileError>),
     /// No usable file has the next entry. Nothing follows.
     End,
 }
@@ -73,7 +74,7 @@ struct Reading {
     floor: i64,
     /// The last entry of each skipped file that may be intact, and its error. The log does not end
     /// before that entry.
-    unfetched: Vec<(u64, String)>,
+    unfetched: Vec<(u64, Arc<FileError>)>,
 }
 
 impl Reading {
@@ -84,34 +85,36 @@ impl Reading {
             let Some((name, content)) = self.requested.pop_front() else {
                 let needed = self.unfetched.iter().find(|(last, _)| *last > self.index);
                 let _ = pieces.send(match needed {
-                    Some((_, why)) => LogReadResult::Unavailable(why.clone()),
+                    Some((_, error)) => LogReadResult::Unavailable(error.clone()),
                     None => LogReadResult::End,
                 });
                 return;
             };
             let content = content.await;
-            let content = content.map_err(|error| StorageError::Unavailable(error.to_string()));
+            let content = content
+                .map_err(|error| StorageError::Unavailable(std::io::Error::other(error).into()));
             let content = content
                 .flatten()
                 .map_err(|error| FileError::of(&name, error));
             let log = content.and_then(|content| DecodedLog::decode(name, &content, self.floor));
             let piece = match log.and_then(|log| self.join(log)) {
                 Ok(log) => LogReadResult::Log(log),
-                Err(FileError::Lost(why)) => {
+                Err(error @ FileError::Lost { .. }) => {
                     self.skip(name);
-                    LogReadResult::Lost(why)
+                    LogReadResult::Lost(Arc::new(error))
                 }
-                Err(FileError::Unavailable(why)) => {
+                Err(error @ FileError::MissingKey { .. }) => {
+                    let _ = pieces.send(LogReadResult::Unavailable(Arc::new(error)));
+                    return;
+                }
+                Err(unavailable) => {
+                    let error = Arc::new(unavailable);
                     self.skip(name);
-                    self.unfetched.push((name.last_index, why.clone()));
+                    self.unfetched.push((name.last_index, error.clone()));
                     if self.path.is_empty() {
                         continue;
                     }
-                    LogReadResult::Lost(why)
-                }
-                Err(FileError::MissingKey(why)) => {
-                    let _ = pieces.send(LogReadResult::Unavailable(why));
-                    return;
+                    LogReadResult::Lost(error)
                 }
             };
             if pieces.send(piece).is_err() {
@@ -137,16 +140,18 @@ impl Reading {
             .first()
             .is_some_and(|next| next.entry.term < self.term);
         if differs || goes_back {
-            let (name, index) = (log.name, self.index);
-            return Err(FileError::Lost(format!(
-                "{name} belongs to a different timeline: it does not continue entry {index}"
-            )));
+            return Err(FileError::lost(
+                &log.name,
+                Defect::DoesNotContinue(self.index),
+            ));
         }
-        let (known, skipped) = (self.digest.filter(|_| before.is_empty()), before.len());
+        let known = self.digest.filter(|_| before.is_empty());
+        let skipped = before.len();
         self.index = log.name.last_index;
         self.digest = log.digest_at(self.index, known);
         if let Some(last) = log.entries.last() {
-            (self.term, self.floor) = (last.entry.term, last.time.earliest);
+            self.term = last.entry.term;
+            self.floor = last.time.earliest;
         }
         log.entries.drain(..skipped);
         Ok(log)

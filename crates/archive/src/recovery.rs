@@ -11,16 +11,20 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
-use super::catalog::{Catalog, nearest};
-use super::clock::{TOLERANCE_MILLISECONDS, TimeBounds, at_millisecond, local};
+use super::catalog::Catalog;
+use super::clock::{TOLERANCE_MILLISECONDS, TimeBounds, at_millisecond};
 use super::clock::{second_after, second_before};
 use super::compression::{DecompressionError, decompress_file, is_compressed};
 use super::encryption::Keyring;
+use super::file_error::{Defect, FileError};
 use super::known_revision::RevisionCheck;
-use super::log_file::{ArchivedEntry, DecodedLog, FileError};
+use super::log_file::{ArchivedEntry, DecodedLog};
 use super::name::SnapshotName;
 use super::reader::{LogReadResult, read};
-use super::selection::{RecoveryError, RecoveryOptions, ambiguous};
+use super::recovery_error::{
+    Ambiguity, Choices, Gap, Nearest, NotCovered, RecoveryError, RecoveryFailure, Shortfall,
+};
+use super::selection::{RecoveryOptions, no_snapshot};
 use super::storage::{Decrypting, Storage};
 use super::timeline::{Target, Timeline};
 use etcd_base::fault::{Fault, is_planted};
@@ -43,7 +47,7 @@ pub struct Recovered<S> {
     /// When the cluster had it.
     pub time: Timestamp,
     /// Why it is earlier than the target, if that was accepted.
-    pub shortfall: Option<String>,
+    pub shortfall: Option<Shortfall>,
     /// Whether its timeline has no later change.
     pub is_last: bool,
     /// Whether files of format 1 were used, which are not bound to their history.
@@ -77,18 +81,13 @@ impl Archive {
         keyring: Keyring,
         warn: fn(&str),
     ) -> Result<Self, RecoveryError> {
-        let files = storage.list().await;
-        let files = files.map_err(|error| RecoveryError::Failed(error.to_string()))?;
+        let files = storage.list().await.map_err(RecoveryFailure::Listing)?;
         let mut catalog = Catalog::new(files);
         let ids: Vec<_> = catalog.timelines.iter().map(|it| it.id).collect();
         for id in ids {
             if let Err(error) = catalog.check_agreement(&*storage, id).await {
                 warn(&error.to_string());
-                let why = format!(
-                    "{error}. That file is needed to check that only one cluster wrote to its timeline: retry or, if it stays \
-                     unreadable, move it away and leave an empty file with its name"
-                );
-                catalog.record_unreadable(&*storage, id, why).await;
+                catalog.record_unreadable(&*storage, id, error).await;
             }
         }
         for (name, why) in &catalog.unusable {
@@ -112,16 +111,20 @@ impl Archive {
         let timelines = self.catalog.select(wanted)?;
         for other in timelines.iter().skip(1) {
             if !Box::pin(self.is_prefix(other, timelines[0], scratch)).await? {
-                return Err(ambiguous(&timelines, wanted.target));
+                return Err(Ambiguity::Timelines {
+                    target: wanted.target,
+                    choices: Choices::of(&timelines),
+                }
+                .into());
             }
         }
         for timeline in &timelines {
             // Several count as one history because of their last files, which a conflict would make
             // unusable.
-            if let Some((agreed, why)) = &timeline.unreadable
+            if let Some((agreed, file)) = &timeline.unreadable
                 && (timelines.len() > 1 || !timeline.passes_by(wanted.target, *agreed))
             {
-                return Err(failed(why));
+                return Err(RecoveryFailure::Unreadable(file.clone()).into());
             }
         }
         Ok(timelines)
@@ -139,7 +142,8 @@ impl Archive {
         };
         let (timelines, shortfall) = match self.timelines_of(&exact, scratch).await {
             Err(RecoveryError::NotCovered(why)) if wanted.accepts_earlier => {
-                (self.timelines_of(wanted, scratch).await?, Some(why))
+                let shortfall = Shortfall::NoTimeline(Box::new(why));
+                (self.timelines_of(wanted, scratch).await?, Some(shortfall))
             }
             timelines => (timelines?, None),
         };
@@ -150,7 +154,10 @@ impl Archive {
             .filter(|_| wanted.target == Target::Latest);
         let selector = wanted.selector.as_deref();
         let later = of_latest.and_then(|it| self.catalog.sign_of_later_state(it, selector));
-        let later = later.map(|sign| format!("the latest state cannot be restored: {sign}"));
+        let later = later.map(|gap| Shortfall::Unreached {
+            target: Target::Latest,
+            gap,
+        });
         let is_usable = |it: &&Timeline| it.snapshots.iter().any(|it| wanted.target.is_after(it));
         let mut attempts: Vec<_> = timelines.into_iter().filter(is_usable).collect();
         if wanted.accepts_earlier && attempts.len() > 1 {
@@ -158,42 +165,37 @@ impl Archive {
             // exact.
             attempts.push(attempts[0]);
         }
+        let selected = self.catalog.selected(selector)?;
         let mut rejection = None;
         for (attempt, timeline) in attempts.iter().enumerate() {
             let takes_any = wanted.accepts_earlier && attempt + 1 == attempts.len();
-            let mut replayed = self
-                .replay(timeline, wanted.target, last_index, scratch)
-                .await;
-            if let Ok(found) = &mut replayed {
-                found.shortfall = found.shortfall.take().or(later.clone());
-            }
-            let why = match replayed {
-                Ok(mut found) if found.shortfall.is_none() || takes_any => {
-                    found.shortfall = found.shortfall.or(shortfall);
+            let mut found = match self
+                .replay::<S>(timeline, wanted.target, last_index, scratch)
+                .await
+            {
+                Err(RecoveryError::NotCovered(why)) => {
+                    rejection.get_or_insert(why);
+                    continue;
+                }
+                found => found?,
+            };
+            match found.shortfall.take().or(later.clone()) {
+                Some(shortfall) if !takes_any => {
+                    rejection.get_or_insert(NotCovered::Replayed {
+                        shortfall,
+                        revision: found.state.position().1,
+                        time: found.time,
+                        nearest: Nearest::of(&selected, wanted.target),
+                    });
+                }
+                accepted => {
+                    found.shortfall = accepted.or(shortfall);
                     return Ok(found);
                 }
-                Ok(found) => self.rejection(wanted, &found)?,
-                Err(RecoveryError::NotCovered(why)) => why,
-                Err(other) => return Err(other),
-            };
-            rejection.get_or_insert(why);
+            }
         }
-        Err(RecoveryError::NotCovered(rejection.unwrap_or_default()))
-    }
-
-    fn rejection<S: Replayed>(
-        &self,
-        wanted: &RecoveryOptions,
-        found: &Recovered<S>,
-    ) -> Result<String, RecoveryError> {
-        let why = found.shortfall.as_deref().unwrap_or_default();
-        let (time, (_, revision)) = (local(found.time), found.state.position());
-        let timelines = self.catalog.selected(wanted.selector.as_deref())?;
-        Ok(format!(
-            "{why}. The nearest earlier recovery point is revision {revision} at {time}: add --accept-earlier to restore it. \
-             According to the archive's file names, {}",
-            nearest(&timelines, wanted.target)
-        ))
+        let rejection = rejection.unwrap_or_else(|| no_snapshot(&selected, wanted.target));
+        Err(rejection.into())
     }
 
     /// Loads a snapshot. The outer error says why it cannot be used.
@@ -205,27 +207,32 @@ impl Archive {
         let copy = scratch.join("archived.db");
         let path = self.storage.download(&name.to_string(), &copy).await;
         let mut path = path.map_err(|error| FileError::of(name, error))?;
-        let corrupt =
-            |why: &dyn std::fmt::Display| FileError::Lost(format!("{name} is damaged: {why}"));
         // A permission error is not corruption.
-        if let Err(error) = std::fs::File::open(&path) {
-            return Err(match error.kind() {
-                std::io::ErrorKind::NotFound => FileError::Lost(format!("{name}: {error}")),
-                _ => FileError::Unavailable(format!("could not read {name}: {error}")),
+        if let Err(source) = std::fs::File::open(&path) {
+            return Err(match source.kind() {
+                std::io::ErrorKind::NotFound => FileError::lost(name, Defect::Deleted),
+                _ => FileError::NotRead {
+                    name: name.to_string(),
+                    source,
+                },
             });
         }
         if is_compressed(&path) {
-            decompress_file(&path, &copy).map_err(|error| match error {
-                DecompressionError::Corrupt(_) => FileError::Lost(format!("{name} {error}")),
-                DecompressionError::Failed(_) => FileError::Unavailable(format!("{name} {error}")),
+            decompress_file(&path, &copy).map_err(|source| match source {
+                DecompressionError::Corrupt(_) => FileError::lost(name, Defect::Zstandard(source)),
+                DecompressionError::Failed(_) => FileError::NotDecompressed {
+                    name: name.to_string(),
+                    source,
+                },
             })?;
             path = copy;
         }
-        match S::load(&path, &scratch.join("state")).map_err(|why| corrupt(&why))? {
+        let loaded = S::load(&path, &scratch.join("state"));
+        match loaded.map_err(|error| FileError::lost(name, Defect::Snapshot(error)))? {
             Ok(state) if state.position() != (name.index, name.revision) => {
-                Err(corrupt(&"its content does not match its name"))
+                Err(FileError::lost(name, Defect::MisnamedSnapshot))
             }
-            loaded => Ok(loaded.map_err(failed)),
+            loaded => Ok(loaded.map_err(|error| RecoveryFailure::State(error).into())),
         }
     }
 
@@ -276,17 +283,13 @@ impl Archive {
         scratch: &Path,
     ) -> Result<Recovered<S>, RecoveryError> {
         if timeline.is_mixed() {
-            return Err(RecoveryError::Ambiguous(format!(
-                "{} has files of two timelines, which an earlier release could not tell apart: restore one of its snapshot files, \
-                 or move the files of the other timeline away",
-                timeline.id
-            )));
+            return Err(Ambiguity::Mixed(timeline.id).into());
         }
         for (name, before) in timeline.bases(target) {
             let state = match self.load::<S>(name, scratch).await {
                 Ok(state) => state?,
-                Err(FileError::Lost(why)) => {
-                    (self.warn)(&why);
+                Err(lost @ FileError::Lost { .. }) => {
+                    (self.warn)(&lost.to_string());
                     continue;
                 }
                 Err(unavailable) => return Err(unavailable.into()),
@@ -316,23 +319,8 @@ impl Archive {
                 return Ok(found);
             }
         }
-        Err(RecoveryError::NotCovered(format!(
-            "every snapshot of {} before the recovery target is damaged; `etcdutl backup list` shows the others",
-            timeline.id
-        )))
+        Err(NotCovered::DamagedSnapshots(timeline.id).into())
     }
-}
-
-pub(super) fn uncertain(time: Timestamp, from: Timestamp, to: Timestamp) -> String {
-    let [time, from, to] = [time, from, to].map(local);
-    format!(
-        "cannot determine which changes were committed by {time}: from {from} to {to}, they went through an upstream etcd \
-         member, or clocks were skewed or stepped. List the changes with `etcdutl log`, and select one with --revision"
-    )
-}
-
-fn failed(error: impl std::fmt::Display) -> RecoveryError {
-    RecoveryError::Failed(error.to_string())
 }
 
 /// A replay from one snapshot.
@@ -347,12 +335,13 @@ struct Replaying<'a, S> {
     revisions: RevisionCheck,
     /// The last entry that was applied or deferred.
     read_index: u64,
-    /// No change before then comes after it.
+    /// Every change before this time is among the entries that were read.
     covered: i64,
     /// Why the file with the next entry could not be used.
-    lost: Option<String>,
-    /// Why it could not be read. A time before the end of the previous file does not need it.
-    unavailable: Option<String>,
+    lost: Option<Arc<FileError>>,
+    /// Why the file with the next entry could not be fetched. A target time before the end of the
+    /// previous file does not need it.
+    unavailable: Option<Arc<FileError>>,
 }
 
 impl<S: Replayed> Replaying<'_, S> {
@@ -365,20 +354,20 @@ impl<S: Replayed> Replaying<'_, S> {
             }
         };
         // File names only bound a target. The change after it must be of the common history, too.
-        if let Some((agreed, why)) = &self.timeline.unreadable
+        if let Some((agreed, file)) = &self.timeline.unreadable
             && self.read_index >= *agreed
         {
-            return Err(failed(why));
+            return Err(RecoveryFailure::Unreadable(file.clone()).into());
         }
         let replayed = self.found.snapshot.index + 1..self.read_index;
         let mut unchecked = self.timeline.unchecked.iter();
         if let Some((_, missing_key)) = unchecked.find(|(index, _)| replayed.contains(index)) {
-            return Err(failed(missing_key));
+            return Err(RecoveryFailure::File(missing_key.clone()).into());
         }
         self.found.shortfall = shortfall;
         if let Target::Time(time) = self.target {
             let doubt = self.timeline.uncertainty_at(time);
-            let doubt = doubt.map(|(from, to)| uncertain(time, from, to));
+            let doubt = doubt.map(|(from, to)| Shortfall::UncertainTime { time, from, to });
             // The time that is listed for a snapshot stands for that snapshot, even if no log
             // follows it.
             let mut snapshots = self.timeline.snapshots.iter();
@@ -389,23 +378,26 @@ impl<S: Replayed> Replaying<'_, S> {
     }
 
     /// Applies entries up to the target. Returns the change after it, if there is one.
-    fn apply_log(&mut self) -> Result<Option<ArchivedEntry>, RecoveryError> {
+    fn apply_log(&mut self) -> Result<Option<ArchivedEntry>, RecoveryFailure> {
         // No further file is needed, so none may fail the restore.
         if self.is_reached() && self.read_index < self.timeline.last_index() {
             return Ok(None);
         }
-        let (storage, timeline) = (self.archive.storage.clone(), self.timeline.clone());
-        let pieces = read(storage, timeline, &self.found.snapshot).map_err(failed)?;
+        let storage = self.archive.storage.clone();
+        let pieces = read(storage, self.timeline.clone(), &self.found.snapshot);
+        let pieces = pieces.map_err(RecoveryFailure::Reader)?;
         loop {
-            let log = match pieces.recv().map_err(failed)? {
+            let piece = pieces.recv().map_err(std::io::Error::other);
+            let log = match piece.map_err(RecoveryFailure::Reader)? {
                 LogReadResult::Log(log) => log,
                 LogReadResult::Lost(why) => {
-                    (self.archive.warn)(&why);
+                    (self.archive.warn)(&why.to_string());
                     self.lost = Some(why);
                     continue;
                 }
                 LogReadResult::Unavailable(_) if is_planted(Fault::UnavailableEndsLog) => {
-                    (self.read_index, self.covered) = (u64::MAX - 1, i64::MAX);
+                    self.read_index = u64::MAX - 1;
+                    self.covered = i64::MAX;
                     return Ok(None);
                 }
                 LogReadResult::Unavailable(_) if self.is_reached() => return Ok(None),
@@ -430,27 +422,30 @@ impl<S: Replayed> Replaying<'_, S> {
         }
     }
 
-    fn check_revision(&mut self) -> Result<(), RecoveryError> {
+    fn check_revision(&mut self) -> Result<(), RecoveryFailure> {
         let (_, revision) = self.found.state.position();
         let compared = self.revisions.compare(self.read_index, revision);
-        compared.map_err(RecoveryError::Failed)
+        compared.map_err(RecoveryFailure::Diverged)
     }
 
-    fn apply(&mut self, archived: ArchivedEntry) -> Result<(), RecoveryError> {
+    fn apply(&mut self, archived: ArchivedEntry) -> Result<(), RecoveryFailure> {
         self.read_index = archived.entry.index;
         if archived.is_unknown() {
-            let (index, (_, revision)) = (self.read_index, self.found.state.position());
-            return Err(RecoveryError::Failed(format!(
-                "this release cannot replay entry {index}: use a newer release, restore the state before it with \
-                 --revision={revision}, or choose a target after the next snapshot"
-            )));
+            return Err(RecoveryFailure::UnknownEntry {
+                index: self.read_index,
+                revision: self.found.state.position().1,
+            });
         }
-        let (is_change, time) = (archived.is_change(), archived.time);
+        let is_change = archived.is_change();
+        let time = archived.time;
         self.deferred.push(archived);
         if is_change {
             self.found.time = self.found.time.max(at_millisecond(time.latest));
             for archived in self.deferred.drain(..) {
-                self.found.state.advance(archived).map_err(failed)?;
+                self.found
+                    .state
+                    .advance(archived)
+                    .map_err(RecoveryFailure::State)?;
             }
         }
         Ok(())
@@ -474,17 +469,22 @@ impl<S: Replayed> Replaying<'_, S> {
     }
 
     /// Why the state before a change is not provably that of the target.
-    fn check_next(&self, change: &ArchivedEntry) -> Option<String> {
+    fn check_next(&self, change: &ArchivedEntry) -> Option<Shortfall> {
         let Target::Time(time) = self.target else {
             return None;
         };
         let TimeBounds { earliest, latest } = change.time;
-        (earliest < time.as_millisecond() - TOLERANCE_MILLISECONDS)
-            .then(|| uncertain(time, second_before(earliest), second_after(latest)))
+        (earliest < time.as_millisecond() - TOLERANCE_MILLISECONDS).then(|| {
+            Shortfall::UncertainTime {
+                time,
+                from: second_before(earliest),
+                to: second_after(latest),
+            }
+        })
     }
 
     /// Why the state at the end of the readable log is not provably that of the target.
-    async fn check_end(&mut self, last_index: u64) -> Result<Option<String>, RecoveryError> {
+    async fn check_end(&mut self, last_index: u64) -> Result<Option<Shortfall>, RecoveryError> {
         if self.is_reached() {
             return Ok(None);
         }
@@ -492,42 +492,28 @@ impl<S: Replayed> Replaying<'_, S> {
         let is_covered =
             matches!(self.target, Target::Time(time) if time.as_millisecond() < self.covered);
         if let Some(why) = self.unavailable.take().filter(|_| !is_covered) {
-            return Err(RecoveryError::Failed(why));
+            return Err(RecoveryFailure::File(why).into());
         }
         self.found.time = self.found.time.max(at_millisecond(self.covered));
         let next = self.read_index + 1;
-        let lack = match self.timeline.conflict {
+        let gap = match (self.timeline.conflict, self.lost.take()) {
             _ if self.read_index >= last_index => None,
-            Some(index) if index <= self.read_index => Some(format!(
-                "two clusters wrote different entries to this timeline after entry {index}"
-            )),
-            _ => {
-                let cause = self.lost.as_ref().map(|why| format!(", because {why}"));
-                Some(format!(
-                    "the archive lacks entry {next}{}",
-                    cause.unwrap_or_default()
-                ))
-            }
+            (Some(index), _) if index <= self.read_index => Some(Gap::Conflict(index)),
+            (_, Some(source)) => Some(Gap::UnusableFile {
+                index: next,
+                source,
+            }),
+            (_, None) => Some(Gap::MissingEntry(next)),
         };
-        let (_, revision) = self.found.state.position();
-        Ok(match self.target {
-            Target::Latest => {
-                lack.map(|lack| format!("the latest state cannot be restored: {lack}"))
-            }
+        let target = self.target;
+        let gap = match target {
+            Target::Latest => gap,
             Target::Time(time) if time.as_millisecond() <= self.covered => None,
-            Target::Time(time) => {
-                let lack = lack.unwrap_or_else(|| "its timeline ends earlier".to_owned());
-                Some(format!("{} is not in the archive: {lack}", local(time)))
-            }
-            Target::Revision(wanted) => {
-                let lack = lack.unwrap_or_else(|| format!("it ends at revision {revision}"));
-                Some(format!("revision {wanted} is not in the archive: {lack}"))
-            }
-            Target::Index(wanted) => {
-                let lack = lack.unwrap_or_else(|| format!("it ends before entry {next}"));
-                Some(format!("entry {wanted} is not in the archive: {lack}"))
-            }
-        })
+            Target::Time(_) => gap.or(Some(Gap::EndsEarlier)),
+            Target::Revision(_) => gap.or(Some(Gap::EndsAtRevision(self.found.state.position().1))),
+            Target::Index(_) => gap.or(Some(Gap::EndsBeforeEntry(next))),
+        };
+        Ok(gap.map(|gap| Shortfall::Unreached { target, gap }))
     }
 
     /// Adds the time for which the cluster was idle after the last entry.
@@ -545,7 +531,7 @@ impl<S: Replayed> Replaying<'_, S> {
         for log in logs.filter(|log| log.time == last && last.as_second() == time.as_second()) {
             match DecodedLog::fetch(&*self.archive.storage, *log).await {
                 Ok(log) => self.covered = self.covered.max(log.covered),
-                Err(FileError::Lost(why)) => (self.archive.warn)(&why),
+                Err(lost @ FileError::Lost { .. }) => (self.archive.warn)(&lost.to_string()),
                 Err(unavailable) => return Err(unavailable.into()),
             }
         }

@@ -22,16 +22,46 @@ const ABBREVIATED_ZONES: [&str; 7] = ["CET", "EET", "EST", "HST", "MET", "MST", 
 /// The longest gap between two leap years.
 const LEAP_YEARS_APART_MAX: i16 = 8;
 
+/// Why a text is no recovery target.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{text:?} {defect}")]
+pub struct InvalidTime {
+    text: String,
+    defect: TimeDefect,
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+enum TimeDefect {
+    #[error("is not a valid time: {FORMS}")]
+    Malformed,
+    #[error("is in the future")]
+    Future,
+    #[error("names the wrong weekday: {0} is a {weekday}", weekday = .0.strftime("%A"))]
+    WrongWeekday(Date),
+    #[error(
+        "names the zone {0}, which is neither UTC nor the local zone at that time: instead, {ADD_OFFSET}"
+    )]
+    ForeignZone(String),
+    #[error(
+        "does not exist or is ambiguous because of a daylight saving time change: {ADD_OFFSET}"
+    )]
+    ClockChange,
+}
+
 /// Reads a time, as of `now`, in whose time zone it is unless it names one. Future times are
 /// rejected.
-pub fn parse(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
+pub fn parse(text: &str, now: &ZonedDateTime) -> Result<Timestamp, InvalidTime> {
     let text = text.trim();
+    let invalid = |defect| InvalidTime {
+        text: text.to_owned(),
+        defect,
+    };
     let time = match epoch(text).or_else(|| relative(text, now)) {
         Some(time) => time,
-        None => absolute(text, now).map_err(|why| format!("{text:?} {why}"))?,
+        None => absolute(text, now).map_err(invalid)?,
     };
     if time > now.timestamp() {
-        Err(format!("{text:?} is in the future"))
+        Err(invalid(TimeDefect::Future))
     } else {
         Ok(time)
     }
@@ -63,9 +93,7 @@ fn relative(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     Some(now.checked_add(span).ok()?.timestamp())
 }
 
-/// An error continues a sentence that begins with the text.
-fn absolute(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
-    let malformed = || format!("is not a valid time: {FORMS}");
+fn absolute(text: &str, now: &ZonedDateTime) -> Result<Timestamp, TimeDefect> {
     // systemctl appends the age, rounded.
     let text = match text.split_once(';') {
         Some((time, age)) if age.ends_with(" ago") => time,
@@ -74,7 +102,7 @@ fn absolute(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
     if let Ok(time) = text.parse::<Timestamp>() {
         return Ok(time);
     }
-    let fields = TimeFields::read(text).ok_or_else(malformed)?;
+    let fields = TimeFields::read(text).ok_or(TimeDefect::Malformed)?;
     let (zone, abbreviation) = match fields.zone {
         None => (now.time_zone().clone(), None),
         Some(name) => match named_zone(name) {
@@ -82,18 +110,17 @@ fn absolute(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
             None if name.bytes().all(|byte| byte.is_ascii_alphabetic()) => {
                 (now.time_zone().clone(), Some(name))
             }
-            None => return Err(malformed()),
+            None => return Err(TimeDefect::Malformed),
         },
     };
     let today = now.with_time_zone(zone.clone()).date();
     let (date, time) = fields
         .date(today)
         .zip(fields.time())
-        .ok_or_else(malformed)?;
+        .ok_or(TimeDefect::Malformed)?;
     let weekday = date.weekday().to_monday_one_offset();
     if fields.weekday.is_some_and(|named| named != weekday) {
-        let weekday = date.strftime("%A");
-        return Err(format!("names the wrong weekday: {date} is a {weekday}"));
+        return Err(TimeDefect::WrongWeekday(date));
     }
     let civil = date.to_datetime(time);
     let offsets = match zone.to_ambiguous_timestamp(civil).offset() {
@@ -102,20 +129,18 @@ fn absolute(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
         AmbiguousOffset::Gap { .. } => Vec::new(),
     };
     let times = offsets.iter().map(|offset| offset.to_timestamp(civil));
-    let mut times: Vec<_> = times.collect::<Result<_, _>>().map_err(|_| malformed())?;
+    let mut times: Vec<_> = times
+        .collect::<Result<_, _>>()
+        .map_err(|_| TimeDefect::Malformed)?;
     if let Some(name) = abbreviation {
         times.retain(|time| name.eq_ignore_ascii_case(zone.to_offset_info(*time).abbreviation()));
         if times.is_empty() {
-            return Err(format!(
-                "names the zone {name}, which is neither UTC nor the local zone at that time: instead, {ADD_OFFSET}"
-            ));
+            return Err(TimeDefect::ForeignZone(name.to_owned()));
         }
     }
     match times[..] {
         [time] => Ok(time),
-        _ => Err(format!(
-            "does not exist or is ambiguous because of a daylight saving time change: {ADD_OFFSET}"
-        )),
+        _ => Err(TimeDefect::ClockChange),
     }
 }
 
@@ -247,7 +272,7 @@ mod tests {
         let now: ZonedDateTime = "2026-12-23T10:15:30+01:00[Europe/Berlin]".parse().unwrap();
         let utc = |text: &str| match parse(text, &now) {
             Ok(time) => time.to_string(),
-            Err(error) => error,
+            Err(error) => error.to_string(),
         };
         for (text, expected) in [
             ("2026-12-23 10:15:30", "2026-12-23T09:15:30Z"),
@@ -291,7 +316,7 @@ mod tests {
 
     fn in_berlin(text: &str) -> String {
         let now: ZonedDateTime = "2026-12-25T20:00:00+01:00[Europe/Berlin]".parse().unwrap();
-        parse(text, &now).map_or_else(|error| error, |time| time.to_string())
+        parse(text, &now).map_or_else(|error| error.to_string(), |time| time.to_string())
     }
 
     #[test]

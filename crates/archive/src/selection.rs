@@ -1,33 +1,12 @@
 //! Selects the timeline that contains a recovery target. If that is ambiguous, the operator must
-//! choose with `--timeline`. Messages also name its alias `--chain`, which scripts look for.
+//! choose with `--timeline`.
 
 use jiff::SignedDuration;
 
-use super::catalog::{Catalog, nearest};
-use super::clock::local;
-use super::log_file::FileError;
+use super::catalog::Catalog;
+use super::recovery_error::{Ambiguity, Choices, Nearest, NotCovered, RecoveryError};
 use super::timeline::{Target, Timeline};
 use etcd_base::types::RestoreId;
-
-/// Why a target was not restored.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RecoveryError {
-    /// The archive does not have it, or not provably. The text names the nearest recovery points.
-    #[error("{0}")]
-    NotCovered(String),
-    /// It may be in several histories.
-    #[error("{0}")]
-    Ambiguous(String),
-    /// The store or this machine failed, which says nothing about the archive.
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl From<FileError> for RecoveryError {
-    fn from(error: FileError) -> Self {
-        Self::Failed(error.to_string())
-    }
-}
 
 /// The operator's options for a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,17 +28,18 @@ impl Catalog {
         let mut selected = all.clone();
         selected.retain(|timeline| timeline.id.is_selected_by(selector));
         if selected.is_empty() {
-            Err(RecoveryError::NotCovered(format!(
-                "the archive has no timeline {selector:?}; {}",
-                choices(&all)
-            )))
+            Err(NotCovered::UnknownTimeline {
+                selector: selector.to_owned(),
+                choices: Choices::of(&all),
+            }
+            .into())
         } else {
             Ok(selected)
         }
     }
 
     /// The timelines that have a target, the longest first. Unless the others are its prefixes, the
-    /// target is [`ambiguous`].
+    /// target is ambiguous.
     pub(super) fn select(&self, wanted: &RecoveryOptions) -> Result<Vec<&Timeline>, RecoveryError> {
         let mut timelines = self.selected(wanted.selector.as_deref())?;
         timelines.retain(|timeline| timeline.ends().is_some());
@@ -75,17 +55,17 @@ impl Catalog {
             match earlier.filter(|_| wanted.accepts_earlier || wanted.target != Target::Latest) {
                 // Its replay finds out exactly where it ends.
                 Some(earlier) => candidates = vec![earlier],
-                None => return Err(no_snapshot(&timelines, wanted.target)),
+                None => return Err(no_snapshot(&timelines, wanted.target).into()),
             }
         }
         if !has_base(&candidates, wanted.target) {
-            return Err(no_snapshot(&timelines, wanted.target));
+            return Err(no_snapshot(&timelines, wanted.target).into());
         }
         candidates.sort_by_key(|it| std::cmp::Reverse((it.last_index(), it.ends())));
         Ok(candidates)
     }
 
-    fn require_one_cluster(&self, timelines: &[&Timeline]) -> Result<(), RecoveryError> {
+    fn require_one_cluster(&self, timelines: &[&Timeline]) -> Result<(), Ambiguity> {
         // An archiver that was stopped before its first snapshot has left nothing to choose.
         let mut timelines = timelines.to_vec();
         timelines.retain(|timeline| timeline.begins().is_some());
@@ -100,35 +80,15 @@ impl Catalog {
         {
             return Ok(());
         }
-        let mut clusters: Vec<String> = Vec::new();
+        let mut clusters = Vec::new();
         for timeline in timelines.iter().rev() {
-            let flag = format!("--timeline={} ", timeline.id.cluster_id);
-            if !clusters.iter().any(|said| said.starts_with(&flag)) {
-                let until = local(timeline.ends().unwrap_or_default());
-                clusters.push(format!("{flag}(archived until {until})"));
+            let id = timeline.id.cluster_id;
+            if clusters.iter().all(|(listed, _)| *listed != id) {
+                clusters.push((id, timeline.ends().unwrap_or_default()));
             }
         }
-        Err(RecoveryError::Ambiguous(format!(
-            "this location holds several clusters: choose with {}; --chain is an alias",
-            clusters.join(" or ")
-        )))
+        Err(Ambiguity::Clusters(clusters))
     }
-}
-
-pub(super) fn ambiguous(candidates: &[&Timeline], target: Target) -> RecoveryError {
-    let what = match target {
-        Target::Latest => "several clusters wrote to this archive at the same time".to_owned(),
-        Target::Revision(revision) => format!("several timelines have revision {revision}"),
-        Target::Time(time) => format!("several timelines cover {}", local(time)),
-        Target::Index(index) => format!("several timelines have entry {index}"),
-    };
-    let remedy = match target {
-        Target::Latest => {
-            ". If they are one cluster's, move the directory of the timeline that has ended out of the archive"
-        }
-        _ => "",
-    };
-    RecoveryError::Ambiguous(format!("{what}: {}{remedy}", choices(candidates)))
 }
 
 /// Whether a later cluster has taken a timeline's place although no link says so, as after the
@@ -253,32 +213,17 @@ fn last_before<'a>(timelines: &[&'a Timeline], target: Target) -> Option<&'a Tim
     last.copied()
 }
 
-fn no_snapshot(timelines: &[&Timeline], target: Target) -> RecoveryError {
-    let nearest = nearest(timelines, target);
-    RecoveryError::NotCovered(match (target, timelines.last()) {
-        (Target::Latest, Some(newest)) if has_base(timelines, target) => format!(
-            "the newest timeline, {}, has no usable snapshot; {nearest}. Add --accept-earlier to restore an earlier timeline",
-            newest.id
-        ),
-        (_, None) => {
-            "no archive at this location: specify the directory that contains the timelines"
-                .to_owned()
+pub(super) fn no_snapshot(timelines: &[&Timeline], target: Target) -> NotCovered {
+    let nearest = Nearest::of(timelines, target);
+    match (target, timelines.last()) {
+        (Target::Latest, Some(newest)) if has_base(timelines, target) => {
+            NotCovered::NoSnapshotInNewest {
+                timeline: newest.id,
+                nearest,
+            }
         }
-        _ => format!("there is no snapshot before the recovery target; {nearest}"),
-    })
-}
-
-fn choices(timelines: &[&Timeline]) -> String {
-    let choice = |timeline: &&Timeline| {
-        let (from, to) = (timeline.begins(), timeline.ends());
-        let [from, to] = [from.or(to), to].map(|time| local(time.unwrap_or_default()));
-        format!("--timeline={} ({from} to {to})", timeline.id.selector())
-    };
-    let choices: Vec<_> = timelines.iter().map(choice).collect();
-    if choices.is_empty() {
-        "it is empty".to_owned()
-    } else {
-        format!("choose with {}; --chain is an alias", choices.join(" or "))
+        (_, None) => NotCovered::NoArchive,
+        _ => NotCovered::NoSnapshot { nearest },
     }
 }
 

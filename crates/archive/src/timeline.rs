@@ -4,8 +4,11 @@
 //! it without a gap. Unusable files belong to no window, but count for the last index and the
 //! highest revision, so that damage never makes an earlier state look like the latest.
 
+use std::sync::Arc;
+
 use jiff::Timestamp;
 
+use super::file_error::{FileError, UnreadableFile};
 use super::key_id::KeySet;
 use super::name::{LinkName, LogName, Name, SnapshotName, TimelineId};
 
@@ -24,7 +27,7 @@ pub(super) fn is_from_future(snapshot: &SnapshotName, now: Timestamp) -> bool {
 }
 
 /// The files of one linear history.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct Timeline {
     pub id: TimelineId,
     /// The size of its files.
@@ -40,9 +43,9 @@ pub struct Timeline {
     pub conflict: Option<u64>,
     /// Entries at which the files of two archivers were not compared, each with the error about the
     /// missing key.
-    pub unchecked: Vec<(u64, String)>,
+    pub unchecked: Vec<(u64, Arc<FileError>)>,
     /// After this entry, a file that could not be fetched may show a conflict; with its error.
-    pub unreadable: Option<(u64, String)>,
+    pub unreadable: Option<(u64, UnreadableFile)>,
 }
 
 /// The times of the first and the last file with a set of keys.

@@ -2,24 +2,71 @@
 //! the snapshots, or with the revisions recorded from an upstream member.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
+use super::file_error::FileError;
 use super::key_id::KeySet;
-use super::known_revision::RevisionCheck;
+use super::known_revision::{RevisionCheck, RevisionMismatch};
 use super::log_file::DecodedLog;
-use super::name::SnapshotName;
+use super::name::{SnapshotName, TimelineId};
 use super::reader::{LogReadResult, read};
 use super::recovery::{Archive, Replayed};
+use super::recovery_error::{Gap, RecoveryError};
 use super::replay::Replay;
 use super::selection::RecoveryOptions;
 use super::timeline::{Target, Timeline};
 use etcd_base::pb::archivepb::{KnownHash, KnownRevision};
 use etcd_base::types::BoxError;
+use etcd_core::mvcc::MvccError;
 
 /// Files fetched at once.
 const REQUESTS_MAX: usize = 8;
+
+/// Why the latest state has not passed verification.
+#[derive(Debug, thiserror::Error)]
+pub enum VerificationError {
+    #[error("there is no snapshot")]
+    NoSnapshot,
+    #[error("{name} cannot be used")]
+    UnusableFile { name: String },
+    #[error("{0} has files of two timelines")]
+    Mixed(TimelineId),
+    #[error("entry {0} is missing, but there are later ones")]
+    MissingEntry(u64),
+    #[error("the latest state is missing: {0}")]
+    LaterState(Gap),
+    #[error(
+        "{snapshot} differs from the state that the log leads to: move it away, or a restore uses it"
+    )]
+    SnapshotDiffers { snapshot: SnapshotName },
+    #[error("replaying the log yields revision {revision}, which does not match {snapshot}")]
+    RevisionDiffers {
+        revision: i64,
+        snapshot: SnapshotName,
+    },
+    #[error("the hash of revision {revision} differs from the cluster's")]
+    HashDiffers { revision: i64 },
+    #[error(
+        "revision {revision} was restored, but the archive has no cluster hash to compare it with. The archiver records one \
+         with each snapshot: reload it, and verify again"
+    )]
+    NoHash { revision: i64 },
+    #[error(transparent)]
+    Diverged(#[from] RevisionMismatch),
+    #[error(transparent)]
+    Recovery(#[from] RecoveryError),
+    #[error(transparent)]
+    File(#[from] Arc<FileError>),
+    #[error(transparent)]
+    Reader(#[from] std::io::Error),
+    #[error(transparent)]
+    Hashing(#[from] MvccError),
+    #[error(transparent)]
+    Replay(BoxError),
+}
 
 /// The latest state, which has passed verification.
 pub struct Verified {
@@ -40,7 +87,7 @@ pub async fn verify(
     archive: &Archive,
     selector: Option<String>,
     scratch: &Path,
-) -> Result<Verified, BoxError> {
+) -> Result<Verified, VerificationError> {
     let wanted = RecoveryOptions {
         target: Target::Latest,
         selector,
@@ -51,8 +98,8 @@ pub async fn verify(
         Ok(verified) => return Ok(verified),
         Err(error) => error,
     };
-    let (storage, keyring) = (archive.storage.clone(), archive.keyring.clone());
-    let current = Archive::list(storage, keyring, |_| {}).await.ok();
+    let current = Archive::list(archive.storage.clone(), archive.keyring.clone(), |_| {});
+    let current = current.await.ok();
     let Some(mut current) = current.filter(|it| it.catalog.lacks_recent_files_of(timeline)) else {
         return Err(error);
     };
@@ -66,10 +113,10 @@ async fn latest_timeline<'a>(
     archive: &'a Archive,
     wanted: &RecoveryOptions,
     scratch: &Path,
-) -> Result<&'a Timeline, BoxError> {
+) -> Result<&'a Timeline, VerificationError> {
     let timelines = archive.timelines_of(wanted, scratch).await?;
     let timeline = timelines.into_iter().find(|it| !it.snapshots.is_empty());
-    Ok(timeline.ok_or("there is no snapshot")?)
+    timeline.ok_or(VerificationError::NoSnapshot)
 }
 
 /// Begins at the snapshot before the latest, so that the log that leads from one to the other is
@@ -79,9 +126,11 @@ async fn verify_timeline(
     timeline: &Timeline,
     wanted: &RecoveryOptions,
     scratch: &Path,
-) -> Result<Verified, BoxError> {
+) -> Result<Verified, VerificationError> {
     if let Some(name) = timeline.unusable.first() {
-        return Err(format!("{name} cannot be used").into());
+        return Err(VerificationError::UnusableFile {
+            name: name.to_string(),
+        });
     }
     // As in a restore, any archiver's files will do if they lead to the end.
     let is_complete = |it: &Timeline| {
@@ -91,18 +140,21 @@ async fn verify_timeline(
     };
     let readable = archive.readable(timeline).filter(is_complete);
     let timeline = readable.as_ref().unwrap_or(timeline);
-    let window = timeline.windows().pop().ok_or("there is no snapshot")?;
+    let window = timeline
+        .windows()
+        .pop()
+        .ok_or(VerificationError::NoSnapshot)?;
     if timeline.is_mixed() {
-        return Err(format!("{} has files of two timelines", timeline.id).into());
+        return Err(VerificationError::Mixed(timeline.id));
     }
     if window.last_index < timeline.last_index() {
-        return Err(missing(window.last_index));
+        return Err(VerificationError::MissingEntry(window.last_index + 1));
     }
     if let Some(sign) = archive
         .catalog
         .sign_of_later_state(timeline, wanted.selector.as_deref())
     {
-        return Err(format!("the latest state is missing: {sign}").into());
+        return Err(VerificationError::LaterState(sign));
     }
     let snapshots = timeline.snapshots.iter().rev().take(2);
     let mut snapshots: Vec<_> = snapshots
@@ -120,38 +172,41 @@ async fn verify_timeline(
             snapshots.pop();
         }
     }
-    let (mut loaded, mut latest_hash) = (None, None);
+    let mut loaded = None;
+    let mut latest_hash = None;
     for name in &snapshots {
         // There is room for one at a time.
         drop(loaded.take());
-        let replay = archive.load::<Replay>(name, scratch).await??;
+        let replay = archive
+            .load::<Replay>(name, scratch)
+            .await
+            .map_err(Arc::new)??;
         if latest_hash.is_none() && snapshots.len() > 1 {
             latest_hash = Some(replay.hash()?.hash);
         }
         loaded = Some((*name, replay));
     }
-    let (first, mut replay) = loaded.ok_or("there is no snapshot")?;
+    let (first, mut replay) = loaded.ok_or(VerificationError::NoSnapshot)?;
 
-    let check_latest = |replay: &Replay| -> Result<(), BoxError> {
+    let check_latest = |replay: &Replay| -> Result<(), VerificationError> {
         let latest = snapshots[0];
         match latest_hash.filter(|_| replay.position().0 == latest.index) {
-            Some(hash) if !replay.hash()?.matches(hash) => Err(format!(
-                "{latest} differs from the state that the log leads to: move it away, or a restore uses it"
-            )
-            .into()),
+            Some(hash) if !replay.hash()?.matches(hash) => {
+                Err(VerificationError::SnapshotDiffers { snapshot: *latest })
+            }
             _ => Ok(()),
         }
     };
     check_latest(&replay)?;
     let (mut unknown, known) = checks_beside_path(archive, timeline, first).await?;
-    let (mut has_revisions, mut revisions) =
-        (!known.is_empty(), RevisionCheck::new(first.revision));
+    let mut has_revisions = !known.is_empty();
+    let mut revisions = RevisionCheck::new(first.revision);
     revisions.add(known);
     revisions.compare(first.index, first.revision)?;
     let mut hashes = compare(&replay, &mut unknown)?;
     let pieces = read(archive.storage.clone(), timeline.clone(), first)?;
     loop {
-        let log = match pieces.recv()? {
+        let log = match pieces.recv().map_err(std::io::Error::other)? {
             LogReadResult::Log(log) => log,
             LogReadResult::Lost(why) | LogReadResult::Unavailable(why) => return Err(why.into()),
             LogReadResult::End => break,
@@ -163,7 +218,9 @@ async fn verify_timeline(
         revisions.compare(index, revision)?;
         hashes += compare(&replay, &mut unknown)?;
         for archived in log.entries {
-            replay.advance(archived)?;
+            replay
+                .advance(archived)
+                .map_err(VerificationError::Replay)?;
             hashes += compare(&replay, &mut unknown)?;
             let (index, revision) = replay.position();
             revisions.compare(index, revision)?;
@@ -171,24 +228,20 @@ async fn verify_timeline(
                 .iter()
                 .find(|it| it.index == index && it.revision != revision)
             {
-                return Err(format!(
-                    "replaying the log yields revision {revision}, which does not match {other}"
-                )
-                .into());
+                return Err(VerificationError::RevisionDiffers {
+                    revision,
+                    snapshot: **other,
+                });
             }
             check_latest(&replay)?;
         }
     }
     let (index, revision) = replay.position();
     if index < window.last_index {
-        return Err(missing(index));
+        return Err(VerificationError::MissingEntry(index + 1));
     }
     if hashes == 0 && !has_revisions {
-        return Err(format!(
-            "revision {revision} was restored, but the archive has no cluster hash to compare it with. The archiver records one \
-             with each snapshot: reload it, and verify again"
-        )
-        .into());
+        return Err(VerificationError::NoHash { revision });
     }
     let tip = timeline.tip().filter(|tip| tip.last_index == index);
     let time = tip.map_or(snapshots[0].time, |tip| tip.time);
@@ -200,17 +253,13 @@ async fn verify_timeline(
     })
 }
 
-fn missing(after: u64) -> BoxError {
-    format!("entry {} is missing, but there are later ones", after + 1).into()
-}
-
 /// Reads the hashes and revisions in the files after a snapshot that a restore does not need: those
 /// of idle times and of other archivers, which may still have used other keys.
 async fn checks_beside_path(
     archive: &Archive,
     timeline: &Timeline,
     after: &SnapshotName,
-) -> Result<(Vec<KnownHash>, Vec<KnownRevision>), BoxError> {
+) -> Result<(Vec<KnownHash>, Vec<KnownRevision>), Arc<FileError>> {
     let path = timeline.path_after(after.index);
     let logs = timeline.logs.iter().filter(|log| {
         let is_later = log.last_index > after.index;
@@ -220,7 +269,8 @@ async fn checks_beside_path(
     let fetched =
         futures_util::stream::iter(logs).map(|log| DecodedLog::fetch(&*archive.storage, *log));
     let mut fetched = fetched.buffered(REQUESTS_MAX);
-    let (mut hashes, mut revisions) = (Vec::new(), Vec::new());
+    let mut hashes = Vec::new();
+    let mut revisions = Vec::new();
     while let Some(log) = fetched.try_next().await? {
         hashes.extend(log.hashes);
         revisions.extend(log.revisions);
@@ -230,7 +280,7 @@ async fn checks_beside_path(
 
 /// Compares the state with the hashes for which it has come far enough, and removes these. Returns
 /// their number.
-fn compare(replay: &Replay, unknown: &mut Vec<KnownHash>) -> Result<usize, BoxError> {
+fn compare(replay: &Replay, unknown: &mut Vec<KnownHash>) -> Result<usize, VerificationError> {
     let mut equal = 0;
     let mut later = Vec::new();
     for known in unknown.drain(..) {
@@ -239,9 +289,7 @@ fn compare(replay: &Replay, unknown: &mut Vec<KnownHash>) -> Result<usize, BoxEr
             Some(true) => equal += 1,
             Some(false) => {
                 let revision = known.revision;
-                return Err(
-                    format!("the hash of revision {revision} differs from the cluster's").into(),
-                );
+                return Err(VerificationError::HashDiffers { revision });
             }
         }
     }

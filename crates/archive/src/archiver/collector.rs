@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::error::MemberError;
 use crate::clock::{Observed, TOLERANCE_MILLISECONDS, TimeBounds, second_after, second_before};
 use crate::encryption::Encryption;
 use crate::log_file::{ArchivedEntry, seal};
@@ -253,7 +254,7 @@ impl Collector {
         response: FollowResponse,
         (arrived, now): (Instant, i64),
         mut visit: impl FnMut(LogPosition),
-    ) -> Result<(), String> {
+    ) -> Result<(), MemberError> {
         // The monotonic clock stands still while a machine is suspended.
         let arrived = self.last_barrier.latest_at(arrived).max(now);
         for data in response.entries {
@@ -272,7 +273,7 @@ impl Collector {
         data: Bytes,
         redactions: &[Redaction],
         arrived: i64,
-    ) -> Result<(), String> {
+    ) -> Result<(), MemberError> {
         let next = self.pending.front();
         let latest = next.map_or(arrived, |next| next.observed.bounds.latest);
         let observed = Observed {
@@ -285,7 +286,7 @@ impl Collector {
         let index = self.tip.position.index + 1;
         let archived = ArchivedEntry::decode(data.clone(), observed, self.floor);
         let archived = archived.filter(|archived| archived.entry.index == index);
-        let archived = archived.ok_or_else(|| format!("the member did not send entry {index}"))?;
+        let archived = archived.ok_or(MemberError::SkippedEntry(index))?;
         let TimeBounds { earliest, latest } = archived.time;
         if archived.is_change() {
             self.tip.revision = self.tip.revision.saturating_add(1);

@@ -9,10 +9,12 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::environment::{ArchiverEvent, Environment, Source};
+use super::error::ArchiverError;
 use super::health::Health;
 use super::outbox::Outbox;
 use crate::catalog::Catalog;
 use crate::encryption::Encryption;
+use crate::file_error::FileError;
 use crate::name::{SnapshotName, TimelineId};
 use crate::storage::{ScratchDirectory, Storage};
 
@@ -39,7 +41,7 @@ pub(super) struct ArchiverContext {
 }
 
 /// Asks the tailer for a snapshot that provably belongs to its timeline.
-pub(super) type SnapshotOrder = oneshot::Sender<Result<LocalSnapshot, String>>;
+pub(super) type SnapshotOrder = oneshot::Sender<Result<LocalSnapshot, ArchiverError>>;
 
 /// A snapshot that is yet to be uploaded.
 pub(super) struct LocalSnapshot {
@@ -58,11 +60,10 @@ impl ArchiverContext {
         &self,
         catalog: &mut Catalog,
         is_checked: impl Fn(TimelineId) -> bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), FileError> {
         let ids: Vec<_> = catalog.timelines.iter().map(|it| it.id).collect();
         for id in ids.into_iter().filter(|id| is_checked(*id)) {
-            let checked = catalog.check_agreement(&*self.store, id).await;
-            checked.map_err(|error| error.to_string())?;
+            catalog.check_agreement(&*self.store, id).await?;
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
 //! An archiver's external dependencies: members, a clock and logging. The simulation replaces all
-//! of them.
+//! of them. The archiver only reports their errors, so each implementation has its own.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -10,18 +10,20 @@ use futures_util::stream::LocalBoxStream;
 use jiff::Timestamp;
 use tokio::time::Instant;
 
+use super::error::MemberError;
 use crate::name::SnapshotName;
 use etcd_base::disk::{Disk, DiskCapacity};
 use etcd_base::pb::archivepb::{BarrierResponse, FollowResponse, KnownHash, ReportRequest};
 use etcd_base::pb::etcdserverpb::StatusResponse;
 use etcd_base::pb::raftpb::Entry;
+use etcd_base::types::BoxError;
 
 /// The machine that an archiver runs on.
 #[async_trait(?Send)]
 pub trait Environment {
     /// The number of members that can be asked.
     fn endpoints(&self) -> usize;
-    async fn connect(&self, endpoint: usize) -> Result<Rc<dyn Source>, String>;
+    async fn connect(&self, endpoint: usize) -> Result<Rc<dyn Source>, BoxError>;
     /// The file system of the archive, if a member may be using it too.
     async fn shared_disk(&self) -> Option<DiskCapacity>;
     fn now(&self) -> Timestamp;
@@ -35,12 +37,12 @@ pub trait Environment {
 /// respond.
 #[async_trait(?Send)]
 pub trait Source {
-    async fn barrier(&self) -> Result<BarrierResponse, String>;
+    async fn barrier(&self) -> Result<BarrierResponse, BoxError>;
     /// Streams committed entries from an index on. The first response has none.
-    async fn follow(&self, first_index: u64) -> Result<Entries, FollowError>;
+    async fn follow(&self, first_index: u64) -> Result<Entries, MemberError>;
     /// Fails before the transfer unless the disk has room for so many copies.
-    async fn snapshot(&self, to: &Path, copies: u64) -> Result<Downloaded, String>;
-    async fn hash(&self) -> Result<KnownHash, String>;
+    async fn snapshot(&self, to: &Path, copies: u64) -> Result<Downloaded, BoxError>;
+    async fn hash(&self) -> Result<KnownHash, BoxError>;
     /// A report that does not arrive shows as a stale backup, so its failure needs no handling.
     async fn report(&self, report: ReportRequest);
     /// The member, if it is upstream etcd on this host. The archiver then reads its WAL, and asks
@@ -52,32 +54,17 @@ pub trait Source {
 /// the connection is lost.
 #[async_trait(?Send)]
 pub trait UpstreamMember {
-    async fn status(&self) -> Result<StatusResponse, String>;
+    async fn status(&self) -> Result<StatusResponse, BoxError>;
     /// Returns once the member has applied every entry that was committed before the call.
-    async fn linearizable_read(&self) -> Result<(), String>;
+    async fn linearizable_read(&self) -> Result<(), BoxError>;
     /// Completes once the connection is lost, with the error to report.
-    async fn closed(&self) -> String;
+    async fn closed(&self) -> BoxError;
     fn wal(&self) -> (Arc<dyn Disk>, PathBuf);
     /// Fails if these entries must not be archived.
-    async fn admit(&self, entries: &[Entry]) -> Result<(), String>;
+    async fn admit(&self, entries: &[Entry]) -> Result<(), BoxError>;
 }
 
-pub type Entries = LocalBoxStream<'static, Result<FollowResponse, FollowError>>;
-
-/// Why a member sends no more entries.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FollowError {
-    #[error("the member's log no longer contains the next entry")]
-    NotInLog,
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl From<String> for FollowError {
-    fn from(text: String) -> Self {
-        Self::Failed(text)
-    }
-}
+pub type Entries = LocalBoxStream<'static, Result<FollowResponse, MemberError>>;
 
 /// A snapshot on this machine.
 #[derive(Clone, Copy, Debug)]

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -76,12 +77,13 @@ impl Health {
     }
 
     /// Records a failure, which is not logged again with every attempt.
-    pub(super) fn fails(&self, activity: Activity, cause: &str) {
+    pub(super) fn fails(&self, activity: Activity, cause: impl Display) {
+        let cause = cause.to_string();
         let mut failing = self.failing.borrow_mut();
-        let is_known = failing.values().any(|known| known == cause);
-        failing.insert(activity, cause.to_owned());
+        let is_known = failing.values().any(|known| *known == cause);
+        failing.insert(activity, cause.clone());
         if !is_known {
-            self.environment.notify(ArchiverEvent::Failing(cause));
+            self.environment.notify(ArchiverEvent::Failing(&cause));
         }
         let first = failing.values().next().map(String::as_str);
         self.environment.notify(ArchiverEvent::Status(first));

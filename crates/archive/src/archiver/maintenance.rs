@@ -18,9 +18,11 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::context::{ArchiverContext, SnapshotOrder};
 use super::environment::ArchiverEvent;
+use super::error::ArchiverError;
 use super::health::{Activity, PastInstant};
 use super::pruning::Pruner;
 use crate::encryption::Encryption;
+use crate::file_error::FileError;
 use crate::headroom::require_headroom;
 use crate::name::{LogName, Name, SnapshotName, TimelineId};
 use crate::policy::RetentionSettings;
@@ -150,7 +152,7 @@ impl<'a> Maintenance<'a> {
             if tended.audit_at <= Instant::now() || !self.has_latest_files(tended).await? {
                 return self.audit(tended).await;
             }
-            Ok::<_, String>(None)
+            Ok(None)
         };
         let checked = tokio::select! {
             biased;
@@ -167,14 +169,14 @@ impl<'a> Maintenance<'a> {
                 context.health.fails(Activity::Auditing, cause);
                 context
                     .environment
-                    .notify(ArchiverEvent::AttemptFailed(cause));
+                    .notify(ArchiverEvent::AttemptFailed(&cause.to_string()));
             }
         }
         checked.is_ok() && *context.timeline.borrow() == Some(tended.id)
     }
 
     /// Notices an emptied or replaced location without a listing.
-    async fn has_latest_files(&self, tended: &TimelineState) -> Result<bool, String> {
+    async fn has_latest_files(&self, tended: &TimelineState) -> Result<bool, StorageError> {
         if tended.base.is_some() && self.context.health.is_restorable.get() == Some(false) {
             return Ok(false);
         }
@@ -185,7 +187,7 @@ impl<'a> Maintenance<'a> {
             match self.context.store.size(&name.to_string()).await {
                 Ok(bytes) if name.bytes().is_none_or(|written| written == bytes) => {}
                 Ok(_) | Err(StorageError::Missing(_)) => return Ok(false),
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(error),
             }
         }
         Ok(true)
@@ -193,8 +195,12 @@ impl<'a> Maintenance<'a> {
 
     /// Finds out from a listing whether the latest point can be restored. Returns why a file could
     /// not be checked for conflicts.
-    async fn audit(&mut self, tended: &mut TimelineState) -> Result<Option<String>, String> {
-        let (context, id) = (self.context, tended.id);
+    async fn audit(
+        &mut self,
+        tended: &mut TimelineState,
+    ) -> Result<Option<FileError>, ArchiverError> {
+        let context = self.context;
+        let id = tended.id;
         let health = &context.health;
         let began = Instant::now();
         // Before the listing, which need not have later files.
@@ -266,7 +272,7 @@ impl<'a> Maintenance<'a> {
             .is_some_and(|it| !it.recovery_keys().iter().any(is_verified));
         health.is_recovery_key_unverified.set(is_unverified);
         if let (true, Some(timeline), Some(now)) = (is_recheck, timeline, now) {
-            // Without one, nothing would show that the changes of that time have been made by now.
+            // Only a new snapshot ends a period of uncertainty that reaches into the future.
             let is_open = |(_, to, _): (_, Timestamp, _)| to.as_second() > now.as_second() + 60;
             tended.needs_snapshot |= timeline.uncertainties().any(is_open);
         }
@@ -274,7 +280,7 @@ impl<'a> Maintenance<'a> {
             let cause = format!(
                 "files of timeline {id} were deleted or damaged, so a new snapshot is needed"
             );
-            health.fails(Activity::Snapshot, &cause);
+            health.fails(Activity::Snapshot, cause);
         }
         if health.sent.get().is_none() {
             let tip = timeline.and_then(Timeline::tip);
@@ -339,7 +345,7 @@ impl<'a> Maintenance<'a> {
                 context.health.fails(Activity::Snapshot, &cause);
                 context
                     .environment
-                    .notify(ArchiverEvent::AttemptFailed(&cause));
+                    .notify(ArchiverEvent::AttemptFailed(&cause.to_string()));
                 let pause = tended.retry_pauses.next().unwrap_or(SNAPSHOT_PAUSE_MAX);
                 tended.retry_at = Instant::now() + pause;
                 // A shorter retention may be waiting for this snapshot, and the snapshot for room.
@@ -357,7 +363,7 @@ impl<'a> Maintenance<'a> {
         &self,
         id: TimelineId,
         base: Option<SnapshotName>,
-    ) -> Result<Option<SnapshotName>, String> {
+    ) -> Result<Option<SnapshotName>, ArchiverError> {
         let context = self.context;
         let (order, fetched) = oneshot::channel();
         let fetching = async {
@@ -395,20 +401,17 @@ impl<'a> Maintenance<'a> {
         // Otherwise the log could be continued from before the snapshot, with another history.
         let sent = timeout(LOG_WAIT_MAX, context.outbox.sent_up_to(id, name.index));
         if !matches!(context.stop.run_until_cancelled(sent).await, Some(Ok(()))) {
-            return Err(
-                "the snapshot cannot be saved until the preceding log entries are uploaded"
-                    .to_owned(),
-            );
+            return Err(ArchiverError::LogNotUploaded);
         }
-        let uploaded = async {
+        let upload = async || -> Result<(), ArchiverError> {
             require_room().await?;
-            let uploaded = context
+            let path = name.to_string();
+            Ok(context
                 .store
-                .upload(&name.to_string(), &local.path, &context.stop)
-                .await;
-            uploaded.map_err(|error| error.to_string())
-        }
-        .await;
+                .upload(&path, &local.path, &context.stop)
+                .await?)
+        };
+        let uploaded = upload().await;
         self.has_upload_failed.set(uploaded.is_err());
         uploaded?;
         Ok(Some(name))

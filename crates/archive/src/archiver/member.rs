@@ -8,7 +8,8 @@ use prost::Message;
 use tokio::time::{Instant, timeout};
 
 use super::collector::{Barrier, milliseconds};
-use super::environment::{Entries, Environment, FollowError, Source};
+use super::environment::{Entries, Environment, Source};
+use super::error::{MemberError, UnusableWal};
 use super::upstream_wal::{UpstreamWal, check_wal};
 use crate::clock::Observed;
 use crate::position::{Digest, DigestKey, LogPosition};
@@ -44,7 +45,7 @@ impl Upstream {
     pub(super) async fn open(
         source: Rc<dyn Source>,
         environment: Rc<dyn Environment>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, MemberError> {
         let wal = match source.upstream() {
             Some(member) => Some(Rc::new(UpstreamWal::open(member).await?)),
             None => None,
@@ -57,20 +58,21 @@ impl Upstream {
     }
 
     /// Why this connection yields only snapshots.
-    pub(super) fn wal_error(&self) -> Option<&String> {
+    pub(super) fn wal_error(&self) -> Option<&UnusableWal> {
         self.wal.as_ref()?.metadata.as_ref().err()
     }
 
     /// Whether a new connection would yield entries.
-    pub(super) async fn is_wal_usable(&self) -> Result<bool, String> {
+    pub(super) async fn is_wal_usable(&self) -> Result<bool, MemberError> {
         match &self.wal {
             Some(wal) => Ok(check_wal(&*wal.member).await?.is_ok()),
             None => Ok(true),
         }
     }
 
-    pub(super) async fn barrier(&self) -> Result<Barrier, String> {
-        let (time, sent) = (self.environment.now().as_millisecond(), Instant::now());
+    pub(super) async fn barrier(&self) -> Result<Barrier, MemberError> {
+        let time = self.environment.now().as_millisecond();
+        let sent = Instant::now();
         let (response, known) = match &self.wal {
             None => (self.source.barrier().await?, None),
             Some(wal) => {
@@ -102,7 +104,7 @@ impl Upstream {
     pub(super) async fn follow(
         &self,
         first_index: u64,
-    ) -> Result<(FollowResponse, Entries), FollowError> {
+    ) -> Result<(FollowResponse, Entries), MemberError> {
         let entries = match self.wal.clone() {
             Some(wal) => wal.follow(first_index),
             None => self.source.follow(first_index).await?,
@@ -121,13 +123,14 @@ impl Upstream {
     ///
     /// The second position ignores redactions. Archivers before 0.3.0 have named their files with
     /// that digest, and their timelines can still be continued.
-    async fn read(&self, first: u64, last: u64) -> Result<Option<[LogPosition; 2]>, FollowError> {
+    async fn read(&self, first: u64, last: u64) -> Result<Option<[LogPosition; 2]>, MemberError> {
         let (_, mut entries) = self.follow(first).await?;
-        let (mut position, mut earlier) = (LogPosition::default(), LogPosition::default());
+        let mut position = LogPosition::default();
+        let mut earlier = LogPosition::default();
         while position.index < last {
             let response = next(&mut entries).await?;
             for data in response.entries {
-                let entry = Entry::decode(data).map_err(|error| error.to_string())?;
+                let entry = Entry::decode(data)?;
                 if entry.index <= last {
                     let request = Request::of_entry(&entry);
                     position = position.then(&entry, request.as_ref(), &response.redactions);
@@ -140,25 +143,25 @@ impl Upstream {
 
     /// Whether the log has an entry that the member has applied. A WAL keeps the entries before a
     /// snapshot from the leader, so having the previous entry is not enough.
-    pub(super) async fn has_entry(&self, index: u64) -> Result<bool, String> {
+    pub(super) async fn has_entry(&self, index: u64) -> Result<bool, MemberError> {
         match self.read(index, index).await {
             Ok(_) => Ok(true),
-            Err(FollowError::NotInLog) => Ok(false),
-            Err(FollowError::Failed(cause)) => Err(cause),
+            Err(MemberError::NotInLog) => Ok(false),
+            Err(error) => Err(error),
         }
     }
 
     /// The position of an applied entry. If the log has no anchor, it gets a digest that matches
     /// nothing.
-    pub(super) async fn position_of(&self, index: u64) -> Result<LogPosition, String> {
+    pub(super) async fn position_of(&self, index: u64) -> Result<LogPosition, MemberError> {
         // Entry by entry at first, because the log may begin right before.
         let distances = (0..8).chain([16, 256, ANCHOR_DISTANCE_MAX]);
         for distance in distances.take_while(|distance| *distance < index) {
             match self.read(index - distance, index).await {
                 Ok(Some([position, _])) => return Ok(position),
                 Ok(None) => {}
-                Err(FollowError::NotInLog) => break,
-                Err(FollowError::Failed(cause)) => return Err(cause),
+                Err(MemberError::NotInLog) => break,
+                Err(error) => return Err(error),
             }
         }
         Ok(LogPosition {
@@ -174,7 +177,7 @@ impl Upstream {
         &self,
         (position, key): (LogPosition, DigestKey),
         barrier: &Barrier,
-    ) -> Result<Overlap, String> {
+    ) -> Result<Overlap, MemberError> {
         if position.index > barrier.index {
             return Ok(Overlap::Diverged);
         }
@@ -189,17 +192,16 @@ impl Upstream {
                     .find(|it| it.keyed(key) == position);
                 Ok(same.map_or(Overlap::Diverged, Overlap::Proved))
             }
-            Err(FollowError::NotInLog) => Ok(Overlap::Unknown),
-            Err(FollowError::Failed(cause)) => Err(cause),
+            Err(MemberError::NotInLog) => Ok(Overlap::Unknown),
+            Err(error) => Err(error),
         }
     }
 }
 
 /// Receives a response that is due.
-async fn next(entries: &mut Entries) -> Result<FollowResponse, FollowError> {
-    let failed = |text: &str| Err(FollowError::Failed(text.to_owned()));
+async fn next(entries: &mut Entries) -> Result<FollowResponse, MemberError> {
     match timeout(SILENCE_MAX, entries.next()).await {
-        Ok(response) => response.unwrap_or_else(|| failed("the member ended the stream")),
-        Err(_) => failed("no entries received from the member"),
+        Ok(response) => response.unwrap_or(Err(MemberError::StreamEnded)),
+        Err(_) => Err(MemberError::Silent),
     }
 }

@@ -16,6 +16,7 @@ mod collector;
 mod context;
 mod download;
 mod environment;
+mod error;
 mod health;
 mod maintenance;
 mod member;
@@ -39,8 +40,9 @@ use tokio_util::sync::CancellationToken;
 
 use self::context::ArchiverContext;
 pub use self::environment::{
-    ArchiverEvent, Downloaded, Entries, Environment, FollowError, Source, UpstreamMember,
+    ArchiverEvent, Downloaded, Entries, Environment, Source, UpstreamMember,
 };
+pub use self::error::{MemberError, UnusableWal};
 use self::health::{Activity, Health};
 use self::maintenance::Maintenance;
 use self::outbox::Outbox;
@@ -49,7 +51,7 @@ use self::tailer::Tailer;
 pub use self::upstream_wal::check_wal;
 use super::encryption::Encryption;
 use super::policy::RetentionSettings;
-use super::storage::{Decrypting, Storage};
+use super::storage::{Decrypting, Storage, StorageError};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for sending the last files when the archiver stops.
@@ -73,7 +75,11 @@ pub struct Archiver {
 impl Archiver {
     /// Archives until `stop`. `keep` requests a snapshot that is exempt from retention. Returns
     /// whether every file was uploaded or stays queued. Only fails if the spool cannot be read.
-    pub async fn run(mut self, stop: CancellationToken, keep: &Notify) -> Result<bool, String> {
+    pub async fn run(
+        mut self,
+        stop: CancellationToken,
+        keep: &Notify,
+    ) -> Result<bool, StorageError> {
         let environment = self.environment;
         let health = Rc::new(Health::new(environment.clone()));
         let outbox = Outbox::open(
@@ -107,7 +113,7 @@ impl Archiver {
         let retrying = async {
             while self.retries.changed().await.is_ok() {
                 let cause = self.retries.borrow_and_update().clone();
-                context.health.fails(Activity::Sending, &cause);
+                context.health.fails(Activity::Sending, cause);
             }
             std::future::pending().await
         };

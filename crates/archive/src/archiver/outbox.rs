@@ -20,16 +20,18 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::environment::{ArchiverEvent, Environment};
+use super::error::ArchiverError;
 use super::health::{Activity, Health, PastInstant};
 use crate::catalog::Catalog;
 use crate::encryption::Encryption;
+use crate::file_error::FileError;
 use crate::headroom::require_headroom;
-use crate::log_file::{DecodedLog, FileError};
+use crate::log_file::DecodedLog;
 use crate::name::{LogName, Name, TimelineId};
 use crate::position::DigestKey;
 use crate::retention_record::RetentionRecord;
 use crate::storage::{Storage, StorageError};
-use etcd_base::go::HumanBytes;
+use etcd_base::types::BoxError;
 
 /// Maximum size of the spool.
 const QUEUED_BYTES_MAX: u64 = 8 << 30;
@@ -56,7 +58,7 @@ pub struct Spool {
     pub storage: Arc<dyn Storage>,
     /// Free space on the spool's disk. The queue never takes more than it leaves free, since the
     /// disk may be a member's.
-    pub free_bytes: Box<dyn Fn() -> Result<u64, String>>,
+    pub free_bytes: Box<dyn Fn() -> Result<u64, BoxError>>,
     /// Whether it outlasts this process.
     pub is_durable: bool,
 }
@@ -95,9 +97,8 @@ impl Outbox {
         encryption: Option<Encryption>,
         environment: Rc<dyn Environment>,
         health: Rc<Health>,
-    ) -> Result<Self, String> {
-        let files = spool.storage.list().await;
-        let files = files.map_err(|error| error.to_string())?.into_iter();
+    ) -> Result<Self, StorageError> {
+        let files = spool.storage.list().await?.into_iter();
         let waiting = files.filter_map(|(name, bytes)| {
             Some(Waiting {
                 name: Name::parse(&name)?,
@@ -147,18 +148,19 @@ impl Outbox {
 
     /// Lists the store, and fails if this archiver must not write to it. A missing directory counts
     /// as empty.
-    pub(super) async fn list(&self) -> Result<Catalog, String> {
+    pub(super) async fn list(&self) -> Result<Catalog, ArchiverError> {
         let files = match self.store.list().await {
             Err(StorageError::Missing(_)) => {
-                let created = self.store.prepare().await;
-                created.map(|()| Vec::new()).map_err(|it| it.to_string())
+                self.store.prepare().await?;
+                Vec::new()
             }
-            listed => listed.map_err(|error| error.to_string()),
+            listed => listed?,
         };
-        let catalog = Catalog::new(files?);
+        let catalog = Catalog::new(files);
         let checked = catalog.check_writer(self.encryption.is_some());
         self.is_location_mixed.set(Some(checked.is_err()));
-        checked.map(|()| catalog)
+        checked?;
+        Ok(catalog)
     }
 
     pub(super) fn is_location_mixed(&self) -> bool {
@@ -266,7 +268,7 @@ impl Outbox {
         while self.waiting.borrow().len() > 1 {
             match self.spool_all().await {
                 Ok(()) => break,
-                Err(cause) => self.health.fails(Activity::Queueing, &cause),
+                Err(cause) => self.health.fails(Activity::Queueing, cause),
             }
             let _ = timeout(PAUSE_MAX, self.removed.notified()).await;
         }
@@ -290,7 +292,7 @@ impl Outbox {
     }
 
     /// Moves all files that are in memory to the spool.
-    async fn spool_all(&self) -> Result<(), String> {
+    async fn spool_all(&self) -> Result<(), ArchiverError> {
         loop {
             let (next, queued) = {
                 let waiting = self.waiting.borrow();
@@ -303,19 +305,16 @@ impl Outbox {
             let Some((name, content)) = next else {
                 return Ok(());
             };
-            if queued + content.len() as u64 > QUEUED_BYTES_MAX.min((self.spool.free_bytes)()?) {
-                return Err(format!(
-                    "the upload queue is full at {}: later changes exist only in the members' logs, which are soon truncated",
-                    HumanBytes(queued)
-                ));
+            let free_bytes = (self.spool.free_bytes)().map_err(ArchiverError::SpoolDisk)?;
+            if queued + content.len() as u64 > QUEUED_BYTES_MAX.min(free_bytes) {
+                return Err(ArchiverError::QueueFull { bytes: queued });
             }
-            let written = self.spool.storage.put(&name.to_string(), content).await;
-            written.map_err(|error| error.to_string())?;
+            self.spool.storage.put(&name.to_string(), content).await?;
             let mut waiting = self.waiting.borrow_mut();
             let waiting = waiting.iter_mut().find(|it| it.name == name);
             let is_sent = waiting.map(|it| it.content = None).is_none();
             if is_sent {
-                // If it stays, the next archiver sends it once more.
+                // If the spooled copy stays, the next archiver sends it once more.
                 let (spool, names) = (self.spool.storage.clone(), [name.to_string()]);
                 tokio::spawn(async move { spool.delete(&names).await });
             }
@@ -349,14 +348,14 @@ impl Outbox {
             match sent {
                 Ok(()) => pauses = BACKOFF.build(),
                 Err(cause) => {
-                    self.health.fails(Activity::Sending, &cause);
+                    self.health.fails(Activity::Sending, cause);
                     sleep(pauses.next().unwrap_or(PAUSE_MAX)).await;
                 }
             }
         }
     }
 
-    async fn send(&self, file: Waiting) -> Result<(), String> {
+    async fn send(&self, file: Waiting) -> Result<(), ArchiverError> {
         if self.is_location_mixed.get() != Some(false) {
             self.list().await?;
         }
@@ -375,8 +374,7 @@ impl Outbox {
         match content {
             Ok(content) => {
                 require_headroom(self.environment.shared_disk().await, file.bytes)?;
-                let sent = self.store.put(&name, content).await;
-                sent.map_err(|error| error.to_string())?;
+                self.store.put(&name, content).await?;
                 self.note_sent(&file.name, file.current_at).await;
             }
             Err(error @ StorageError::Missing(_)) => {
@@ -385,11 +383,11 @@ impl Outbox {
                 self.environment.notify(ArchiverEvent::Lost(&lost));
                 self.health.is_restorable.set(Some(false));
             }
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
         }
         let sent = self.waiting.borrow_mut().pop_front();
         if sent.is_some_and(|sent| sent.content.is_none()) {
-            // If it stays, the next archiver sends it once more.
+            // If the spooled copy stays, the next archiver sends it once more.
             let _ = self.spool.storage.delete(&[name]).await;
         }
         self.removed.notify_waiters();

@@ -7,6 +7,7 @@ use crate::name::{Name, SnapshotName, TimelineId};
 use crate::policy::{INHERITED, RetentionSettings, describe, expired, inherited, loss, policy_of};
 use crate::retention::Retention;
 use crate::retention_record::RetentionRecord;
+use crate::storage::StorageError;
 use etcd_base::fault::{Fault, is_planted};
 
 /// Failed attempts to delete the same file, one per snapshot, after which the archiver reports an
@@ -21,8 +22,10 @@ pub(super) struct Pruner<'a> {
     announced_at: Option<Option<SnapshotName>>,
     /// The policy after the last audit.
     policy: Option<Retention>,
-    /// The errors of the last attempts to record and to delete, each of which is logged once.
-    errors: [Option<String>; 2],
+    /// Whether the last attempt to write the record has failed. Only the first failure is logged.
+    has_recording_failed: bool,
+    /// Whether the last attempt to delete has failed. Only the first failure is logged.
+    has_deletion_failed: bool,
     /// The records after the last audit, and the latest snapshot then.
     known: Option<(Vec<RetentionRecord>, Option<SnapshotName>)>,
     /// The oldest expired file, and how often its deletion has failed.
@@ -36,7 +39,8 @@ impl<'a> Pruner<'a> {
             settings,
             announced_at: None,
             policy: None,
-            errors: [None, None],
+            has_recording_failed: false,
+            has_deletion_failed: false,
             known: None,
             refusals: None,
         }
@@ -57,7 +61,7 @@ impl<'a> Pruner<'a> {
         let mut missing = expired(&known, catalog);
         let refreshes = !is_planted(Fault::ForgetExpiredRecords);
         missing.retain(|_| refreshes);
-        for record in missing.iter().filter(|_| self.errors[0].is_none()) {
+        for record in missing.iter().filter(|_| !self.has_recording_failed) {
             self.context.notice(&format!("restoring the missing {record}; to shorten the retention, see etcdutl backup retention"));
         }
         let records = catalog.retention.iter().chain(&missing).cloned();
@@ -123,7 +127,8 @@ impl<'a> Pruner<'a> {
                 owners.join(", ")
             ));
         }
-        // Written again with each snapshot, so that it is never old enough for a lifecycle rule.
+        // This archiver's record is written again with each snapshot, so that it is never old
+        // enough for a lifecycle rule.
         missing.extend(
             (!own.contains(&wanted) || refreshes && latest != latest_then).then(|| wanted.clone()),
         );
@@ -133,11 +138,13 @@ impl<'a> Pruner<'a> {
         }
         self.known = Some((others, latest));
         outdated.extend(own.into_iter().filter(|it| *it != wanted));
-        let error = self
-            .replace(outdated.iter().map(ToString::to_string).collect(), &missing)
-            .await
-            .err();
-        self.report(0, "cannot record the retention in the archive", error);
+        let recorded = self.replace(&outdated, &missing).await;
+        if let (Err(error), false) = (&recorded, self.has_recording_failed) {
+            self.context.notice(&format!(
+                "cannot record the retention in the archive: {error}"
+            ));
+        }
+        self.has_recording_failed = recorded.is_err();
         if is_planted(Fault::PruneByOwnSettings) {
             self.policy = Some(wanted.retention);
         }
@@ -147,23 +154,18 @@ impl<'a> Pruner<'a> {
 
     async fn replace(
         &self,
-        outdated: Vec<String>,
+        outdated: &[RetentionRecord],
         records: &[RetentionRecord],
-    ) -> Result<(), String> {
+    ) -> Result<(), StorageError> {
         let store = &*self.context.store;
         for record in records {
-            record
-                .write(store)
-                .await
-                .map_err(|error| error.to_string())?;
+            record.write(store).await?;
         }
         if outdated.is_empty() {
             return Ok(());
         }
-        store
-            .delete(&outdated)
-            .await
-            .map_err(|error| error.to_string())
+        let names = Vec::from_iter(outdated.iter().map(ToString::to_string));
+        store.delete(&names).await
     }
 
     /// Follows [`Self::update`] with the same catalog. Returns whether it has deleted files.
@@ -179,9 +181,9 @@ impl<'a> Pruner<'a> {
             Some(Name::Log(it)) => Some(it.time),
             _ => None,
         });
-        // First, because a failure or a stop may come after some are gone. A store that keeps
-        // refusing would fill the journal.
-        let has_failed = self.errors[1].is_some();
+        // Files are logged before their deletion, because a failure or a stop may come after some
+        // are gone. While the store refuses, that would fill the journal.
+        let has_failed = self.has_deletion_failed;
         let log = || {
             for files in describe(&obsolete) {
                 self.context.notice(&format!(
@@ -197,34 +199,29 @@ impl<'a> Pruner<'a> {
         if has_failed && has_deleted {
             log();
         }
-        self.report(
-            1,
-            "cannot delete expired files from the archive",
-            error.map(|it| it.to_string()),
-        );
-        self.count_refusal(&obsolete);
+        if let (Some(error), false) = (&error, has_failed) {
+            self.context.notice(&format!(
+                "cannot delete expired files from the archive: {error}"
+            ));
+        }
+        self.has_deletion_failed = error.is_some();
+        self.count_refusal(&obsolete, error);
         has_deleted
     }
 
-    fn count_refusal(&mut self, obsolete: &[String]) {
-        let (before, health) = (self.refusals.take(), &self.context.health);
-        if let (Some(oldest), Some(error)) = (obsolete.first(), &self.errors[1]) {
+    fn count_refusal(&mut self, obsolete: &[String], error: Option<StorageError>) {
+        let before = self.refusals.take();
+        let health = &self.context.health;
+        if let (Some(oldest), Some(error)) = (obsolete.first(), error) {
             let count = before.filter(|it| it.0 == *oldest).map_or(1, |it| it.1 + 1);
             self.refusals = Some((oldest.clone(), count));
             if count >= REFUSALS_MAX {
                 let cause = format!(
                     "the archive keeps growing: allow deletions, or raise ETCD_BACKUP_KEEP_HOURLY to the time for which the store protects files ({error})"
                 );
-                return health.fails(Activity::Pruning, &cause);
+                return health.fails(Activity::Pruning, cause);
             }
         }
         health.works(Activity::Pruning, "expired files are deleted again");
-    }
-
-    fn report(&mut self, attempt: usize, what: &str, error: Option<String>) {
-        if let (Some(error), None) = (&error, &self.errors[attempt]) {
-            self.context.notice(&format!("{what}: {error}"));
-        }
-        self.errors[attempt] = error;
     }
 }

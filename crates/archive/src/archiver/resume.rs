@@ -14,10 +14,12 @@ use jiff::Timestamp;
 use super::collector::{Barrier, Collector, Tip};
 use super::context::ArchiverContext;
 use super::environment::ArchiverEvent;
+use super::error::{ArchiverError, MemberError};
 use super::member::{Overlap, Upstream};
 use crate::catalog::Catalog;
 use crate::clock::second_after;
-use crate::log_file::{DecodedLog, FileError};
+use crate::file_error::FileError;
+use crate::log_file::DecodedLog;
 use crate::name::{LinkName, LogName, Name, TimelineId};
 use crate::position::DigestKey;
 use crate::storage::StorageError;
@@ -52,11 +54,8 @@ impl<'a> Resumption<'a> {
     pub(super) async fn new(
         context: &'a ArchiverContext,
         upstream: &'a Upstream,
-    ) -> Result<Self, String> {
-        let (identity, _) = upstream
-            .follow(0)
-            .await
-            .map_err(|error| error.to_string())?;
+    ) -> Result<Self, MemberError> {
+        let (identity, _) = upstream.follow(0).await?;
         Ok(Self {
             context,
             upstream,
@@ -80,7 +79,10 @@ impl<'a> Resumption<'a> {
     }
 
     /// Continues after a tip if the member's log has it.
-    pub(super) async fn check(&self, tip: Tip) -> Result<Result<Collector, Discontinuity>, String> {
+    pub(super) async fn check(
+        &self,
+        tip: Tip,
+    ) -> Result<Result<Collector, Discontinuity>, ArchiverError> {
         if !self.may_continue(tip.timeline) {
             return Ok(Err(Discontinuity::Diverged));
         }
@@ -104,7 +106,7 @@ impl<'a> Resumption<'a> {
     }
 
     /// Lists the store's files.
-    pub(super) async fn catalog(&self) -> Result<Catalog, String> {
+    pub(super) async fn catalog(&self) -> Result<Catalog, ArchiverError> {
         let mut catalog = self.context.outbox.list().await?;
         let is_own = |id| self.may_continue(id);
         self.context.check_agreement(&mut catalog, is_own).await?;
@@ -116,24 +118,23 @@ impl<'a> Resumption<'a> {
         &self,
         catalog: &Catalog,
         is_candidate: impl Fn(TimelineId) -> bool,
-    ) -> Result<Result<Collector, Discontinuity>, String> {
+    ) -> Result<Result<Collector, Discontinuity>, ArchiverError> {
         let mut reason = Discontinuity::NoTimeline;
         let timelines = catalog.timelines.iter().rev();
         let timelines = timelines.filter(|it| self.may_continue(it.id) && is_candidate(it.id));
         for (age, timeline) in timelines.take(CANDIDATES_MAX).enumerate() {
             let tip = match self.tip_of(timeline).await {
                 // An earlier key may have been discarded, with the timelines that it was for.
-                Err(FileError::MissingKey(_)) if age > 0 => None,
-                Err(FileError::MissingKey(_)) => {
+                Err(FileError::MissingKey { .. }) if age > 0 => None,
+                Err(FileError::MissingKey { .. }) => {
                     let keys = timeline.tip().and_then(|tip| tip.keys);
                     let key = keys.map(|it| it.archive_key()).unwrap_or_default();
-                    return Err(format!(
-                        "timeline {} cannot be continued without the archive key {key}: give all archivers the same identity file, \
-                         with all earlier keys. If that key is lost, use a new location",
-                        timeline.id
-                    ));
+                    return Err(ArchiverError::MissingArchiveKey {
+                        timeline: timeline.id,
+                        key,
+                    });
                 }
-                tip => tip.map_err(|error| error.to_string())?,
+                tip => tip?,
             };
             if let Some(tip) = tip {
                 match self.check(tip).await? {
@@ -168,7 +169,7 @@ impl<'a> Resumption<'a> {
                 covered: log.covered,
                 skew: 0,
             })),
-            Err(FileError::Lost(_)) => Ok(None),
+            Err(FileError::Lost { .. }) => Ok(None),
             Err(unavailable) => Err(unavailable),
         }
     }
@@ -183,7 +184,7 @@ impl<'a> Resumption<'a> {
         for name in logs.into_iter().rev() {
             match DecodedLog::fetch(&*self.context.store, name).await {
                 Ok(log) => return Ok(Some(log.digest_key)),
-                Err(FileError::Lost(_)) => {}
+                Err(FileError::Lost { .. }) => {}
                 Err(unavailable) => return Err(unavailable),
             }
         }
@@ -220,7 +221,7 @@ impl<'a> Resumption<'a> {
         catalog: &Catalog,
         before: Option<TimelineId>,
         reason: Discontinuity,
-    ) -> Result<Collector, String> {
+    ) -> Result<Collector, ArchiverError> {
         let context = self.context;
         let generation = catalog
             .highest_generation()
@@ -274,11 +275,10 @@ impl<'a> Resumption<'a> {
             })
             .collect();
 
-        // A file without entries announces it. If it cannot be written, maintenance may have to
-        // make room first.
+        // A file without entries announces the timeline. If that file cannot be written,
+        // maintenance may have to make room first.
         let closed = collector.close();
-        let sealed = closed.seal(encryption);
-        let (name, content) = sealed.map_err(|error| error.to_string())?;
+        let (name, content) = closed.seal(encryption)?;
         let mut announced = vec![name.to_string()];
         let announce = async {
             // First, because another archiver may continue the timeline if this one is stopped.
@@ -317,7 +317,7 @@ impl<'a> Resumption<'a> {
             rivals.sort_by_key(|other| (Reverse(other.generation), *other));
             for rival in rivals {
                 if let Ok(theirs) = self.stored(&catalog, |other| other == rival).await? {
-                    // If it stays, it is a harmless prefix of the other one.
+                    // If the withdrawn timeline stays, it is a harmless prefix of the rival's.
                     let _ = context.store.delete(&announced).await;
                     return Ok(theirs);
                 }
@@ -346,14 +346,14 @@ impl<'a> Resumption<'a> {
         catalog: &Catalog,
         before: Option<TimelineId>,
         barrier: &Barrier,
-    ) -> Result<Option<(TimelineId, (u64, i64))>, String> {
+    ) -> Result<Option<(TimelineId, (u64, i64))>, ArchiverError> {
         let mut timelines = catalog.timelines.iter().rev();
         let previous = before.and_then(|id| catalog.timeline(id));
         let previous = previous.or_else(|| timelines.find(|it| self.may_continue(it.id)));
         if let Some(previous) = previous.filter(|it| self.may_continue(it.id)) {
             let key = match self.digest_key_of(previous).await {
-                Err(FileError::MissingKey(_)) => None,
-                key => key.map_err(|error| error.to_string())?,
+                Err(FileError::MissingKey { .. }) => None,
+                key => key?,
             };
             // Bisects the ends of its files.
             let ends = previous.logs.iter().filter_map(|log| Tip::of(log, key?));

@@ -5,6 +5,7 @@
 //! with that of its index once the log has reached it. A session that ends closes its open file, so
 //! the next one continues from its tip.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -15,7 +16,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::collector::{Barrier, Closed, Collector, Tip};
 use super::context::{ArchiverContext, SnapshotOrder};
 use super::download::{Fetched, fetch};
-use super::environment::{Entries, FollowError};
+use super::environment::Entries;
+use super::error::{ArchiverError, MemberError};
 use super::health::Activity;
 use super::member::{SILENCE_MAX, Upstream};
 use crate::clock::TOLERANCE_MILLISECONDS;
@@ -74,9 +76,9 @@ impl<'a> LogSession<'a> {
     pub(super) async fn run(
         mut self,
         orders: &mut mpsc::Receiver<SnapshotOrder>,
-    ) -> (Tip, Result<(), String>) {
+    ) -> (Tip, Result<(), ArchiverError>) {
         self.judge_clocks();
-        let result = self.follow(orders).await.map_err(|error| error.to_string());
+        let result = self.follow(orders).await;
         if self.collector.has_unarchived_progress() {
             self.close_file().await;
         }
@@ -86,13 +88,13 @@ impl<'a> LogSession<'a> {
     async fn follow(
         &mut self,
         orders: &mut mpsc::Receiver<SnapshotOrder>,
-    ) -> Result<(), FollowError> {
+    ) -> Result<(), ArchiverError> {
         let context = self.context;
         let first_index = self.collector.position().index + 1;
         let (_, mut entries) = self.upstream.follow(first_index).await?;
         let mut timeline = context.timeline.subscribe();
         let mut barrier = self.next_barrier();
-        let mut download: Option<LocalBoxFuture<'static, Result<Fetched, String>>> = None;
+        let mut download: Option<LocalBoxFuture<'static, Result<Fetched, ArchiverError>>> = None;
         let mut failing_since = None;
         loop {
             tokio::select! {
@@ -134,7 +136,7 @@ impl<'a> LogSession<'a> {
                     let failure = self.fetched(fetched);
                     // Another member may have what is corrupt on this one.
                     if let Some(cause) = failure.filter(|_| context.environment.endpoints() > 1) {
-                        return Err(cause.into());
+                        return Err(cause);
                     }
                 }
                 response = entries.next() => self.add(response)?,
@@ -143,7 +145,7 @@ impl<'a> LogSession<'a> {
         }
     }
 
-    fn next_barrier(&self) -> LocalBoxFuture<'static, Result<Barrier, String>> {
+    fn next_barrier(&self) -> LocalBoxFuture<'static, Result<Barrier, MemberError>> {
         let instant = Instant::now() + BARRIER_INTERVAL;
         let upstream = self.upstream.clone();
         Box::pin(async move {
@@ -152,12 +154,12 @@ impl<'a> LogSession<'a> {
         })
     }
 
-    fn add_barrier(&mut self, barrier: Barrier) -> Result<(), String> {
+    fn add_barrier(&mut self, barrier: Barrier) -> Result<(), MemberError> {
         if !self.collector.is_behind() {
             self.progressed = Instant::now();
         }
         if self.progressed.elapsed() > SILENCE_MAX {
-            return Err("no entries received from the member".to_owned());
+            return Err(MemberError::Silent);
         }
         self.collector.add_barrier(barrier);
         self.context
@@ -186,9 +188,9 @@ impl<'a> LogSession<'a> {
 
     fn add(
         &mut self,
-        response: Option<Result<FollowResponse, FollowError>>,
-    ) -> Result<(), FollowError> {
-        let response = response.ok_or_else(|| "the member ended the stream".to_owned())??;
+        response: Option<Result<FollowResponse, MemberError>>,
+    ) -> Result<(), MemberError> {
+        let response = response.ok_or(MemberError::StreamEnded)??;
         self.progressed = Instant::now();
         let (binding, had_v2_change) = (&mut self.binding, self.collector.has_v2_change);
         let now = self.context.environment.now().as_millisecond();
@@ -217,7 +219,7 @@ impl<'a> LogSession<'a> {
     }
 
     /// Receives everything that has been committed by now.
-    async fn drain(&mut self, entries: &mut Entries) -> Result<(), FollowError> {
+    async fn drain(&mut self, entries: &mut Entries) -> Result<(), MemberError> {
         self.collector.add_barrier(self.upstream.barrier().await?);
         while self.collector.is_behind() && !self.collector.is_full() {
             self.add(entries.next().await)?;
@@ -235,7 +237,7 @@ impl<'a> LogSession<'a> {
     fn download(
         &mut self,
         order: SnapshotOrder,
-    ) -> LocalBoxFuture<'static, Result<Fetched, String>> {
+    ) -> LocalBoxFuture<'static, Result<Fetched, ArchiverError>> {
         let position = self.collector.position();
         self.binding = Some(Binding {
             order,
@@ -247,17 +249,25 @@ impl<'a> LogSession<'a> {
     }
 
     /// Returns why the download has failed.
-    fn fetched(&mut self, fetched: Option<Result<Fetched, String>>) -> Option<String> {
-        let failure = fetched.as_ref().and_then(|it| it.as_ref().err().cloned());
-        match (fetched, self.binding.take()) {
-            (Some(Ok(fetched)), Some(binding)) => {
+    fn fetched(
+        &mut self,
+        fetched: Option<Result<Fetched, ArchiverError>>,
+    ) -> Option<ArchiverError> {
+        let binding = self.binding.take()?;
+        match fetched? {
+            Ok(fetched) => {
                 let fetched = Some(fetched);
                 self.binding = Some(Binding { fetched, ..binding });
+                None
             }
-            (Some(Err(cause)), Some(binding)) => drop(binding.order.send(Err(cause))),
-            _ => {}
+            Err(error) => {
+                let error = Arc::new(error);
+                let _ = binding
+                    .order
+                    .send(Err(ArchiverError::Download(error.clone())));
+                Some(ArchiverError::Download(error))
+            }
         }
-        failure
     }
 
     /// Passes the snapshot to maintenance once the log has reached it.
@@ -280,7 +290,7 @@ impl<'a> LogSession<'a> {
         let digest = index
             .checked_sub(first_index)
             .and_then(|at| digests.get(at as usize));
-        let digest = digest.ok_or_else(|| "the snapshot is older than the member's log".to_owned());
+        let digest = digest.ok_or(ArchiverError::StaleSnapshot);
         let snapshot =
             digest.and_then(|digest| fetched.bind(self.context, &mut self.collector, *digest));
         self.collector.unknown_entry.take_if(|it| *it <= index);
@@ -307,6 +317,6 @@ pub(super) async fn queue(context: &ArchiverContext, closed: Closed) {
     match sealed {
         Ok((name, content)) => context.outbox.push(Name::Log(name), content, current_at),
         // The next audit finds the gap.
-        Err(error) => context.health.fails(Activity::Queueing, &error.to_string()),
+        Err(error) => context.health.fails(Activity::Queueing, error),
     }
 }

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::collector::{Collector, Tip};
 use super::context::{ArchiverContext, LocalSnapshot, SnapshotOrder};
 use super::download::fetch;
+use super::error::ArchiverError;
 use super::member::Upstream;
 use super::session::queue;
 use crate::position::LogPosition;
@@ -26,7 +27,7 @@ pub(super) async fn run(
     upstream: Upstream,
     mut collector: Collector,
     orders: &mut mpsc::Receiver<SnapshotOrder>,
-) -> (Tip, Result<(), String>) {
+) -> (Tip, Result<(), ArchiverError>) {
     let serving = async {
         loop {
             tokio::select! {
@@ -50,7 +51,7 @@ async fn snapshot(
     context: &ArchiverContext,
     upstream: &Upstream,
     collector: &mut Collector,
-) -> Result<LocalSnapshot, String> {
+) -> Result<LocalSnapshot, ArchiverError> {
     let barrier = upstream.barrier().await?;
     let fetched = fetch(context, upstream).await?;
     let tip = Tip {

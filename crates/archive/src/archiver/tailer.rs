@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::collector::{Collector, Tip};
 use super::context::{ArchiverContext, SnapshotOrder};
 use super::environment::ArchiverEvent;
+use super::error::{ArchiverError, MemberError};
 use super::health::{Activity, PastInstant};
 use super::member::Upstream;
 use super::resume::{Discontinuity, Resumption};
@@ -103,14 +104,14 @@ impl<'a> Tailer<'a> {
             if failures % endpoints == 0 {
                 context
                     .environment
-                    .notify(ArchiverEvent::AttemptFailed(&cause));
+                    .notify(ArchiverEvent::AttemptFailed(&cause.to_string()));
                 let pause = sleep(pauses.next().unwrap_or(PAUSE_MAX));
                 context.stop.run_until_cancelled(pause).await;
             }
         }
     }
 
-    async fn follow(&mut self, endpoint: usize) -> Result<(), String> {
+    async fn follow(&mut self, endpoint: usize) -> Result<(), ArchiverError> {
         let context = self.context;
         let resumed = context
             .stop
@@ -143,16 +144,20 @@ impl<'a> Tailer<'a> {
     }
 
     /// `None`: the next member is to be asked.
-    async fn resume(&mut self, endpoint: usize) -> Result<Option<(Upstream, Collector)>, String> {
+    async fn resume(
+        &mut self,
+        endpoint: usize,
+    ) -> Result<Option<(Upstream, Collector)>, ArchiverError> {
         let context = self.context;
-        let source = context.environment.connect(endpoint).await?;
+        let source = context.environment.connect(endpoint).await;
+        let source = source.map_err(MemberError::Call)?;
         context.connected.replace(Some(source.clone()));
         let upstream = Upstream::open(source, context.environment.clone()).await?;
         if let Some(error) = upstream.wal_error() {
             let cause = format!(
                 "{error}. Only hourly snapshots are saved until that is corrected: `etcd archiver setup` finds the directory again"
             );
-            context.health.fails(Activity::Following, &cause);
+            context.health.fails(Activity::Following, cause);
         }
         let resumption = Resumption::new(context, &upstream).await?;
         if self.has_followed && context.timeline.borrow().is_none() {
@@ -235,7 +240,7 @@ impl<'a> Tailer<'a> {
         &self,
         resumption: &Resumption<'_>,
         tip: Tip,
-    ) -> Result<Result<Collector, Discontinuity>, String> {
+    ) -> Result<Result<Collector, Discontinuity>, ArchiverError> {
         let context = self.context;
         // Another archiver may have come further, in a history that has been rolled back since.
         let is_overtaken = |catalog: &Catalog| {

@@ -16,11 +16,12 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::environment::{Entries, FollowError, UpstreamMember};
+use super::environment::{Entries, UpstreamMember};
+use super::error::{ForeignWal, MemberError, UnusableWal};
 use etcd_base::pb::archivepb::{FollowResponse, KnownRevision, Origin};
 use etcd_base::pb::etcdserverpb::{ResponseHeader, StatusResponse};
 use etcd_base::pb::raftpb::Entry;
-use etcd_base::types::{ClusterId, MemberId, RestoreId};
+use etcd_base::types::{BoxError, ClusterId, MemberId, RestoreId};
 use etcd_storage::wal::{self, LogTailer, Metadata, WalError};
 
 /// The releases whose entries and status responses are known.
@@ -34,22 +35,24 @@ const ATTEMPTS_MAX: usize = 10;
 
 /// Checks that a directory has the WAL of a running member whose entries can be archived, and
 /// returns its metadata. The outer error says that the member does not respond.
-pub async fn check_wal(member: &dyn UpstreamMember) -> Result<Result<Metadata, String>, String> {
+pub async fn check_wal(
+    member: &dyn UpstreamMember,
+) -> Result<Result<Metadata, UnusableWal>, BoxError> {
     member.linearizable_read().await?;
     let status = member.status().await?;
     if !VERSIONS.iter().any(|it| status.version.starts_with(it)) {
-        return Ok(Err(format!(
-            "this release can archive the WAL of etcd 3.5 to 3.7, but the member runs {}",
-            status.version
-        )));
+        return Ok(Err(UnusableWal::UnknownVersion {
+            version: status.version,
+        }));
     }
     let (disk, dir) = member.wal();
-    let (committed, header) = (status.raft_index, status.header.unwrap_or_default());
-    let foreign = |why: &str| {
-        Ok(Err(format!(
-            "{} is not the WAL directory of the running member, because {why}",
-            dir.display()
-        )))
+    let committed = status.raft_index;
+    let header = status.header.unwrap_or_default();
+    let foreign = |sign| {
+        Ok(Err(UnusableWal::Foreign {
+            directory: dir.clone(),
+            sign,
+        }))
     };
     let inspect = || {
         let disk = disk.clone();
@@ -68,23 +71,23 @@ pub async fn check_wal(member: &dyn UpstreamMember) -> Result<Result<Metadata, S
         .with_max_times(ATTEMPTS_MAX - 1);
     let (metadata, is_in_use, beyond) = match inspect.retry(pauses).await {
         Ok(found) => found,
-        Err(WalError::NotFound { .. }) => return foreign("it is missing or has no WAL files"),
-        Err(error) => return Ok(Err(format!("cannot read the member's WAL: {error}"))),
+        Err(WalError::NotFound { .. }) => return foreign(ForeignWal::Missing),
+        Err(error) => return Ok(Err(UnusableWal::Unreadable(error))),
     };
     if (metadata.cluster_id, metadata.node_id)
         != (ClusterId(header.cluster_id), MemberId(header.member_id))
     {
-        return foreign(&format!(
-            "it belongs to member {} of cluster {}",
-            metadata.node_id, metadata.cluster_id
+        return foreign(ForeignWal::OtherMember(
+            metadata.node_id,
+            metadata.cluster_id,
         ));
     }
     // A directory that a restore has set aside can have the same IDs, and so can another cluster.
     member.linearizable_read().await?;
     if !is_in_use {
-        foreign("no process has locked it")
+        foreign(ForeignWal::Unlocked)
     } else if committed.saturating_add(beyond) > member.status().await?.raft_index {
-        foreign("it has committed entries that the member lacks")
+        foreign(ForeignWal::Ahead)
     } else {
         Ok(Ok(metadata))
     }
@@ -96,13 +99,13 @@ pub(super) struct UpstreamWal {
     /// The header of its first status.
     header: ResponseHeader,
     /// The error says why its entries cannot be archived.
-    pub(super) metadata: Result<Metadata, String>,
+    pub(super) metadata: Result<Metadata, UnusableWal>,
     /// The index of a committed entry, and the term with which the files prove it; 0: none.
     committed: watch::Sender<(u64, u64)>,
 }
 
 impl UpstreamWal {
-    pub(super) async fn open(member: Rc<dyn UpstreamMember>) -> Result<Self, String> {
+    pub(super) async fn open(member: Rc<dyn UpstreamMember>) -> Result<Self, MemberError> {
         Ok(Self {
             header: member.status().await?.header.unwrap_or_default(),
             metadata: check_wal(&*member).await?,
@@ -111,17 +114,17 @@ impl UpstreamWal {
         })
     }
 
-    async fn status(&self) -> Result<(StatusResponse, i64), String> {
+    async fn status(&self) -> Result<(StatusResponse, i64), MemberError> {
         let status = self.member.status().await?;
         let header = status.header.unwrap_or_default();
         if header.member_id != self.header.member_id {
-            return Err("several members respond at this endpoint: use the address of the member on this host, not a proxy".to_owned());
+            return Err(MemberError::SeveralMembers);
         }
         Ok((status, header.revision))
     }
 
     /// Returns the last committed entry, and lets the streams read up to it.
-    pub(super) async fn barrier(&self) -> Result<KnownRevision, String> {
+    pub(super) async fn barrier(&self) -> Result<KnownRevision, MemberError> {
         self.member.linearizable_read().await?;
         // The member reads its revision before its commit index.
         let (first, min) = self.status().await?;
@@ -137,7 +140,7 @@ impl UpstreamWal {
 
     /// Like [`Source::follow`](super::Source::follow), up to the last barrier.
     pub(super) fn follow(self: Rc<Self>, first_index: u64) -> Entries {
-        let metadata = self.metadata.clone().unwrap_or_default();
+        let metadata = self.metadata.as_ref().cloned().unwrap_or_default();
         let identity = FollowResponse {
             header: Some(self.header),
             // Members that upstream's tools have added or restored have none.
@@ -167,13 +170,14 @@ impl UpstreamWal {
     }
 
     /// Waits for further committed entries.
-    async fn next(&self, mut log: LogTailer) -> Result<(Vec<Entry>, LogTailer), FollowError> {
-        let (mut barriers, mut failures) = (self.committed.subscribe(), 0);
+    async fn next(&self, mut log: LogTailer) -> Result<(Vec<Entry>, LogTailer), MemberError> {
+        let mut barriers = self.committed.subscribe();
+        let mut failures = 0;
         while self.metadata.is_ok() && failures < ATTEMPTS_MAX {
             let committed = barriers.wait_for(|(index, _)| *index >= log.next_index());
             let committed = tokio::select! {
                 biased;
-                committed = committed => *committed.map_err(|error| error.to_string())?,
+                committed = committed => *committed.map_err(|_| MemberError::StreamEnded)?,
                 cause = self.member.closed() => return Err(cause.into()),
             };
             let (disk, dir) = self.member.wal();
@@ -184,10 +188,8 @@ impl UpstreamWal {
             })
             .await;
             // The files are this member's only if they are in use, and it still runs afterwards.
-            if !is_in_use.map_err(|error| error.to_string())? {
-                return Err("the member no longer uses its WAL directory"
-                    .to_owned()
-                    .into());
+            if !is_in_use? {
+                return Err(MemberError::WalAbandoned);
             }
             match read {
                 Ok(None) => break,
@@ -201,7 +203,7 @@ impl UpstreamWal {
             }
             sleep(POLL_INTERVAL).await;
         }
-        Err(FollowError::NotInLog)
+        Err(MemberError::NotInLog)
     }
 }
 

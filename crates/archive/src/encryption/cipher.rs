@@ -5,10 +5,10 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use super::error::KeyError;
 use super::keys::{IdentityFile, PrivateKey, PublicKey};
-use crate::key_id::{KeyId, KeySet, RECOVERY_KEYS_MAX};
-use crate::local_file::{begins_with, create};
-use etcd_base::go::path_error;
+use crate::key_id::{KeyId, KeySet};
+use crate::local_file::{PathError, begins_with, create};
 
 const MAGIC: &[u8] = b"age-encryption.org/";
 /// As `age --armor` writes it.
@@ -32,17 +32,17 @@ pub enum DecryptionError {
     )]
     NoMatchingKey,
     #[error("is truncated or damaged ({0})")]
-    Corrupt(String),
+    Corrupt(io::Error),
     /// This machine failed, which says nothing about the file.
     #[error("could not be decrypted: {0}")]
-    Failed(String),
+    Failed(io::Error),
 }
 
 impl DecryptionError {
-    fn of_read(error: &io::Error) -> Self {
+    fn of_read(error: io::Error) -> Self {
         match error.raw_os_error() {
-            Some(_) => Self::Failed(error.to_string()),
-            None => Self::Corrupt(error.to_string()),
+            Some(_) => Self::Failed(error),
+            None => Self::Corrupt(error),
         }
     }
 }
@@ -92,21 +92,24 @@ impl Keyring {
         let decryptor = age::Decryptor::new_buffered(input);
         let mut reader = match decryptor.and_then(|it| it.decrypt(identities)) {
             Ok(reader) => reader,
-            Err(age::DecryptError::Io(error)) => return Err(DecryptionError::of_read(&error)),
+            Err(age::DecryptError::Io(error)) => return Err(DecryptionError::of_read(error)),
             Err(age::DecryptError::NoMatchingKeys) if keys.is_none() => {
                 return Err(DecryptionError::NoMatchingKey);
             }
-            Err(_) => return Err(DecryptionError::Corrupt("invalid age header".to_owned())),
+            Err(_) => {
+                let error = io::Error::new(io::ErrorKind::InvalidData, "invalid age header");
+                return Err(DecryptionError::Corrupt(error));
+            }
         };
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             let read = reader.read(&mut chunk);
-            let length = read.map_err(|error| DecryptionError::of_read(&error))?;
+            let length = read.map_err(DecryptionError::of_read)?;
             if length == 0 {
                 return Ok(());
             }
             let written = output.write_all(&chunk[..length]);
-            written.map_err(|error| DecryptionError::Failed(error.to_string()))?;
+            written.map_err(DecryptionError::Failed)?;
         }
     }
 
@@ -117,7 +120,8 @@ impl Keyring {
         from: &Path,
         to: &Path,
     ) -> Result<(), DecryptionError> {
-        let failed = |path, error| DecryptionError::Failed(path_error("open", path, &error));
+        let failed =
+            |path, error| DecryptionError::Failed(PathError::new("open", path, error).into());
         let input = File::open(from).map_err(|error| failed(from, error))?;
         let output = create(to).map_err(|error| failed(to, error))?;
         let decrypted = if begins_with(from, ARMOR) {
@@ -140,46 +144,30 @@ pub struct Encryption {
 impl Encryption {
     /// The last key of the file is the archive key. Without `recovery_keys`, those that the file
     /// names apply.
-    pub fn of_file(file: IdentityFile, recovery_keys: Vec<PublicKey>) -> Result<Self, String> {
+    pub fn of_file(file: IdentityFile, recovery_keys: Vec<PublicKey>) -> Result<Self, KeyError> {
         match (recovery_keys.is_empty(), file.recovery_keys.is_empty()) {
             (true, _) => Self::new(file.keys, file.recovery_keys),
             (false, true) => Self::new(file.keys, recovery_keys),
-            (false, false) => Err(
-                "the identity file names the recovery keys: unset ETCD_BACKUP_RECIPIENTS, and change them with etcd cluster \
-                 rotate-backup-key"
-                    .to_owned(),
-            ),
+            (false, false) => Err(KeyError::RecoveryKeysGivenTwice),
         }
     }
 
     /// The last private key is the archive key; the others are for reading older files.
-    pub fn new(private: Vec<PrivateKey>, mut recipients: Vec<PublicKey>) -> Result<Self, String> {
-        let archive_key = private.last().ok_or("there is no archive key")?.public();
+    pub fn new(private: Vec<PrivateKey>, mut recipients: Vec<PublicKey>) -> Result<Self, KeyError> {
+        let archive_key = private.last().ok_or(KeyError::NoArchiveKey)?.public();
         let keyring = Keyring(private.into());
         recipients.sort_by_cached_key(PublicKey::id);
         recipients.dedup_by_key(|key| key.to_string());
         if let Some(key) = recipients.iter().find(|key| keyring.has(key.id())) {
-            return Err(format!(
-                "the identity file contains the recovery key {}, which would be lost with this host: create a separate one with \
-                 age-keygen, and keep it elsewhere",
-                key.id()
-            ));
+            return Err(KeyError::RecoveryKeyOnHost(key.id()));
         }
         let is_other_kind = |it: &PublicKey| it.is_post_quantum() != archive_key.is_post_quantum();
         if recipients.iter().any(is_other_kind) {
-            return Err(
-                "the archive key and the recovery keys must either all be post-quantum keys, or none of them".to_owned(),
-            );
+            return Err(KeyError::MixedKinds);
         }
         recipients.insert(0, archive_key);
         let ids: Vec<_> = recipients.iter().map(PublicKey::id).collect();
-        let keys = KeySet::new(&ids).ok_or_else(|| {
-            format!(
-                "encryption requires 1 to {RECOVERY_KEYS_MAX} recovery keys, not {}: list their public keys in \
-                 ETCD_BACKUP_RECIPIENTS, or with --backup-recipient",
-                ids.len() - 1
-            )
-        })?;
+        let keys = KeySet::new(&ids).ok_or(KeyError::RecoveryKeyCount(ids.len() - 1))?;
         Ok(Self {
             keyring,
             recipients: recipients.into(),
@@ -204,10 +192,10 @@ impl Encryption {
     }
 
     /// Returns the new file, which is not synced.
-    pub fn encrypt_file(&self, from: &Path, to: &Path) -> Result<File, String> {
-        let input = File::open(from).map_err(|error| path_error("open", from, &error))?;
+    pub fn encrypt_file(&self, from: &Path, to: &Path) -> Result<File, PathError> {
+        let input = File::open(from).map_err(|error| PathError::new("open", from, error))?;
         let input = BufReader::with_capacity(CHUNK_BYTES, input);
         let written = create(to).and_then(|output| self.encrypt(input, output));
-        written.map_err(|error| path_error("write", to, &error))
+        written.map_err(|error| PathError::new("write", to, error))
     }
 }

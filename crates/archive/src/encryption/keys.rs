@@ -12,8 +12,9 @@ use age::secrecy::ExposeSecret;
 use age::{pq, x25519};
 use aws_lc_rs::agreement::{self, UnparsedPublicKey, X25519};
 
+use super::error::{IdentityDefect, InvalidRecoveryKey, KeyError};
 use crate::key_id::KeyId;
-use etcd_base::go::path_error;
+use crate::local_file::PathError;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Names a recovery key in an identity file. age ignores the line as a comment.
@@ -28,7 +29,7 @@ pub enum PublicKey {
 
 impl PublicKey {
     /// Parses keys that are separated by commas or white space.
-    pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
+    pub fn parse_list(text: &str) -> Result<Vec<Self>, InvalidRecoveryKey> {
         let words = text.split(|c: char| c == ',' || c.is_whitespace());
         words.filter(|it| !it.is_empty()).map(str::parse).collect()
     }
@@ -50,9 +51,9 @@ impl PublicKey {
 }
 
 impl FromStr for PublicKey {
-    type Err = String;
+    type Err = InvalidRecoveryKey;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidRecoveryKey> {
         let classic = text
             .parse()
             .map(Self::Classic)
@@ -60,14 +61,13 @@ impl FromStr for PublicKey {
             .filter(|_| is_curve_point(text));
         let key = classic.or_else(|| Some(Self::PostQuantum(Box::new(text.parse().ok()?))));
         key.ok_or_else(|| {
-            let cause = if has_private_key(text) {
-                "is a private key, which must not be on this host"
+            if has_private_key(text) {
+                InvalidRecoveryKey::Private
             } else if text.starts_with("ssh-") {
-                "is an SSH key, which is not supported"
+                InvalidRecoveryKey::Ssh
             } else {
-                "is mistyped, or is not a native age key"
-            };
-            format!("a recovery key {cause}: use the public key that `age-keygen -y FILE` prints")
+                InvalidRecoveryKey::Mistyped
+            }
         })
     }
 }
@@ -170,44 +170,44 @@ pub struct IdentityFile {
 
 impl IdentityFile {
     /// Reads the file once, so it may be a pipe.
-    pub fn read(path: &Path) -> Result<Self, String> {
+    pub fn read(path: &Path) -> Result<Self, KeyError> {
         if has_private_key(&path.to_string_lossy()) && !path.exists() {
-            return Err(
-                "the identity is a private key: specify the name of its file instead".to_owned(),
-            );
+            return Err(KeyError::KeyInsteadOfPath);
         }
         let mut bytes = Vec::new();
         let file = std::fs::File::open(path);
         let read = file.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-        read.map_err(|error| format!("identity file: {}", path_error("read", path, &error)))?;
-        Self::parse(&bytes).map_err(|cause| format!("identity file {} {cause}", path.display()))
+        read.map_err(|error| KeyError::UnreadableFile(PathError::new("read", path, error)))?;
+        Self::parse(&bytes).map_err(|defect| KeyError::InvalidFile {
+            path: path.to_owned(),
+            defect,
+        })
     }
 
     pub fn into_keys(self) -> Vec<PrivateKey> {
         self.keys
     }
 
-    pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
+    pub(super) fn parse(bytes: &[u8]) -> Result<Self, IdentityDefect> {
         if bytes.len() as u64 > FILE_BYTES_MAX {
-            return Err("is larger than 1 MiB: specify the file that age-keygen wrote".to_owned());
+            return Err(IdentityDefect::TooLarge);
         }
-        // Keys are ASCII, so this is enough for the UTF-16 that PowerShell's redirection writes.
-        let is_utf16 = bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff");
-        let bytes = bytes.iter().copied().skip(if is_utf16 { 2 } else { 0 });
-        let bytes: Vec<_> = bytes.filter(|byte| !is_utf16 || *byte != 0).collect();
-        let text = String::from_utf8_lossy(&bytes).replace("\r\n", "\n");
-        let (mut keys, mut recovery_keys) = (Vec::new(), Vec::new());
-        for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
-            let line = line.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
-            if let Some(key) = line.strip_prefix(RECOVERY_KEY) {
-                let invalid = |cause| format!("is invalid in line {number}: {cause}");
+        // A byte order mark selects UTF-16, which PowerShell's redirection writes. Invalid bytes
+        // are harmless in a comment, and make a key invalid.
+        let (content, ..) = encoding_rs::UTF_8.decode(bytes);
+        let mut keys = Vec::new();
+        let mut recovery_keys = Vec::new();
+        for (line, text) in (1..).zip(content.lines().flat_map(|it| it.split('\r'))) {
+            let text = text.trim();
+            if let Some(key) = text.strip_prefix(RECOVERY_KEY) {
+                let invalid = |source| IdentityDefect::RecoveryKey { line, source };
                 recovery_keys.push(key.trim().parse().map_err(invalid)?);
-            } else if !line.is_empty() && !line.starts_with('#') {
-                keys.push(PrivateKey::parse(line).ok_or_else(|| not_a_key(number, line))?);
+            } else if !text.is_empty() && !text.starts_with('#') {
+                keys.push(PrivateKey::parse(text).ok_or_else(|| not_a_key(line, text))?);
             }
         }
         if keys.is_empty() {
-            return Err("contains no key: specify the file that age-keygen wrote".to_owned());
+            return Err(IdentityDefect::NoKey);
         }
         Ok(Self {
             keys,
@@ -216,15 +216,14 @@ impl IdentityFile {
     }
 }
 
-fn not_a_key(number: usize, line: &str) -> String {
-    if line.starts_with("age-encryption.org/") || line.starts_with("-----BEGIN AGE ENCRYPTED") {
-        "is encrypted: decrypt it on the way, as in --identity <(age -d FILE)".to_owned()
-    } else if line.starts_with("age1") {
-        format!("has a public key in line {number}: specify the file with AGE-SECRET-KEY-1…")
+fn not_a_key(line: usize, text: &str) -> IdentityDefect {
+    if text.starts_with("age-encryption.org/") || text.starts_with("-----BEGIN AGE ENCRYPTED") {
+        IdentityDefect::Encrypted
+    } else if text.starts_with("age1") {
+        IdentityDefect::PublicKey { line }
+    } else if let Some(character) = text.chars().find(|it| *it == '\0' || !it.is_ascii()) {
+        IdentityDefect::ForeignCharacter { line, character }
     } else {
-        format!(
-            "has no valid key in line {number}: expected AGE-SECRET-KEY-1…, as age-keygen writes it. SSH keys and plugins are not \
-             supported"
-        )
+        IdentityDefect::NotAKey { line }
     }
 }

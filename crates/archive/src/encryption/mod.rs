@@ -5,9 +5,11 @@
 //! key is missing.
 
 mod cipher;
+mod error;
 mod keys;
 #[cfg(test)]
 mod tests;
 
 pub use cipher::{DecryptionError, Encryption, Keyring, is_encrypted};
+pub use error::{InvalidRecoveryKey, KeyError};
 pub use keys::{IdentityFile, PrivateKey, PublicKey};

@@ -67,6 +67,7 @@ fn a_post_quantum_recovery_key_gets_a_post_quantum_archive_key() {
         Encryption::new(vec![generate()], public)
             .err()
             .unwrap()
+            .to_string()
             .contains("post-quantum")
     );
 }
@@ -74,7 +75,12 @@ fn a_post_quantum_recovery_key_gets_a_post_quantum_archive_key() {
 #[test]
 fn a_writer_needs_separate_recovery_keys() {
     let key = generate();
-    let error = |recovery| Encryption::new(vec![key.clone()], recovery).err().unwrap();
+    let error = |recovery| {
+        Encryption::new(vec![key.clone()], recovery)
+            .err()
+            .unwrap()
+            .to_string()
+    };
     assert!(error(Vec::new()).contains("1 to 3 recovery keys, not 0"));
     assert!(error([(); 4].map(|()| generate().public()).into()).contains("not 4"));
     assert!(error(vec![key.public()]).contains("would be lost with this host"));
@@ -90,6 +96,7 @@ fn an_identity_file_is_read_however_it_was_saved() {
     );
     let utf16 = |order: fn(u16) -> [u8; 2]| -> Vec<u8> {
         format!("\u{feff}{clean}")
+            .replace('\n', "\r\n")
             .encode_utf16()
             .flat_map(order)
             .collect()
@@ -111,10 +118,40 @@ fn an_identity_file_is_read_however_it_was_saved() {
 }
 
 #[test]
+fn an_identity_file_in_another_encoding_is_rejected_with_its_cause() {
+    let clean = format!("{}\n", generate().expose());
+    let marked = format!("\u{feff}{clean}");
+    let unmarked_utf16 = clean.encode_utf16().flat_map(u16::to_le_bytes);
+    let utf32 = marked.chars().flat_map(|it| u32::from(it).to_le_bytes());
+    for (bytes, cause) in [
+        (
+            unmarked_utf16.collect(),
+            "line 1, because of the character U+0000",
+        ),
+        (utf32.collect(), "line 1, because of the character U+0000"),
+        (
+            marked.repeat(2).into_bytes(),
+            "line 2, because of the character U+FEFF",
+        ),
+    ] {
+        let error = IdentityFile::parse(&bytes).err().unwrap().to_string();
+        assert!(
+            error.contains(cause) && error.contains("as UTF-8"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn errors_name_the_cause_and_never_quote_a_key() {
     let (secret, public) = (generate().expose(), generate().public().to_string());
-    let of_file = |text: &str| IdentityFile::parse(text.as_bytes()).err().unwrap();
-    let of_list = |text: &str| PublicKey::parse_list(text).err().unwrap();
+    let of_file = |text: &str| {
+        IdentityFile::parse(text.as_bytes())
+            .err()
+            .unwrap()
+            .to_string()
+    };
+    let of_list = |text: &str| PublicKey::parse_list(text).err().unwrap().to_string();
     for (error, expected) in [
         (of_file("# nothing\n"), "contains no key"),
         (
@@ -130,7 +167,10 @@ fn errors_name_the_cause_and_never_quote_a_key() {
             "is mistyped",
         ),
         (
-            IdentityFile::read(secret.as_ref()).err().unwrap(),
+            IdentityFile::read(secret.as_ref())
+                .err()
+                .unwrap()
+                .to_string(),
             "is a private key",
         ),
         (of_list("ssh-ed25519 AAAA"), "SSH key"),

@@ -29,9 +29,11 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::failure::{self, ErrorResponse, Explainer};
-use super::interface::{RetryNotice, Storage, StorageError};
-use super::provider::{Provider, SetupError, StoreApi, StoreClients};
+use super::error::{Action, BucketError, BucketProblem, Cause, StorageError};
+use super::failure::{self, Explainer};
+use super::interface::{RetryNotice, Storage};
+use super::provider::{Provider, StoreApi, StoreClients};
+use super::response::ErrorResponse;
 use super::retry::Retries;
 use super::variables::Variables;
 use crate::name::is_timeline;
@@ -83,30 +85,23 @@ impl CloudBucket {
         variables: Variables,
         limits: TransferLimits,
         notice: RetryNotice,
-    ) -> Result<Self, String> {
-        let explainer = Explainer::new(url, &provider.remedies, &variables);
-        let invalid = |text: String| explainer.unavailable(&text).to_string();
-        let clients = (provider.connect)(url, &variables, limits.stall_timeout);
-        let clients = clients.map_err(|error| match error {
-            SetupError::Setting(text) => invalid(text),
-            SetupError::Client(error) => explainer.unusable(&error).to_string(),
-        })?;
-        let prefix = Path::from_url_path(url.splitn(4, '/').nth(3).unwrap_or_default());
-        let prefix = prefix.map_err(|error| invalid(error.to_string()))?;
+    ) -> Result<Self, BucketError> {
+        let bucket = provider.open(url, &variables, limits.stall_timeout)?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("storage")
             .enable_all()
             .build()
-            .map_err(|error| invalid(etcd_base::threads::cannot_start(error).to_string()))?;
+            .map_err(|error| BucketProblem::Runtime(etcd_base::threads::cannot_start(error)))
+            .map_err(|problem| bucket.explainer.error(problem))?;
         Ok(Self {
             requests: Arc::new(Requests {
-                clients,
+                clients: bucket.clients,
                 needs_checksums: AtomicBool::new(false),
-                prefix,
+                prefix: bucket.prefix,
                 delete_batch_max: provider.delete_batch_max,
                 limits,
-                explainer,
+                explainer: bucket.explainer,
                 notice,
             }),
             handle: runtime.handle().clone(),
@@ -120,11 +115,13 @@ impl CloudBucket {
         operation: impl Future<Output = Result<T, StorageError>> + Send + 'static,
     ) -> Result<T, StorageError> {
         let task = AbortOnDropHandle::new(self.handle.spawn(operation));
-        task.await.map_err(|error| self.lost(&error))?
+        task.await.map_err(|error| self.lost(error))?
     }
 
-    fn lost(&self, error: &JoinError) -> StorageError {
-        self.requests.explainer.unavailable(&error.to_string())
+    fn lost(&self, error: JoinError) -> BucketError {
+        self.requests
+            .explainer
+            .error(BucketProblem::Runtime(io::Error::other(error)))
     }
 }
 
@@ -153,7 +150,9 @@ impl Storage for CloudBucket {
         let (requests, name) = (self.requests.clone(), name.to_owned());
         self.run(async move {
             let mut content = Vec::new();
-            requests.read(&name, &mut content, "memory").await?;
+            requests
+                .read(&name, &mut content, "memory".as_ref())
+                .await?;
             Ok(content.into())
         })
         .await
@@ -177,7 +176,7 @@ impl Storage for CloudBucket {
         let _stop_on_drop = stop.clone().drop_guard();
         let upload = async move { requests.upload(&name, &from, &stop).await };
         let task = self.handle.spawn(upload);
-        task.await.map_err(|error| self.lost(&error))?
+        task.await.map_err(|error| self.lost(error))?
     }
 
     async fn download(&self, name: &str, copy: &LocalPath) -> Result<PathBuf, StorageError> {
@@ -213,9 +212,9 @@ enum UploadError {
 }
 
 impl Requests {
-    fn path(&self, name: &str) -> Result<Path, StorageError> {
+    fn path(&self, name: &str) -> Result<Path, BucketError> {
         let path = Path::parse(format!("{}/{name}", self.prefix));
-        path.map_err(|error| self.explainer.unavailable(&error.to_string()))
+        path.map_err(|error| self.explainer.error(error))
     }
 
     fn retries(&self) -> Retries {
@@ -225,7 +224,7 @@ impl Requests {
     /// Waits until the next attempt is due, or returns the error if there is to be none.
     async fn back_off(
         &self,
-        action: &str,
+        action: &Action,
         retries: &mut Retries,
         error: Error,
     ) -> Result<(), Error> {
@@ -240,7 +239,7 @@ impl Requests {
 
     async fn retried<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        action: &str,
+        action: &Action,
         request: impl Fn() -> F,
     ) -> Result<T, Error> {
         let mut retries = self.retries();
@@ -292,7 +291,6 @@ impl Requests {
         directory: &Path,
         token: &mut Option<String>,
     ) -> Result<ListResult, StorageError> {
-        const ACTION: &str = "list the archive";
         let prefix = (!directory.as_ref().is_empty()).then(|| format!("{directory}/"));
         let options = PaginatedListOptions {
             delimiter: (*directory == self.prefix).then_some("/".into()),
@@ -301,23 +299,39 @@ impl Requests {
         };
         let client = &self.clients.usual;
         let request = || client.list_paginated(prefix.as_deref(), options.clone());
-        let page = self.retried(ACTION, request).await;
-        let page = page.map_err(|error| self.not_about_a_file(ACTION, &error))?;
+        let page = self.retried(&Action::List, request).await;
+        let page = page.map_err(|error| self.explainer.failed(&Action::List, &error))?;
         let next = page.page_token.filter(|token| !token.is_empty());
         if next.is_some() && next == *token {
-            let text = format!("cannot {ACTION}: the store keeps sending the same page");
-            return Err(self.explainer.unavailable(&text));
+            return Err(self.failed(&Action::List, Cause::RepeatedPage));
         }
         *token = next;
         Ok(page.result)
     }
 
-    fn not_about_a_file(&self, action: &str, error: &Error) -> StorageError {
-        StorageError::Unavailable(self.explainer.failed(action, error).to_string())
+    fn failed(&self, action: &Action, cause: Cause) -> StorageError {
+        self.explainer
+            .error(BucketProblem::Failed(action.clone(), cause))
+            .into()
+    }
+
+    /// The error of a request for a stored file. Only such a request can show that it is missing.
+    fn file_error(&self, action: &Action, error: &Error) -> StorageError {
+        let explained = self.explainer.failed(action, error).into();
+        if failure::is_missing(error) {
+            StorageError::Missing(explained)
+        } else {
+            StorageError::Unavailable(explained)
+        }
+    }
+
+    async fn has_size(&self, name: &str, size: u64) -> bool {
+        self.size(name).await.is_ok_and(|found| found == size)
     }
 
     async fn size(&self, name: &str) -> Result<u64, StorageError> {
-        let (path, action) = (self.path(name)?, format!("find {name}"));
+        let path = self.path(name)?;
+        let action = Action::Find(name.to_owned());
         let client = &self.clients.usual;
         let found = match self.retried(&action, || client.head(&path)).await {
             // The response to HEAD has no body: only GET tells a missing file from a missing
@@ -332,7 +346,7 @@ impl Requests {
             found => found,
         };
         let size = found.map(|found| found.size);
-        size.map_err(|error| self.explainer.failed(&action, &error))
+        size.map_err(|error| self.file_error(&action, &error))
     }
 
     /// Writes a file's content to `sink`, which messages call `to`.
@@ -340,15 +354,20 @@ impl Requests {
         &self,
         name: &str,
         sink: &mut (impl AsyncWrite + Unpin),
-        to: &str,
+        to: &LocalPath,
     ) -> Result<(), StorageError> {
-        let (path, action) = (self.path(name)?, format!("read {name}"));
-        let failed = |why: &str| {
-            self.explainer
-                .unavailable(&format!("cannot {action}: {why}"))
+        let path = self.path(name)?;
+        let action = Action::Read(name.to_owned());
+        let failed = |cause| self.failed(&action, cause);
+        let unwritable = |source| {
+            failed(Cause::LocalFile {
+                path: to.to_owned(),
+                source,
+            })
         };
-        let unwritable = |error| failed(&format!("{to}: {error}"));
-        let (mut retries, mut received, mut version) = (self.retries(), 0, None);
+        let mut retries = self.retries();
+        let mut received = 0;
+        let mut version = None;
         loop {
             let options = GetOptions {
                 range: (received > 0).then_some(GetRange::Offset(received)),
@@ -360,7 +379,7 @@ impl Requests {
                     let size = got.meta.size;
                     let found = Some((got.meta.e_tag.clone(), size));
                     if received > 0 && version != found {
-                        return Err(failed("it was replaced during the download; try again"));
+                        return Err(failed(Cause::Replaced));
                     }
                     version = found;
                     let mut content = got.into_stream();
@@ -373,26 +392,30 @@ impl Requests {
                             }
                             _ if received == size => return sink.flush().await.map_err(unwritable),
                             Some(Err(error)) => break error,
-                            None => return Err(failed(&format!("got {received} of {size} bytes"))),
+                            None => return Err(failed(Cause::Truncated { received, size })),
                         }
                     }
                 }
             };
             let waited = self.back_off(&action, &mut retries, error).await;
-            waited.map_err(|error| self.explainer.failed(&action, &error))?;
+            waited.map_err(|error| self.file_error(&action, &error))?;
         }
     }
 
     async fn download(&self, name: &str, copy: &LocalPath) -> Result<(), StorageError> {
-        let to = copy.to_string_lossy();
-        let failed = |error| self.explainer.unavailable(&format!("{to}: {error}"));
+        let failed = |source| {
+            self.explainer.error(BucketProblem::NoLocalCopy {
+                path: copy.to_owned(),
+                source,
+            })
+        };
         if let Some(parent) = copy.parent() {
             tokio::fs::create_dir_all(parent).await.map_err(failed)?;
         }
         let mut options = tokio::fs::OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
         let mut file = options.open(copy).await.map_err(failed)?;
-        let read = self.read(name, &mut file, &to).await;
+        let read = self.read(name, &mut file, copy).await;
         if read.is_err() {
             let _ = tokio::fs::remove_file(copy).await;
         }
@@ -417,7 +440,8 @@ impl Requests {
     }
 
     async fn put(&self, name: &str, content: Bytes) -> Result<(), StorageError> {
-        let (path, action) = (self.path(name)?, format!("write {name}"));
+        let path = self.path(name)?;
+        let action = Action::Write(name.to_owned());
         let size = content.len() as u64;
         loop {
             let client = self.writer();
@@ -426,7 +450,7 @@ impl Requests {
                 Ok(_) => return Ok(()),
                 Err(error) if self.switches_to_checksums(client, &error) => {}
                 Err(error) if self.is_already_written(name, size, &error).await => return Ok(()),
-                Err(error) => return Err(self.not_about_a_file(&action, &error)),
+                Err(error) => return Err(self.explainer.failed(&action, &error).into()),
             }
         }
     }
@@ -436,7 +460,7 @@ impl Requests {
     /// Google without the permission to delete.
     async fn is_already_written(&self, name: &str, size: u64, error: &Error) -> bool {
         let is_refusal = |it: &ErrorResponse| it.is_immutable() || it.code == "AccessDenied";
-        failure::response(error).is_some_and(is_refusal) && self.size(name).await == Ok(size)
+        failure::response(error).is_some_and(is_refusal) && self.has_size(name, size).await
     }
 
     async fn upload(
@@ -445,30 +469,31 @@ impl Requests {
         from: &LocalPath,
         stop: &CancellationToken,
     ) -> Result<(), StorageError> {
-        let (path, action) = (self.path(name)?, format!("write {name}"));
-        let failed = |error, remark: &str| {
-            let reason = match error {
-                UploadError::Request(error) => self.explainer.reason(&error),
-                UploadError::Source(error) => format!("{}: {error}", from.display()),
-                UploadError::Stopped => "the upload was stopped".to_owned(),
-            };
-            let text = format!("cannot {action}: {reason}{remark}");
-            self.explainer.unavailable(&text)
+        let path = self.path(name)?;
+        let action = Action::Write(name.to_owned());
+        let cause = |error| match error {
+            UploadError::Request(error) => self.explainer.cause(&error),
+            UploadError::Source(source) => Cause::LocalFile {
+                path: from.to_owned(),
+                source,
+            },
+            UploadError::Stopped => Cause::Stopped,
         };
-        let unreadable = |error| failed(UploadError::Source(error), "");
+        let failed = |error| self.failed(&action, cause(error));
+        let unreadable = |error| failed(UploadError::Source(error));
         let file = tokio::fs::File::open(from).await.map_err(unreadable)?;
         let size = file.metadata().await.map_err(unreadable)?.len();
         let file = Arc::new(file.into_std().await);
         if size <= self.limits.part_bytes {
             let content = read_at(file, 0, size).await.map_err(unreadable)?;
             let written = stop.run_until_cancelled(self.put(name, content)).await;
-            return written.unwrap_or_else(|| Err(failed(UploadError::Stopped, "")));
+            return written.unwrap_or_else(|| Err(failed(UploadError::Stopped)));
         }
         loop {
             let client = self.writer();
             let id = match self.begin(client, &path, &action, stop).await {
                 Ok(id) => id,
-                Err(error) => return Err(failed(error, "")),
+                Err(error) => return Err(failed(error)),
             };
             let sent = stop.run_until_cancelled(async {
                 let parts = self.send_parts(client, &path, &action, &id, &file, size);
@@ -489,11 +514,14 @@ impl Requests {
             }
             match (error, aborted) {
                 (UploadError::Request(error), _) if self.switches_to_checksums(client, &error) => {}
-                (error, Ok(())) => return Err(failed(error, "")),
-                (error, Err(why)) => {
-                    let remark =
-                        format!("; its parts remain because it could not be aborted: {why}");
-                    return Err(failed(error, &remark));
+                (error, Ok(())) => return Err(failed(error)),
+                (error, Err(abort)) => {
+                    let problem = BucketProblem::NotAborted {
+                        action,
+                        cause: cause(error),
+                        abort,
+                    };
+                    return Err(self.explainer.error(problem).into());
                 }
             }
         }
@@ -504,7 +532,7 @@ impl Requests {
         &self,
         client: &Arc<dyn StoreApi>,
         path: &Path,
-        action: &str,
+        action: &Action,
         stop: &CancellationToken,
     ) -> Result<String, UploadError> {
         if stop.is_cancelled() {
@@ -525,7 +553,7 @@ impl Requests {
         &self,
         client: &Arc<dyn StoreApi>,
         path: &Path,
-        action: &str,
+        action: &Action,
         id: &String,
         file: &Arc<File>,
         size: u64,
@@ -556,9 +584,9 @@ impl Requests {
         size: u64,
     ) -> Result<(), Error> {
         let request = || client.complete_multipart(path, id, parts.clone());
-        match self.retried(&format!("write {name}"), request).await {
+        match self.retried(&Action::Write(name.to_owned()), request).await {
             // An earlier attempt succeeded, but its response was lost.
-            Err(error) if is_unknown_upload(&error) && self.size(name).await == Ok(size) => Ok(()),
+            Err(error) if is_unknown_upload(&error) && self.has_size(name, size).await => Ok(()),
             completed => completed.map(drop),
         }
     }
@@ -569,13 +597,13 @@ impl Requests {
         name: &str,
         path: &Path,
         id: &String,
-    ) -> Result<(), String> {
-        let action = format!("abort the upload of {name}");
+    ) -> Result<(), Cause> {
+        let action = Action::Abort(name.to_owned());
         let aborted = self.retried(&action, || client.abort_multipart(path, id));
         match timeout(self.limits.abort_timeout, aborted).await {
-            Ok(Err(error)) if !is_unknown_upload(&error) => Err(self.explainer.reason(&error)),
+            Ok(Err(error)) if !is_unknown_upload(&error) => Err(self.explainer.cause(&error)),
             Ok(_) => Ok(()),
-            Err(_) => Err("timeout".to_owned()),
+            Err(_) => Err(Cause::AbortTimeout),
         }
     }
 
@@ -585,8 +613,11 @@ impl Requests {
         let (mut first, mut refusals) = (Ok(()), 0);
         for batch in names.chunks(self.delete_batch_max) {
             let action = match batch {
-                [name] => format!("delete {name}"),
-                _ => format!("delete {} files starting at {}", batch.len(), batch[0]),
+                [name] => Action::Delete(name.clone()),
+                _ => Action::DeleteBatch {
+                    first: batch[0].clone(),
+                    count: batch.len(),
+                },
             };
             let paths = batch.iter().map(|name| self.path(name));
             let paths = paths.collect::<Result<Vec<_>, _>>()?;
@@ -598,7 +629,7 @@ impl Requests {
                 error.map_or(Ok(()), Err)
             };
             if let Err(error) = self.retried(&action, request).await {
-                first = first.and(Err(self.explainer.failed(&action, &error)));
+                first = first.and(Err(self.file_error(&action, &error)));
                 refusals += 1;
                 // Every further batch would wait as long for the store.
                 if failure::is_transient(&error) || refusals == REFUSALS_MAX {

@@ -10,8 +10,9 @@ use object_store::path::Path;
 use object_store::{Error, GetOptions, PutMode, PutOptions, UpdateVersion};
 use tokio::time::{Instant, sleep};
 
+use super::error::{Action, BucketError, BucketProblem, Cause, LocationError};
 use super::failure::{self, Explainer};
-use super::provider::{self, SetupError, StoreApi};
+use super::provider::{self, StoreApi};
 use super::variables::Variables;
 use etcd_platform::net::observe_connection;
 
@@ -23,7 +24,6 @@ const RECONNECTS_MAX: usize = 5;
 /// repeated for this long.
 const THROTTLED_MAX: Duration = Duration::from_secs(3);
 const THROTTLED_PAUSE: Duration = Duration::from_millis(200);
-const READ: &str = "read";
 /// Larger objects are not read.
 const OBJECT_BYTES_MAX: u64 = 64 << 10;
 
@@ -40,25 +40,17 @@ pub struct ConditionalBucket {
 
 impl ConditionalBucket {
     /// Sends nothing. The process's own environment does not apply.
-    pub fn open(url: &str, variables: &[(String, String)]) -> Result<Self, String> {
-        let provider =
-            provider::of(url).ok_or("the location must be an s3://, gs:// or az:// URL")?;
+    pub fn open(url: &str, variables: &[(String, String)]) -> Result<Self, LocationError> {
+        let provider = provider::of(url).ok_or(LocationError::NotABucket)?;
         let variables: Variables = variables
             .iter()
             .map(|(name, value)| (name.into(), value.into()))
             .collect();
-        let explainer = Explainer::new(url, &provider.remedies, &variables);
-        let clients =
-            (provider.connect)(url, &variables, STALL_TIMEOUT).map_err(|error| match error {
-                SetupError::Setting(text) => explainer.unavailable(&text).to_string(),
-                SetupError::Client(error) => explainer.unusable(&error).to_string(),
-            })?;
-        let prefix = Path::from_url_path(url.splitn(4, '/').nth(3).unwrap_or_default());
+        let bucket = provider.open(url, &variables, STALL_TIMEOUT)?;
         Ok(Self {
-            client: clients.usual,
-            prefix: prefix
-                .map_err(|error| explainer.unavailable(&error.to_string()).to_string())?,
-            explainer,
+            client: bucket.clients.usual,
+            prefix: bucket.prefix,
+            explainer: bucket.explainer,
             timeout: STALL_TIMEOUT,
             is_s3: url.starts_with("s3"),
         })
@@ -71,9 +63,9 @@ impl ConditionalBucket {
     }
 
     /// `None`: there is no such object.
-    pub async fn get(&self, name: &str) -> Result<Option<(Bytes, ObjectVersion)>, String> {
+    pub async fn get(&self, name: &str) -> Result<Option<(Bytes, ObjectVersion)>, BucketError> {
         let read = self.read(name).await;
-        read.map_err(|failure| self.explain(READ, name, &failure))
+        read.map_err(|failure| self.explain_read(name, &failure))
     }
 
     /// Like [`Self::get`], for credentials that may not list the bucket. Stores then deny access to
@@ -83,10 +75,10 @@ impl ConditionalBucket {
         &self,
         name: &str,
         sibling: &str,
-    ) -> Result<Option<(Bytes, ObjectVersion)>, String> {
+    ) -> Result<Option<(Bytes, ObjectVersion)>, BucketError> {
         match self.read(name).await {
             Err(failure) if failure.is_denial() => self.get(sibling).await.map(|_| None),
-            read => read.map_err(|failure| self.explain(READ, name, &failure)),
+            read => read.map_err(|failure| self.explain_read(name, &failure)),
         }
     }
 
@@ -114,7 +106,7 @@ impl ConditionalBucket {
         name: &str,
         content: Bytes,
         replaced: Option<ObjectVersion>,
-    ) -> Result<Option<ObjectVersion>, String> {
+    ) -> Result<Option<ObjectVersion>, BucketError> {
         let mut written = self.write(name, &content, replaced.clone()).await;
         if let (Err(failure), Some(replaced)) = (&written, &replaced)
             && self.is_s3
@@ -130,7 +122,7 @@ impl ConditionalBucket {
         match written {
             Ok(version) => Ok(Some(version)),
             Err(failure) if failure.is_conflict() => Ok(None),
-            Err(failure) => Err(self.explain("write", name, &failure)),
+            Err(failure) => Err(self.explain(Action::Write, name, &failure)),
         }
     }
 
@@ -193,26 +185,34 @@ impl ConditionalBucket {
         Path::from_iter(self.prefix.parts().chain([name.into()]))
     }
 
-    fn explain(&self, action: &str, name: &str, failure: &AttemptError) -> String {
-        let is_read = action == READ;
-        let (explainer, action) = (&self.explainer, format!("{action} {name}"));
-        let error = match failure {
-            AttemptError::Store(error) if is_read && failure.is_denial() => {
-                return format!(
-                    "{}; without the permission to list the bucket, this can also mean that {name} is missing",
-                    explainer.failed(&action, error)
-                );
+    fn explain_read(&self, name: &str, failure: &AttemptError) -> BucketError {
+        match failure {
+            AttemptError::Store(error) if failure.is_denial() => {
+                self.explainer.error(BucketProblem::DeniedOrMissing {
+                    name: name.to_owned(),
+                    cause: self.explainer.cause(error),
+                })
             }
-            AttemptError::Store(error) => explainer.failed(&action, error),
-            AttemptError::Timeout => explainer.unavailable(&format!(
-                "cannot {action}: no response within {:?}; check the network and the store",
-                self.timeout
-            )),
-            AttemptError::TooLarge => {
-                explainer.unavailable(&format!("{name} is larger than 64 KiB"))
+            _ => self.explain(Action::Read, name, failure),
+        }
+    }
+
+    fn explain(
+        &self,
+        action: fn(String) -> Action,
+        name: &str,
+        failure: &AttemptError,
+    ) -> BucketError {
+        let name = name.to_owned();
+        self.explainer.error(match failure {
+            AttemptError::Store(error) => {
+                BucketProblem::Failed(action(name), self.explainer.cause(error))
             }
-        };
-        error.to_string()
+            AttemptError::Timeout => {
+                BucketProblem::Failed(action(name), Cause::NoResponse(self.timeout))
+            }
+            AttemptError::TooLarge => BucketProblem::TooLarge { name },
+        })
     }
 }
 

@@ -9,7 +9,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
-use super::interface::{Storage, StorageError};
+use super::error::StorageError;
+use super::interface::Storage;
 use crate::encryption::{DecryptionError, Keyring};
 use crate::key_id::KeySet;
 use crate::name::Name;
@@ -36,21 +37,23 @@ impl Decrypting {
     fn keys_of(&self, name: &str) -> Result<Option<KeySet>, StorageError> {
         match Name::parse(name).and_then(|name| name.keys()) {
             Some(keys) if !self.keyring.can_read(Some(keys)) => {
-                Err(self.error(name, &DecryptionError::MissingKey(keys)))
+                Err(self.error(name, DecryptionError::MissingKey(keys)))
             }
             keys => Ok(keys),
         }
     }
 
-    fn error(&self, name: &str, error: &DecryptionError) -> StorageError {
-        let text = format!("{name} {error}");
-        match error {
-            DecryptionError::Corrupt(_) => StorageError::Corrupt(text),
-            DecryptionError::MissingKey(_) if self.has_fault => StorageError::Corrupt(text),
-            DecryptionError::MissingKey(_) | DecryptionError::NoMatchingKey => {
-                StorageError::MissingKey(text)
+    fn error(&self, name: &str, source: DecryptionError) -> StorageError {
+        let name = name.to_owned();
+        match source {
+            DecryptionError::Corrupt(_) => StorageError::Corrupt { name, source },
+            DecryptionError::MissingKey(_) if self.has_fault => {
+                StorageError::Corrupt { name, source }
             }
-            DecryptionError::Failed(cause) => StorageError::Unavailable(cause.clone()),
+            DecryptionError::MissingKey(_) | DecryptionError::NoMatchingKey => {
+                StorageError::MissingKey { name, source }
+            }
+            DecryptionError::Failed(error) => StorageError::Unavailable(error.into()),
         }
     }
 }
@@ -77,7 +80,7 @@ impl Storage for Decrypting {
         }
         let mut plaintext = Vec::with_capacity(content.len());
         let decrypted = self.keyring.decrypt(keys, &content[..], &mut plaintext);
-        decrypted.map_err(|error| self.error(name, &error))?;
+        decrypted.map_err(|error| self.error(name, error))?;
         Ok(plaintext.into())
     }
 
@@ -108,11 +111,10 @@ impl Storage for Decrypting {
             let _ = std::fs::remove_file(downloaded);
             decrypted
         });
-        let failed =
-            |error: tokio::task::JoinError| Err(DecryptionError::Failed(error.to_string()));
+        let failed = |error| Err(DecryptionError::Failed(io::Error::other(error)));
         match decrypted.await.unwrap_or_else(failed) {
             Ok(()) => Ok(copy.to_owned()),
-            Err(error) => Err(self.error(name, &error)),
+            Err(error) => Err(self.error(name, error)),
         }
     }
 

@@ -14,7 +14,8 @@ use bytes::Bytes;
 use tempfile::{Builder, TempDir};
 use tokio_util::sync::CancellationToken;
 
-use super::interface::{Storage, StorageError, escaped};
+use super::error::{AccessError, LocationError, StorageError, escaped};
+use super::interface::Storage;
 use super::root_squash::AsOwner;
 use crate::local_file;
 use crate::name::is_timeline;
@@ -41,9 +42,9 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub(super) fn named(path: &str) -> Result<Self, String> {
+    pub(super) fn named(path: &str) -> Result<Self, LocationError> {
         if path.is_empty() {
-            Err("no location for the archive was given".to_owned())
+            Err(LocationError::Empty)
         } else {
             Ok(Self { path: path.into() })
         }
@@ -85,9 +86,9 @@ impl Directory {
             written().map_err(|error| named(&path, &error))
         });
         written.await.map_err(|error| match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StorageError::Unavailable(
-                format!("{error}: the disk is full, and no partial file was kept; free some space"),
-            ),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                StorageError::Unavailable(AccessError::DiskFull(error))
+            }
             _ => unavailable(error),
         })
     }
@@ -200,7 +201,7 @@ impl Storage for Directory {
             }
             first
         });
-        let failed = |error| StorageError::Unavailable(format!("cannot delete {error}"));
+        let failed = |error| StorageError::Unavailable(AccessError::Undeletable(error));
         deleted.await.map_err(failed)
     }
 }
@@ -223,12 +224,12 @@ fn stopped() -> io::Error {
 }
 
 fn unavailable(error: io::Error) -> StorageError {
-    StorageError::Unavailable(error.to_string())
+    StorageError::Unavailable(error.into())
 }
 
 fn unreadable(error: io::Error) -> StorageError {
     match error.kind() {
-        io::ErrorKind::NotFound => StorageError::Missing(error.to_string()),
+        io::ErrorKind::NotFound => StorageError::Missing(error.into()),
         _ => unavailable(error),
     }
 }
@@ -413,10 +414,10 @@ mod tests {
         fs::write(&local, "content").unwrap();
         archive.upload("a-0/x", &local, &stop).await.unwrap();
         assert_eq!(archive.get("a-0/x").await.unwrap(), "content");
-        assert_eq!(archive.size("a-0/x").await, Ok(7));
+        assert_eq!(archive.size("a-0/x").await.unwrap(), 7);
         assert_eq!(
-            archive.download("a-0/x", &local).await,
-            Ok(path.join("a-0/x"))
+            archive.download("a-0/x", &local).await.unwrap(),
+            path.join("a-0/x")
         );
         fs::write(path.join("a-0/.etcd-archive-123"), "x").unwrap();
         for (path, mode) in [(path.clone(), 0o700), (path.join("a-0/x"), 0o600)] {
@@ -457,7 +458,7 @@ mod tests {
             let Err(StorageError::Unavailable(text)) = archive.list().await else {
                 panic!("{link} was left out");
             };
-            assert!(text.contains(&escaped(link)), "{text}");
+            assert!(text.to_string().contains(&escaped(link)), "{text}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Classifies object store errors: whether to retry, and which message to report.
+//! Classifies the errors of the crate `object_store`: whether to retry, and which cause to report.
 
 use std::ffi::OsStr;
 use std::io;
@@ -9,7 +9,8 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use jiff::{SignedDuration, Timestamp};
 use object_store::Error;
 
-use super::interface::{StorageError, escaped};
+use super::error::{Action, BucketError, BucketProblem, Cause, Remedies, TrustedCas};
+use super::response::ErrorResponse;
 use super::variables::Variables;
 use etcd_base::secrets::{CONCEALED, without_secrets};
 use etcd_platform::net::ConnectErrorKind;
@@ -70,96 +71,6 @@ impl RequestFailure {
     }
 }
 
-/// An error response from a store.
-#[derive(Debug, PartialEq)]
-pub(super) struct ErrorResponse {
-    pub(super) status: StatusCode,
-    /// Empty if there is none.
-    pub(super) code: String,
-    pub(super) message: String,
-}
-
-impl ErrorResponse {
-    /// Stores describe errors in XML, token services in JSON, and proxies in HTML or plain text.
-    pub(super) fn parse(status: StatusCode, headers: &HeaderMap, body: &str) -> Self {
-        let json: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
-        let field = |path| Some(json.pointer(path)?.as_str()?.to_owned());
-        let element = |name| {
-            let text = elements(body, name).next()?;
-            let unescaped = quick_xml::escape::unescape(text);
-            Some(unescaped.map_or_else(|_| text.to_owned(), Into::into))
-        };
-        let header = || Some(headers.get("x-ms-error-code")?.to_str().ok()?.to_owned());
-        let plain = || {
-            let line = body.lines().next()?;
-            (!line.starts_with(['<', '{'])).then(|| line.to_owned())
-        };
-        let code = element("Code").or_else(header).or_else(|| field("/error"));
-        let message = element("Message")
-            .or_else(|| field("/error_description"))
-            .or_else(|| field("/error/message"))
-            .or_else(|| element("title"))
-            .or_else(plain);
-        Self {
-            status,
-            code: code.unwrap_or_default(),
-            message: message.unwrap_or_default(),
-        }
-    }
-
-    /// A 404 alone may be about the bucket, or come from a proxy or a token service.
-    pub(super) fn is_missing_file(&self) -> bool {
-        ["NoSuchKey", "BlobNotFound"].contains(&self.code.as_str())
-    }
-
-    /// Whether the store requires a checksum, as Object Lock does.
-    pub(super) fn demands_checksum(&self) -> bool {
-        let text = format!("{} {}", self.code, self.message).to_ascii_lowercase();
-        self.status == StatusCode::BAD_REQUEST
-            && (text.contains("checksum") || text.contains("md5"))
-    }
-
-    /// Whether a retention policy, a hold or a lock protects the file from being replaced or
-    /// deleted.
-    pub(super) fn is_immutable(&self) -> bool {
-        const CODES: [&str; 5] = [
-            "BlobImmutableDueToLegalHold",
-            "BlobImmutableDueToPolicy",
-            "ObjectLockedByBucketPolicy",
-            "ObjectUnderActiveHold",
-            "RetentionPolicyNotMet",
-        ];
-        CODES.contains(&self.code.as_str())
-    }
-
-    fn is_transient(&self) -> bool {
-        // The errors in a batch have the status of the whole batch.
-        const CODES: [&str; 8] = [
-            "InternalError",
-            "OperationAborted",
-            "OperationTimedOut",
-            "RequestTimeout",
-            "ServerBusy",
-            "ServiceUnavailable",
-            "SlowDown",
-            "TooManyRequests",
-        ];
-        matches!(self.status.as_u16(), 408 | 429 | 500 | 502..)
-            || CODES.contains(&self.code.as_str())
-    }
-}
-
-/// The contents of the XML elements with this name.
-pub(super) fn elements<'a>(xml: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    let (start, end) = (format!("<{name}>"), format!("</{name}>"));
-    let mut rest = xml;
-    std::iter::from_fn(move || {
-        let (content, after) = rest.split_once(&start)?.1.split_once(&end)?;
-        rest = after;
-        Some(content)
-    })
-}
-
 fn cause(error: &Error) -> Option<&RequestFailure> {
     let first: &(dyn std::error::Error + 'static) = error;
     let mut causes = std::iter::successors(Some(first), |error| error.source());
@@ -200,18 +111,7 @@ pub(super) fn is_transient(error: &Error) -> bool {
     }
 }
 
-/// The settings of a provider that messages name.
-pub(super) struct Remedies {
-    pub(super) credentials: &'static str,
-    pub(super) allows_http: &'static str,
-    pub(super) ca_variable: &'static str,
-    /// The variable that must name the instance metadata service, which provides role credentials.
-    pub(super) metadata_variable: &'static str,
-    pub(super) metadata_address: &'static str,
-}
-
-/// Writes the messages about one bucket: what happened and what to do, on one line, without
-/// secrets.
+/// Turns the failures of one bucket into errors without secrets.
 pub(super) struct Explainer {
     url: String,
     remedies: &'static Remedies,
@@ -242,119 +142,74 @@ impl Explainer {
             .chain(paths("SSL_CERT_DIR", "/etc/ssl/certs:/etc/pki/tls/certs"));
         let is_named = variable(remedies.ca_variable).is_some();
         Self {
-            url: escaped(&without_secrets(url)),
+            url: without_secrets(url).into_owned(),
             remedies,
             secrets,
             system_cas: (!is_named).then(|| system_cas.collect()),
         }
     }
 
-    /// The error for a text of this program.
-    pub(super) fn unavailable(&self, text: &str) -> StorageError {
-        StorageError::Unavailable(format!("{}: {}", self.url, escaped(text)))
+    pub(super) fn error(&self, problem: impl Into<BucketProblem>) -> BucketError {
+        BucketError {
+            url: self.url.clone(),
+            problem: Box::new(problem.into()),
+        }
     }
 
-    /// `action`: what could not be done, such as `read NAME`.
-    pub(super) fn failed(&self, action: &str, error: &Error) -> StorageError {
-        let text = format!("cannot {action}: {}", self.reason(error));
-        match self.unavailable(&text) {
-            StorageError::Unavailable(text) if is_missing(error) => StorageError::Missing(text),
-            error => error,
-        }
+    pub(super) fn failed(&self, action: &Action, error: &Error) -> BucketError {
+        self.error(BucketProblem::Failed(action.clone(), self.cause(error)))
     }
 
     /// Why no client could be built.
-    pub(super) fn unusable(&self, error: &Error) -> StorageError {
-        let (reason, credentials) = (self.reason(error), self.remedies.credentials);
-        self.unavailable(
-            &if matches!(cause(error), Some(RequestFailure::NoCredentials)) {
-                reason
-            } else {
-                format!("{reason}; the credentials are in {credentials}")
+    pub(super) fn unusable(&self, error: &Error) -> BucketError {
+        self.error(match self.cause(error) {
+            cause @ Cause::NoCredentials(_) => BucketProblem::NoClient(cause),
+            cause => BucketProblem::InvalidCredentials {
+                cause,
+                remedies: self.remedies,
             },
-        )
+        })
     }
 
-    pub(super) fn reason(&self, error: &Error) -> String {
-        let Remedies {
-            credentials,
-            allows_http,
-            metadata_variable,
-            metadata_address,
-            ..
-        } = self.remedies;
+    pub(super) fn cause(&self, error: &Error) -> Cause {
+        let remedies = self.remedies;
+        let quoted = |response: &ErrorResponse| ErrorResponse {
+            status: response.status,
+            code: self.quoted(response.code.trim()),
+            message: self.quoted(response.message.trim()),
+        };
         match cause(error) {
-            Some(RequestFailure::NoCredentials) => format!(
-                "there are no credentials: set {credentials}, or {metadata_variable}={metadata_address} to use those of this machine's role"
-            ),
-            Some(RequestFailure::Unencrypted(host)) => format!(
-                "the database would be sent to {host} unencrypted: use https://, or allow it with {allows_http}"
-            ),
-            Some(RequestFailure::Response(response)) => self.advice(response),
-            Some(RequestFailure::Skewed(response, skew)) => {
-                let minutes = (skew.as_secs().abs() + 30) / 60;
-                let direction = if skew.is_negative() {
-                    "behind"
-                } else {
-                    "ahead of"
-                };
-                let said = self.said(response);
-                format!(
-                    "this machine's clock is wrong: it is {minutes} minutes {direction} the store's ({said})"
-                )
-            }
-            Some(failure @ RequestFailure::Send(error))
+            Some(RequestFailure::NoCredentials) => Cause::NoCredentials(remedies),
+            Some(RequestFailure::Unencrypted(host)) => Cause::Unencrypted {
+                host: host.clone(),
+                remedies,
+            },
+            Some(RequestFailure::Response(response)) => Cause::Refused {
+                response: quoted(response),
+                remedies,
+            },
+            Some(RequestFailure::Skewed(response, ahead)) => Cause::WrongClock {
+                response: quoted(response),
+                ahead: *ahead,
+            },
+            Some(RequestFailure::Send(error))
                 if tls_failure(error) == Some(TlsFailure::UnknownAuthority) =>
             {
-                format!(
-                    "{}: {}",
-                    self.quoted(&failure.to_string()),
-                    self.trust_advice()
-                )
+                Cause::UnknownAuthority {
+                    message: self.quoted(&error.to_string()),
+                    trusted: self.trusted_cas(),
+                }
             }
-            Some(failure) => self.quoted(&failure.to_string()),
-            None => self.quoted(&error.to_string()),
+            Some(failure) => Cause::Client {
+                message: self.quoted(&failure.to_string()),
+            },
+            None => Cause::Client {
+                message: self.quoted(&error.to_string()),
+            },
         }
     }
 
-    fn advice(&self, response: &ErrorResponse) -> String {
-        let credentials = self.remedies.credentials;
-        let advice = match (response.code.as_str(), response.status.as_u16()) {
-            _ if response.is_missing_file() => "the file does not exist",
-            _ if response.is_immutable() => {
-                "the bucket is immutable: a retention policy, a hold or a lock protects the file"
-            }
-            ("NoSuchBucket" | "ContainerNotFound", _) => {
-                "there is no such bucket: create it, or correct its name"
-            }
-            ("RequestTimeTooSkewed", _) => "this machine's clock is wrong",
-            ("AuthorizationHeaderMalformed" | "PermanentRedirect" | "IncorrectEndpoint", _) => {
-                "the bucket is in another region: set AWS_REGION"
-            }
-            ("SignatureDoesNotMatch" | "InvalidAccessKeyId", _) => {
-                &format!("{credentials} are wrong")
-            }
-            ("AccessDenied" | "AuthorizationPermissionMismatch", _) | (_, 401 | 403) => &format!(
-                "access denied: check {credentials}, their permissions and the bucket's policy"
-            ),
-            _ if response.is_transient() => "the object store is overloaded, full or unavailable",
-            _ => "the object store refused the request",
-        };
-        format!("{advice} ({})", self.said(response))
-    }
-
-    fn said(&self, response: &ErrorResponse) -> String {
-        let mut said = Vec::new();
-        // Some errors are in the body of a 200.
-        if !response.status.is_success() {
-            said.push(response.status.to_string());
-        }
-        let own = [&response.code, &response.message].map(|text| self.quoted(text.trim()));
-        said.extend(own.into_iter().filter(|text| !text.is_empty()));
-        said.join(", ")
-    }
-
-    fn trust_advice(&self) -> String {
+    fn trusted_cas(&self) -> TrustedCas {
         let variable = self.remedies.ca_variable;
         let is_file = |path: &Path| path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0);
         let has_files = |path: &PathBuf| {
@@ -362,13 +217,9 @@ impl Explainer {
             is_file(path) || inside.any(|entry| is_file(&entry.path()))
         };
         match &self.system_cas {
-            None => format!("the store's CA is not in the file that {variable} names"),
-            Some(paths) if paths.iter().any(has_files) => {
-                format!("set {variable} to a file with the store's CA certificate")
-            }
-            Some(_) => format!(
-                "this machine has no CA certificates: install the package ca-certificates, or set {variable}"
-            ),
+            None => TrustedCas::Named(variable),
+            Some(paths) if paths.iter().any(has_files) => TrustedCas::System(variable),
+            Some(_) => TrustedCas::None(variable),
         }
     }
 
@@ -405,14 +256,5 @@ mod tests {
         };
         let times = ["11:55:00", "11:55:01", "12:04:59", "12:05:00"];
         assert_eq!(times.map(blames_clock), [true, false, false, true]);
-    }
-
-    #[test]
-    fn overload_is_transient_also_within_an_accepted_batch() {
-        for code in ["ServerBusy", "OperationTimedOut"] {
-            let body = format!("<Code>{code}</Code>");
-            let response = ErrorResponse::parse(StatusCode::ACCEPTED, &HeaderMap::new(), &body);
-            assert!(response.is_transient(), "{code}");
-        }
     }
 }

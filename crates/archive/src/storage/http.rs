@@ -22,7 +22,8 @@ use object_store::client::{
 };
 use object_store::{ClientConfigKey, ClientOptions};
 
-use super::failure::{ErrorResponse, RequestFailure, elements};
+use super::failure::RequestFailure;
+use super::response::{ErrorResponse, elements};
 use etcd_platform::environment::Environment;
 use etcd_platform::net::{self, HttpOptions, Url};
 use etcd_platform::tls;

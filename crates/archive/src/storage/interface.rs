@@ -8,22 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
-/// Why an operation failed. The text is one line without secrets.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StorageError {
-    /// The store responded that this file does not exist.
-    #[error("{0}")]
-    Missing(String),
-    /// The file cannot be decrypted with the right key.
-    #[error("{0}")]
-    Corrupt(String),
-    /// The reader has none of the file's keys: says nothing about the file.
-    #[error("{0}")]
-    MissingKey(String),
-    /// Anything else: says nothing about the file.
-    #[error("{0}")]
-    Unavailable(String),
-}
+use super::error::StorageError;
 
 /// Called with the cause whenever a failed request is about to be retried.
 pub type RetryNotice = Arc<dyn Fn(&str) + Send + Sync>;
@@ -67,17 +52,4 @@ pub trait Storage: Send + Sync {
     /// Deletes as many as it can, in order, and reports the first failure; a missing file is no
     /// failure.
     async fn delete(&self, names: &[String]) -> Result<(), StorageError>;
-}
-
-/// Escapes control characters, so that names and a store's messages stay on one line and cannot
-/// drive a terminal.
-pub(super) fn escaped(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '"' | '\'' | '\\' => shown.push(c),
-            _ => shown.extend(c.escape_debug()),
-        }
-    }
-    shown
 }

@@ -4,17 +4,19 @@
 //!   open ─┬─ directory
 //!         └─ bucket ── retry ── crate object_store ── http
 //!              ├─ provider, variables (settings from the environment)
-//!              └─ failure (what is retried, and what is reported)
+//!              └─ failure, response (what is retried, and which error is reported)
 //! ```
 
 mod bucket;
 mod conditional;
 mod decrypting;
 mod directory;
+mod error;
 mod failure;
 mod http;
 mod interface;
 mod provider;
+mod response;
 mod retry;
 mod root_squash;
 #[cfg(test)]
@@ -26,7 +28,8 @@ use std::sync::Arc;
 pub use conditional::{ConditionalBucket, ObjectVersion};
 pub(crate) use decrypting::Decrypting;
 pub use directory::{ScratchDirectory, scratch_in};
-pub use interface::{RetryNotice, Storage, StorageError};
+pub use error::{AccessError, BucketError, LocationError, StorageError};
+pub use interface::{RetryNotice, Storage};
 
 use etcd_base::secrets::without_secrets;
 
@@ -38,7 +41,7 @@ pub fn open(
     location: &str,
     defaults: &[(String, String)],
     notice: RetryNotice,
-) -> Result<Arc<dyn Storage>, String> {
+) -> Result<Arc<dyn Storage>, LocationError> {
     let location = location.trim();
     if let Some(provider) = provider::of(location) {
         let defaults = defaults
@@ -53,10 +56,8 @@ pub fn open(
     // A URL that lacks a slash would become a relative directory.
     let scheme = path.split_once(":/").map(|(scheme, _)| scheme);
     if path.contains("://") || scheme.is_some_and(|scheme| !scheme.contains('/')) {
-        let location = interface::escaped(&without_secrets(location));
-        return Err(format!(
-            "{location}: specify a directory, or a URL that begins with s3://, gs:// or az://"
-        ));
+        let url = without_secrets(location).into_owned();
+        return Err(LocationError::UnknownScheme { url });
     }
     Ok(Arc::new(directory::Directory::named(path)?))
 }
@@ -67,8 +68,8 @@ pub fn open(
 pub fn open_isolated(
     url: &str,
     variables: &[(String, String)],
-) -> Result<Arc<dyn Storage>, String> {
-    let provider = provider::of(url).ok_or("not the URL of a bucket")?;
+) -> Result<Arc<dyn Storage>, LocationError> {
+    let provider = provider::of(url).ok_or(LocationError::NotABucket)?;
     let variables = variables
         .iter()
         .map(|(name, value)| (name.into(), value.into()));

@@ -14,9 +14,11 @@ use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::list::PaginatedListStore;
 use object_store::multipart::MultipartStore;
+use object_store::path::Path;
 use object_store::{ClientConfigKey, CredentialProvider, Error, ObjectStore, RetryConfig};
 
-use super::failure::Remedies;
+use super::error::{BucketError, Remedies, SettingError};
+use super::failure::Explainer;
 use super::http::Connector;
 use super::variables::{self, Syntax, Variables};
 use etcd_platform::environment::Environment;
@@ -47,29 +49,50 @@ pub(super) struct StoreClients {
 
 /// An object storage provider.
 pub(super) struct Provider {
-    pub(super) connect: fn(&str, &Variables, Duration) -> Result<StoreClients, SetupError>,
+    connect: fn(&str, &Variables, Duration) -> Result<StoreClients, SetupError>,
     /// Files that one request deletes.
     pub(super) delete_batch_max: usize,
-    pub(super) remedies: Remedies,
+    remedies: Remedies,
+}
+
+/// A bucket's clients, and the directory in it that a URL names.
+pub(super) struct OpenBucket {
+    pub(super) clients: StoreClients,
+    pub(super) prefix: Path,
+    pub(super) explainer: Explainer,
+}
+
+impl Provider {
+    /// Sends nothing, but fails if a setting is invalid or there are no credentials at all.
+    pub(super) fn open(
+        &'static self,
+        url: &str,
+        variables: &Variables,
+        stall_timeout: Duration,
+    ) -> Result<OpenBucket, BucketError> {
+        let explainer = Explainer::new(url, &self.remedies, variables);
+        let clients =
+            (self.connect)(url, variables, stall_timeout).map_err(|error| match error {
+                SetupError::Setting(error) => explainer.error(error),
+                SetupError::Client(error) => explainer.unusable(&error),
+            })?;
+        let prefix = Path::from_url_path(url.splitn(4, '/').nth(3).unwrap_or_default());
+        let prefix = prefix.map_err(|error| explainer.error(error))?;
+        Ok(OpenBucket {
+            clients,
+            prefix,
+            explainer,
+        })
+    }
 }
 
 /// Why there is no client.
-pub(super) enum SetupError {
-    /// The text names the setting.
-    Setting(String),
-    Client(Error),
-}
-
-impl From<String> for SetupError {
-    fn from(text: String) -> Self {
-        Self::Setting(text)
-    }
-}
-
-impl From<Error> for SetupError {
-    fn from(error: Error) -> Self {
-        Self::Client(error)
-    }
+#[derive(Debug, thiserror::Error)]
+enum SetupError {
+    #[error(transparent)]
+    Setting(#[from] SettingError),
+    #[error(transparent)]
+    Client(#[from] Error),
 }
 
 static AMAZON: Provider = Provider {
@@ -135,7 +158,10 @@ fn amazon(url: &str, variables: &Variables, stall: Duration) -> Result<StoreClie
             trusted_ca_file: Some(PathBuf::from(path)),
             ..Default::default()
         });
-        loaded.map_err(|error| format!("{CA_BUNDLE}: {error}"))
+        loaded.map_err(|source| SettingError::CaFile {
+            variable: CA_BUNDLE,
+            source,
+        })
     };
     let tls = variables::read(variables, CA_BUNDLE, Syntax::Line)?.map(load);
     let mut builder = AmazonS3Builder::new()
@@ -182,7 +208,12 @@ fn google(url: &str, variables: &Variables, stall: Duration) -> Result<StoreClie
     for name in ["GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP"] {
         let host = variables::read(variables, name, Syntax::Word)?;
         if host.is_some_and(|host| host.contains("://")) {
-            return Err(format!("{name} takes a host, not a URL: remove the scheme").into());
+            let defect = "takes a host, not a URL: remove the scheme";
+            return Err(SettingError::Variable {
+                name: name.to_owned(),
+                defect,
+            }
+            .into());
         }
     }
     check_bucket(url, false)?;
@@ -196,9 +227,9 @@ fn google(url: &str, variables: &Variables, stall: Duration) -> Result<StoreClie
         builder = builder.with_config(key, value);
     }
     // The crate would show the value, which may be the key itself.
-    let unreadable = |name: &str| {
-        let error = File::open(variables.get(OsStr::new(name))?).err()?;
-        Some(format!("{name} must be the path of the key file: {error}").into())
+    let unreadable = |variable: &'static str| {
+        let source = File::open(variables.get(OsStr::new(variable))?).err()?;
+        Some(SettingError::KeyFile { variable, source }.into())
     };
     let store = builder.build().map_err(|error| {
         let found = GOOGLE_KEY_FILES.into_iter().find_map(unreadable);
@@ -250,7 +281,7 @@ fn settings<K: FromStr + Copy>(
     variables: &Variables,
     prefix: &str,
     syntax: fn(K) -> Syntax,
-) -> Result<Vec<(K, String)>, String> {
+) -> Result<Vec<(K, String)>, SettingError> {
     let mut settings = Vec::new();
     let names = variables.keys().filter_map(|name| name.to_str());
     for name in names.filter(|name| name.starts_with(prefix)) {
@@ -263,16 +294,15 @@ fn settings<K: FromStr + Copy>(
     Ok(settings)
 }
 
-fn check_bucket(url: &str, is_in_host_name: bool) -> Result<(), String> {
-    let url = url::Url::parse(url).map_err(|error| format!("not the URL of a bucket: {error}"))?;
-    let bucket = url.host_str().ok_or("the URL names no bucket")?;
+fn check_bucket(url: &str, is_in_host_name: bool) -> Result<(), SettingError> {
+    let url = url::Url::parse(url)?;
+    let bucket = url.host_str().ok_or(SettingError::NoBucket)?;
     let checked = if is_in_host_name {
         variables::parse(bucket.trim_start_matches('$'), Syntax::Label)
     } else {
         variables::parse(&format!("http://host/{bucket}"), Syntax::Endpoint)
     };
-    let invalid = |_| "the bucket's name has a character that is not allowed".to_owned();
-    checked.map(drop).map_err(invalid)
+    checked.map(drop).map_err(|_| SettingError::BucketName)
 }
 
 /// The crate's retries count from the start of a transfer, reuse old signatures and cannot be

@@ -13,8 +13,8 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::bucket::{CloudBucket, TransferLimits};
-use super::failure::elements;
-use super::{Storage, StorageError, provider};
+use super::response::elements;
+use super::{BucketError, Storage, StorageError, provider};
 use etcd_platform::tls;
 
 const SECRET: &str = "correct-horse";
@@ -278,7 +278,7 @@ impl MockStore {
         url: &str,
         changed: &[(&str, &str)],
         limits: TransferLimits,
-    ) -> Result<CloudBucket, String> {
+    ) -> Result<CloudBucket, BucketError> {
         let variables = [
             ("AWS_ENDPOINT_URL", self.endpoint.as_str()),
             ("AWS_ACCESS_KEY_ID", "archiver"),
@@ -309,7 +309,7 @@ impl MockStore {
 #[track_caller]
 fn unavailable<T: std::fmt::Debug>(result: Result<T, StorageError>) -> String {
     match result {
-        Err(StorageError::Unavailable(text)) => text,
+        Err(StorageError::Unavailable(error)) => error.to_string(),
         other => panic!("{other:?}"),
     }
 }
@@ -379,13 +379,19 @@ async fn a_failing_store_behaves_like_a_map() {
                 }
                 5 => match (bucket.size(&name).await, expected) {
                     (Err(StorageError::Missing(_)), None) => {}
-                    (size, it) => assert_eq!(size, Ok(it.unwrap().len() as u64), "seed {seed}"),
+                    (size, it) => {
+                        assert_eq!(size.unwrap(), it.unwrap().len() as u64, "seed {seed}")
+                    }
                 },
                 _ => {
                     let sizes = model
                         .iter()
                         .map(|(name, it)| (name.clone(), it.len() as u64));
-                    assert_eq!(bucket.list().await, Ok(sizes.collect()), "seed {seed}");
+                    assert_eq!(
+                        bucket.list().await.unwrap(),
+                        Vec::from_iter(sizes),
+                        "seed {seed}"
+                    );
                 }
             }
         }
@@ -458,7 +464,7 @@ async fn every_page_has_its_own_retries() {
     store.act(move |_| acts.next().unwrap());
     let mut expected: Vec<_> = names.into_iter().map(|name| (name, 1)).collect();
     expected.extend([("notes".to_owned(), 1), ("other".to_owned(), 0)]);
-    assert_eq!(store.bucket().list().await, Ok(expected));
+    assert_eq!(store.bucket().list().await.unwrap(), expected);
 }
 
 #[tokio::test]
@@ -599,7 +605,8 @@ async fn completing_an_upload_survives_an_error_in_a_200_and_a_lost_response() {
     let uploaded = bucket
         .upload("a-0/x", &file, &CancellationToken::new())
         .await;
-    assert_eq!((uploaded, store.notices().len()), (Ok(()), 2));
+    uploaded.unwrap();
+    assert_eq!(store.notices().len(), 2);
     assert_eq!(bucket.get("a-0/x").await.unwrap(), content(250));
 }
 
@@ -671,9 +678,10 @@ async fn a_typo_in_a_setting_is_an_error_that_names_it() {
     let store = MockStore::start().await;
     let endpoint = store.endpoint.as_str();
     let check = |url, name, value: &str| {
-        let Err(text) = store.open(url, &[(name, value)], LIMITS) else {
+        let Err(error) = store.open(url, &[(name, value)], LIMITS) else {
             panic!("{name}={value:?} was accepted");
         };
+        let text = error.to_string();
         assert!(text.contains(name) && !text.contains("c2VjcmV0"), "{text}");
         assert!(!text.contains(char::is_control), "{text:?}");
     };
@@ -778,7 +786,7 @@ async fn a_ca_bundle_is_trusted_and_an_unknown_ca_fails_at_once() {
         store.open("s3://b", changed, LIMITS).unwrap().list().await
     };
     let [own, other] = [&own.cert_file, &other.cert_file].map(|path| path.to_str().unwrap());
-    assert_eq!(list(&[("AWS_CA_BUNDLE", own)]).await, Ok(Vec::new()));
+    assert_eq!(list(&[("AWS_CA_BUNDLE", own)]).await.unwrap(), Vec::new());
     let none = [("SSL_CERT_FILE", "/no/file"), ("SSL_CERT_DIR", "/no/dir")];
     for (changed, said) in [
         (
@@ -797,8 +805,8 @@ async fn a_ca_bundle_is_trusted_and_an_unknown_ca_fails_at_once() {
 #[test]
 fn unsupported_locations_are_rejected_without_showing_secrets() {
     let open = |location| super::open(location, &[], Arc::new(|_| {})).map(drop);
-    let rejected = open("ftp://u:secret@h/x").unwrap_err();
+    let rejected = open("ftp://u:secret@h/x").unwrap_err().to_string();
     assert!(rejected.contains("specify a directory") && !rejected.contains("secret"));
     assert!(open(" ").is_err() && open("s3:/bucket/x").is_err());
-    assert_eq!(open("file:///srv/backup"), Ok(()));
+    assert!(open("file:///srv/backup").is_ok());
 }

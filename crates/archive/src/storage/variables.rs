@@ -10,6 +10,8 @@ use std::ffi::OsString;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
+use super::error::SettingError;
+
 /// Length of an endpoint's URL.
 const URL_BYTES_MAX: usize = 2048;
 
@@ -43,7 +45,7 @@ pub(super) fn read(
     variables: &Variables,
     name: &str,
     syntax: Syntax,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, SettingError> {
     let Some(value) = variables.get(&OsString::from(name)) else {
         return Ok(None);
     };
@@ -52,7 +54,10 @@ pub(super) fn read(
     }
     let value = value.to_str().ok_or("is not valid UTF-8");
     let value = value.and_then(|value| parse(value, syntax));
-    value.map(Some).map_err(|defect| format!("{name} {defect}"))
+    value.map(Some).map_err(|defect| SettingError::Variable {
+        name: name.to_owned(),
+        defect,
+    })
 }
 
 /// The value as the crate takes it, or what is wrong with it.

@@ -14,7 +14,7 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 
 use super::upstream::{ModelUpstream, UpstreamHost};
-use crate::{ArchivedEntry, Downloaded, Entries, FollowError, Replayed, Source, UpstreamMember};
+use crate::{ArchivedEntry, Downloaded, Entries, MemberError, Replayed, Source, UpstreamMember};
 use etcd_base::pb::archivepb::{BarrierResponse, FollowResponse, KnownHash, Origin, ReportRequest};
 use etcd_base::pb::etcdserverpb::{
     InternalAuthenticateRequest, PutRequest, RequestHeader, ResponseHeader,
@@ -253,11 +253,11 @@ pub(super) struct ModelSource {
 
 impl ModelSource {
     /// The member and what it has applied.
-    pub(super) fn view(&self) -> Result<(ModelMember, Model), String> {
+    pub(super) fn view(&self) -> Result<(ModelMember, Model), BoxError> {
         let life = self.life.borrow();
         let member = life.members[self.member];
         if life.ended.is_some() || member.run != self.run {
-            return Err("connection reset".to_owned());
+            return Err("connection reset".into());
         }
         let index = member.stuck_at.unwrap_or(life.state().index);
         Ok((member, life.log[index as usize - 1].state))
@@ -271,11 +271,11 @@ impl ModelSource {
         })
     }
 
-    async fn entries(&self, first_index: u64) -> Result<FollowResponse, FollowError> {
+    async fn entries(&self, first_index: u64) -> Result<FollowResponse, MemberError> {
         loop {
             let (member, state) = self.view()?;
             if first_index <= state.index && first_index <= member.released {
-                return Err(FollowError::NotInLog);
+                return Err(MemberError::NotInLog);
             }
             if first_index <= state.index {
                 let life = self.life.borrow();
@@ -299,11 +299,11 @@ impl ModelSource {
 
 #[async_trait(?Send)]
 impl Source for ModelSource {
-    async fn barrier(&self) -> Result<BarrierResponse, String> {
+    async fn barrier(&self) -> Result<BarrierResponse, BoxError> {
         sleep(self.latency).await;
         let (member, state) = self.view()?;
         if member.stuck_at.is_some() {
-            return Err("no leader".to_owned());
+            return Err("no leader".into());
         }
         let members = self.life.borrow().members.clone();
         let offsets = members
@@ -320,7 +320,7 @@ impl Source for ModelSource {
         Ok(response)
     }
 
-    async fn follow(&self, first_index: u64) -> Result<Entries, FollowError> {
+    async fn follow(&self, first_index: u64) -> Result<Entries, MemberError> {
         sleep(self.latency).await;
         let (_, state) = self.view()?;
         let first_index = if first_index == 0 {
@@ -344,7 +344,7 @@ impl Source for ModelSource {
         Ok(stream::iter([Ok(first)]).chain(rest).boxed_local())
     }
 
-    async fn snapshot(&self, to: &Path, _: u64) -> Result<Downloaded, String> {
+    async fn snapshot(&self, to: &Path, _: u64) -> Result<Downloaded, BoxError> {
         sleep(self.latency).await;
         let ((_, state), began) = (self.view()?, Instant::now());
         sleep(50 * self.latency).await;
@@ -357,7 +357,7 @@ impl Source for ModelSource {
         })
     }
 
-    async fn hash(&self) -> Result<KnownHash, String> {
+    async fn hash(&self) -> Result<KnownHash, BoxError> {
         assert!(self.upstream.is_none(), "a hash would block its writes");
         self.view().map(|_| KnownHash::default())
     }

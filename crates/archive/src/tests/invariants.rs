@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use super::cluster::{Life, Model};
 use super::memory::{Files, Memory, StoreFault, sizes};
 use crate::clock::TOLERANCE_MILLISECONDS;
-use crate::selection::RecoveryError;
+use crate::recovery_error::RecoveryError;
 use crate::{
     Archive, Catalog, Keyring, Name, Recovered, RecoveryOptions, Target, TimelineId, at_millisecond,
 };
@@ -141,7 +141,7 @@ pub(super) async fn check_missing_keys(
     let archive = open(files, StoreFault::None, keyring).await.unwrap();
     let found = archive.recover::<Model>(wanted, scratch).await;
     if let Err(RecoveryError::Failed(cause)) = &found {
-        assert!(cause.contains("which is missing"), "{cause}");
+        assert!(cause.to_string().contains("which is missing"), "{cause}");
         return true;
     }
     // Entries of upstream etcd get their time from each archiver, so copies under different keys

@@ -13,7 +13,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::storage::{Storage, StorageError};
+use crate::storage::{AccessError, Storage, StorageError};
 use etcd_base::disk::DiskCapacity;
 
 pub(super) type Files = BTreeMap<String, Bytes>;
@@ -103,16 +103,22 @@ impl Memory {
         }
         let mut shared = self.shared.lock();
         let fault = shared.fault;
-        let failure = Err(StorageError::Unavailable(format!("503 {fault:?}")));
+        let failure = Err(StorageError::Unavailable(response(&format!(
+            "503 {fault:?}"
+        ))));
         let flake = dice
             .filter(|_| fault == StoreFault::Flaky)
             .map(|dice| dice % 5);
         if fault == StoreFault::Unreachable || Some(fault) == rejected_by_peer || flake == Some(0) {
             return failure;
         }
-        let result = effect(&mut shared).ok_or_else(|| StorageError::Missing("404".to_owned()));
+        let result = effect(&mut shared).ok_or_else(|| StorageError::Missing(response("404")));
         if flake == Some(1) { failure } else { result }
     }
+}
+
+fn response(status: &str) -> AccessError {
+    std::io::Error::other(status).into()
 }
 
 pub(super) fn sizes(files: &Files) -> Vec<(String, u64)> {
@@ -136,7 +142,7 @@ impl Storage for Memory {
 
     async fn get(&self, name: &str) -> Result<Bytes, StorageError> {
         if self.shared.lock().unreadable.as_deref() == Some(name) {
-            return Err(StorageError::Unavailable("403".to_owned()));
+            return Err(StorageError::Unavailable(response("403")));
         }
         let busy = name.contains(".log.gz").then_some(StoreFault::Busy);
         self.request(busy, |shared| shared.files.get(name).cloned())

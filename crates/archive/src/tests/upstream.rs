@@ -21,7 +21,7 @@ use crate::UpstreamMember;
 use etcd_base::disk::{Disk, SimulatedDisk};
 use etcd_base::pb::etcdserverpb::{PutRequest, RequestHeader, ResponseHeader, StatusResponse};
 use etcd_base::pb::raftpb::{ConfState, Entry, HardState};
-use etcd_base::types::{ClusterId, MemberId, Origin, RestoreId};
+use etcd_base::types::{BoxError, ClusterId, MemberId, Origin, RestoreId};
 use etcd_core::machine::{Command, Request};
 use etcd_storage::wal::{Metadata, Options, Wal};
 
@@ -244,7 +244,7 @@ pub(super) struct ModelUpstream {
 
 #[async_trait(?Send)]
 impl UpstreamMember for ModelUpstream {
-    async fn status(&self) -> Result<StatusResponse, String> {
+    async fn status(&self) -> Result<StatusResponse, BoxError> {
         sleep(self.source.latency).await;
         self.source.view()?;
         let mut host = self.host.borrow_mut();
@@ -280,20 +280,20 @@ impl UpstreamMember for ModelUpstream {
         })
     }
 
-    async fn linearizable_read(&self) -> Result<(), String> {
+    async fn linearizable_read(&self) -> Result<(), BoxError> {
         sleep(self.source.latency).await;
         self.source.view()?;
         let mut host = self.host.borrow_mut();
         host.step();
         let (member, committed) = self.source.view()?;
         if member.stuck_at.is_some() {
-            return Err("no leader".to_owned());
+            return Err("no leader".into());
         }
         host.apply_up_to(committed.index);
         Ok(())
     }
 
-    async fn closed(&self) -> String {
+    async fn closed(&self) -> BoxError {
         loop {
             if let Err(cause) = self.source.view() {
                 return cause;
@@ -318,7 +318,7 @@ impl UpstreamMember for ModelUpstream {
         (Arc::new(copy.disk.clone()), DIR.into())
     }
 
-    async fn admit(&self, entries: &[Entry]) -> Result<(), String> {
+    async fn admit(&self, entries: &[Entry]) -> Result<(), BoxError> {
         let life = self.source.life.borrow();
         for read in entries {
             let is_committed =

@@ -31,6 +31,7 @@ use crate::{
     Target, at_millisecond,
 };
 use etcd_base::pb::archivepb::{Origin, ReportRequest};
+use etcd_base::types::BoxError;
 
 const STEPS: usize = 70;
 const RETENTION: Retention = Retention {
@@ -76,7 +77,7 @@ impl Environment for Host {
             .map_or(self.site.borrow().borrow().members.len(), |_| 1)
     }
 
-    async fn connect(&self, member: usize) -> Result<Rc<dyn Source>, String> {
+    async fn connect(&self, member: usize) -> Result<Rc<dyn Source>, BoxError> {
         let latency = Duration::from_millis(self.random.borrow_mut().random_range(1..30));
         sleep(latency).await;
         let (life, member) = (self.site.borrow().clone(), self.member.unwrap_or(member));

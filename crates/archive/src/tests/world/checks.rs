@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::{AUDIT, EMPTY, HOUR, RETENTION, Site, World};
-use crate::selection::RecoveryError;
+use crate::recovery_error::RecoveryError;
 use crate::tests::cluster::{Life, Model};
 use crate::tests::invariants::{self, check_exact, open, wanted};
 use crate::tests::memory::{Files, StoreFault};

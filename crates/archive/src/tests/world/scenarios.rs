@@ -153,11 +153,11 @@ fn an_unreadable_log_file_that_may_show_a_conflict_fails_until_it_is_emptied() {
             .unreadable
             .clone()
             .unwrap();
-        assert!(error.contains("leave an empty file"), "{error}");
+        assert!(error.to_string().contains("leave an empty file"), "{error}");
         files.last_entry().unwrap().get_mut().clear();
         let opened = open(&files, StoreFault::Busy, Keyring::default()).await;
         let timeline = opened.unwrap().catalog.timelines.remove(0);
-        assert_eq!((timeline.last_index(), timeline.unreadable), (9, None));
+        assert!(timeline.last_index() == 9 && timeline.unreadable.is_none());
     });
 }
 
@@ -209,7 +209,7 @@ fn an_unreadable_log_file_fails_only_restores_after_the_conflict_that_it_may_sho
         let mut files = world.files();
         files.insert(adjoining.to_string(), files[&last.to_string()].clone());
         let before = restore(files.clone(), adjoining.to_string(), states[0]).await;
-        assert_eq!(before, Ok(states[0]));
+        assert_eq!(before.unwrap(), states[0]);
         let after = restore(files, adjoining.to_string(), states[2]).await;
         let error = after.unwrap_err().to_string();
         assert!(error.contains("leave an empty file"), "{error}");
@@ -221,8 +221,8 @@ fn an_unreadable_log_file_fails_only_restores_after_the_conflict_that_it_may_sho
             .rfind(|name| name.starts_with("c-0-t1.00000001/"))
             .unwrap();
         assert_eq!(
-            restore(world.files(), foreign, states[2]).await,
-            Ok(states[2])
+            restore(world.files(), foreign, states[2]).await.unwrap(),
+            states[2]
         );
     });
 }

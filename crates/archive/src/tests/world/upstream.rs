@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::selection::RecoveryError;
+use crate::recovery_error::RecoveryError;
 use crate::tests::upstream::{Unusable, UpstreamHost};
 
 impl World {
@@ -141,7 +141,7 @@ fn snapshots_continue_while_the_wal_is_unusable() {
             for _ in 0..3 {
                 let state = write_and_wait(&mut world, 3700).await;
                 assert!(world.error(0).contains(cause), "{}", world.error(0));
-                assert_eq!(world.restore_latest().await, Ok(state));
+                assert_eq!(world.restore_latest().await.unwrap(), state);
             }
             world.set_unusable(0, None, 1 << 41);
             let state = write_and_wait(&mut world, 80).await;
@@ -220,7 +220,7 @@ fn archivers_with_skewed_clocks_share_a_timeline() {
             }
             let state = write_and_wait(&mut world, 20).await;
             let restored = world.restore_latest().await.map(|it| it.content);
-            assert_eq!(restored, Ok(state.content), "{offset}");
+            assert_eq!(restored.unwrap(), state.content, "{offset}");
             let timelines = world.open(&world.files()).await.catalog.timelines;
             assert_eq!(timelines.len(), 1, "{offset}");
         });
@@ -273,7 +273,7 @@ fn an_unknown_entry_is_a_failure_until_the_next_snapshot() {
             "{error}"
         );
         let state = write_and_wait(&mut world, 3600).await;
-        assert_eq!(world.restore_latest().await, Ok(state));
+        assert_eq!(world.restore_latest().await.unwrap(), state);
         assert_eq!(world.error(0), "");
     });
 }
