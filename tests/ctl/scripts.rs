@@ -74,6 +74,7 @@ pub fn statuses(options: &Options) -> Result<String, String> {
         ("txn", "\ndel k\n\n", 3, "Error: EOF\n"),
         ("txn", "\nput k v", 3, "Error: EOF\n"),
         ("watch -i", "watch k --", 3, "EOF"),
+        ("watch -i", "watch a\rwatch b\r", 3, "line endings"),
         ("auth e", "", 1, "root user does not exist"),
         (&add_taken, "", 1, "would lose quorum"),
         (

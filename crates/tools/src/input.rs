@@ -8,17 +8,19 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Error, ErrorKind, IsTerminal, Read};
 use std::os::fd::AsFd;
 
-pub(super) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-const UTF_16_MARKS: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
+use encoding_rs::{Encoding, UTF_8};
 
-/// Rejects text that begins as UTF-16.
-pub(super) fn require_utf8(text: &[u8]) -> std::io::Result<()> {
-    if UTF_16_MARKS.iter().any(|mark| text.starts_with(mark)) {
-        let text = "standard input is UTF-16 text: save it as UTF-8";
-        Err(Error::new(ErrorKind::InvalidData, text))
-    } else {
-        Ok(())
+/// Removes the byte order marks before a first line, and rejects UTF-16. Nothing is decoded: keys,
+/// values and passwords are bytes.
+pub(super) fn remove_byte_order_marks(line: &mut Vec<u8>) -> std::io::Result<()> {
+    while let Some((encoding, mark_bytes)) = Encoding::for_bom(line) {
+        if encoding != UTF_8 {
+            let text = "standard input is UTF-16 text: save it as UTF-8";
+            return Err(Error::new(ErrorKind::InvalidData, text));
+        }
+        line.drain(..mark_bytes);
     }
+    Ok(())
 }
 
 /// Reads standard input line by line with its own buffer. A `put` inside a transaction that reads
@@ -67,14 +69,11 @@ impl<R: Read> Lines<R> {
             line.pop();
         }
         if self.count == 1 {
+            remove_byte_order_marks(&mut line)?;
             // All lines in one would be an unintended transaction.
             if !is_terminated && line.trim_ascii_end().contains(&b'\r') {
                 let text = "standard input has CR line endings (classic Mac OS): convert them to LF or CRLF";
                 return Err(Error::new(ErrorKind::InvalidData, text));
-            }
-            require_utf8(&line)?;
-            if line.starts_with(BYTE_ORDER_MARK) {
-                line.drain(..BYTE_ORDER_MARK.len());
             }
         }
         Ok(Some(line))
@@ -101,8 +100,13 @@ mod tests {
         for text in ["a\n\nb\n", "a\n\nb", "\u{feff}a\n\nb\n"] {
             assert_eq!(lines(text.as_bytes()).unwrap(), expected, "{text:?}");
         }
-        let rejected = lines(b"\xff\xfea\0\n\0").unwrap_err();
-        assert!(rejected.to_string().contains("save it as UTF-8"));
+        for utf16 in [b"\xff\xfea\0\n\0", b"\xfe\xff\0a\0\n", b"\xff\xfe\r\0a\0"] {
+            let rejected = lines(utf16).unwrap_err();
+            assert!(rejected.to_string().contains("save it as UTF-8"));
+        }
+        // Latin-1, and a mark that is part of a key.
+        let bytes = lines(b"\xef\xbb\xbfcaf\xe9\r\n\xef\xbb\xbfb").unwrap();
+        assert_eq!(bytes, [b"caf\xe9\r".to_vec(), b"\xef\xbb\xbfb".to_vec()]);
         let rejected = lines(b"a\r\rb\r").unwrap_err();
         assert!(rejected.to_string().contains("line endings"));
     }

@@ -3,7 +3,7 @@
 //! If standard input is not a terminal, etcd reads a line from it and reports (through `stty`) that
 //! it could not disable the echo.
 
-use super::input::{BYTE_ORDER_MARK, require_utf8};
+use super::input::remove_byte_order_marks;
 use super::print::eprint;
 use etcd_cli::exit::Failure;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
@@ -53,12 +53,8 @@ pub fn read_line() -> std::io::Result<Vec<u8>> {
     while read_byte(&mut input, &mut byte)? && byte[0] != b'\n' {
         line.push(byte[0]);
     }
-    require_utf8(&line)?;
-    // A file saved on Windows may start with a byte order mark and end lines with a carriage
-    // return.
-    while line.starts_with(BYTE_ORDER_MARK) {
-        line.drain(..BYTE_ORDER_MARK.len());
-    }
+    remove_byte_order_marks(&mut line)?;
+    // A file saved on Windows ends its lines with a carriage return.
     while line.ends_with(b"\r") {
         line.pop();
     }

@@ -4,12 +4,27 @@
 //! Flags, and with them the `--`, have already been removed from the arguments; where the command
 //! begins is determined from the raw command line. The odd cases are etcd's.
 
+use etcd_cli::exit::Failure;
 use etcd_cli::{Arg, Flags};
 
-/// The error for a missing key.
-pub(super) const BAD_NUMBER: &str = "bad number of arguments";
-const CONFLICTING_KEY: &str = "bad number of arguments (found conflicting environment key)";
-const NO_COMMAND: &str = "bad number of arguments (found separator --, but no commands)";
+/// Why arguments describe no watch. The texts are etcd's.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Misuse {
+    #[error("bad number of arguments")]
+    NoKey,
+    #[error("bad number of arguments (found conflicting environment key)")]
+    ConflictingKey,
+    #[error("bad number of arguments (found separator --, but no commands)")]
+    NoCommand,
+    #[error("`range_end` and `--prefix` are mutually exclusive")]
+    RangeEndWithPrefix,
+}
+
+impl From<Misuse> for Failure {
+    fn from(misuse: Misuse) -> Self {
+        Self::args(misuse)
+    }
+}
 
 /// `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`; empty if unset.
 pub(super) struct Environment {
@@ -43,17 +58,19 @@ pub(super) fn from_command_line(
     argv: &[Arg],
     args: &[Arg],
     environment: &Environment,
-) -> Result<Parsed, &'static str> {
+) -> Result<Parsed, Misuse> {
     let name = argv.iter().position(|arg| arg == b"watch");
     let raw = name.map_or(argv, |at| &argv[at + 1..]);
     let separator = separator(raw)?;
     if separator.is_none() && raw.is_empty() && environment.key.is_empty() {
-        return Err(BAD_NUMBER);
+        return Err(Misuse::NoKey);
     }
     if !environment.key.is_empty() {
         match separator {
-            None if !args.is_empty() => return Err(CONFLICTING_KEY),
-            Some(at) if has_more_than_the_command(raw, at, args) => return Err(CONFLICTING_KEY),
+            None if !args.is_empty() => return Err(Misuse::ConflictingKey),
+            Some(at) if has_more_than_the_command(raw, at, args) => {
+                return Err(Misuse::ConflictingKey);
+            }
             _ => {}
         }
     }
@@ -65,21 +82,21 @@ pub(super) fn from_line(
     words: &[Arg],
     flags: &mut Flags,
     environment: &Environment,
-) -> Result<Parsed, String> {
+) -> Result<Parsed, Failure> {
     let separator = separator(words)?;
-    let args = flags.parse(words)?;
+    let args = flags.parse(words).map_err(Failure::args)?;
     if separator.is_none() && args.is_empty() && environment.key.is_empty() {
-        return Err(BAD_NUMBER.to_owned());
+        return Err(Misuse::NoKey.into());
     }
     if separator.is_none() && !args.is_empty() && !environment.key.is_empty() {
-        return Err(CONFLICTING_KEY.to_owned());
+        return Err(Misuse::ConflictingKey.into());
     }
     Ok(split(words, separator, environment.before(args)))
 }
 
-fn separator(words: &[Arg]) -> Result<Option<usize>, &'static str> {
+fn separator(words: &[Arg]) -> Result<Option<usize>, Misuse> {
     match words.iter().position(|word| word == b"--") {
-        Some(at) if at + 1 == words.len() => Err(NO_COMMAND),
+        Some(at) if at + 1 == words.len() => Err(Misuse::NoCommand),
         found => Ok(found),
     }
 }
@@ -141,7 +158,7 @@ mod tests {
         }
     }
 
-    fn command_line(line: &str, args: &str, key: &str) -> Result<Parsed, &'static str> {
+    fn command_line(line: &str, args: &str, key: &str) -> Result<Parsed, Misuse> {
         from_command_line(&words(line), &words(args), &environment(key, ""))
     }
 
@@ -171,15 +188,18 @@ mod tests {
 
     #[test]
     fn wrong_command_lines() {
-        assert_eq!(command_line("etcdctl watch", "", ""), Err(BAD_NUMBER));
-        assert_eq!(command_line("etcdctl watch a --", "a", ""), Err(NO_COMMAND));
+        assert_eq!(command_line("etcdctl watch", "", ""), Err(Misuse::NoKey));
+        assert_eq!(
+            command_line("etcdctl watch a --", "a", ""),
+            Err(Misuse::NoCommand)
+        );
         assert_eq!(
             command_line("etcdctl watch foo", "foo", "foo"),
-            Err(CONFLICTING_KEY)
+            Err(Misuse::ConflictingKey)
         );
         assert_eq!(
             command_line("etcdctl watch foo -- echo 1", "foo echo 1", "foo"),
-            Err(CONFLICTING_KEY)
+            Err(Misuse::ConflictingKey)
         );
     }
 
@@ -195,12 +215,12 @@ mod tests {
             Ok((parsed("foo", "echo hi"), 5))
         );
         assert_eq!(line("--rev 5", "foo"), Ok((parsed("foo", ""), 5)));
-        assert_eq!(line("--rev 5", ""), Err(BAD_NUMBER.to_owned()));
-        assert_eq!(line("foo --", ""), Err(NO_COMMAND.to_owned()));
-        assert_eq!(line("foo", "foo"), Err(CONFLICTING_KEY.to_owned()));
+        assert_eq!(line("--rev 5", ""), Err(Misuse::NoKey.into()));
+        assert_eq!(line("foo --", ""), Err(Misuse::NoCommand.into()));
+        assert_eq!(line("foo", "foo"), Err(Misuse::ConflictingKey.into()));
         assert_eq!(
             line("--bogus foo", ""),
-            Err("unknown flag: --bogus".to_owned())
+            Err(Failure::args("unknown flag: --bogus"))
         );
     }
 }

@@ -3,6 +3,7 @@
 
 mod args;
 
+use self::args::Misuse;
 use super::get::range;
 use super::{child, words};
 use crate::GlobalFlags;
@@ -14,6 +15,7 @@ use etcd_base::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Arg, Command, Flag, Flags, HELP, Invocation};
 use etcd_client::{Error, Watcher};
+use std::io;
 use std::os::unix::ffi::OsStringExt;
 use tokio::sync::mpsc;
 use tokio::task::{LocalSet, spawn_local};
@@ -59,10 +61,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             .await;
     }
     let parsed = args::from_command_line(&invocation.argv, &invocation.args, &environment);
-    let args::Parsed { keys, command } = parsed.map_err(Failure::args)?;
+    let args::Parsed { keys, command } = parsed?;
     let (client, display) = invocation.connect().await?;
     let fragment = needs_fragments(&invocation.flags);
-    let request = request(&keys, &invocation.flags, fragment).map_err(Failure::args)?;
+    let request = request(&keys, &invocation.flags, fragment)?;
     let watcher = client.watch_stream(true).watch(request).await;
     print_all(watcher, display, command).await?;
     let ended = "watch is canceled by the server";
@@ -70,13 +72,13 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 /// Builds the request for `key [range_end]`.
-fn request(keys: &[Arg], flags: &Flags, fragment: bool) -> Result<WatchCreateRequest, String> {
-    let key = keys.first().ok_or(args::BAD_NUMBER)?;
+fn request(keys: &[Arg], flags: &Flags, fragment: bool) -> Result<WatchCreateRequest, Misuse> {
+    let key = keys.first().ok_or(Misuse::NoKey)?;
     let prefix = flags.bool("prefix");
     // As in etcd, a range end is ignored if more arguments follow it.
     let range_end = keys.get(1).filter(|_| keys.len() == 2);
     if range_end.is_some() && prefix {
-        return Err("`range_end` and `--prefix` are mutually exclusive".to_owned());
+        return Err(Misuse::RangeEndWithPrefix);
     }
     let (key, range_end) = range(key, range_end, prefix, false);
     Ok(WatchCreateRequest {
@@ -156,8 +158,14 @@ async fn interactive(
                 None => continue,
             },
         };
-        let ended = || Failure::new(code::INVALID_INPUT, "error reading watch request line: EOF");
-        let line = line.ok_or_else(ended)?;
+        let line = line
+            .unwrap_or_else(|| Err(io::Error::other("EOF")))
+            .map_err(|error| {
+                Failure::new(
+                    code::INVALID_INPUT,
+                    format!("error reading watch request line: {error}"),
+                )
+            })?;
         let words = words::split(&line)?;
         let text = String::from_utf8_lossy(&line).into_owned();
         let invalid = |why: &str| eprint(format_args!("Invalid command {text} ({why})"));
@@ -172,7 +180,7 @@ async fn interactive(
             Some(b"watch") => {
                 let mut flags = Flags::new(FLAGS.iter().chain([&HELP]));
                 let parsed = args::from_line(&words[1..], &mut flags, environment);
-                let args::Parsed { keys, command } = parsed.map_err(Failure::args)?;
+                let args::Parsed { keys, command } = parsed?;
                 match request(&keys, &flags, needs_fragments(&invocation.flags)) {
                     Ok(request) => {
                         let watcher = stream.watch(request).await;
@@ -184,7 +192,7 @@ async fn interactive(
                             }
                         });
                     }
-                    Err(why) => invalid(&why),
+                    Err(why) => invalid(&why.to_string()),
                 }
             }
             Some(_) => invalid("only support watch"),
@@ -193,13 +201,14 @@ async fn interactive(
 }
 
 /// Reads lines on a separate thread, since reading blocks and the watches must continue.
-fn read_lines() -> Result<mpsc::Receiver<Vec<u8>>, Failure> {
+fn read_lines() -> Result<mpsc::Receiver<io::Result<Vec<u8>>>, Failure> {
     let mut lines = Lines::open()?;
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
-        while let Ok(Some(line)) = lines.next_line() {
+        while let Some(line) = lines.next_line().transpose() {
             // As in etcd, a line that may have been cut off is not run.
-            if lines.has_ended || sender.blocking_send(line).is_err() {
+            let is_cut_off = lines.has_ended && line.is_ok();
+            if is_cut_off || sender.blocking_send(line).is_err() {
                 return;
             }
         }
