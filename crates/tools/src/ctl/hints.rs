@@ -1,4 +1,9 @@
 //! Advice on error messages for people at a terminal, printed below etcd's message.
+//!
+//! Only texts that etcd, Cobra, gRPC or Go define are recognized. Those of the server include their
+//! prefix, so that no other message has them by chance, such as `open FILE: permission denied`.
+
+use etcd_client::text;
 
 pub(super) fn hint(message: &str) -> Option<&'static str> {
     if message == "EOF" {
@@ -12,7 +17,7 @@ pub(super) fn hint(message: &str) -> Option<&'static str> {
         .map(|(_, hint)| *hint)
 }
 
-/// Fragments of error messages, and what to do about them.
+/// Parts of upstream's error messages, and what to do about them.
 const HINTS: &[(&str, &str)] = &[
     // Commands of etcdctl 2, which many guides still use.
     ("unknown command \"set\"", "`etcdctl put KEY VALUE`"),
@@ -54,19 +59,19 @@ const HINTS: &[(&str, &str)] = &[
         "the request timed out. `etcdctl doctor` finds the cause; --command-timeout allows more time",
     ),
     (
-        "user name is empty",
+        text::USER_EMPTY,
         "authentication is enabled: pass --user name[:password]",
     ),
     (
-        "authentication failed",
+        text::AUTH_FAILED,
         "check user name and password; the user root can list users with `etcdctl user list`",
     ),
     (
-        "permission denied",
+        text::PERMISSION_DENIED,
         "`etcdctl user get NAME --detail` shows a user's permissions; the user root has all of them",
     ),
     (
-        "invalid auth token",
+        text::INVALID_AUTH_TOKEN,
         "get a new token, or pass --user name[:password] instead",
     ),
     (
@@ -74,32 +79,32 @@ const HINTS: &[(&str, &str)] = &[
         "this endpoint runs upstream etcd, which does not support this command: select another one with --endpoints",
     ),
     (
-        "database space exceeded",
+        "etcdserver: mvcc: database space exceeded",
         "`etcdctl usage` shows space usage by prefix; to free space: `etcdctl compaction REVISION`, `etcdctl defrag \
          --cluster`, and only then `etcdctl alarm disarm`",
     ),
     (
-        "no leader",
+        text::NO_LEADER,
         "the cluster has no quorum: `etcdctl endpoint status --cluster -w table` shows which members are up",
     ),
     (
-        "requested lease not found",
+        text::LEASE_NOT_FOUND,
         "it expired or was revoked: `etcdctl lease list` lists the remaining leases",
     ),
     (
-        "required revision has been compacted",
+        text::COMPACTED,
         "that revision is no longer available: read or watch without --rev, or from a later revision",
     ),
     (
-        "required revision is a future revision",
+        text::FUTURE_REVISION,
         "`etcdctl get KEY -w json` shows the current revision",
     ),
     (
-        "rpc not supported for learner",
+        text::NOT_SUPPORTED_FOR_LEARNER,
         "this endpoint is a learner: use a voting member",
     ),
     (
-        "request is too large",
+        "etcdserver: request is too large",
         "split large values, or raise --max-request-bytes on the server",
     ),
     (
@@ -112,15 +117,15 @@ const HINTS: &[(&str, &str)] = &[
         "`etcdctl doctor` diagnoses the cluster",
     ),
     (
-        "member not found",
+        "etcdserver: member not found",
         "`etcdctl member list` lists the members and their IDs",
     ),
     (
-        "not enough started members",
+        "etcdserver: re-configuration failed due to not enough started members",
         "first start the members that were added but have never run: `etcdctl member list` shows them as unstarted",
     ),
     (
-        "no available endpoints",
+        "etcdclient: no available endpoints",
         "pass --endpoints, or set ETCDCTL_ENDPOINTS",
     ),
     (
@@ -128,7 +133,7 @@ const HINTS: &[(&str, &str)] = &[
         "--cert and --key must be used together; to verify the server, --cacert is enough",
     ),
     (
-        "corrupt cluster",
+        "etcdserver: corrupt cluster",
         "the members' data differs: `etcdctl endpoint hashkv --cluster` shows which members",
     ),
 ];
@@ -141,6 +146,7 @@ mod tests {
     fn common_errors_have_a_hint() {
         assert!(hint("failed to grant lease (etcdserver: no leader)").is_some());
         assert_eq!(hint("bad number of arguments"), None);
+        assert_eq!(hint("open ca.crt: permission denied"), None);
         let unknown = "unknown command \"ls\" for \"etcdctl\"";
         assert!(hint(unknown).is_some_and(|hint| hint.contains("get")));
     }
