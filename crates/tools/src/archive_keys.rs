@@ -1,8 +1,10 @@
 //! Where commands find the keys of an encrypted archive.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use etcd_archive::{Catalog, Encryption, IdentityFile, KeySet, Keyring, PublicKey};
+use etcd_archive::{DecompressionError, DecryptionError, KeyError};
 use etcd_archive::{decompress_file, is_compressed, is_encrypted};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
@@ -23,6 +25,34 @@ pub const ALLOW_UNENCRYPTED: Flag = Flag::bool(
 )
 .beyond();
 
+/// Why a backup cannot be written or read with the keys that were found.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupKeyError {
+    #[error(transparent)]
+    Invalid(#[from] KeyError),
+    #[error("{0}. To use another key, pass --identity")]
+    InvalidDefault(Arc<KeyError>),
+    #[error(
+        "recovery keys are configured, but no archive key: create one with age-keygen, and set {IDENTITY_VARIABLE}"
+    )]
+    NoArchiveKey,
+    #[error(
+        "{name} is not encrypted, although a key is configured: if it dates from before encryption was enabled, pass \
+         --allow-unencrypted; otherwise move it away"
+    )]
+    Unencrypted { name: String },
+    #[error("{} {source}", path.display())]
+    Decryption {
+        path: PathBuf,
+        source: DecryptionError,
+    },
+    #[error("{} {source}", path.display())]
+    Decompression {
+        path: PathBuf,
+        source: DecompressionError,
+    },
+}
+
 /// A variable of the process or, if that lacks it, of `defaults`. An empty one is not set.
 pub fn variable(name: &str, defaults: &[(String, String)]) -> Option<String> {
     let own = std::env::var_os(name).map(|value| value.to_string_lossy().into_owned());
@@ -35,15 +65,15 @@ pub fn variable(name: &str, defaults: &[(String, String)]) -> Option<String> {
 pub fn encryption(
     identity: Option<String>,
     recipients: Option<String>,
-) -> Result<Option<Encryption>, String> {
+) -> Result<Option<Encryption>, BackupKeyError> {
     match (identity, recipients) {
         (None, None) => Ok(None),
-        (None, Some(_)) => Err(format!(
-            "recovery keys are configured, but no archive key: create one with age-keygen, and set {IDENTITY_VARIABLE}"
-        )),
+        (None, Some(_)) => Err(BackupKeyError::NoArchiveKey),
         (Some(path), recipients) => {
-            let recipients = PublicKey::parse_list(&recipients.unwrap_or_default())?;
-            Encryption::of_file(IdentityFile::read(Path::new(&path))?, recipients).map(Some)
+            let recipients = PublicKey::parse_list(&recipients.unwrap_or_default());
+            let recipients = recipients.map_err(KeyError::from)?;
+            let file = IdentityFile::read(Path::new(&path))?;
+            Ok(Some(Encryption::of_file(file, recipients)?))
         }
     }
 }
@@ -75,7 +105,7 @@ pub fn identity_argument(path: &str) -> String {
 #[derive(Clone)]
 pub struct ReaderKeys {
     /// A default file that cannot be read only matters once it is needed.
-    keyring: Result<Keyring, String>,
+    keyring: Result<Keyring, Arc<KeyError>>,
     is_explicit: bool,
     allows_unencrypted: bool,
 }
@@ -111,7 +141,7 @@ impl ReaderKeys {
         identities: &[String],
         allows_unencrypted: bool,
         variables: &[(String, String)],
-    ) -> Result<Self, String> {
+    ) -> Result<Self, BackupKeyError> {
         let read = |path: &Path| IdentityFile::read(path).map(Keyring::from);
         let of_host = PkiStore::below(&host_root()).path(names::ARCHIVE_KEY);
         let of_host = std::fs::File::open(&of_host).is_ok().then_some(of_host);
@@ -127,9 +157,7 @@ impl ReaderKeys {
                     .flat_map(IdentityFile::into_keys)
                     .collect())
             }
-            ([], Some(path)) => {
-                read(&path).map_err(|error| format!("{error}. To use another key, pass --identity"))
-            }
+            ([], Some(path)) => read(&path).map_err(Arc::new),
             ([], None) => Ok(Keyring::default()),
         };
         Ok(Self {
@@ -150,11 +178,15 @@ impl ReaderKeys {
         self.keyring.clone().unwrap_or_default()
     }
 
+    fn required_keyring(&self) -> Result<Keyring, BackupKeyError> {
+        self.keyring.clone().map_err(BackupKeyError::InvalidDefault)
+    }
+
     /// Fails if an archive needs a key that could not be read, or has files that anybody with
     /// access to it could have written.
-    pub fn check(&self, catalog: &Catalog) -> Result<(), String> {
+    pub fn check(&self, catalog: &Catalog) -> Result<(), BackupKeyError> {
         if catalog.find_data(true).is_some() {
-            self.keyring.clone()?;
+            self.required_keyring()?;
         }
         let is_configured = !self.keyring.as_ref().is_ok_and(Keyring::is_empty);
         match catalog.find_data(false) {
@@ -163,19 +195,18 @@ impl ReaderKeys {
         }
     }
 
-    fn check_unencrypted(&self, name: &impl std::fmt::Display) -> Result<(), String> {
+    fn check_unencrypted(&self, name: &impl std::fmt::Display) -> Result<(), BackupKeyError> {
         if self.allows_unencrypted {
             return Ok(());
         }
-        Err(format!(
-            "{name} is not encrypted, although a key is configured: if it dates from before encryption was enabled, pass \
-             --allow-unencrypted; otherwise move it away"
-        ))
+        Err(BackupKeyError::Unencrypted {
+            name: name.to_string(),
+        })
     }
 
     /// Whether a snapshot file has to be decrypted or decompressed. An unencrypted one is only
     /// rejected together with `--identity`.
-    pub fn needs_decoding(&self, snapshot: &Path) -> Result<bool, String> {
+    pub fn needs_decoding(&self, snapshot: &Path) -> Result<bool, BackupKeyError> {
         let is_encrypted = is_encrypted(snapshot);
         if !is_encrypted && self.is_explicit && snapshot.is_file() {
             self.check_unencrypted(&snapshot.display())?;
@@ -184,20 +215,27 @@ impl ReaderKeys {
     }
 
     /// Returns where a snapshot file can be read in etcd's format: where it is, or in `scratch`.
-    pub fn plaintext(&self, snapshot: &Path, scratch: &Path) -> Result<PathBuf, String> {
+    pub fn plaintext(&self, snapshot: &Path, scratch: &Path) -> Result<PathBuf, BackupKeyError> {
         if !self.needs_decoding(snapshot)? {
             return Ok(snapshot.to_owned());
         }
-        let (mut source, copy) = (snapshot, scratch.join("decoded.db"));
-        if is_encrypted(source) {
-            let keyring = self.keyring.clone()?;
+        let copy = scratch.join("decoded.db");
+        let mut encoded = snapshot;
+        if is_encrypted(encoded) {
+            let keyring = self.required_keyring()?;
             let decrypted = keyring.decrypt_file(keys_in_name(snapshot), snapshot, &copy);
-            decrypted.map_err(|error| format!("{} {error}", snapshot.display()))?;
-            source = &copy;
+            decrypted.map_err(|source| BackupKeyError::Decryption {
+                path: snapshot.to_owned(),
+                source,
+            })?;
+            encoded = &copy;
         }
-        if is_compressed(source) {
-            let decompressed = decompress_file(source, &copy);
-            decompressed.map_err(|error| format!("{} {error}", snapshot.display()))?;
+        if is_compressed(encoded) {
+            let decompressed = decompress_file(encoded, &copy);
+            decompressed.map_err(|source| BackupKeyError::Decompression {
+                path: snapshot.to_owned(),
+                source,
+            })?;
         }
         Ok(copy)
     }

@@ -136,8 +136,7 @@ pub async fn find(
     let found = archive.recover::<Replay>(wanted, scratch).await;
     let found = found.map_err(Failure::error)?;
     if let Some(reason) = &found.shortfall {
-        log(Line::warn("restoring an earlier state than the target")
-            .with("reason", reason.as_str()));
+        log(Line::warn("restoring an earlier state than the target").display("reason", reason));
     }
     if found.is_unproved {
         log(Line::warn(

@@ -11,7 +11,7 @@ use etcd_base::disk::{follow_links, parent_of};
 use etcd_base::go::os_error_text;
 use nix::sys::statfs::{PROC_SUPER_MAGIC, statfs};
 use std::fs::{File, Metadata, OpenOptions, Permissions, TryLockError};
-use std::io::{ErrorKind, IsTerminal};
+use std::io::{self, ErrorKind, IsTerminal};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -19,6 +19,40 @@ use tempfile::TempPath;
 
 /// As many symbolic links as the kernel follows.
 const LINK_CHAIN_MAX: usize = 40;
+
+/// Why a snapshot cannot be written to its destination. Failed operations have etcd's texts.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DestinationError {
+    #[error(
+        "{0} also receives the log: redirect standard error elsewhere, or specify another file"
+    )]
+    ReceivesLog(PathBuf),
+    #[error("{0} is a directory: specify a file in it")]
+    Directory(PathBuf),
+    #[error("{0} is a block device and would be overwritten: specify a file")]
+    BlockDevice(PathBuf),
+    #[error("{0} is a terminal: specify a file, or redirect the output")]
+    Terminal(PathBuf),
+    #[error("another process is writing {0}: wait until it has finished, or specify another file")]
+    InUse(PathBuf),
+    #[error("could not open {path} (open {path}: {})", os_error_text(source))]
+    Open { path: PathBuf, source: io::Error },
+    #[error("could not write snapshot: {}", os_error_text(.0))]
+    Truncate(io::Error),
+    #[error("could not fsync snapshot: {}", os_error_text(.0))]
+    Sync(io::Error),
+    #[error(
+        "could not rename {part} to {path} (rename {part} {path}: {})",
+        os_error_text(source)
+    )]
+    Rename {
+        part: PathBuf,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error("could not fsync {path}: {}", os_error_text(source))]
+    SyncDirectory { path: PathBuf, source: io::Error },
+}
 
 pub(super) enum Destination {
     File {
@@ -39,11 +73,10 @@ pub(super) enum Destination {
 
 impl Destination {
     /// Opens what `path` names for writing.
-    pub(super) fn open(path: &Path) -> Result<(Self, File), String> {
-        let text = &path.to_string_lossy();
+    pub(super) fn open(path: &Path) -> Result<(Self, File), DestinationError> {
         let found = match path.metadata() {
             Ok(found) => found,
-            Err(error) if is_descriptor(path) => return Err(could_not_open(path, &error)),
+            Err(error) if is_descriptor(path) => return Err(could_not_open(path, error)),
             Err(_) => return Self::open_part(path),
         };
         let kind = found.file_type();
@@ -55,19 +88,17 @@ impl Destination {
         let stdout = stdout.filter(|stdout| is_same(stdout, &found));
         // Only a file that is replaced by a rename stays apart from the log.
         if has_log && (stdout.is_some() || !kind.is_file() || found.nlink() == 0) {
-            return Err(format!(
-                "{text} also receives the log: redirect standard error elsewhere, or specify another file"
-            ));
+            return Err(DestinationError::ReceivesLog(path.to_owned()));
         }
         if let Some(stdout) = stdout {
-            return Self::stream(text, stdout, true);
+            return Self::stream(path, stdout, true);
         }
         if kind.is_file() && is_descriptor(path) {
             // An older backup must survive a failed transfer.
             if has_log || found.len() > 0 && found.nlink() > 0 {
                 return Self::open_part(&follow_links(path));
             }
-            let file = open_unchanged(path).map_err(|error| could_not_open(path, &error))?;
+            let file = open_unchanged(path).map_err(|error| could_not_open(path, error))?;
             // The shell has created it with its own umask. Another user's file keeps the mode that
             // they chose.
             let _ = file.set_permissions(Permissions::from_mode(0o600));
@@ -77,29 +108,29 @@ impl Destination {
             return Self::open_part(path);
         }
         if kind.is_dir() {
-            return Err(format!("{text} is a directory: specify a file in it"));
+            return Err(DestinationError::Directory(path.to_owned()));
         }
         if kind.is_block_device() {
-            return Err(format!(
-                "{text} is a block device and would be overwritten: specify a file"
-            ));
+            return Err(DestinationError::BlockDevice(path.to_owned()));
         }
         let stream = OpenOptions::new().write(true).open(path);
-        let stream = stream.map_err(|error| could_not_open(path, &error))?;
-        Self::stream(text, stream, false)
+        let stream = stream.map_err(|error| could_not_open(path, error))?;
+        Self::stream(path, stream, false)
     }
 
-    fn stream(text: &str, stream: File, is_stdout: bool) -> Result<(Self, File), String> {
+    fn stream(
+        path: &Path,
+        stream: File,
+        is_stdout: bool,
+    ) -> Result<(Self, File), DestinationError> {
         if stream.is_terminal() {
-            Err(format!(
-                "{text} is a terminal: specify a file, or redirect the output"
-            ))
+            Err(DestinationError::Terminal(path.to_owned()))
         } else {
             Ok((Self::Stream { is_stdout }, stream))
         }
     }
 
-    fn open_part(path: &Path) -> Result<(Self, File), String> {
+    fn open_part(path: &Path) -> Result<(Self, File), DestinationError> {
         let path = path.to_owned();
         let mut part = path.clone().into_os_string();
         part.push(".part");
@@ -113,7 +144,10 @@ impl Destination {
             Ok(file) => {
                 require_free(&file, &part, file.try_lock())?;
                 let unfinished = TempPath::try_from_path(&part);
-                (file, unfinished.map_err(|error| error.to_string())?)
+                (
+                    file,
+                    unfinished.map_err(|error| could_not_open(&part, error))?,
+                )
             }
             // The file of another user, who may still be writing it.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
@@ -123,16 +157,16 @@ impl Destination {
                     .prefix(&prefix)
                     .suffix(".part")
                     .tempfile_in(parent_of(&part));
-                let unique = unique.map_err(|_| could_not_open(&part, &error))?;
+                let unique = unique.map_err(|_| could_not_open(&part, error))?;
                 part = unique.path().to_owned();
                 unique.into_parts()
             }
-            Err(error) => return Err(could_not_open(&part, &error)),
+            Err(error) => return Err(could_not_open(&part, error)),
         };
         let destination = Self::File {
             _lock: file
                 .try_clone()
-                .map_err(|error| could_not_open(&part, &error))?,
+                .map_err(|error| could_not_open(&part, error))?,
             path,
             part,
             unfinished,
@@ -141,24 +175,23 @@ impl Destination {
     }
 
     /// Discards older content, once there is something to replace it with.
-    pub(super) fn begin(&self, file: &File) -> Result<(), String> {
+    pub(super) fn begin(&self, file: &File) -> Result<(), DestinationError> {
         // Some mounts of object stores cannot truncate.
         let is_empty = file.metadata().is_ok_and(|found| found.len() == 0);
         if is_empty || matches!(self, Self::Stream { .. }) {
             return Ok(());
         }
-        file.set_len(0)
-            .map_err(|error| format!("could not write snapshot: {}", os_error_text(&error)))
+        file.set_len(0).map_err(DestinationError::Truncate)
     }
 
     /// Makes the complete snapshot durable and gives it its name.
-    pub(super) fn finish(self, file: &File) -> Result<(), String> {
+    pub(super) fn finish(self, file: &File) -> Result<(), DestinationError> {
         let synced = match file.sync_all() {
             // Pipes and devices cannot be synced.
             Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
             synced => synced,
         };
-        synced.map_err(|error| format!("could not fsync snapshot: {}", os_error_text(&error)))?;
+        synced.map_err(DestinationError::Sync)?;
         let Self::File {
             path,
             part,
@@ -168,11 +201,13 @@ impl Destination {
         else {
             return Ok(());
         };
-        unfinished.persist(&path).map_err(|failed| {
-            let (path, part) = (path.display(), part.display());
-            let error = os_error_text(&failed.error);
-            format!("could not rename {part} to {path} (rename {part} {path}: {error})")
-        })?;
+        if let Err(failed) = unfinished.persist(&path) {
+            return Err(DestinationError::Rename {
+                part,
+                path,
+                source: failed.error,
+            });
+        }
         let directory = parent_of(&path);
         let synced = File::open(directory).and_then(|directory| directory.sync_all());
         synced.or_else(|error| match error.kind() {
@@ -180,22 +215,26 @@ impl Destination {
             ErrorKind::InvalidInput | ErrorKind::Unsupported | ErrorKind::PermissionDenied => {
                 Ok(())
             }
-            _ => {
-                let (directory, error) = (directory.display(), os_error_text(&error));
-                Err(format!("could not fsync {directory}: {error}"))
-            }
+            _ => Err(DestinationError::SyncDirectory {
+                path: directory.to_owned(),
+                source: error,
+            }),
         })
     }
 }
 
-fn open_unchanged(path: &Path) -> std::io::Result<File> {
+fn open_unchanged(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(false).mode(0o600);
     options.open(path)
 }
 
 /// Fails if another run is writing to the file.
-fn require_free(file: &File, path: &Path, locked: Result<(), TryLockError>) -> Result<(), String> {
+fn require_free(
+    file: &File,
+    path: &Path,
+    locked: Result<(), TryLockError>,
+) -> Result<(), DestinationError> {
     let is_free = match locked {
         // The previous holder may have renamed or deleted the file since it was opened.
         Ok(()) => path.metadata().is_ok_and(|found| is_same(file, &found)),
@@ -204,10 +243,7 @@ fn require_free(file: &File, path: &Path, locked: Result<(), TryLockError>) -> R
         Err(TryLockError::Error(_)) => true,
     };
     if !is_free {
-        let path = path.display();
-        return Err(format!(
-            "another process is writing {path}: wait until it has finished, or specify another file"
-        ));
+        return Err(DestinationError::InUse(path.to_owned()));
     }
     Ok(())
 }
@@ -226,9 +262,11 @@ fn is_same(open: &File, found: &Metadata) -> bool {
         .is_ok_and(|open| (open.dev(), open.ino()) == (found.dev(), found.ino()))
 }
 
-fn could_not_open(path: &Path, error: &std::io::Error) -> String {
-    let (path, error) = (path.display(), os_error_text(error));
-    format!("could not open {path} (open {path}: {error})")
+fn could_not_open(path: &Path, source: io::Error) -> DestinationError {
+    DestinationError::Open {
+        path: path.to_owned(),
+        source,
+    }
 }
 
 #[cfg(test)]
@@ -238,7 +276,7 @@ mod tests {
     use std::os::fd::AsRawFd;
     use std::os::unix::fs::symlink;
 
-    fn save(path: impl AsRef<Path>) -> Result<(), String> {
+    fn save(path: impl AsRef<Path>) -> Result<(), DestinationError> {
         let (destination, mut file) = Destination::open(path.as_ref())?;
         destination.begin(&file)?;
         file.write_all(b"snapshot").unwrap();
@@ -312,7 +350,7 @@ mod tests {
         let (first, mut file) = Destination::open(&path).unwrap();
         first.begin(&file).unwrap();
         file.write_all(b"first").unwrap();
-        assert!(save(&path).unwrap_err().contains("another process"));
+        assert!(matches!(save(&path), Err(DestinationError::InUse(_))));
         let late = OpenOptions::new().write(true).open(&part).unwrap();
         first.finish(&file).unwrap();
         require_free(&late, &part, Ok(())).unwrap_err();
@@ -322,18 +360,14 @@ mod tests {
     #[test]
     fn a_file_system_without_locks_is_usable() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let error = TryLockError::Error(std::io::Error::from_raw_os_error(libc::ENOLCK));
+        let error = TryLockError::Error(io::Error::from_raw_os_error(libc::ENOLCK));
         require_free(file.as_file(), file.path(), Err(error)).unwrap();
     }
 
     #[test]
     fn a_directory_is_rejected_before_anything_is_fetched() {
         let directory = tempfile::tempdir().unwrap();
-        let text = directory.path().to_str().unwrap();
         let rejected = Destination::open(directory.path()).map(drop).unwrap_err();
-        assert_eq!(
-            rejected,
-            format!("{text} is a directory: specify a file in it")
-        );
+        assert!(matches!(rejected, DestinationError::Directory(_)));
     }
 }

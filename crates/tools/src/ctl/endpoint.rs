@@ -75,7 +75,7 @@ async fn health(mut invocation: Invocation) -> Result<(), Failure> {
                 endpoint,
                 healthy: checked.is_ok(),
                 took,
-                error: checked.err().unwrap_or_default(),
+                error: checked.err().map(|it| it.to_string()).unwrap_or_default(),
             }
         });
     }
@@ -89,11 +89,33 @@ async fn health(mut invocation: Invocation) -> Result<(), Failure> {
     }
 }
 
+/// Why an endpoint is not healthy. The texts are etcd's.
+#[derive(Debug, thiserror::Error)]
+enum Unhealthy {
+    #[error(transparent)]
+    Unresponsive(#[from] Error),
+    #[error("Unable to fetch the alarm list")]
+    UnknownAlarms,
+    #[error("Active Alarm(s): {}", String::from_iter(.0.iter().map(alarm_name)))]
+    Alarms(Vec<pb::AlarmMember>),
+}
+
+fn alarm_name(alarm: &pb::AlarmMember) -> &'static str {
+    match alarm.alarm() {
+        pb::AlarmType::Nospace => "NOSPACE ",
+        pb::AlarmType::Corrupt => "CORRUPT ",
+        pb::AlarmType::None => "UNKNOWN ",
+    }
+}
+
 /// An endpoint is healthy if a linearizable read through it succeeds, the duration of which is
 /// stored in `took`, and no alarm is raised.
-async fn check(config: ClientConfig, timeout: Duration, took: &mut String) -> Result<(), String> {
-    let client = Client::connect(config).await;
-    let client = client.map_err(|error| error.to_string())?;
+async fn check(
+    config: ClientConfig,
+    timeout: Duration,
+    took: &mut String,
+) -> Result<(), Unhealthy> {
+    let client = Client::connect(config).await?;
     let start = Instant::now();
     let deadline = Some(start + timeout);
     let read = client.get("health", deadline).await;
@@ -102,19 +124,14 @@ async fn check(config: ClientConfig, timeout: Duration, took: &mut String) -> Re
     if let Err(error) = read
         && !error.is(text::PERMISSION_DENIED)
     {
-        return Err(error.to_string());
+        return Err(error.into());
     }
     let listed = alarms(&client, deadline).await;
-    let alarms = listed.map_err(|_| "Unable to fetch the alarm list")?.alarms;
+    let alarms = listed.map_err(|_| Unhealthy::UnknownAlarms)?.alarms;
     if alarms.is_empty() {
         return Ok(());
     }
-    let names = alarms.iter().map(|alarm| match alarm.alarm() {
-        pb::AlarmType::Nospace => "NOSPACE ",
-        pb::AlarmType::Corrupt => "CORRUPT ",
-        pb::AlarmType::None => "UNKNOWN ",
-    });
-    Err(format!("Active Alarm(s): {}", names.collect::<String>()))
+    Err(Unhealthy::Alarms(alarms))
 }
 
 async fn status(mut invocation: Invocation) -> Result<(), Failure> {

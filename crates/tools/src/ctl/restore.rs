@@ -33,13 +33,10 @@ use crate::{progress, prompt, signals};
 use cluster::Connected;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
-use etcd_client::text;
 use namespace::Namespace;
 use options::RestoreOptions;
 use plan::RestorePlan;
 use source::RestoreSource;
-
-const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 pub(super) static COMMAND: Command = Command {
     name: "restore",
@@ -121,10 +118,11 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         let shown = progress::spinner("restoring");
         let total = plan.writes();
         let progress = |done| shown.say(|| format!("restoring: {done} of {total} keys"));
-        match &namespace {
+        let applied = match &namespace {
             Some(namespace) => namespace.apply(&cluster, &mut plan, progress).await,
             None => apply::apply(&cluster, &mut plan, progress).await,
-        }
+        };
+        applied.map_err(|error| incomplete(&plan, Failure::error(&error), error.advice()))
     };
     let written = interrupted.run_until_cancelled(Box::pin(writing)).await;
     if is_json {
@@ -138,14 +136,13 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
              delete their dependents later, for example when a StatefulSet is scaled down.",
         );
     }
-    if options.is_dry_run {
-        return written.unwrap_or_else(|| Err(interruption()));
+    written.unwrap_or_else(|| Err(incomplete(&plan, interruption(), apply::REPEAT)))?;
+    // Success means that every key is as the source has it, except where the user has chosen
+    // otherwise.
+    match report::shortfall(&plan, options.accepts_skipped) {
+        Some(shortfall) if !options.is_dry_run => Err(Failure::error(shortfall)),
+        _ => Ok(()),
     }
-    verdict(
-        &plan,
-        &options,
-        written.unwrap_or_else(|| Err(interruption())),
-    )
 }
 
 async fn confirm() -> Result<(), Failure> {
@@ -163,35 +160,12 @@ async fn confirm() -> Result<(), Failure> {
     }
 }
 
-/// Success means that every key is as the source has it, except where the user has chosen
-/// otherwise.
-fn verdict(
-    plan: &RestorePlan,
-    options: &RestoreOptions,
-    written: Result<(), Failure>,
-) -> Result<(), Failure> {
-    if let Err(failure) = written {
-        return Err(match (plan.was_started, &failure.message) {
-            (true, Some(message)) => {
-                let remedy = match message.as_str() {
-                    text::PERMISSION_DENIED => {
-                        "it needs write permission on these keys and on all keys that share a lease with them"
-                    }
-                    NO_SPACE => {
-                        "free space until `etcdctl alarm list` is empty, then repeat the command"
-                    }
-                    quota if quota.contains(etcd_core::quota::EXCEEDED) => {
-                        "raise the quota, then repeat the command; a compaction would remove the history that it reads"
-                    }
-                    _ => "repeat the command to finish it",
-                };
-                Failure::error(format!("{message}; the restore is incomplete: {remedy}"))
-            }
-            _ => failure,
-        });
-    }
-    match report::shortfall(plan, options.accepts_skipped) {
-        Some(shortfall) => Err(Failure::error(shortfall)),
-        None => Ok(()),
+/// Adds advice to a failure, if some keys may have been written.
+fn incomplete(plan: &RestorePlan, failure: Failure, advice: &str) -> Failure {
+    match &failure.message {
+        Some(message) if plan.was_started => {
+            Failure::error(format!("{message}; the restore is incomplete: {advice}"))
+        }
+        _ => failure,
     }
 }

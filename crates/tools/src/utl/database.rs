@@ -6,24 +6,35 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::print::eprint;
+use etcd_archive::PathError;
 use etcd_base::disk::{RealDisk, StagedFile};
-use etcd_base::go::path_error;
-use etcd_base::types::BoxError;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
 use etcd_platform::logging::{Level, Line};
-use etcd_storage::bbolt::File;
+use etcd_storage::bbolt::{BboltError, File};
 use etcd_storage::store::{self, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
 
-use super::diagnosis;
+use super::diagnosis::{self, InvalidSnapshot};
 use crate::log::log;
 
 /// Interval between attempts to lock a file.
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
-/// The reason that etcd logs if a database stays locked.
-const TIMEOUT: &str = "timeout";
 /// The exit code of a Go program after a panic.
 const PANIC_CODE: u8 = 2;
+
+/// Why a database was not opened. The texts are those that etcd logs.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OpenError {
+    /// Another process keeps it locked.
+    #[error("timeout")]
+    InUse,
+    #[error(transparent)]
+    File(#[from] PathError),
+    #[error("invalid database: {0}")]
+    Invalid(#[from] InvalidSnapshot),
+    #[error(transparent)]
+    Bbolt(#[from] BboltError),
+}
 
 /// An open database.
 pub(super) enum Database {
@@ -54,9 +65,9 @@ pub(super) fn is_native(path: &Path) -> bool {
 }
 
 /// Fails with `stat x: no such file or directory` if a file does not exist.
-pub(super) fn require_file(path: &Path) -> Result<(), BoxError> {
+pub(super) fn require_file(path: &Path) -> Result<(), PathError> {
     path.metadata()
-        .map_err(|error| path_error("stat", path, &error))?;
+        .map_err(|error| PathError::new("stat", path, error))?;
     Ok(())
 }
 
@@ -95,23 +106,23 @@ fn deadline(invocation: &Invocation) -> Option<Instant> {
 /// etcd panics if it does not get the lock or the file is not a database; this fails in the same
 /// way, but without a stack trace. `quiet` suppresses the log line.
 fn or_panic(
-    opened: Result<Database, String>,
+    opened: Result<Database, OpenError>,
     path: &Path,
     quiet: bool,
 ) -> Result<Database, Failure> {
-    opened.map_err(|reason| {
+    opened.map_err(|error| {
         if !quiet {
             let line = Line::new(Level::Panic, "failed to open database");
             log(line
                 .display("path", path.display())
-                .with("error", reason.as_str()));
+                .display("error", &error));
         }
         eprint("panic: failed to open database");
         Failure::new(
             PANIC_CODE,
-            match reason.as_str() {
-                TIMEOUT => format!("{} is in use: stop its etcd first", path.display()),
-                _ => reason,
+            match error {
+                OpenError::InUse => format!("{} is in use: stop its etcd first", path.display()),
+                _ => error.to_string(),
             },
         )
     })
@@ -120,18 +131,18 @@ fn or_panic(
 fn open_native(
     deadline: Option<Instant>,
     open: impl Fn() -> Result<(Store, Loaded), StoreError>,
-) -> Result<Result<Database, String>, Failure> {
+) -> Result<Result<Database, OpenError>, Failure> {
     loop {
         match open() {
             Ok(opened) => return Ok(Ok(Database::Native(Box::new(opened)))),
-            Err(StoreError::InUse(_)) if is_over(deadline) => return Ok(Err(TIMEOUT.to_owned())),
+            Err(StoreError::InUse(_)) if is_over(deadline) => return Ok(Err(OpenError::InUse)),
             Err(StoreError::InUse(_)) => std::thread::sleep(LOCK_INTERVAL),
             Err(error) => return Err(Failure::error(error)),
         }
     }
 }
 
-pub(super) fn open_upstream(path: &Path, deadline: Option<Instant>) -> Result<Database, String> {
+pub(super) fn open_upstream(path: &Path, deadline: Option<Instant>) -> Result<Database, OpenError> {
     // NFS grants an exclusive lock only on a file that is open for writing.
     let writable = OsFile::options().read(true).write(true).open(path);
     let try_lock = if writable.is_ok() {
@@ -140,18 +151,20 @@ pub(super) fn open_upstream(path: &Path, deadline: Option<Instant>) -> Result<Da
         OsFile::try_lock_shared
     };
     let lock = writable.or_else(|_| OsFile::open(path));
-    let lock = lock.map_err(|error| path_error("open", path, &error))?;
+    let lock = lock.map_err(|error| PathError::new("open", path, error))?;
     loop {
         // bbolt uses `flock` as well, unlike the rest of etcd, which uses record locks.
         match try_lock(&lock) {
             Ok(()) => break,
-            Err(TryLockError::WouldBlock) if is_over(deadline) => return Err(TIMEOUT.to_owned()),
+            Err(TryLockError::WouldBlock) if is_over(deadline) => return Err(OpenError::InUse),
             Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_INTERVAL),
-            Err(TryLockError::Error(error)) => return Err(path_error("flock", path, &error)),
+            Err(TryLockError::Error(error)) => {
+                return Err(PathError::new("flock", path, error).into());
+            }
         }
     }
-    diagnosis::check(path, false).map_err(|wrong| format!("invalid database: {wrong}"))?;
-    let file = File::open(&RealDisk, path).map_err(|error| error.to_string())?;
+    diagnosis::check(path, false)?;
+    let file = File::open(&RealDisk, path)?;
     Ok(Database::Upstream(UpstreamFile { file, _lock: lock }))
 }
 

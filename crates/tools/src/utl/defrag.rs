@@ -37,7 +37,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
         ))
     };
     let path = database::path_of(&data_dir);
-    database::require_file(&path).map_err(error_text)?;
+    database::require_file(&path).map_err(|error| error_text(error.into()))?;
     let database = database::open_member(invocation, &data_dir)?;
     defragment(database, &path).map_err(error_text)
 }

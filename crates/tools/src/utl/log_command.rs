@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -22,8 +23,8 @@ use crate::print::{Printable, Printed};
 use crate::recovery_flags;
 use crate::scratch::private_scratch;
 use etcd_archive::{
-    Archive, ArchivedEntry, LogReadResult, Replay, SnapshotName, TimeBounds, Timeline, TimelineId,
-    at_millisecond, local, read,
+    Archive, ArchivedEntry, FileError, LogReadResult, Replay, SnapshotName, TimeBounds, Timeline,
+    TimelineId, at_millisecond, local, read,
 };
 use etcd_base::go::escape_controls;
 use etcd_base::pb::etcdserverpb::{PutRequest, RequestOp, request_op};
@@ -178,7 +179,7 @@ impl History {
                     let Err(why) = self.read_from(archive, timeline, first).await? else {
                         break;
                     };
-                    lacking.get_or_insert(why);
+                    lacking.get_or_insert(why.to_string());
                 }
             }
             if windows.is_empty() && timeline.logs.iter().any(|log| !log.is_idle()) {
@@ -227,12 +228,12 @@ impl History {
         archive: &Archive,
         timeline: &Timeline,
         first: &SnapshotName,
-    ) -> Result<Result<(), String>, BoxError> {
+    ) -> Result<Result<(), Arc<FileError>>, BoxError> {
         let scratch = private_scratch(&std::env::temp_dir());
         let scratch = scratch.map_err(|failure| failure.message.unwrap_or_default())?;
         let mut replay: Replay = match archive.load(first, scratch.path()).await {
             Ok(replay) => replay?,
-            Err(unusable) => return Ok(Err(unusable.to_string())),
+            Err(unusable) => return Ok(Err(Arc::new(unusable))),
         };
         self.time = Some(first.time);
         let pieces = read(archive.storage.clone(), timeline.clone(), first)?;

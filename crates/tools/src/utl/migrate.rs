@@ -148,7 +148,7 @@ fn migrate(
         return Ok(());
     }
     let log_version = wal_version::of_log(wal_dir).inspect_err(|reason| {
-        log(Line::error("Failed to finalize config").with("error", reason.as_str()));
+        log(Line::error("Failed to finalize config").display("error", reason));
     })?;
     match plan(&current, target, log_version) {
         Ok(steps) => {
@@ -160,7 +160,7 @@ fn migrate(
         }
         Err(reason) if !force => return Err(reason.into()),
         Err(reason) => {
-            log(Line::info("normal migrate failed, trying with force").with("error", reason));
+            log(Line::info("normal migrate failed, trying with force").display("error", reason));
             set_version(go, path, target)?;
             log(if *target < FIRST_NOTED {
                 Line::warn("forcefully cleared storage version")
@@ -192,22 +192,33 @@ fn current(file: &File) -> Result<Version, BoxError> {
     }
 }
 
+/// Why a database cannot be migrated. The texts are etcd's.
+#[derive(Debug, thiserror::Error)]
+enum NoPlan {
+    #[error("cannot create migration plan: changing major storage version is not supported")]
+    OtherMajor,
+    #[error("cannot create migration plan: version \"{0}\" is not supported")]
+    UnknownVersion(Version),
+    #[error(
+        "cannot downgrade storage, WAL contains newer entries, as the target version ({target}) is lower than the version \
+         ({needed}) detected from WAL logs"
+    )]
+    NewerEntries { target: Version, needed: Version },
+}
+
 /// The steps of the migration.
 fn plan(
     current: &Version,
     target: &Version,
     log_version: Option<Version>,
-) -> Result<Vec<Version>, String> {
-    const NO_PLAN: &str = "cannot create migration plan";
+) -> Result<Vec<Version>, NoPlan> {
     if current.major != target.major {
         log(
             Line::error("Changing major storage version is not supported")
                 .with("storage-version", current.to_string())
                 .with("target-storage-version", target.to_string()),
         );
-        return Err(format!(
-            "{NO_PLAN}: changing major storage version is not supported"
-        ));
+        return Err(NoPlan::OtherMajor);
     }
     // The changes of each step are defined by the newer of its two versions.
     // Any longer plan has an unknown version among its first steps.
@@ -227,14 +238,13 @@ fn plan(
     let version = |minor| Version::new(current.major, minor, 0);
     let is_unknown = |newer: &u64| !(FIRST_NOTED.minor..=NEWEST_MINOR).contains(newer);
     if let Some(newer) = steps.iter().map(|(_, newer)| *newer).find(is_unknown) {
-        let newer = version(newer);
-        return Err(format!("{NO_PLAN}: version \"{newer}\" is not supported"));
+        return Err(NoPlan::UnknownVersion(version(newer)));
     }
     if let Some(needed) = log_version.filter(|needed| target < current && target < needed) {
-        return Err(format!(
-            "cannot downgrade storage, WAL contains newer entries, as the target version ({target}) is \
-             lower than the version ({needed}) detected from WAL logs"
-        ));
+        return Err(NoPlan::NewerEntries {
+            target: target.clone(),
+            needed,
+        });
     }
     Ok(steps.into_iter().map(|(minor, _)| version(minor)).collect())
 }
@@ -288,6 +298,7 @@ mod tests {
         let way = |from, to, needed: Option<u64>| {
             plan(&version(from), &version(to), needed.map(version))
                 .map(|steps| steps.iter().map(|step| step.minor).collect::<Vec<_>>())
+                .map_err(|error| error.to_string())
         };
         assert_eq!(way(7, 5, None), Ok(vec![6, 5]));
         assert_eq!(way(5, 7, Some(7)), Ok(vec![6, 7]));

@@ -32,12 +32,7 @@ pub struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    /// Returns the new revision.
-    pub fn run(&self) -> Result<i64, BoxError> {
-        self.run_above(0)
-    }
-
-    /// Also exceeds a revision that the member's data may not show.
+    /// Returns the new revision, which also exceeds one that the member's data may not show.
     pub fn run_above(&self, seen: i64) -> Result<i64, BoxError> {
         self.write(&self.new_cluster()?, seen)
     }

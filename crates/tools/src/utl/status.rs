@@ -95,7 +95,7 @@ pub fn check_snapshot(path: &Path) -> Result<(), Failure> {
 
 pub(super) fn verified_status(path: &Path) -> Result<SnapshotStatus, Failure> {
     diagnosis::check(path, false)
-        .map_err(|wrong| Failure::error(format!("invalid database: {wrong}")))?;
+        .map_err(|error| Failure::error(database::OpenError::Invalid(error)))?;
     status_of_path(path).map_err(|error| Failure::error(error_text(error)))
 }
 

@@ -116,6 +116,17 @@ pub fn committed_revision(member_dir: &Path, wal_dir: &Path) -> Option<MemberRev
     })
 }
 
+/// Why an intact log does not continue the database.
+#[derive(Debug, thiserror::Error)]
+enum MissingEntries {
+    #[error("it starts after entry {0}")]
+    StartsAfter(u64),
+    #[error("it is older, and its entries after {0} are uncommitted")]
+    UncommittedAfter(u64),
+    #[error("it ends at entry {last}, before entry {required}")]
+    EndsEarly { last: u64, required: u64 },
+}
+
 impl Files {
     /// A database, with the log beside it if it is in a member's directory.
     pub(super) fn beside(database: &Path, omit_damaged: bool) -> Result<Self, BoxError> {
@@ -341,7 +352,7 @@ impl Files {
         }
         let reason = match self.read_log(wal_dir, (applied, loaded.applied_term)) {
             Ok(Ok(entries)) => return Ok(entries),
-            Ok(Err(reason)) => reason,
+            Ok(Err(missing)) => missing.to_string(),
             Err(WalError::Corrupt { path, offset, what }) => {
                 format!("{} is damaged at offset {offset}: {what}", path.display())
             }
@@ -370,13 +381,13 @@ impl Files {
         &self,
         wal_dir: &Path,
         (applied, applied_term): (u64, u64),
-    ) -> Result<Result<Vec<Entry>, String>, WalError> {
+    ) -> Result<Result<Vec<Entry>, MissingEntries>, WalError> {
         let read = wal::newest_snapshot(&RealDisk, wal_dir, applied).and_then(|start| {
             let read = |start| Ok((wal::read_with_end(&RealDisk, wal_dir, &start)?, start));
             start.map(read).transpose()
         });
         let (mut recovered, last, is_torn) = match read {
-            Ok(None) => return Ok(Err(format!("it starts after entry {applied}"))),
+            Ok(None) => return Ok(Err(MissingEntries::StartsAfter(applied))),
             Ok(Some(((log, is_torn), start))) => {
                 let last = log.entries.last().map_or(start.index, |it| it.index);
                 (log, last, is_torn)
@@ -396,9 +407,7 @@ impl Files {
         let found = recovered.entries.iter().find(|it| it.index == applied);
         if recovered.is_superseded((applied, applied_term), found.map(|it| it.term)) {
             if self.needs_log {
-                return Ok(Err(format!(
-                    "it is older, and its entries after {commit} are uncommitted"
-                )));
+                return Ok(Err(MissingEntries::UncommittedAfter(commit)));
             }
             recovered.entries.clear();
         }
@@ -408,16 +417,14 @@ impl Files {
             commit
         };
         if last < required {
-            return Ok(Err(format!(
-                "it ends at entry {last}, before entry {required}"
-            )));
+            return Ok(Err(MissingEntries::EndsEarly { last, required }));
         }
         let is_replaced = |mark: &&wal::WalSnapshot| {
             let has_it = |entry: &Entry| (entry.index, entry.term) == (mark.index, mark.term);
             (applied + 1..=commit).contains(&mark.index) && !recovered.entries.iter().any(has_it)
         };
         if let Some(mark) = recovered.snapshots.iter().find(is_replaced) {
-            return Ok(Err(format!("it starts after entry {}", mark.index)));
+            return Ok(Err(MissingEntries::StartsAfter(mark.index)));
         }
         if is_torn {
             log(Line::warn(

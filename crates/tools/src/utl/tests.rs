@@ -304,7 +304,7 @@ fn a_file_of_another_format_is_diagnosed_with_a_remedy() {
     fs::create_dir(directory.path().join("dir")).unwrap();
     call(&directory, "snapshot restore $/whole --data-dir $/member").unwrap();
     let native = directory.path().join("member/member/snap/db");
-    let rejection = diagnosis::check(&native, true).unwrap_err();
+    let rejection = diagnosis::check(&native, true).unwrap_err().to_string();
     assert!(rejection.contains("--skip-hash-check"), "{rejection}");
     for (name, what) in [
         (
@@ -335,14 +335,11 @@ fn a_file_of_another_format_is_diagnosed_with_a_remedy() {
     }
     for name in ["cut-late", "no-checksum"] {
         let path = directory.path().join(name);
-        assert_eq!(diagnosis::check(&path, false), Ok(()));
-        let missing = diagnosis::check(&path, true).unwrap_err();
+        diagnosis::check(&path, false).unwrap();
+        let missing = diagnosis::check(&path, true).unwrap_err().to_string();
         assert!(missing.contains("has no trailing checksum"), "{missing}");
     }
-    assert_eq!(
-        diagnosis::check(&directory.path().join("whole"), true),
-        Ok(())
-    );
+    diagnosis::check(&directory.path().join("whole"), true).unwrap();
 }
 
 /// The revision with which a member starts.

@@ -8,18 +8,25 @@ use super::etcd_version::{FIRST_NOTED, parse};
 use etcd_base::disk::RealDisk;
 use etcd_base::pb::raftpb::{Entry, EntryType};
 use etcd_core::machine::{Command, Request};
-use etcd_storage::wal;
+use etcd_storage::wal::{self, WalError};
+
+/// The texts are etcd's, with its spelling.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UnreadableLog {
+    #[error("failed to get the lastest snapshot: {0}")]
+    Snapshots(WalError),
+    #[error("failed to read wal: {0}")]
+    Entries(WalError),
+}
 
 /// Reads the entries after the last snapshot and returns the version they require.
-pub(super) fn of_log(dir: &Path) -> Result<Option<Version>, String> {
-    let snapshots = wal::valid_snapshots(&RealDisk, dir)
-        .map_err(|error| format!("failed to get the lastest snapshot: {error}"))?;
+pub(super) fn of_log(dir: &Path) -> Result<Option<Version>, UnreadableLog> {
+    let snapshots = wal::valid_snapshots(&RealDisk, dir).map_err(UnreadableLog::Snapshots)?;
     let last = snapshots
         .into_iter()
         .max_by_key(|mark| mark.index)
         .unwrap_or_default();
-    let log =
-        wal::read(&RealDisk, dir, &last).map_err(|error| format!("failed to read wal: {error}"))?;
+    let log = wal::read(&RealDisk, dir, &last).map_err(UnreadableLog::Entries)?;
     Ok(of_entries(&log.entries))
 }
 

@@ -6,6 +6,7 @@ use super::load::{
 };
 use crate::print::say;
 use crate::progress::Bar;
+use etcd_base::types::BoxError;
 use etcd_cli::exit::{Failure, code, reported};
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_client::{Client, Endpoint, TlsOptions};
@@ -90,24 +91,37 @@ async fn memory_bytes(server: &str, tls: &TlsOptions, moment: &str) -> Result<f6
     Err(Failure::silent(code::ERROR))
 }
 
-async fn read_memory(server: &str, tls: &TlsOptions) -> Result<f64, String> {
+/// Why a server's memory is unknown. The texts are etcd's.
+#[derive(Debug, thiserror::Error)]
+enum NoMeasurement {
+    #[error(transparent)]
+    Tls(#[from] etcd_client::Error),
+    #[error("fetch error: Get \"{url}/metrics\": {source}")]
+    Fetch { url: String, source: BoxError },
+    #[error("could not find: {MEMORY}")]
+    NoMetric,
+    #[error("parse error: {0}")]
+    NotANumber(#[from] std::num::ParseFloatError),
+}
+
+async fn read_memory(server: &str, tls: &TlsOptions) -> Result<f64, NoMeasurement> {
     let url = if server.starts_with("http://") || server.starts_with("https://") {
         server.to_owned()
     } else {
         format!("http://{server}")
     };
     let endpoint = Endpoint::parse(&url);
-    let tls = tls.load().and_then(|tls| endpoint.tls(tls));
-    let page = page(&endpoint, tls.map_err(|error| error.to_string())?).await;
-    let page = page.map_err(|error| format!("fetch error: Get \"{url}/metrics\": {error}"))?;
+    let page = page(&endpoint, endpoint.tls(tls.load()?)?).await;
+    let page = page.map_err(|error| NoMeasurement::Fetch {
+        url,
+        source: error.into(),
+    })?;
     let found = page
         .body()
         .lines()
         .find_map(|line| line.strip_prefix(MEMORY));
     match found.unwrap_or_default().trim() {
-        "" => Err(format!("could not find: {MEMORY}")),
-        number => number
-            .parse::<f64>()
-            .map_err(|error| format!("parse error: {error}")),
+        "" => Err(NoMeasurement::NoMetric),
+        number => Ok(number.parse()?),
     }
 }

@@ -14,7 +14,6 @@ use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use etcd_cli::exit::Failure;
 use etcd_client::{Error, text};
 
 /// Maximum keys per transaction: the server's default limit. Lowered if the server rejects it.
@@ -26,13 +25,43 @@ const OVERHEAD_BYTES: usize = 48;
 /// Number of attempts in a row that settle no key.
 const ATTEMPTS_MAX: u32 = 15;
 
+/// What to do after any other failure, or an interruption.
+pub(super) const REPEAT: &str = "repeat the command to finish it";
+
+/// Why not all writes were attempted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WriteError {
+    #[error(transparent)]
+    Request(#[from] Error),
+    #[error("other clients keep changing the keys or their leases")]
+    Contended,
+}
+
+impl WriteError {
+    /// How to complete the restore.
+    pub(super) fn advice(&self) -> &'static str {
+        match self {
+            Self::Request(error) if error.is(text::PERMISSION_DENIED) => {
+                "it needs write permission on these keys and on all keys that share a lease with them"
+            }
+            Self::Request(error) if error.is("etcdserver: mvcc: database space exceeded") => {
+                "free space until `etcdctl alarm list` is empty, then repeat the command"
+            }
+            Self::Request(error) if exceeds_prefix_quota(error) => {
+                "raise the quota, then repeat the command; a compaction would remove the history that it reads"
+            }
+            _ => REPEAT,
+        }
+    }
+}
+
 /// Writes in key order, and records the status of each write in the plan as it goes. `progress`
 /// gets the number of settled keys.
 pub(super) async fn apply(
     cluster: &impl Writable,
     plan: &mut RestorePlan,
     progress: impl Fn(usize),
-) -> Result<(), Failure> {
+) -> Result<(), WriteError> {
     let mut order = Vec::from_iter(0..plan.differences.len());
     order.retain(|at| plan.differences[*at].is_write());
     apply_in_order(cluster, plan, &order, progress).await
@@ -44,7 +73,7 @@ pub(super) async fn apply_in_order(
     plan: &mut RestorePlan,
     order: &[usize],
     progress: impl Fn(usize),
-) -> Result<(), Failure> {
+) -> Result<(), WriteError> {
     let settled = plan
         .differences
         .iter()
@@ -53,10 +82,13 @@ pub(super) async fn apply_in_order(
     let mut differences: Vec<_> = plan.differences.iter_mut().map(Some).collect();
     // The next one is last.
     let mut pending = Vec::from_iter(order.iter().rev().filter_map(|at| differences[*at].take()));
-    let (mut keys_max, mut bytes_max) = (BATCH_KEYS_MAX, BATCH_BYTES_MAX);
-    let (mut attempts, mut shrinks_first) = (0, false);
+    let mut keys_max = BATCH_KEYS_MAX;
+    let mut bytes_max = BATCH_BYTES_MAX;
+    let mut attempts = 0;
+    let mut shrinks_first = false;
     while !pending.is_empty() {
-        let (mut batch, mut bytes) = (Vec::<&mut Difference>::new(), 0);
+        let mut batch = Vec::<&mut Difference>::new();
+        let mut bytes = 0;
         while let Some(next) = pending.pop_if(|next| {
             batch.first().is_none_or(|first| {
                 // In a prefix that is over its limit, a transaction's deletions do not make up for
@@ -98,9 +130,7 @@ pub(super) async fn apply_in_order(
         if batch.len() < keys {
             attempts = 0;
         } else if attempts >= ATTEMPTS_MAX {
-            return Err(Failure::error(
-                "other clients keep changing the keys or their leases",
-            ));
+            return Err(WriteError::Contended);
         }
         pending.extend(batch.into_iter().rev());
         progress(total - pending.len());

@@ -18,7 +18,7 @@ mod tests;
 
 use std::collections::{HashMap, HashSet};
 
-use super::apply::apply_in_order;
+use super::apply::{WriteError, apply_in_order};
 use super::cluster::Writable;
 use super::metadata::Metadata;
 use super::plan::{Difference, Pager, RestoreAction, RestorePlan, WriteStatus};
@@ -107,7 +107,7 @@ impl Namespace {
         cluster: &impl Writable,
         plan: &mut RestorePlan,
         progress: impl Fn(usize),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), WriteError> {
         if plan.writes() == 0 {
             return Ok(());
         }
@@ -133,7 +133,7 @@ impl Namespace {
         plan: &mut RestorePlan,
         is_complete: bool,
         progress: &impl Fn(usize),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), WriteError> {
         let (mut fewest, mut futile) = (usize::MAX, 0);
         loop {
             let waves = self.waves(plan, is_complete);

@@ -233,7 +233,7 @@ fn restore(
             "{shown:?} overwrote a concurrent change"
         );
     }
-    Some((plan, applied == Some(Ok(()))))
+    Some((plan, matches!(applied, Some(Ok(())))))
 }
 
 /// Returns the write statuses that occurred.

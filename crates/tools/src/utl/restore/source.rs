@@ -101,8 +101,9 @@ impl RestoreSource {
                 members,
             } => (location, archive, wanted, members),
         };
-        let mut found = recovery_flags::find(archive, wanted, scratch).await?;
+        let found = recovery_flags::find(archive, wanted, scratch).await?;
         let (index, revision) = found.state.position();
+        let mut shortfall = found.shortfall.as_ref().map(ToString::to_string);
         let is_later = |it: &&MemberRevision| {
             it.is_later_than(found.snapshot.timeline.cluster_id, revision, MARGIN)
         };
@@ -114,15 +115,15 @@ impl RestoreSource {
                 )));
             }
             log(Line::warn("restoring an earlier state than the target").with("reason", &*reason));
-            found.shortfall = Some(reason);
+            shortfall = Some(reason);
         }
         let exact = found.is_last.then_some(revision);
         Ok(Located {
             known: KnownRevisions::of_archive(&archive.catalog, found.snapshot.timeline, exact),
             origin: Some(origin(&found.snapshot, index, revision)),
-            point: fixed_point(location, wanted.target, &found),
+            point: fixed_point(location, wanted.target, &found, shortfall.is_none()),
             recovered: Some((revision, found.time)),
-            shortfall: found.shortfall,
+            shortfall,
             replay: Some(found.state),
         })
     }
@@ -151,9 +152,14 @@ async fn locate_file(path: &Path) -> Result<Located, Failure> {
 }
 
 /// Names a state whatever the time is, and whatever is added to the archive.
-fn fixed_point(location: &str, target: Target, found: &Recovered<Replay>) -> RestorePoint {
+fn fixed_point(
+    location: &str,
+    target: Target,
+    found: &Recovered<Replay>,
+    is_exact: bool,
+) -> RestorePoint {
     let target = match target {
-        Target::Time(_) if found.shortfall.is_none() => target,
+        Target::Time(_) if is_exact => target,
         _ => Target::Index(found.state.position().0),
     };
     let location = if location.contains("://") {

@@ -337,7 +337,10 @@ fn restore(source: &View, cluster: &RefCell<Model>) -> Option<Result<RestorePlan
             super::super::kubernetes::select(source, None::<&View>, &registry, "n0").await?;
         let mut plan = compare(source, cluster, &selection, policy).await?;
         let namespace = Namespace::of(&plan, selection)?;
-        namespace.apply(cluster, &mut plan, |_| {}).await?;
+        namespace
+            .apply(cluster, &mut plan, |_| {})
+            .await
+            .map_err(Failure::error)?;
         Ok(plan)
     };
     restoring.now_or_never()
