@@ -12,10 +12,12 @@ use etcd_base::secrets::without_secrets;
 use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Flag, FlagKind, FlagValue, Flags, Invocation};
 use etcd_client::log::Logger;
-use etcd_client::{Client, ClientConfig, Credentials, Deadline, TlsOptions, discover_endpoints};
+use etcd_client::{
+    Client, ClientConfig, Credentials, Deadline, Endpoint, TlsOptions, discover_endpoints,
+};
 use etcd_config::{secret, without_password};
 use etcd_platform::logging::Line;
-use etcd_platform::net::{ForwardProxies, Resolver};
+use etcd_platform::net::{ForwardProxies, HttpClient, HttpOptions, Resolver};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -132,6 +134,28 @@ impl Spec {
     pub async fn connect(&self) -> Result<Client, Failure> {
         let connected = Client::connect(self.config()?).await;
         connected.map_err(|error| Failure::new(code::BAD_CONNECTION, error))
+    }
+
+    /// Fetches a page over plain HTTP or TLS, as the endpoint says. `None`: that has failed, or has
+    /// taken longer than `timeout`.
+    pub(crate) async fn probe(
+        &self,
+        endpoint: &str,
+        path: &str,
+        timeout: Duration,
+        bytes_max: usize,
+    ) -> Option<http::Response<bytes::Bytes>> {
+        let endpoint = Endpoint::parse(endpoint);
+        let tls = endpoint.tls(self.tls.load().ok()?).ok()?;
+        let url = endpoint.url(tls.is_some()).ok()?;
+        let http = HttpClient::new(HttpOptions {
+            tls,
+            dial_timeout: timeout,
+            pause_max: timeout,
+            ..HttpOptions::default()
+        });
+        let response = Box::pin(http.get(&url, path, bytes_max));
+        tokio::time::timeout(timeout, response).await.ok()?.ok()
     }
 
     /// These settings, restricted to a single endpoint.
@@ -387,7 +411,7 @@ pub fn user_and_password(
         Some((user, password)) => (user.to_owned(), password.to_owned()),
         None => {
             let password = prompt::password(prompt)?;
-            // Earlier releases set passwords with this replacement.
+            // Stored passwords that earlier releases have set had invalid UTF-8 replaced like this.
             (user, String::from_utf8_lossy(&password).into_owned())
         }
     };

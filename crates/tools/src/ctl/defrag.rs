@@ -64,8 +64,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     reported(succeeded)
 }
 
-/// Adds a percentage to the spinner, unless the member does not report one: upstream etcd and
-/// earlier releases.
+/// Adds a percentage to the spinner, unless the member is upstream etcd, which reports none.
 async fn show_progress(client: &Client, endpoint: &str, spinner: &progress::Shown) -> Infallible {
     while spinner.is_visible() {
         tokio::time::sleep(PROGRESS_INTERVAL).await;

@@ -12,8 +12,6 @@ use crate::global::Spec;
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;
-use etcd_client::Endpoint;
-use etcd_platform::net::{HttpClient, HttpOptions};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -37,8 +35,7 @@ struct V2Node {
 pub(super) async fn require_none(spec: &Spec, members: &[pb::Member]) -> Result<(), Failure> {
     let urls = members.iter().flat_map(|member| &member.client_ur_ls);
     let asked = urls.map(async |url| {
-        let keys = tokio::time::timeout(QUERY_TIMEOUT, Box::pin(top_level(spec, url))).await;
-        Some((url, keys.ok()??)).filter(|(_, keys)| !keys.is_empty())
+        Some((url, top_level(spec, url).await?)).filter(|(_, keys)| !keys.is_empty())
     });
     let Some((url, keys)) = join_all(asked).await.into_iter().flatten().next() else {
         return Ok(());
@@ -54,16 +51,9 @@ pub(super) async fn require_none(spec: &Spec, members: &[pb::Member]) -> Result<
 }
 
 async fn top_level(spec: &Spec, url: &str) -> Option<Vec<V2Node>> {
-    let endpoint = Endpoint::parse(url);
-    let tls = endpoint.tls(spec.tls.load().ok()?).ok()?;
-    let url = endpoint.url(tls.is_some()).ok()?;
-    let http = HttpClient::new(HttpOptions {
-        tls,
-        dial_timeout: QUERY_TIMEOUT,
-        pause_max: QUERY_TIMEOUT,
-        ..HttpOptions::default()
-    });
-    let response = http.get(&url, "/v2/keys/", RESPONSE_BYTES_MAX).await.ok()?;
+    let response = spec
+        .probe(url, "/v2/keys/", QUERY_TIMEOUT, RESPONSE_BYTES_MAX)
+        .await?;
     let listing: Listing = serde_json::from_slice(response.body()).ok()?;
     Some(listing.node.nodes)
 }

@@ -100,7 +100,7 @@ fn draw_sizes(keys: impl Iterator<Item = (Bytes, u64)>) -> String {
 
 /// The tree of a large range, without reading a value: the server knows the sizes of all records,
 /// which have a few bytes more than keys and values. `None` if there is little, if something else
-/// is asked for, or if the server is upstream etcd or an earlier release.
+/// is asked for, or if the server is upstream etcd.
 pub(super) async fn without_values(
     client: &Client,
     request: &RangeRequest,

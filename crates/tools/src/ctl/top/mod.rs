@@ -193,7 +193,7 @@ async fn read(member: &Watched) -> Reading {
     }
 }
 
-/// What the console shows of a member; `None` from upstream etcd and earlier releases.
+/// What the console shows of a member; `None` from upstream etcd.
 async fn latest_sample(client: &Client, deadline: Deadline) -> Option<Sample> {
     let asked = client.samples(SamplesRequest { after: 0 }, deadline).await;
     asked.ok()?.samples.pop()

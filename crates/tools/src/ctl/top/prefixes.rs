@@ -59,8 +59,7 @@ pub(super) async fn slowest(client: &Client) -> Vec<Counted> {
     counted
 }
 
-/// The prefixes with most keys; `None` if the server is upstream etcd or an earlier release, which
-/// do not report them.
+/// The prefixes with most keys; `None` if the server is upstream etcd, which does not report them.
 async fn largest(client: &Client) -> Option<Vec<Vec<u8>>> {
     let level = async |prefix| {
         let request = LevelRequest {
