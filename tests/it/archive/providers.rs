@@ -157,12 +157,12 @@ fn one_name_is_written_and_deleted_in_quick_succession() {
     Store::each("backup", |store| {
         let client = Client::of(&store);
         assert!(matches!(client.size(LOG), Err(StorageError::Missing(_))));
-        assert_eq!(client.put(LOG, "1"), Ok(()));
-        assert_eq!(client.put(LOG, "2"), Ok(()));
+        client.put(LOG, "1").unwrap();
+        client.put(LOG, "2").unwrap();
         assert_eq!(store.read("etcd/a-0/log"), "2");
         assert_eq!(store.writes()["etcd/a-0/log"].accepted, 2);
-        assert_eq!(client.delete(&["a-0/missing", LOG]), Ok(()));
-        assert_eq!(client.list(), Ok(vec![]));
+        client.delete(&["a-0/missing", LOG]).unwrap();
+        assert_eq!(client.list().unwrap(), vec![]);
     });
 }
 
@@ -173,8 +173,8 @@ fn a_snapshot_of_several_parts_survives_a_lost_response_and_is_written_again() {
     Store::each("backup", |store| {
         let client = Client::of(&store);
         store.set(json!({"immutable": true, "lost_responses": 1}));
-        assert_eq!(client.upload(SNAPSHOT, &content), Ok(()));
-        assert_eq!(client.upload(SNAPSHOT, &content), Ok(()));
+        client.upload(SNAPSHOT, &content).unwrap();
+        client.upload(SNAPSHOT, &content).unwrap();
         assert!(client.get(SNAPSHOT).expect("snapshot") == content);
         // Azure has no request to abort an upload.
         assert_eq!(store.has_unfinished_uploads(), store.profile == "azure");
@@ -186,7 +186,7 @@ fn a_file_that_cannot_be_replaced_counts_as_written_only_if_it_has_the_size() {
     Store::each("backup", |store| {
         let client = Client::of(&store);
         store.set(json!({"immutable": true, "lost_responses": 1}));
-        assert_eq!(client.put(LOG, "1"), Ok(()));
+        client.put(LOG, "1").unwrap();
         if store.profile != "s3" {
             assert_fails(client.put(LOG, "22"), "the bucket is immutable");
             store.delete("etcd/a-0/log");
@@ -195,7 +195,7 @@ fn a_file_that_cannot_be_replaced_counts_as_written_only_if_it_has_the_size() {
         permissions.retain(|it| !it.to_lowercase().contains("delete"));
         store.set(json!({"immutable": false, "permissions": permissions}));
         store.write("etcd/a-0/log", "1");
-        assert_eq!(client.put(LOG, "1"), Ok(()));
+        client.put(LOG, "1").unwrap();
         // R2 has one permission for both.
         if store.profile != "r2" {
             assert_fails(client.delete(&[LOG]), "access denied");
