@@ -12,13 +12,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::error::MemberError;
 use crate::clock::{Observed, TOLERANCE_MILLISECONDS, TimeBounds, second_after, second_before};
 use crate::encryption::Encryption;
-use crate::known_revision::KnownRevision;
 use crate::log_file::{ArchivedEntry, seal};
 use crate::name::{LogName, LogProof, TimelineId};
 use crate::position::{DigestKey, LogPosition, redaction_of};
-use etcd_base::pb::archivepb::{Batch, FollowResponse, KnownHash, LogFile, Redaction};
+use etcd_base::pb::archivepb::{
+    Batch, FollowResponse, KnownHash, KnownRevision, LogFile, Redaction,
+};
 use etcd_core::machine::V2Change;
 
 /// Size at which a file is closed early.
@@ -88,7 +90,6 @@ impl Tip {
 pub(super) struct Closed {
     name: LogName,
     pub(super) file: LogFile,
-    revisions: Vec<KnownRevision>,
     /// It completes the log up to this instant.
     pub(super) current_at: Option<Instant>,
 }
@@ -98,7 +99,7 @@ impl Closed {
         &self,
         encryption: Option<&Encryption>,
     ) -> std::io::Result<(LogName, Bytes)> {
-        seal(self.name, &self.file, &self.revisions, encryption)
+        seal(self.name, &self.file, encryption)
     }
 }
 
@@ -253,7 +254,7 @@ impl Collector {
         response: FollowResponse,
         (arrived, now): (Instant, i64),
         mut visit: impl FnMut(LogPosition),
-    ) -> Result<(), String> {
+    ) -> Result<(), MemberError> {
         // The monotonic clock stands still while a machine is suspended.
         let arrived = self.last_barrier.latest_at(arrived).max(now);
         for data in response.entries {
@@ -272,7 +273,7 @@ impl Collector {
         data: Bytes,
         redactions: &[Redaction],
         arrived: i64,
-    ) -> Result<(), String> {
+    ) -> Result<(), MemberError> {
         let next = self.pending.front();
         let latest = next.map_or(arrived, |next| next.observed.bounds.latest);
         let observed = Observed {
@@ -285,7 +286,7 @@ impl Collector {
         let index = self.tip.position.index + 1;
         let archived = ArchivedEntry::decode(data.clone(), observed, self.floor);
         let archived = archived.filter(|archived| archived.entry.index == index);
-        let archived = archived.ok_or_else(|| format!("the member did not send entry {index}"))?;
+        let archived = archived.ok_or(MemberError::SkippedEntry(index))?;
         let TimeBounds { earliest, latest } = archived.time;
         if archived.is_change() {
             self.tip.revision = self.tip.revision.saturating_add(1);
@@ -347,6 +348,7 @@ impl Collector {
             batches: std::mem::take(&mut self.batches),
             redactions: std::mem::take(&mut self.redactions),
             hashes: std::mem::take(&mut self.hashes),
+            revisions: std::mem::take(&mut self.revisions),
             previous_digest: before.position.digest.0,
             floor_milliseconds: std::mem::replace(&mut self.file_floor, self.floor),
             covered_milliseconds: tip.covered,
@@ -355,7 +357,6 @@ impl Collector {
         Closed {
             name,
             file,
-            revisions: std::mem::take(&mut self.revisions),
             current_at: self.current_at.take(),
         }
     }

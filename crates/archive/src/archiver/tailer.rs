@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::backoff::Backoff;
 use super::collector::{Collector, Tip};
 use super::context::{ArchiverContext, SnapshotOrder};
 use super::environment::ArchiverEvent;
+use super::error::{ArchiverError, MemberError};
 use super::health::{Activity, PastInstant};
 use super::member::Upstream;
 use super::resume::{Discontinuity, Resumption};
@@ -20,6 +21,11 @@ use crate::name::TimelineId;
 use etcd_base::fault::{Fault, is_planted};
 
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The pauses between rounds in which every endpoint has failed.
+const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(500))
+    .with_max_delay(PAUSE_MAX)
+    .without_max_times();
 /// A session that lasted this long was no failed attempt.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// How long a new timeline waits for the files of the old one. A full store may take none before
@@ -80,7 +86,7 @@ impl<'a> Tailer<'a> {
     pub(super) async fn run(mut self) {
         let context = self.context;
         let endpoints = context.environment.endpoints().max(1);
-        let mut backoff = Backoff::up_to(PAUSE_MAX);
+        let mut pauses = BACKOFF.build();
         let mut failures = 0;
         for endpoint in (0..endpoints).cycle() {
             let began = Instant::now();
@@ -90,7 +96,7 @@ impl<'a> Tailer<'a> {
                 return;
             }
             if began.elapsed() > STABLE_AFTER {
-                backoff.reset();
+                pauses = BACKOFF.build();
             }
             let Err(cause) = result else { continue };
             context.health.fails(Activity::Following, &cause);
@@ -98,13 +104,14 @@ impl<'a> Tailer<'a> {
             if failures % endpoints == 0 {
                 context
                     .environment
-                    .notify(ArchiverEvent::AttemptFailed(&cause));
-                context.stop.run_until_cancelled(backoff.wait()).await;
+                    .notify(ArchiverEvent::AttemptFailed(&cause.to_string()));
+                let pause = sleep(pauses.next().unwrap_or(PAUSE_MAX));
+                context.stop.run_until_cancelled(pause).await;
             }
         }
     }
 
-    async fn follow(&mut self, endpoint: usize) -> Result<(), String> {
+    async fn follow(&mut self, endpoint: usize) -> Result<(), ArchiverError> {
         let context = self.context;
         let resumed = context
             .stop
@@ -137,16 +144,20 @@ impl<'a> Tailer<'a> {
     }
 
     /// `None`: the next member is to be asked.
-    async fn resume(&mut self, endpoint: usize) -> Result<Option<(Upstream, Collector)>, String> {
+    async fn resume(
+        &mut self,
+        endpoint: usize,
+    ) -> Result<Option<(Upstream, Collector)>, ArchiverError> {
         let context = self.context;
-        let source = context.environment.connect(endpoint).await?;
+        let source = context.environment.connect(endpoint).await;
+        let source = source.map_err(MemberError::Call)?;
         context.connected.replace(Some(source.clone()));
         let upstream = Upstream::open(source, context.environment.clone()).await?;
         if let Some(error) = upstream.wal_error() {
             let cause = format!(
                 "{error}. Only hourly snapshots are saved until that is corrected: `etcd archiver setup` finds the directory again"
             );
-            context.health.fails(Activity::Following, &cause);
+            context.health.fails(Activity::Following, cause);
         }
         let resumption = Resumption::new(context, &upstream).await?;
         if self.has_followed && context.timeline.borrow().is_none() {
@@ -229,7 +240,7 @@ impl<'a> Tailer<'a> {
         &self,
         resumption: &Resumption<'_>,
         tip: Tip,
-    ) -> Result<Result<Collector, Discontinuity>, String> {
+    ) -> Result<Result<Collector, Discontinuity>, ArchiverError> {
         let context = self.context;
         // Another archiver may have come further, in a history that has been rolled back since.
         let is_overtaken = |catalog: &Catalog| {

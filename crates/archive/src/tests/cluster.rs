@@ -14,7 +14,7 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 
 use super::upstream::{ModelUpstream, UpstreamHost};
-use crate::{ArchivedEntry, Downloaded, Entries, FollowError, Replayed, Source, UpstreamMember};
+use crate::{ArchivedEntry, Downloaded, Entries, MemberError, Replayed, Source, UpstreamMember};
 use etcd_base::pb::archivepb::{BarrierResponse, FollowResponse, KnownHash, Origin, ReportRequest};
 use etcd_base::pb::etcdserverpb::{
     InternalAuthenticateRequest, PutRequest, RequestHeader, ResponseHeader,
@@ -138,7 +138,6 @@ pub(super) struct Life {
     pub(super) members: Vec<ModelMember>,
     pub(super) term: u64,
     pub(super) ended: Option<i64>,
-    pub(super) has_earlier_archiver: bool,
     /// The times of the puts that have no timestamp.
     pub(super) upstream_puts: Vec<i64>,
 }
@@ -170,7 +169,6 @@ impl Life {
             members,
             term: 1,
             ended: None,
-            has_earlier_archiver: false,
             upstream_puts: Vec::new(),
         }
     }
@@ -255,11 +253,11 @@ pub(super) struct ModelSource {
 
 impl ModelSource {
     /// The member and what it has applied.
-    pub(super) fn view(&self) -> Result<(ModelMember, Model), String> {
+    pub(super) fn view(&self) -> Result<(ModelMember, Model), BoxError> {
         let life = self.life.borrow();
         let member = life.members[self.member];
         if life.ended.is_some() || member.run != self.run {
-            return Err("connection reset".to_owned());
+            return Err("connection reset".into());
         }
         let index = member.stuck_at.unwrap_or(life.state().index);
         Ok((member, life.log[index as usize - 1].state))
@@ -273,11 +271,11 @@ impl ModelSource {
         })
     }
 
-    async fn entries(&self, first_index: u64) -> Result<FollowResponse, FollowError> {
+    async fn entries(&self, first_index: u64) -> Result<FollowResponse, MemberError> {
         loop {
             let (member, state) = self.view()?;
             if first_index <= state.index && first_index <= member.released {
-                return Err(FollowError::NotInLog);
+                return Err(MemberError::NotInLog);
             }
             if first_index <= state.index {
                 let life = self.life.borrow();
@@ -288,7 +286,7 @@ impl ModelSource {
                     entries: entries.take(7).map(|it| it.data.clone()).collect(),
                     ..FollowResponse::default()
                 };
-                // Each restart is an upgrade or a rollback.
+                // Digests must not depend on whether the member or the archiver redacts.
                 if (self.run + self.member as u64).is_multiple_of(2) {
                     redact(&mut response);
                 }
@@ -301,11 +299,11 @@ impl ModelSource {
 
 #[async_trait(?Send)]
 impl Source for ModelSource {
-    async fn barrier(&self) -> Result<BarrierResponse, String> {
+    async fn barrier(&self) -> Result<BarrierResponse, BoxError> {
         sleep(self.latency).await;
         let (member, state) = self.view()?;
         if member.stuck_at.is_some() {
-            return Err("no leader".to_owned());
+            return Err("no leader".into());
         }
         let members = self.life.borrow().members.clone();
         let offsets = members
@@ -322,7 +320,7 @@ impl Source for ModelSource {
         Ok(response)
     }
 
-    async fn follow(&self, first_index: u64) -> Result<Entries, FollowError> {
+    async fn follow(&self, first_index: u64) -> Result<Entries, MemberError> {
         sleep(self.latency).await;
         let (_, state) = self.view()?;
         let first_index = if first_index == 0 {
@@ -346,7 +344,7 @@ impl Source for ModelSource {
         Ok(stream::iter([Ok(first)]).chain(rest).boxed_local())
     }
 
-    async fn snapshot(&self, to: &Path, _: u64) -> Result<Downloaded, String> {
+    async fn snapshot(&self, to: &Path, _: u64) -> Result<Downloaded, BoxError> {
         sleep(self.latency).await;
         let ((_, state), began) = (self.view()?, Instant::now());
         sleep(50 * self.latency).await;
@@ -359,20 +357,9 @@ impl Source for ModelSource {
         })
     }
 
-    async fn hash(&self) -> Result<KnownHash, String> {
+    async fn hash(&self) -> Result<KnownHash, BoxError> {
         assert!(self.upstream.is_none(), "a hash would block its writes");
         self.view().map(|_| KnownHash::default())
-    }
-
-    async fn earlier_neighbours(&self) -> Result<Vec<String>, String> {
-        self.view().map(|_| {
-            Vec::from_iter(
-                self.life
-                    .borrow()
-                    .has_earlier_archiver
-                    .then(|| "earlier".to_owned()),
-            )
-        })
     }
 
     async fn report(&self, report: ReportRequest) {

@@ -14,7 +14,6 @@ use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use etcd_cli::exit::Failure;
 use etcd_client::{Error, text};
 
 /// Maximum keys per transaction: the server's default limit. Lowered if the server rejects it.
@@ -26,13 +25,43 @@ const OVERHEAD_BYTES: usize = 48;
 /// Number of attempts in a row that settle no key.
 const ATTEMPTS_MAX: u32 = 15;
 
+/// What to do after any other failure, or an interruption.
+pub(super) const REPEAT: &str = "repeat the command to finish it";
+
+/// Why not all writes were attempted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WriteError {
+    #[error(transparent)]
+    Request(#[from] Error),
+    #[error("other clients keep changing the keys or their leases")]
+    Contended,
+}
+
+impl WriteError {
+    /// How to complete the restore.
+    pub(super) fn advice(&self) -> &'static str {
+        match self {
+            Self::Request(error) if error.is(text::PERMISSION_DENIED) => {
+                "it needs write permission on these keys and on all keys that share a lease with them"
+            }
+            Self::Request(error) if error.is("etcdserver: mvcc: database space exceeded") => {
+                "free space until `etcdctl alarm list` is empty, then repeat the command"
+            }
+            Self::Request(error) if exceeds_prefix_quota(error) => {
+                "raise the quota, then repeat the command; a compaction would remove the history that it reads"
+            }
+            _ => REPEAT,
+        }
+    }
+}
+
 /// Writes in key order, and records the status of each write in the plan as it goes. `progress`
 /// gets the number of settled keys.
 pub(super) async fn apply(
     cluster: &impl Writable,
     plan: &mut RestorePlan,
     progress: impl Fn(usize),
-) -> Result<(), Failure> {
+) -> Result<(), WriteError> {
     let mut order = Vec::from_iter(0..plan.differences.len());
     order.retain(|at| plan.differences[*at].is_write());
     apply_in_order(cluster, plan, &order, progress).await
@@ -44,19 +73,22 @@ pub(super) async fn apply_in_order(
     plan: &mut RestorePlan,
     order: &[usize],
     progress: impl Fn(usize),
-) -> Result<(), Failure> {
+) -> Result<(), WriteError> {
     let settled = plan
         .differences
         .iter()
-        .filter(|it| it.fate != WriteStatus::Pending);
+        .filter(|it| it.status != WriteStatus::Pending);
     let total = settled.count() + order.len();
     let mut differences: Vec<_> = plan.differences.iter_mut().map(Some).collect();
     // The next one is last.
     let mut pending = Vec::from_iter(order.iter().rev().filter_map(|at| differences[*at].take()));
-    let (mut keys_max, mut bytes_max) = (BATCH_KEYS_MAX, BATCH_BYTES_MAX);
-    let (mut attempts, mut shrinks_first) = (0, false);
+    let mut keys_max = BATCH_KEYS_MAX;
+    let mut bytes_max = BATCH_BYTES_MAX;
+    let mut attempts = 0;
+    let mut shrinks_first = false;
     while !pending.is_empty() {
-        let (mut batch, mut bytes) = (Vec::<&mut Difference>::new(), 0);
+        let mut batch = Vec::<&mut Difference>::new();
+        let mut bytes = 0;
         while let Some(next) = pending.pop_if(|next| {
             batch.first().is_none_or(|first| {
                 // In a prefix that is over its limit, a transaction's deletions do not make up for
@@ -78,7 +110,7 @@ pub(super) async fn apply_in_order(
                 match error.is("etcdserver: too many operations in txn request") {
                     true if keys == 1 => return Err(error.into()),
                     true => keys_max = keys / 2,
-                    false if keys == 1 => batch[0].fate = WriteStatus::TooLarge,
+                    false if keys == 1 => batch[0].status = WriteStatus::TooLarge,
                     false => bytes_max = bytes / 2,
                 }
             }
@@ -94,13 +126,11 @@ pub(super) async fn apply_in_order(
             Err(_) => cluster.pause().await,
             Ok(()) => {}
         }
-        batch.retain(|difference| difference.fate == WriteStatus::Pending);
+        batch.retain(|difference| difference.status == WriteStatus::Pending);
         if batch.len() < keys {
             attempts = 0;
         } else if attempts >= ATTEMPTS_MAX {
-            return Err(Failure::error(
-                "other clients keep changing the keys or their leases",
-            ));
+            return Err(WriteError::Contended);
         }
         pending.extend(batch.into_iter().rev());
         progress(total - pending.len());
@@ -122,14 +152,14 @@ async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result
     match cluster.txn(request).await {
         Ok(response) if response.succeeded => {
             for difference in batch {
-                difference.fate = WriteStatus::Done;
+                difference.status = WriteStatus::Done;
                 difference.intact_revision = response.header.as_ref().map_or(0, |it| it.revision);
             }
         }
         // Not in the failure branch, which would make every request larger.
         Ok(_) => {
             for difference in batch {
-                difference.fate = examine(cluster, difference).await?;
+                difference.status = examine(cluster, difference).await?;
             }
         }
         Err(error) if error.is(text::LEASE_NOT_FOUND) => {
@@ -137,7 +167,7 @@ async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result
             for lease in leases.into_iter().filter(|lease| *lease != 0) {
                 if !cluster.has_lease(lease).await? {
                     let attached = batch.iter_mut().filter(|it| it.lease_to_write() == lease);
-                    attached.for_each(|it| it.fate = WriteStatus::LeaseExpired);
+                    attached.for_each(|it| it.status = WriteStatus::LeaseExpired);
                 }
             }
         }
@@ -156,7 +186,7 @@ async fn examine(
     };
     let mut found = cluster.range(request).await?;
     let pair = found.kvs.pop().map(|pair| pair.into_fields());
-    let is_as_wanted = match (&pair, difference.remedy) {
+    let is_as_wanted = match (&pair, difference.action) {
         (pair, RestoreAction::Delete) => pair.is_none(),
         (None, _) => false,
         (Some(pair), _) => {
@@ -185,7 +215,7 @@ fn guard(difference: &Difference) -> Compare {
 
 fn operation(difference: &Difference) -> RequestOp {
     let key = difference.key.clone();
-    let request = match difference.remedy {
+    let request = match difference.action {
         RestoreAction::Delete => Request::RequestDeleteRange(DeleteRangeRequest {
             key,
             ..DeleteRangeRequest::default()

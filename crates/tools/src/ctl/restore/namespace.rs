@@ -18,7 +18,7 @@ mod tests;
 
 use std::collections::{HashMap, HashSet};
 
-use super::apply::apply_in_order;
+use super::apply::{WriteError, apply_in_order};
 use super::cluster::Writable;
 use super::metadata::Metadata;
 use super::plan::{Difference, Pager, RestoreAction, RestorePlan, WriteStatus};
@@ -58,7 +58,7 @@ fn split(key: &[u8]) -> (&[u8], &[u8]) {
 }
 
 fn is_pending(object: &Difference) -> bool {
-    object.is_write() && object.fate == WriteStatus::Pending
+    object.is_write() && object.status == WriteStatus::Pending
 }
 
 fn is_terminating(value: &[u8]) -> Option<bool> {
@@ -107,7 +107,7 @@ impl Namespace {
         cluster: &impl Writable,
         plan: &mut RestorePlan,
         progress: impl Fn(usize),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), WriteError> {
         if plan.writes() == 0 {
             return Ok(());
         }
@@ -122,7 +122,7 @@ impl Namespace {
             self.write_rounds(cluster, plan, true, &progress).await?;
         }
         let left = plan.differences.iter_mut().filter(|it| is_pending(it));
-        left.for_each(|it| it.fate = WriteStatus::Lost);
+        left.for_each(|it| it.status = WriteStatus::Lost);
         Ok(())
     }
 
@@ -133,7 +133,7 @@ impl Namespace {
         plan: &mut RestorePlan,
         is_complete: bool,
         progress: &impl Fn(usize),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), WriteError> {
         let (mut fewest, mut futile) = (usize::MAX, 0);
         loop {
             let waves = self.waves(plan, is_complete);
@@ -223,23 +223,23 @@ impl Namespace {
             let exists = revisions.contains_key(&plan.differences[self.root].key);
             for (at, object) in plan.differences.iter_mut().enumerate() {
                 let (created, modified) = revisions.get(&object.key).copied().unwrap_or_default();
-                let is_unchanged = object.remedy == RestoreAction::Unchanged;
+                let is_unchanged = object.action == RestoreAction::Unchanged;
                 let is_put =
-                    object.fate == WriteStatus::Done && object.remedy != RestoreAction::Delete;
+                    object.status == WriteStatus::Done && object.action != RestoreAction::Delete;
                 let is_restored = is_unchanged || is_put;
                 if is_restored && is_deleted(cluster, object, created, modified, exists).await? {
                     quiet = 0;
                     if is_unchanged {
                         plan.unchanged -= 1;
-                        object.remedy = RestoreAction::Create;
+                        object.action = RestoreAction::Create;
                     }
-                    object.fate = WriteStatus::Lost;
+                    object.status = WriteStatus::Lost;
                 }
                 // An object with a finalizer is first marked as terminating, and may stay so.
                 let is_collected = created == 0 && !self.may_finish(at, object);
                 let may_write = !self.exists && (is_collected || !exists);
-                if quiet == QUIET_PAUSES && may_write && object.fate == WriteStatus::Lost {
-                    (object.fate, object.seen_revision) = (WriteStatus::Pending, modified);
+                if quiet == QUIET_PAUSES && may_write && object.status == WriteStatus::Lost {
+                    (object.status, object.seen_revision) = (WriteStatus::Pending, modified);
                 }
             }
         }

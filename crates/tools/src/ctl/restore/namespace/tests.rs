@@ -337,7 +337,10 @@ fn restore(source: &View, cluster: &RefCell<Model>) -> Option<Result<RestorePlan
             super::super::kubernetes::select(source, None::<&View>, &registry, "n0").await?;
         let mut plan = compare(source, cluster, &selection, policy).await?;
         let namespace = Namespace::of(&plan, selection)?;
-        namespace.apply(cluster, &mut plan, |_| {}).await?;
+        namespace
+            .apply(cluster, &mut plan, |_| {})
+            .await
+            .map_err(Failure::error)?;
         Ok(plan)
     };
     restoring.now_or_never()
@@ -380,7 +383,7 @@ fn simulate(seed: u64) -> Vec<&'static str> {
     let failed = plan
         .differences
         .iter()
-        .filter(|it| it.is_write() && it.fate != WriteStatus::Done);
+        .filter(|it| it.is_write() && it.status != WriteStatus::Done);
     let reported: BTreeSet<_> = failed.map(|it| it.key.clone()).collect();
     assert_eq!(reported, model.lost());
     assert_eq!(shortfall(&plan, false).is_none(), reported.is_empty());
