@@ -21,7 +21,7 @@ pub(crate) struct ServerChain {
     /// The certificates after the leaf, in PEM.
     pub(crate) above: String,
     /// The generations whose applications would reject the chain, each with the reason.
-    pub(crate) rejected_by: Vec<(String, String)>,
+    pub(crate) rejected_by: Vec<(String, tls::RehearsalError)>,
 }
 
 impl Registry {

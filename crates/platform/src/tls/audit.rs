@@ -11,7 +11,7 @@ use super::certificate::{Certificate, Purpose};
 use super::chain::Trust;
 use super::server::ServerOptions;
 use super::verify::Allowed;
-use super::{files, pem};
+use super::{Rejection, files, pem};
 use crate::environment::Environment;
 
 /// The CAs with which the other side verifies a server.
@@ -53,27 +53,27 @@ fn defects(
     purpose: Purpose,
     roots: Roots<'_>,
     options: &ServerOptions,
-) -> Vec<String> {
+) -> Vec<Rejection> {
     let (Some(own), Ok(provider)) = (chain.first(), options.protocol.provider()) else {
         return Vec::new();
     };
     let now = UnixTime::now();
     let mut found = Vec::new();
     if let Err(reason) = own.check(i64::try_from(now.as_secs()).unwrap_or(i64::MAX)) {
-        found.push(reason.to_string());
+        found.push(reason.into());
     }
     if !own.is_for(purpose) {
         let usage = match purpose {
             Purpose::Client => "clientAuth",
             Purpose::Server => "serverAuth",
         };
-        found.push(format!("its extendedKeyUsage lacks {usage}"));
+        found.push(Rejection::Usage(usage));
     }
     if found.is_empty()
         && let Some(trust) = trust(roots, purpose, &provider)
         && let Err(reason) = trust.check(chain, purpose, now)
     {
-        found.push(reason.to_string());
+        found.push(reason.into());
     }
     found
 }
@@ -84,20 +84,28 @@ fn is_allowed(own: &Certificate<'_>, options: &ServerOptions) -> bool {
 }
 
 /// Why clients that connect to these hosts would reject a listener's certificate.
-pub fn server_rejections(options: &ServerOptions, hosts: &[&str], roots: Roots<'_>) -> Vec<String> {
+pub fn server_rejections(
+    options: &ServerOptions,
+    hosts: &[&str],
+    roots: Roots<'_>,
+) -> Vec<Rejection> {
     let chain = chain_in(&options.cert_file);
     let chain = parsed(&chain);
     let mut found = defects(&chain, Purpose::Server, roots, options);
     let mismatches = hosts
         .iter()
         .filter_map(|host| chain.first()?.check_name(host).err());
-    found.extend(mismatches.map(|reason| reason.to_string()));
+    found.extend(mismatches.map(Rejection::from));
     found
 }
 
 /// Why a listener with these options would reject a client certificate that connects from one of
 /// these hosts.
-pub fn client_rejections(cert_file: &Path, options: &ServerOptions, hosts: &[&str]) -> Vec<String> {
+pub fn client_rejections(
+    cert_file: &Path,
+    options: &ServerOptions,
+    hosts: &[&str],
+) -> Vec<Rejection> {
     let chain = chain_in(cert_file);
     let chain = parsed(&chain);
     let Some(own) = chain.first().filter(|_| options.requires_certificates()) else {
@@ -113,10 +121,10 @@ pub fn client_rejections(cert_file: &Path, options: &ServerOptions, hosts: &[&st
     let revoked = options.crl_file.as_deref().map(files::revoked_serials);
     let revoked = revoked.and_then(Result::ok).unwrap_or_default();
     if chain.iter().any(|it| revoked.contains(it.serial)) {
-        found.push("it is on the revocation list".to_owned());
+        found.push(Rejection::Revoked);
     }
     if !is_allowed(own, options) {
-        found.push("it matches none of the allowed common names or host names".to_owned());
+        found.push(Rejection::NotAllowed);
     }
     // Host names depend on the other side's DNS.
     let is_address = |host: &str| host.parse::<std::net::IpAddr>().is_ok();
@@ -129,10 +137,8 @@ pub fn client_rejections(cert_file: &Path, options: &ServerOptions, hosts: &[&st
         && !sources.is_empty()
         && !sources.iter().any(covers)
     {
-        let (listed, sources) = (listed.join(", "), sources.join(", "));
-        found.push(format!(
-            "it is valid for {listed}, but the member connects from {sources}"
-        ));
+        let sources = sources.into_iter().map(str::to_owned).collect();
+        found.push(Rejection::SourceAddress { listed, sources });
     }
     found
 }

@@ -127,30 +127,38 @@ impl fmt::Display for PemContent {
 
 /// What a file is read for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Input {
+pub enum TlsFile {
     Certificate,
     Key,
     Authorities,
     RevocationList,
 }
 
+impl TlsFile {
+    /// The option that names such a file, without the prefix `peer-` or `client-`.
+    pub fn option(self) -> &'static str {
+        match self {
+            Self::Certificate => "cert-file",
+            Self::Key => "key-file",
+            Self::Authorities => "trusted-ca-file",
+            Self::RevocationList => "crl-file",
+        }
+    }
+}
+
 /// A file that cannot be used, or only in part. Like [`PemDefect`], it has no room for contents of
 /// the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileError {
-    pub(super) path: PathBuf,
-    pub(super) input: Input,
-    pub(super) defect: PemDefect,
+    pub path: PathBuf,
+    pub file: TlsFile,
+    pub defect: PemDefect,
 }
 
 impl FileError {
-    pub(super) fn new(path: &Path, input: Input, defect: PemDefect) -> Self {
+    pub(super) fn new(path: &Path, file: TlsFile, defect: PemDefect) -> Self {
         let path = path.to_owned();
-        Self {
-            path,
-            input,
-            defect,
-        }
+        Self { path, file, defect }
     }
 }
 
@@ -164,16 +172,16 @@ impl fmt::Display for FileError {
                               a private key; PEM inputs may have been switched";
         const IS_CERTIFICATE: &str =
             "tls: found a certificate rather than a key in the PEM for the private key";
-        let text = match (self.input, self.defect.cause) {
-            (Input::Certificate, Cause::Holds(PemContent::Key)) => IS_KEY,
-            (Input::Key, Cause::Holds(PemContent::Certificate)) => IS_CERTIFICATE,
-            (Input::Key, Cause::Holds(_) | Cause::UnsupportedKey) => {
+        let text = match (self.file, self.defect.cause) {
+            (TlsFile::Certificate, Cause::Holds(PemContent::Key)) => IS_KEY,
+            (TlsFile::Key, Cause::Holds(PemContent::Certificate)) => IS_CERTIFICATE,
+            (TlsFile::Key, Cause::Holds(_) | Cause::UnsupportedKey) => {
                 "tls: failed to parse private key"
             }
-            (Input::Key, _) => "tls: failed to find any PEM data in key input",
-            (Input::RevocationList, _) => "x509: malformed crl",
+            (TlsFile::Key, _) => "tls: failed to find any PEM data in key input",
+            (TlsFile::RevocationList, _) => "x509: malformed crl",
             (_, Cause::Certificate(_) | Cause::CutOff) => "x509: malformed certificate",
-            (Input::Certificate | Input::Authorities, _) => NO_CERTIFICATE,
+            (TlsFile::Certificate | TlsFile::Authorities, _) => NO_CERTIFICATE,
         };
         write!(f, "{text}: {}", self.defect.at(&self.path))
     }

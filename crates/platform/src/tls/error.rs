@@ -10,19 +10,25 @@ use rustls::{
     AlertDescription, CertificateError, InvalidMessage, PeerIncompatible, PeerMisbehaved,
 };
 
-use super::defect::{FileError, Malformed, file_name};
+use super::defect::{FileError, Malformed, TlsFile, file_name};
 use etcd_base::go::os_error_text;
 
 /// Why a TLS configuration cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("open {}: {reason}", file_name(path))]
-    Open { path: PathBuf, reason: String },
+    #[error("open {}: {}", file_name(path), os_error_text(source))]
+    Open {
+        file: TlsFile,
+        path: PathBuf,
+        source: io::Error,
+    },
     #[error(transparent)]
     File(#[from] FileError),
     /// The key does not match the certificate.
     #[error("tls: private key does not match public key: cert-file {}, key-file {}", cert.display(), key.display())]
     KeyMismatch { cert: PathBuf, key: PathBuf },
+    #[error("tls: {} is an ML-DSA key, which needs TLS 1.3: remove --tls-max-version", key.display())]
+    KeyNeedsTls13 { key: PathBuf },
     /// Only certificate or key is set.
     #[error(
         "KeyFile and CertFile must both be present[key: {}, cert: {}]",
@@ -48,9 +54,85 @@ pub enum TlsError {
     /// The library rejects the combination of versions and cipher suites.
     #[error("tls: {0}")]
     Protocol(rustls::Error),
-    /// A self-signed certificate could not be created.
-    #[error("{0}")]
-    SelfSigned(String),
+    #[error(transparent)]
+    SelfSigned(#[from] SelfSignedError),
+}
+
+impl TlsError {
+    /// The configured files that are at fault.
+    pub fn files(&self) -> Vec<(TlsFile, &Path)> {
+        match self {
+            Self::Open { file, path, .. } | Self::File(FileError { file, path, .. }) => {
+                vec![(*file, path)]
+            }
+            Self::KeyMismatch { cert, key } | Self::HalfPair { cert, key } => {
+                vec![(TlsFile::Certificate, cert), (TlsFile::Key, key)]
+            }
+            Self::KeyNeedsTls13 { key } => vec![(TlsFile::Key, key)],
+            _ => Vec::new(),
+        }
+    }
+
+    /// The file that cannot be read or written, and the system's reason.
+    pub fn io_error(&self) -> Option<(&Path, &io::Error)> {
+        match self {
+            Self::Open { path, source, .. }
+            | Self::SelfSigned(SelfSignedError::Write { path, source }) => Some((path, source)),
+            _ => None,
+        }
+    }
+}
+
+/// Why a self-signed certificate cannot be created.
+#[derive(Debug, thiserror::Error)]
+pub enum SelfSignedError {
+    #[error("selfSignedCertValidity is invalid,it should be greater than 0")]
+    Validity,
+    #[error("cannot generate x509 certificate: {0}")]
+    Generate(rcgen::Error),
+    #[error("open {}: {}", file_name(path), os_error_text(source))]
+    Write { path: PathBuf, source: io::Error },
+}
+
+/// Why one end of a connection would reject the other's certificate.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum Rejection {
+    #[error(transparent)]
+    Verification(#[from] VerificationError),
+    /// Contains the usage that is needed.
+    #[error("its extendedKeyUsage lacks {0}")]
+    Usage(&'static str),
+    #[error("it is on the revocation list")]
+    Revoked,
+    #[error("it matches none of the allowed common names or host names")]
+    NotAllowed,
+    #[error("it is valid for {}, but the member connects from {}", listed.join(", "), sources.join(", "))]
+    SourceAddress {
+        listed: Vec<String>,
+        sources: Vec<String>,
+    },
+    /// The verdict of a listener's or a client's own verifier.
+    #[error("{}", protocol_error_text(.0))]
+    Handshake(rustls::Error),
+}
+
+impl Rejection {
+    /// Whether trusting another CA could make the certificate acceptable.
+    pub fn is_unknown_authority(&self) -> bool {
+        match self {
+            Self::Verification(reason) => matches!(reason, VerificationError::UnknownAuthority(_)),
+            Self::Handshake(error) => is_unknown_authority(error),
+            _ => false,
+        }
+    }
+
+    /// Whether the certificate could be acceptable at another address.
+    pub fn is_about_host(&self) -> bool {
+        matches!(
+            self,
+            Self::Verification(VerificationError::NotForHost(_)) | Self::SourceAddress { .. }
+        )
+    }
 }
 
 impl From<Malformed> for VerificationError {
@@ -145,20 +227,13 @@ fn unix_time(seconds: i64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(seconds.try_into().unwrap_or(0)))
 }
 
-impl TlsError {
-    pub fn open(path: &Path, error: &io::Error) -> Self {
-        TlsError::Open {
-            path: path.to_owned(),
-            reason: os_error_text(error),
-        }
-    }
-}
-
 /// How TLS has ended an outgoing connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsFailure {
     /// The server requires a client certificate, or another one.
-    CertificateRejected,
+    CertificateRejected {
+        is_revoked: bool,
+    },
     /// The server has sent another alert.
     Alert {
         is_transient: bool,
@@ -172,7 +247,7 @@ pub enum TlsFailure {
 impl TlsFailure {
     /// Whether the server has ended the connection, and not this side.
     pub fn is_remote(self) -> bool {
-        matches!(self, Self::CertificateRejected | Self::Alert { .. })
+        matches!(self, Self::CertificateRejected { .. } | Self::Alert { .. })
     }
 
     /// Whether the cause is corruption in transit or an overloaded server, and no mistake in the
@@ -192,15 +267,17 @@ impl TlsFailure {
         }
         match tls_error(error)? {
             rustls::Error::AlertReceived(
-                AlertDescription::BadCertificate
+                alert @ (AlertDescription::BadCertificate
                 | AlertDescription::UnsupportedCertificate
                 | AlertDescription::CertificateRevoked
                 | AlertDescription::CertificateExpired
                 | AlertDescription::CertificateUnknown
                 | AlertDescription::UnknownCA
                 | AlertDescription::AccessDenied
-                | AlertDescription::CertificateRequired,
-            ) => Some(Self::CertificateRejected),
+                | AlertDescription::CertificateRequired),
+            ) => Some(Self::CertificateRejected {
+                is_revoked: *alert == AlertDescription::CertificateRevoked,
+            }),
             rustls::Error::AlertReceived(alert) => Some(Self::Alert {
                 is_transient: matches!(
                     alert,
@@ -221,19 +298,22 @@ impl TlsFailure {
                 | CertificateError::NotValidForName
                 | CertificateError::Revoked,
             ) => None,
-            rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-                Some(Self::UnknownAuthority)
-            }
-            rustls::Error::InvalidCertificate(CertificateError::Other(other))
-                if matches!(
-                    other.0.downcast_ref(),
-                    Some(VerificationError::UnknownAuthority(_))
-                ) =>
-            {
-                Some(Self::UnknownAuthority)
-            }
+            cause if is_unknown_authority(cause) => Some(Self::UnknownAuthority),
             _ => Self::of(error).or(Some(Self::Other)),
         }
+    }
+}
+
+fn is_unknown_authority(error: &rustls::Error) -> bool {
+    match error {
+        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,
+        rustls::Error::InvalidCertificate(CertificateError::Other(other)) => {
+            matches!(
+                other.0.downcast_ref(),
+                Some(VerificationError::UnknownAuthority(_))
+            )
+        }
+        _ => false,
     }
 }
 
@@ -272,13 +352,15 @@ fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
 
 /// Why a handshake failed, with the error text of Go's library.
 pub fn handshake_error_text(error: &io::Error) -> String {
-    let Some(cause) = tls_error(error) else {
-        return match error.kind() {
-            io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
-            io::ErrorKind::TimedOut => "i/o timeout".to_owned(),
-            _ => os_error_text(error),
-        };
-    };
+    match (tls_error(error), error.kind()) {
+        (Some(cause), _) => protocol_error_text(cause),
+        (None, io::ErrorKind::UnexpectedEof) => "EOF".to_owned(),
+        (None, io::ErrorKind::TimedOut) => "i/o timeout".to_owned(),
+        (None, _) => os_error_text(error),
+    }
+}
+
+fn protocol_error_text(cause: &rustls::Error) -> String {
     match cause {
         rustls::Error::NoCertificatesPresented => {
             "tls: client didn't provide a certificate".to_owned()

@@ -16,7 +16,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::certificate::{Certificate, Purpose, without_zeros};
 use super::chain::Trust;
-use super::defect::{Cause, FileError, Input, PemDefect};
+use super::defect::{Cause, FileError, PemDefect, TlsFile};
 use super::{TlsError, pem};
 use crate::environment::Environment;
 
@@ -121,8 +121,12 @@ fn stamps(paths: &[PathBuf]) -> Vec<Option<Stamp>> {
     paths.iter().map(stamp).collect()
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|error| TlsError::open(path, &error))
+fn read(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsError> {
+    fs::read(path).map_err(|source| TlsError::Open {
+        file,
+        path: path.to_owned(),
+        source,
+    })
 }
 
 /// Reads a certificate chain and its key, and checks that they match. Adds to `broken` which of the
@@ -133,13 +137,14 @@ pub(super) fn certified_key(
     provider: &CryptoProvider,
     broken: &mut Vec<FileError>,
 ) -> Result<CertifiedKey, TlsError> {
-    let in_cert = |defect| FileError::new(cert, Input::Certificate, defect);
-    let in_key = |defect| FileError::new(key, Input::Key, defect);
-    let (chain, defects) = pem::certificates(&read(cert)?, None).map_err(in_cert)?;
+    let in_cert = |defect| FileError::new(cert, TlsFile::Certificate, defect);
+    let in_key = |defect| FileError::new(key, TlsFile::Key, defect);
+    let (chain, defects) =
+        pem::certificates(&read(cert, TlsFile::Certificate)?, None).map_err(in_cert)?;
     let end_entity = Certificate::parse(&chain[0].item);
     let end_entity =
         end_entity.map_err(|reason| in_cert(chain[0].defect(Cause::Certificate(reason))))?;
-    let found = pem::private_key(&read(key)?).map_err(in_key)?;
+    let found = pem::private_key(&read(key, TlsFile::Key)?).map_err(in_key)?;
     let unsupported = found.unsupported();
     let private = provider.key_provider.load_private_key(found.item);
     let private = private.map_err(|_| in_key(unsupported))?;
@@ -163,13 +168,14 @@ pub fn read_pair(
     cert: &Path,
     key: &Path,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
-    let in_cert = |defect| FileError::new(cert, Input::Certificate, defect);
-    let (chain, defects) = pem::certificates(&read(cert)?, None).map_err(in_cert)?;
+    let in_cert = |defect| FileError::new(cert, TlsFile::Certificate, defect);
+    let (chain, defects) =
+        pem::certificates(&read(cert, TlsFile::Certificate)?, None).map_err(in_cert)?;
     if let Some(defect) = defects.first() {
         return Err(in_cert(*defect).into());
     }
-    let found = pem::private_key(&read(key)?);
-    let found = found.map_err(|defect| FileError::new(key, Input::Key, defect))?;
+    let found = pem::private_key(&read(key, TlsFile::Key)?);
+    let found = found.map_err(|defect| FileError::new(key, TlsFile::Key, defect))?;
     Ok((chain.into_iter().map(|it| it.item).collect(), found.item))
 }
 
@@ -180,8 +186,9 @@ pub(super) fn trust(
     provider: &CryptoProvider,
     broken: &mut Vec<FileError>,
 ) -> Result<Trust, TlsError> {
-    let in_file = |defect| FileError::new(path, Input::Authorities, defect);
-    let (found, mut defects) = pem::certificates(&read(path)?, Some(purpose)).map_err(in_file)?;
+    let in_file = |defect| FileError::new(path, TlsFile::Authorities, defect);
+    let file = read(path, TlsFile::Authorities)?;
+    let (found, mut defects) = pem::certificates(&file, Some(purpose)).map_err(in_file)?;
     let mut trust = Trust::new(provider.signature_verification_algorithms);
     for one in found {
         let defect = |reason| one.defect(Cause::Certificate(reason));
@@ -266,9 +273,10 @@ pub(super) fn system_trust(
 
 /// The serial numbers in certificate revocation lists in PEM or DER.
 pub(super) fn revoked_serials(path: &Path) -> Result<HashSet<Vec<u8>>, TlsError> {
-    let in_file = |defect| FileError::new(path, Input::RevocationList, defect);
+    let in_file = |defect| FileError::new(path, TlsFile::RevocationList, defect);
     let mut serials = HashSet::new();
-    for list in pem::revocation_lists(&read(path)?).map_err(in_file)? {
+    let file = read(path, TlsFile::RevocationList)?;
+    for list in pem::revocation_lists(&file).map_err(in_file)? {
         let list = CertificateRevocationList::from_der(&list);
         let (_, list) = list.map_err(|_| in_file(PemDefect::of_file(Cause::CutOff)))?;
         let revoked = list.iter_revoked_certificates();

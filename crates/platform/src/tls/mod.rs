@@ -51,17 +51,19 @@ pub use audit::{Roots, client_rejections, is_for_clients, server_rejections, sha
 pub use certificate::Certificate;
 pub use cipher::{Protocol, Version, check_cipher_suite};
 pub use client::{Client, ClientOptions};
-pub use defect::Malformed;
+pub use defect::{FileError, Malformed, TlsFile};
 pub use error::{
-    SignatureError, TlsError, TlsFailure, VerificationError, handshake_error_text,
-    is_end_of_stream, not_a_handshake, rejected_names,
+    Rejection, SelfSignedError, SignatureError, TlsError, TlsFailure, VerificationError,
+    handshake_error_text, is_end_of_stream, not_a_handshake, rejected_names,
 };
 pub use files::read_pair;
 #[cfg(feature = "fuzz")]
 pub use fuzz::verify_chain;
 pub use pem::{certificate, private_key, public_key};
 pub use presented::Presentation;
-pub use rehearsal::{Party, handshake, is_issued_by, is_signed_by, verify_without_backtracking};
+pub use rehearsal::{
+    Party, RehearsalError, handshake, is_issued_by, is_signed_by, verify_without_backtracking,
+};
 pub use rustls::pki_types::CertificateDer;
 pub use self_signed::self_signed;
 pub use server::{Server, ServerOptions};

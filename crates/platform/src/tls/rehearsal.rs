@@ -2,16 +2,39 @@
 //! the checks that a CA needs.
 
 use std::collections::HashSet;
+use std::io;
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 
 use super::certificate::{Certificate, Purpose};
 use super::chain::Trust;
 use super::verify::{Allowed, ClientVerifier, ServerVerifier};
-use super::{Protocol, handshake_error_text};
+use super::{Malformed, Protocol, Rejection, TlsError};
+
+/// Why a connection with some certificates would fail.
+#[derive(Debug, thiserror::Error)]
+pub enum RehearsalError {
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    #[error("the chain does not lead to a trusted certificate")]
+    Untrusted,
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+    #[error(transparent)]
+    Host(#[from] InvalidDnsNameError),
+    #[error(transparent)]
+    Provider(#[from] TlsError),
+    /// The library cannot use a party's key or chain.
+    #[error(transparent)]
+    Party(#[from] rustls::Error),
+    #[error(transparent)]
+    Buffer(#[from] io::Error),
+    #[error("the handshake has stalled")]
+    Stalled,
+}
 
 /// One end of a connection.
 pub struct Party<'a> {
@@ -22,25 +45,20 @@ pub struct Party<'a> {
     pub trusted: &'a [CertificateDer<'static>],
 }
 
-fn provider() -> Result<Arc<CryptoProvider>, String> {
-    Protocol::default().provider().map_err(text)
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
-}
-
-fn trust(trusted: &[CertificateDer<'static>], provider: &CryptoProvider) -> Result<Trust, String> {
+fn trust(
+    trusted: &[CertificateDer<'static>],
+    provider: &CryptoProvider,
+) -> Result<Trust, Malformed> {
     let mut trust = Trust::new(provider.signature_verification_algorithms);
     for der in trusted {
-        trust.add(der.clone()).map_err(text)?;
+        trust.add(der.clone())?;
     }
     Ok(trust)
 }
 
 /// Completes a handshake with mutual authentication, or returns why one end rejects it.
-pub fn handshake(client: Party<'_>, server: Party<'_>, host: &str) -> Result<(), String> {
-    let provider = provider()?;
+pub fn handshake(client: Party<'_>, server: Party<'_>, host: &str) -> Result<(), RehearsalError> {
+    let provider = Protocol::default().provider()?;
     let algorithms = provider.signature_verification_algorithms;
     let of_clients = trust(server.trusted, &provider)?;
     let of_clients = ClientVerifier::new(of_clients, HashSet::new(), Allowed::Any, algorithms);
@@ -66,21 +84,21 @@ pub fn handshake(client: Party<'_>, server: Party<'_>, host: &str) -> Result<(),
             ServerConnection::new(Arc::new(server))?.into(),
         ])
     };
-    let mut ends = connect(ServerName::try_from(host.to_owned()).map_err(text)?).map_err(text)?;
+    let mut ends = connect(ServerName::try_from(host.to_owned())?)?;
     while ends.iter().any(|end| end.is_handshaking()) {
         let [sender, receiver] = &mut ends;
         let mut flight = Vec::new();
         while sender.wants_write() {
-            sender.write_tls(&mut flight).map_err(text)?;
+            sender.write_tls(&mut flight)?;
         }
         if flight.is_empty() {
-            return Err("the handshake has stalled".to_owned());
+            return Err(RehearsalError::Stalled);
         }
         let mut rest = &flight[..];
         while !rest.is_empty() {
-            receiver.read_tls(&mut rest).map_err(text)?;
+            receiver.read_tls(&mut rest)?;
             let processed = receiver.process_new_packets();
-            processed.map_err(|error| handshake_error_text(&std::io::Error::other(error)))?;
+            processed.map_err(Rejection::Handshake)?;
         }
         ends.reverse();
     }
@@ -89,11 +107,10 @@ pub fn handshake(client: Party<'_>, server: Party<'_>, host: &str) -> Result<(),
 
 /// Whether a CA's key has signed a certificate, with an algorithm that the server accepts.
 pub fn is_signed_by(certificate: &[u8], authority: &[u8]) -> bool {
-    let parsed = (
-        Certificate::parse(certificate),
-        Certificate::parse(authority),
-    );
-    let ((Ok(certificate), Ok(authority)), Ok(provider)) = (parsed, provider()) else {
+    let [Ok(certificate), Ok(authority)] = [certificate, authority].map(Certificate::parse) else {
+        return false;
+    };
+    let Ok(provider) = Protocol::default().provider() else {
         return false;
     };
     let algorithms = &provider.signature_verification_algorithms;
@@ -102,11 +119,7 @@ pub fn is_signed_by(certificate: &[u8], authority: &[u8]) -> bool {
 
 /// Whether a certificate names another one as its issuer. Signatures are not checked.
 pub fn is_issued_by(certificate: &[u8], authority: &[u8]) -> bool {
-    let parsed = (
-        Certificate::parse(certificate),
-        Certificate::parse(authority),
-    );
-    let (Ok(certificate), Ok(authority)) = parsed else {
+    let [Ok(certificate), Ok(authority)] = [certificate, authority].map(Certificate::parse) else {
         return false;
     };
     certificate.issuer == authority.subject && certificate.distance(&authority) < 2
@@ -119,8 +132,9 @@ pub fn verify_without_backtracking(
     sent: &[CertificateDer<'static>],
     trusted: &[CertificateDer<'static>],
     now: i64,
-) -> Result<(), String> {
-    let (mut path, mut is_trusted) = (Vec::from_iter(sent.first()), false);
+) -> Result<(), RehearsalError> {
+    let mut path = Vec::from_iter(sent.first());
+    let mut is_trusted = false;
     while let Some(last) = path.last().filter(|last| !is_issued_by(last, last)) {
         let issues = |it: &&CertificateDer<'static>| !path.contains(it) && is_issued_by(last, it);
         let anchor = trusted.iter().find(issues);
@@ -132,11 +146,10 @@ pub fn verify_without_backtracking(
         }
     }
     let top = path.pop().filter(|_| is_trusted).cloned();
-    let top = top.ok_or("the chain does not lead to a trusted certificate")?;
+    let top = top.ok_or(RehearsalError::Untrusted)?;
     let below: Result<Vec<_>, _> = path.iter().map(|der| Certificate::parse(der)).collect();
     let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now.max(0).unsigned_abs()));
-    let trust = trust(&[top], &*provider()?)?;
-    trust
-        .check(&below.map_err(text)?, Purpose::Server, now)
-        .map_err(text)
+    let trust = trust(&[top], &*Protocol::default().provider()?)?;
+    let checked = trust.check(&below?, Purpose::Server, now);
+    Ok(checked.map_err(Rejection::from)?)
 }

@@ -54,11 +54,9 @@ impl TlsParts {
                 let pair = files::certified_key(cert, key, provider, broken)?;
                 let needs_tls13 = pair.key.choose_scheme(&ML_DSA_SCHEMES).is_some();
                 if needs_tls13 && from.version_max == Some(Version::Tls12) {
-                    let reason = format!(
-                        "{} is an ML-DSA key, which needs TLS 1.3: remove --tls-max-version",
-                        key.display()
-                    );
-                    return Err(TlsError::Protocol(rustls::Error::General(reason)));
+                    return Err(TlsError::KeyNeedsTls13 {
+                        key: key.to_owned(),
+                    });
                 }
                 Ok(Arc::new(pair))
             })

@@ -1,7 +1,7 @@
 //! Self-signed certificates for `--auto-tls`, created once and kept in the data directory.
 
 use std::fs;
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ECDSA_P521_SHA512,
 };
 
-use super::TlsError;
+use super::{SelfSignedError, TlsError};
 use etcd_base::disk::{RealDisk, create_dir_all, open_or_create};
 
 /// Paths of a self-signed certificate and its key.
@@ -37,9 +37,9 @@ pub fn self_signed(
     for_clients: bool,
 ) -> Result<SelfSigned, TlsError> {
     if validity_years == 0 {
-        let text = "selfSignedCertValidity is invalid,it should be greater than 0";
-        tracing::warn!(error = text, "cannot generate cert");
-        return Err(TlsError::SelfSigned(text.to_owned()));
+        let error = SelfSignedError::Validity;
+        tracing::warn!(%error, "cannot generate cert");
+        return Err(error.into());
     }
     let made = SelfSigned {
         cert_file: directory.join("cert.pem"),
@@ -48,10 +48,9 @@ pub fn self_signed(
     if made.cert_file.exists() && made.key_file.exists() {
         return Ok(made);
     }
-    create_dir_all(&RealDisk, directory).map_err(|error| TlsError::open(directory, &error))?;
-    let (cert, key) = generate(hosts, validity_years, for_clients).map_err(|error| {
-        TlsError::SelfSigned(format!("cannot generate x509 certificate: {error}"))
-    })?;
+    create_dir_all(&RealDisk, directory).map_err(unwritable(directory))?;
+    let (cert, key) =
+        generate(hosts, validity_years, for_clients).map_err(SelfSignedError::Generate)?;
     write(&made.key_file, &key, 0o600)?;
     write(&made.cert_file, &cert, 0o644)?;
     tracing::info!(path = %made.cert_file.display(), "created cert file");
@@ -91,7 +90,7 @@ fn generate(
     Ok((certificate.pem(), key.serialize_pem()))
 }
 
-fn write(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
+fn write(path: &Path, text: &str, mode: u32) -> Result<(), SelfSignedError> {
     let mut options = fs::OpenOptions::new();
     options.write(true).truncate(true).mode(mode);
     let file = open_or_create(path, &options);
@@ -100,5 +99,10 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         file.write_all(text.as_bytes())
     });
-    written.map_err(|error| TlsError::open(path, &error))
+    written.map_err(unwritable(path))
+}
+
+fn unwritable(path: &Path) -> impl FnOnce(io::Error) -> SelfSignedError {
+    let path = path.to_owned();
+    |source| SelfSignedError::Write { path, source }
 }

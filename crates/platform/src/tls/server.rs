@@ -22,7 +22,7 @@ use super::presented::{Presentation, Presented};
 use super::reload::{TlsParts, TlsSources};
 use super::tickets::VerifiedTickets;
 use super::verify::{Allowed, ClientVerifier};
-use super::{Protocol, TlsError, handshake_error_text};
+use super::{Protocol, Rejection, TlsError};
 use crate::environment::Environment;
 use crate::logging::message_id;
 use crate::metrics;
@@ -246,12 +246,11 @@ impl Server {
 
     /// Verifies a client's chain, leaf first, as a handshake would. `None`: clients are not asked
     /// for one.
-    pub fn check_client(&self, chain: &[CertificateDer<'_>]) -> Option<Result<(), String>> {
+    pub fn check_client(&self, chain: &[CertificateDer<'_>]) -> Option<Result<(), Rejection>> {
         let verifier = self.current.load().client_verifier.clone()?;
         let (own, others) = chain.split_first()?;
         let verified = verifier.verify_client_cert(own, others, UnixTime::now());
-        let text = |error| handshake_error_text(&std::io::Error::other(error));
-        Some(verified.map(drop).map_err(text))
+        Some(verified.map(drop).map_err(Rejection::Handshake))
     }
 
     /// `client` or `peer`.
