@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use jiff::Timestamp;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::journal::Journal;
+use super::journal::{Journal, NoJournal};
 use super::rate_limit::RateLimit;
 use crate::metrics;
 use etcd_base::disk::open_or_create;
@@ -38,6 +38,22 @@ const IDENTIFIER: &str = "etcd-audit";
 pub enum AuditOutput {
     Journal,
     File(PathBuf),
+}
+
+/// Why the output of `--audit-log` cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum AuditError {
+    #[error(
+        "--audit-log: cannot open {}: {}; choose a file that the server's user can write, under \
+         systemd in /var/log/etcd",
+        path.display(),
+        os_error_text(source)
+    )]
+    Open { path: PathBuf, source: io::Error },
+    #[error("--audit-log: {0}; name a file instead")]
+    Journal(#[from] NoJournal),
+    #[error(transparent)]
+    Thread(io::Error),
 }
 
 /// See the module documentation.
@@ -66,19 +82,18 @@ trait Output: Send + 'static {
 }
 
 impl AuditSink {
-    /// The error says what to do.
-    pub fn open(output: &AuditOutput) -> Result<Self, String> {
+    pub fn open(output: &AuditOutput) -> Result<Self, AuditError> {
         let started = match output {
-            AuditOutput::Journal => Self::start(Journal::connect().map_err(|error| format!("--audit-log: {error}; name a file instead"))?),
-            AuditOutput::File(path) => Self::start(LogFile::open(path).map_err(|error| {
-                format!(
-                    "--audit-log: cannot open {}: {}; choose a file that the server's user can write, under systemd in /var/log/etcd",
-                    path.display(),
-                    os_error_text(&error)
-                )
-            })?),
+            AuditOutput::Journal => Self::start(Journal::connect()?),
+            AuditOutput::File(path) => {
+                let failed = |source| AuditError::Open {
+                    path: path.clone(),
+                    source,
+                };
+                Self::start(LogFile::open(path).map_err(failed)?)
+            }
         };
-        started.map_err(|error| etcd_base::threads::cannot_start(error).to_string())
+        started.map_err(|error| AuditError::Thread(etcd_base::threads::cannot_start(error)))
     }
 
     fn start(output: impl Output) -> io::Result<Self> {

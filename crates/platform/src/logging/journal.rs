@@ -61,14 +61,19 @@ pub(super) struct Journal {
     socket: UnixDatagram,
 }
 
+/// The journal is not available. The text is etcd's.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "can't find journal (dial unixgram {SOCKET_PATH}: connect: {})",
+    os_error_text(source)
+)]
+pub struct NoJournal {
+    pub source: io::Error,
+}
+
 impl Journal {
-    /// Checks that the journal is available. The error has etcd's text.
-    pub(super) fn connect() -> Result<Self, String> {
-        let path = Path::new(SOCKET_PATH);
-        Self::connect_to(path).map_err(|error| {
-            let reason = os_error_text(&error);
-            format!("can't find journal (dial unixgram {SOCKET_PATH}: connect: {reason})")
-        })
+    pub(super) fn connect() -> Result<Self, NoJournal> {
+        Self::connect_to(Path::new(SOCKET_PATH)).map_err(|source| NoJournal { source })
     }
 
     pub(super) fn connect_to(path: &Path) -> io::Result<Self> {

@@ -73,11 +73,18 @@ impl fmt::Display for Level {
     }
 }
 
-impl FromStr for Level {
-    type Err = String;
+/// A word that names no level. The text is zap's.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unrecognized level: {word:?}")]
+pub struct UnknownLevel {
+    word: String,
+}
 
-    /// Ignores case; an empty string means `info`. The error is zap's.
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Level {
+    type Err = UnknownLevel;
+
+    /// Ignores case; an empty string means `info`.
+    fn from_str(text: &str) -> Result<Self, UnknownLevel> {
         let lower = text.to_ascii_lowercase();
         match lower.as_str() {
             "" => Ok(Self::Info),
@@ -85,7 +92,9 @@ impl FromStr for Level {
             word => Self::ALL
                 .into_iter()
                 .find(|level| level.word() == word)
-                .ok_or_else(|| format!("unrecognized level: {text:?}")),
+                .ok_or_else(|| UnknownLevel {
+                    word: text.to_owned(),
+                }),
         }
     }
 }
@@ -100,8 +109,8 @@ mod tests {
         assert_eq!("warning".parse(), Ok(Level::Warn));
         assert_eq!("".parse(), Ok(Level::Info));
         assert_eq!(
-            "x".parse::<Level>(),
-            Err("unrecognized level: \"x\"".to_owned())
+            "x".parse::<Level>().unwrap_err().to_string(),
+            "unrecognized level: \"x\""
         );
         assert!(Level::Fatal > Level::Error);
     }

@@ -32,7 +32,7 @@
 use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use tracing_subscriber::layer::SubscriberExt;
@@ -55,13 +55,13 @@ mod subscriber;
 mod tests;
 mod writer;
 
-pub use audit::{AuditOutput, AuditSink};
+pub use audit::{AuditError, AuditOutput, AuditSink};
 pub use etcd_base::go::{GoDuration, HumanBytes};
 pub use fields::List;
-pub use journal::set_journal_format;
-pub use level::Level;
+pub use journal::{NoJournal, set_journal_format};
+pub use level::{Level, UnknownLevel};
 pub use line::{FieldValue, Line};
-pub use options::{Format, Options, OptionsError, Output, Rotation};
+pub use options::{Format, Options, OptionsError, Output, OutputsError, Rotation, RotationError};
 pub use rate_limit::RateLimit;
 
 use encode::Encoder;
@@ -73,14 +73,13 @@ use writer::{Sink, Writer};
 
 static WRITER: OnceLock<Arc<Writer>> = OnceLock::new();
 
-/// Why logging could not be initialised. The texts are etcd's.
+/// Why logging to the outputs of `--log-outputs` cannot start. The texts are etcd's.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    #[error("open sink {path:?}: open {path}: {reason}")]
-    Open { path: String, reason: String },
-    /// The journal is not available.
-    #[error("{0}")]
-    Journal(String),
+    #[error("open sink {path:?}: open {}: {}", path.display(), os_error_text(source))]
+    Open { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Journal(#[from] NoJournal),
     #[error("{0}")]
     Thread(#[from] io::Error),
     /// Called twice, or another part of the process has set up `tracing`.
@@ -190,18 +189,17 @@ fn open_sinks(options: &Options) -> Result<Vec<Sink>, LogError> {
         sinks.push(match output {
             Output::Stderr => text(Box::new(io::stderr())),
             Output::Stdout => text(Box::new(io::stdout())),
-            Output::Journal => Sink::Journal(Journal::connect().map_err(LogError::Journal)?),
+            Output::Journal => Sink::Journal(Journal::connect()?),
             Output::Default if journal::reads_stderr() => match Journal::connect() {
                 Ok(journal) => Sink::Journal(journal),
                 Err(_) => text(Box::new(io::stderr())),
             },
             Output::Default => text(Box::new(io::stderr())),
             Output::File(path) => {
-                let (path, rotation) = (path.clone(), options.rotation.clone());
+                let path = path.clone();
+                let rotation = options.rotation.clone();
                 let open = move || open_file(&path, rotation.as_ref());
-                let file = open()?;
-                let reopen = move || open().map_err(|error| error.to_string());
-                Sink::File(Encoder::new(options.format), file, Box::new(reopen))
+                Sink::File(Encoder::new(options.format), open()?, Box::new(open))
             }
         });
     }
@@ -218,8 +216,8 @@ fn open_file(
         None => open_or_create(Path::new(path), OpenOptions::new().append(true).mode(0o644))
             .map(|file| Box::new(file) as Box<dyn io::Write + Send>),
     };
-    opened.map_err(|error| LogError::Open {
-        path: path.to_owned(),
-        reason: os_error_text(&error),
+    opened.map_err(|source| LogError::Open {
+        path: path.into(),
+        source,
     })
 }

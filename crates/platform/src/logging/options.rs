@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::level::Level;
+use super::level::{Level, UnknownLevel};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Options {
@@ -80,16 +80,42 @@ impl Default for Options {
 }
 
 /// Which logging option is invalid, with etcd's text.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum OptionsError {
-    #[error("{0}")]
-    Level(String),
+    #[error(transparent)]
+    Level(#[from] UnknownLevel),
     #[error("unknown log format: {0}, supported values json, console")]
     Format(String),
-    #[error("{0}")]
-    Outputs(String),
-    #[error("{0}")]
-    Rotation(String),
+    #[error(transparent)]
+    Outputs(#[from] OutputsError),
+    #[error(transparent)]
+    Rotation(#[from] RotationError),
+}
+
+/// Which outputs cannot be combined.
+#[derive(Debug, thiserror::Error)]
+pub enum OutputsError {
+    #[error("multi logoutput for \"default\" is not supported yet")]
+    DefaultAmongOthers,
+    #[error(
+        "running with systemd/journal but other '--log-outputs' values ([{}]) are configured with \
+         'default'; override 'default' value with something else",
+        Vec::from_iter(outputs.iter().map(|output| format!("{output:?}"))).join(" ")
+    )]
+    JournalAmongOthers { outputs: Vec<String> },
+    #[error("--log-outputs requires a single file path when --log-rotate-config-json is defined")]
+    RotationNeedsOneFile,
+}
+
+/// What is wrong with the JSON of `--log-rotation-config-json`.
+#[derive(Debug, thiserror::Error)]
+pub enum RotationError {
+    #[error("invalid log rotation config: {0}")]
+    Value(serde_json::Error),
+    #[error("improperly formatted log rotation config: unexpected end of JSON input")]
+    Incomplete,
+    #[error("improperly formatted log rotation config: {0}")]
+    Syntax(serde_json::Error),
 }
 
 impl Options {
@@ -103,18 +129,16 @@ impl Options {
     ) -> Result<Self, OptionsError> {
         let has = |word: &str| outputs.iter().any(|output| output == word);
         if outputs.len() > 1 && has("default") {
-            return Err(OptionsError::Outputs(
-                "multi logoutput for \"default\" is not supported yet".to_owned(),
-            ));
+            return Err(OutputsError::DefaultAmongOthers.into());
         }
         let rotation = match rotation {
             Some(json) => Some({
                 require_one_file(outputs)?;
-                parse_rotation(json).map_err(OptionsError::Rotation)?
+                parse_rotation(json)?
             }),
             None => None,
         };
-        let level = level.parse().map_err(OptionsError::Level)?;
+        let level = level.parse()?;
         let format = match format {
             "json" | "" => Format::Json,
             "console" => Format::Console,
@@ -123,12 +147,8 @@ impl Options {
             }
         };
         if outputs.len() > 1 && has("systemd/journal") {
-            let listed: Vec<String> = outputs.iter().map(|o| format!("{o:?}")).collect();
-            return Err(OptionsError::Outputs(format!(
-                "running with systemd/journal but other '--log-outputs' values ([{}]) are \
-                 configured with 'default'; override 'default' value with something else",
-                listed.join(" ")
-            )));
+            let outputs = outputs.to_vec();
+            return Err(OutputsError::JournalAmongOthers { outputs }.into());
         }
         Ok(Self {
             level,
@@ -163,20 +183,16 @@ fn parse_outputs(outputs: &[String]) -> Vec<Output> {
     parsed
 }
 
-fn require_one_file(outputs: &[String]) -> Result<(), OptionsError> {
+fn require_one_file(outputs: &[String]) -> Result<(), OutputsError> {
     let stream = |output: &&String| matches!(output.as_str(), "default" | "stderr" | "stdout");
     let files = outputs.len() - outputs.iter().filter(stream).count();
     if files > 1 || (files == 0 && outputs.len() <= 1) {
-        return Err(OptionsError::Outputs(
-            "--log-outputs requires a single file path when --log-rotate-config-json is \
-                    defined"
-                .to_owned(),
-        ));
+        return Err(OutputsError::RotationNeedsOneFile);
     }
     Ok(())
 }
 
-fn parse_rotation(json: &str) -> Result<Rotation, String> {
+fn parse_rotation(json: &str) -> Result<Rotation, RotationError> {
     // Go's JSON decoder matches names in any case, lets the last one win, and ignores null.
     let fields = serde_json::from_str::<Option<Map<String, Value>>>(json);
     let rotation = fields.and_then(|fields| {
@@ -192,11 +208,11 @@ fn parse_rotation(json: &str) -> Result<Rotation, String> {
     });
     rotation.map_err(|error| {
         if error.is_data() {
-            format!("invalid log rotation config: {error}")
+            RotationError::Value(error)
         } else if error.is_eof() {
-            "improperly formatted log rotation config: unexpected end of JSON input".to_owned()
+            RotationError::Incomplete
         } else {
-            format!("improperly formatted log rotation config: {error}")
+            RotationError::Syntax(error)
         }
     })
 }
@@ -205,9 +221,9 @@ fn parse_rotation(json: &str) -> Result<Rotation, String> {
 mod tests {
     use super::*;
 
-    fn parse(outputs: &[&str], rotation: Option<&str>) -> Result<Options, String> {
+    fn parse(outputs: &[&str], rotation: Option<&str>) -> Result<Options, OptionsError> {
         let outputs: Vec<String> = outputs.iter().map(|o| (*o).to_owned()).collect();
-        Options::parse("info", "json", &outputs, rotation).map_err(|error| error.to_string())
+        Options::parse("info", "json", &outputs, rotation)
     }
 
     #[test]
@@ -221,11 +237,13 @@ mod tests {
         assert_eq!(of(&["/dev/null", "stderr"]), []);
         assert_eq!(of(&[]), [Output::Default]);
         assert_eq!(
-            parse(&["default", "stderr"], None).unwrap_err(),
+            parse(&["default", "stderr"], None).unwrap_err().to_string(),
             "multi logoutput for \"default\" is not supported yet"
         );
         assert_eq!(
-            parse(&["stderr", "systemd/journal"], None).unwrap_err(),
+            parse(&["stderr", "systemd/journal"], None)
+                .unwrap_err()
+                .to_string(),
             "running with systemd/journal but other '--log-outputs' values ([\"stderr\" \
              \"systemd/journal\"]) are configured with 'default'; override 'default' value with \
              something else"
@@ -250,11 +268,13 @@ mod tests {
         assert!(
             parse(&["/x"], Some("{"))
                 .unwrap_err()
+                .to_string()
                 .starts_with("improperly formatted")
         );
         assert!(
             parse(&["/x"], Some(r#"{"maxsize":"a"}"#))
                 .unwrap_err()
+                .to_string()
                 .starts_with("invalid log")
         );
     }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use flume::{Receiver, Sender, bounded};
 
+use super::LogError;
 use super::encode::Encoder;
 use super::journal::Journal;
 use super::level::Level;
@@ -23,7 +24,7 @@ const FLUSH_MAX: Duration = Duration::from_secs(2);
 /// Minimum interval between reports of dropped lines.
 const DROPPED_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) type Opener = Box<dyn Fn() -> Result<Box<dyn Write + Send>, String> + Send>;
+pub(super) type Opener = Box<dyn Fn() -> Result<Box<dyn Write + Send>, LogError> + Send>;
 
 pub(super) enum Sink {
     /// Text, with one write per line.
@@ -162,7 +163,12 @@ fn run(lines: &Receiver<WriterTask>, mut sinks: Vec<Sink>, dropped: &AtomicU64) 
                 for error in reopen(&mut sinks) {
                     let line =
                         Line::warn("failed to reopen the log; the previous file remains in use");
-                    write(&mut sinks, &line.with("error", error), &mut text, dropped);
+                    write(
+                        &mut sinks,
+                        &line.display("error", error),
+                        &mut text,
+                        dropped,
+                    );
                 }
             }
         }
@@ -178,8 +184,7 @@ fn run(lines: &Receiver<WriterTask>, mut sinks: Vec<Sink>, dropped: &AtomicU64) 
     }
 }
 
-/// Returns the errors.
-fn reopen(sinks: &mut [Sink]) -> Vec<String> {
+fn reopen(sinks: &mut [Sink]) -> Vec<LogError> {
     let reopen = |sink: &mut Sink| match sink {
         Sink::File(_, out, open) => open().map(|file| *out = file).err(),
         _ => None,
