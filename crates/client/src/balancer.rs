@@ -6,6 +6,7 @@
 
 use super::connection::{CONNECT_TIMEOUT, Connection, ConnectionOptions, Peer};
 use super::endpoint::Endpoint;
+use super::error::Error;
 use etcd_platform::net::ConnectError;
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -157,11 +158,11 @@ impl Balancer {
 
     /// Opens one connection to the first endpoint in place of the task that would keep it
     /// connected.
-    pub(super) async fn connect_once(&self) -> Result<(), String> {
+    pub(super) async fn connect_once(&self) -> Result<(), Error> {
         let endpoint = self.endpoints().into_iter().next();
-        let endpoint = endpoint.ok_or("there is no endpoint")?;
+        let endpoint = endpoint.ok_or(Error::NoEndpoints)?;
         let opened = Connection::open(&endpoint, &self.options).await;
-        let (connection, driver) = opened.map_err(|error| error.text)?;
+        let (connection, driver) = opened.map_err(Error::Connect)?;
         self.shared.set_connection(&endpoint, Some(connection));
         self.shared.was_connected.store(true, Ordering::Relaxed);
         let shared = Arc::clone(&self.shared);

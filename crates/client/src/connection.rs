@@ -106,13 +106,10 @@ impl Connection {
         options: &ConnectionOptions,
     ) -> Result<(Self, Driver), ConnectError> {
         let dialing = |error| during("transport: Error while dialing", error);
-        let address = endpoint
-            .address
-            .clone()
-            .map_err(|text| dialing(ConnectError::other(text)))?;
+        let address = endpoint.dialable().map_err(dialing)?;
         let stream = match &options.proxies {
-            Some(proxies) => proxies.dial(&address, CONNECT_TIMEOUT).await,
-            None => dial(&address, None, CONNECT_TIMEOUT).await,
+            Some(proxies) => proxies.dial(address, CONNECT_TIMEOUT).await,
+            None => dial(address, None, CONNECT_TIMEOUT).await,
         };
         let mut stream = stream.map_err(|error| dialing(error.into()))?;
         let peer = Arc::new(Peer {
@@ -205,7 +202,10 @@ impl Connection {
 }
 
 fn during(step: &str, error: ConnectError) -> ConnectError {
-    ConnectError::new(error.kind, format!("{step}: {error}"))
+    ConnectError {
+        text: format!("{step}: {error}"),
+        ..error
+    }
 }
 
 /// Why a connection ended before the server's first frame. A server that requires another client

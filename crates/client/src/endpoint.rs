@@ -4,7 +4,7 @@
 //! when a call exceeds its deadline, since other endpoints on the list may work.
 
 use super::{Error, TlsOptions};
-use etcd_platform::net::{Address, Url, url};
+use etcd_platform::net::{Address, AddressError, ConnectError, Url, UrlError, url};
 use etcd_platform::tls::Client;
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ pub struct Endpoint {
     /// The original text.
     pub text: String,
     /// Where to connect to, or why the endpoint is invalid.
-    pub address: Result<Address, String>,
+    pub address: Result<Address, AddressError>,
     /// The `:authority` of calls.
     pub authority: String,
     /// What the scheme implies about TLS.
@@ -63,10 +63,16 @@ impl Endpoint {
         };
         Self {
             text: text.to_owned(),
-            address: address.map_err(|reason| format!("dial tcp: {reason}")),
+            address,
             authority: authority.to_owned(),
             security,
         }
+    }
+
+    /// Where to connect to. An invalid endpoint fails like an unreachable one.
+    pub(super) fn dialable(&self) -> Result<&Address, ConnectError> {
+        let invalid = |reason| ConnectError::other(format!("dial tcp: {reason}"));
+        self.address.as_ref().map_err(invalid)
     }
 
     /// The host without brackets, which is the name expected in the certificate.
@@ -87,14 +93,15 @@ impl Endpoint {
     }
 
     /// The endpoint as a URL with or without TLS, regardless of its own scheme.
-    pub fn url(&self, is_tls: bool) -> Result<Url, String> {
-        let scheme = match (self.address.as_ref()?, is_tls) {
+    pub fn url(&self, is_tls: bool) -> Result<Url, UrlError> {
+        let address = self.address.clone().map_err(UrlError::Undialable)?;
+        let scheme = match (&address, is_tls) {
             (Address::Tcp(..), false) => "http",
             (Address::Tcp(..), true) => "https",
             (Address::Unix(_), false) => "unix",
             (Address::Unix(_), true) => "unixs",
         };
-        let address = match self.address.as_ref()? {
+        let address = match address {
             tcp @ Address::Tcp(..) => tcp.to_string().replace('%', "%25"),
             unix => unix.to_string(),
         };
@@ -191,7 +198,7 @@ mod tests {
 
     #[test]
     fn undialable_endpoints_report_the_cause() {
-        let bad = |text: &str| Endpoint::parse(text).address.unwrap_err();
+        let bad = |text: &str| Endpoint::parse(text).dialable().unwrap_err().to_string();
         assert_eq!(
             bad("http://h"),
             "dial tcp: address h: missing port in address"

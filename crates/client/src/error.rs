@@ -6,6 +6,7 @@
 use tonic::{Code, Status};
 
 use etcd_platform::metrics::grpc_code_name;
+use etcd_platform::net::ConnectError;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -22,14 +23,17 @@ pub enum Error {
     /// No server could be reached by a call without a deadline.
     #[error(
         "no connection to {endpoints} within {seconds} s: {}. Is the address right, and is etcd running there?",
-        reason.as_deref().unwrap_or("no response")
+        reason.as_ref().map_or("no response", |reason| &reason.text)
     )]
     Unreachable {
         endpoints: String,
         seconds: u64,
         /// Why the last attempt failed; `None`: it has not ended.
-        reason: Option<String>,
+        reason: Option<ConnectError>,
     },
+    /// The only attempt of a client that never reconnects has failed.
+    #[error(transparent)]
+    Connect(ConnectError),
     /// The caller cancelled.
     #[error("context canceled")]
     Canceled,

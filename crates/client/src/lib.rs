@@ -49,7 +49,7 @@ pub use watch::Watcher;
 pub use etcd_base::keys::{ALL_KEYS, prefix_end};
 
 use balancer::Balancer;
-use etcd_platform::net::ConnectError;
+use etcd_platform::net::{ConnectError, ConnectErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -150,8 +150,10 @@ impl Client {
         };
         if is_once {
             let connected = within(deadline, client.inner.balancer.connect_once()).await;
-            let timeout = |_| Error::Local("no response to a connection attempt".to_owned());
-            connected.map_err(timeout)?.map_err(Error::Local)?;
+            connected.map_err(|_| {
+                let text = "no response to a connection attempt";
+                Error::Connect(ConnectError::new(ConnectErrorKind::NoResponse, text))
+            })??;
         }
         client.log_in(deadline).await?;
         Ok(client)
@@ -173,9 +175,9 @@ impl Client {
 
     /// The error of the last failed connection attempt.
     pub fn last_connection_error(&self) -> Option<ConnectError> {
-        let ConnectError { kind, text } = self.inner.balancer.last_error()?;
-        let text = format!("connection error: desc = {text:?}");
-        Some(ConnectError { kind, text })
+        let error = self.inner.balancer.last_error()?;
+        let text = format!("connection error: desc = {:?}", error.text);
+        Some(ConnectError { text, ..error })
     }
 
     /// Waits for the first connection, with a timeout, so that a wrong address is reported. Later
@@ -193,7 +195,7 @@ impl Client {
             Error::Unreachable {
                 endpoints: endpoints.join(", "),
                 seconds: timeout.as_secs(),
-                reason: self.inner.balancer.last_error().map(|error| error.text),
+                reason: self.inner.balancer.last_error(),
             }
         })
     }

@@ -56,10 +56,13 @@ pub async fn probe(endpoint: &Endpoint, tls: Option<&tls::Client>) -> Probe {
 
 async fn connect(endpoint: &Endpoint) -> Result<Stream, ConnectError> {
     let proxies = ForwardProxies::from_environment();
-    let address = endpoint.address.clone().map_err(ConnectError::other)?;
-    let connected = proxies.dial(&address, STEP_TIMEOUT).await;
+    let address = endpoint.dialable()?;
+    let connected = proxies.dial(address, STEP_TIMEOUT).await;
     connected.map_err(|error| match error.kind() {
-        ErrorKind::TimedOut => ConnectError::no_response(),
+        ErrorKind::TimedOut => ConnectError {
+            address: ConnectError::of(&error).address,
+            ..ConnectError::no_response()
+        },
         _ => error.into(),
     })
 }

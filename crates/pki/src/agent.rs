@@ -193,7 +193,7 @@ impl<M: LocalMember> Agent<M> {
                     .state()?
                     .registry
                     .admit(&ticket, &caller, now())?;
-                let target = Address::from_authority(&callback).map_err(Error::Invalid)?;
+                let target = Address::from_authority(&callback).map_err(Error::invalid)?;
                 let connected = dial(&target, None, CONNECT_TIMEOUT).await;
                 Ok(Response::Checked(Checked {
                     clock_milliseconds,

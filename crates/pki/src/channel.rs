@@ -58,7 +58,7 @@ impl Channel {
             .with_custom_certificate_verifier(verifier)
             .with_client_auth_cert(vec![certificate.into()], private_key(key))
             .map_err(Error::invalid)?;
-        let target = Address::from_authority(address).map_err(Error::Invalid)?;
+        let target = Address::from_authority(address).map_err(Error::invalid)?;
         let stream = dial(&target, None, CONNECT_TIMEOUT).await;
         let mut stream = stream.map_err(|error| Error::Unreachable(error.to_string()))?;
         let handshake = async {

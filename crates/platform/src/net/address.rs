@@ -1,6 +1,7 @@
 //! Where to connect to or listen on.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// An address to connect to or listen on.
@@ -12,27 +13,42 @@ pub enum Address {
     Unix(PathBuf),
 }
 
+/// Why a text is no `host:port`. The texts are those of Go's library, without its prefix
+/// `dial tcp: ` or `listen tcp: `.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AddressError {
+    #[error("address {address}: missing port in address")]
+    MissingPort { address: String },
+    #[error("address {address}: missing ']' in address")]
+    MissingBracket { address: String },
+    #[error("address {address}: unexpected '{bracket}' in address")]
+    UnexpectedBracket { address: String, bracket: char },
+    #[error("address {address}: too many colons in address")]
+    TooManyColons { address: String },
+    #[error("lookup tcp/{port}: unknown port")]
+    PortNotNumeric { port: String },
+    #[error("address {port}: invalid port")]
+    PortOutOfRange { port: String },
+}
+
 impl Address {
-    /// Parses `host:port`. The error has the text of Go's library, without its prefix `dial tcp: `
-    /// or `listen tcp: `.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let (host, port) =
-            split_host_port(text).map_err(|reason| format!("address {text}: {reason}"))?;
+    /// Parses `host:port`.
+    pub fn parse(text: &str) -> Result<Self, AddressError> {
+        let (host, port) = split_host_port(text)?;
+        if !port.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Err(AddressError::PortNotNumeric { port: port.into() });
+        }
+        let out_of_range = |_| AddressError::PortOutOfRange { port: port.into() };
         let port = match port {
             "" => 0,
-            port if !port.bytes().all(|byte| byte.is_ascii_digit()) => {
-                return Err(format!("lookup tcp/{port}: unknown port"));
-            }
-            port => port
-                .parse()
-                .map_err(|_| format!("address {port}: invalid port"))?,
+            digits => digits.parse().map_err(out_of_range)?,
         };
         Ok(Self::Tcp(host.to_owned(), port))
     }
 
     /// Parses the `host:port` of a URL, in which the `%` before the zone of an IPv6 address is
     /// escaped.
-    pub fn from_authority(text: &str) -> Result<Self, String> {
+    pub fn from_authority(text: &str) -> Result<Self, AddressError> {
         Self::parse(&text.replacen("%25", "%", 1))
     }
 
@@ -51,6 +67,18 @@ impl Address {
     }
 }
 
+impl From<SocketAddr> for Address {
+    fn from(address: SocketAddr) -> Self {
+        let host = match address {
+            SocketAddr::V6(scoped) if scoped.scope_id() != 0 => {
+                format!("{}%{}", scoped.ip(), scoped.scope_id())
+            }
+            _ => address.ip().to_string(),
+        };
+        Self::Tcp(host, address.port())
+    }
+}
+
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -61,24 +89,32 @@ impl fmt::Display for Address {
     }
 }
 
-/// Host, without brackets, and port. The error is the one of Go's `net.SplitHostPort`.
-pub(super) fn split_host_port(text: &str) -> Result<(&str, &str), &'static str> {
+/// Host, without brackets, and port, as Go's `net.SplitHostPort` finds them.
+pub(super) fn split_host_port(text: &str) -> Result<(&str, &str), AddressError> {
+    let address = || text.to_owned();
     let (host, port) = text
         .rsplit_once(':')
         .filter(|(_, port)| !port.ends_with(']'))
-        .ok_or("missing port in address")?;
+        .ok_or_else(|| AddressError::MissingPort { address: address() })?;
     let host = match host.strip_prefix('[') {
-        Some(inner) => inner.strip_suffix(']').ok_or("missing ']' in address")?,
-        None if host.contains(':') => return Err("too many colons in address"),
+        Some(inner) => inner
+            .strip_suffix(']')
+            .ok_or_else(|| AddressError::MissingBracket { address: address() })?,
+        None if host.contains(':') => {
+            return Err(AddressError::TooManyColons { address: address() });
+        }
         None => host,
     };
-    if host.contains('[') {
-        return Err("unexpected '[' in address");
+    match ['[', ']']
+        .into_iter()
+        .find(|bracket| host.contains(*bracket))
+    {
+        Some(bracket) => Err(AddressError::UnexpectedBracket {
+            address: address(),
+            bracket,
+        }),
+        None => Ok((host, port)),
     }
-    if host.contains(']') {
-        return Err("unexpected ']' in address");
-    }
-    Ok((host, port))
 }
 
 #[cfg(test)]
@@ -97,7 +133,7 @@ mod tests {
             ("h:port", "lookup tcp/port: unknown port"),
             ("h:99999", "address 99999: invalid port"),
         ] {
-            assert_eq!(Address::parse(text), Err(error.to_owned()));
+            assert_eq!(Address::parse(text).unwrap_err().to_string(), error);
         }
     }
 

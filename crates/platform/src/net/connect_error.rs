@@ -2,7 +2,9 @@
 
 use std::io;
 
+use super::Address;
 use crate::tls::TlsFailure;
+use etcd_base::go::os_error_text;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectErrorKind {
@@ -20,10 +22,7 @@ pub enum ConnectErrorKind {
 
 impl ConnectErrorKind {
     pub fn of(error: &io::Error) -> Self {
-        let inner = error
-            .get_ref()
-            .and_then(|it| it.downcast_ref::<ConnectError>());
-        match (inner, error.kind()) {
+        match (ConnectError::inside(error), error.kind()) {
             (Some(inner), _) => inner.kind,
             (None, io::ErrorKind::ConnectionRefused) => Self::Refused,
             (None, io::ErrorKind::UnexpectedEof) => Self::Closed,
@@ -38,13 +37,35 @@ impl ConnectErrorKind {
 #[error("{text}")]
 pub struct ConnectError {
     pub kind: ConnectErrorKind,
+    /// The server or forward proxy that cannot be reached. `None` for failures after dialling.
+    pub address: Option<Address>,
     pub text: String,
 }
 
 impl ConnectError {
     pub fn new(kind: ConnectErrorKind, text: impl Into<String>) -> Self {
-        let text = text.into();
-        Self { kind, text }
+        Self {
+            kind,
+            address: None,
+            text: text.into(),
+        }
+    }
+
+    /// Describes an error of this module, or of a stream that it has opened.
+    pub fn of(error: &io::Error) -> Self {
+        let own = Self::inside(error).cloned();
+        own.unwrap_or_else(|| Self::new(ConnectErrorKind::of(error), os_error_text(error)))
+    }
+
+    fn inside(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    pub(super) fn at(self, address: Address) -> Self {
+        Self {
+            address: Some(address),
+            ..self
+        }
     }
 
     pub fn other(text: impl Into<String>) -> Self {
@@ -61,6 +82,6 @@ impl ConnectError {
 
 impl From<io::Error> for ConnectError {
     fn from(error: io::Error) -> Self {
-        Self::new(ConnectErrorKind::of(&error), error.to_string())
+        Self::of(&error)
     }
 }

@@ -1,7 +1,6 @@
 //! Connects to network addresses.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
@@ -45,7 +44,7 @@ pub async fn dial(
         Address::Unix(path) => {
             let connected = timeout(time_limit, UnixStream::connect(path)).await;
             let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-            let failed = |error| named(&error, format_args!("dial unix {}", path.display()));
+            let failed = |error| unreachable(address.clone(), &error);
             connected.map(Stream::Unix).map_err(failed)
         }
     }
@@ -61,7 +60,8 @@ async fn dial_tcp(
     let host = if host.is_empty() { "localhost" } else { host };
     let failed = |kind, reason: &str| {
         let text = format!("dial tcp: lookup {host}: {reason}");
-        io::Error::new(kind, ConnectError::new(ConnectErrorKind::UnknownHost, text))
+        let error = ConnectError::new(ConnectErrorKind::UnknownHost, text);
+        io::Error::new(kind, error.at(Address::Tcp(host.to_owned(), port)))
     };
     let addresses = match timeout_at(deadline, resolve(host, port)).await {
         Ok(Ok(addresses)) => addresses,
@@ -99,7 +99,7 @@ async fn connect_any(
         match ended {
             Some((_, Ok(stream))) => return Some(Ok(stream)),
             Some((address, Err(error))) if address == last => {
-                failure = Some(Err(named(&error, format_args!("dial tcp {address}"))));
+                failure = Some(Err(unreachable(address.into(), &error)));
             }
             Some(_) => {}
             None => return failure,
@@ -134,15 +134,20 @@ async fn connect(address: SocketAddr, from: Option<IpAddr>) -> io::Result<TcpStr
     Ok(stream)
 }
 
-fn named(error: &io::Error, what: fmt::Arguments<'_>) -> io::Error {
-    let text = match (error.kind(), error.raw_os_error()) {
-        (io::ErrorKind::TimedOut, None) => format!("{what}: i/o timeout"),
-        _ => format!("{what}: connect: {}", os_error_text(error)),
+fn unreachable(address: Address, error: &io::Error) -> io::Error {
+    let network = match address {
+        Address::Tcp(..) => "tcp",
+        Address::Unix(_) => "unix",
     };
-    io::Error::new(
-        kind(error),
-        ConnectError::new(ConnectErrorKind::of(error), text),
-    )
+    let text = match (error.kind(), error.raw_os_error()) {
+        (io::ErrorKind::TimedOut, None) => format!("dial {network} {address}: i/o timeout"),
+        _ => format!(
+            "dial {network} {address}: connect: {}",
+            os_error_text(error)
+        ),
+    };
+    let failure = ConnectError::new(ConnectErrorKind::of(error), text);
+    io::Error::new(kind(error), failure.at(address))
 }
 
 /// The kind of an error. A lack of descriptors or buffers, which has none, is `QuotaExceeded`.
@@ -168,7 +173,9 @@ mod tests {
         let error = dial(&nobody, None, MOMENT).await.unwrap_err();
         let rejected = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
         assert_eq!(error.to_string(), rejected);
-        assert_eq!(ConnectErrorKind::of(&error), ConnectErrorKind::Refused);
+        let error = ConnectError::from(error);
+        assert_eq!(error.kind, ConnectErrorKind::Refused);
+        assert_eq!(error.address, Some(nobody));
 
         let nowhere = Address::Unix("/nowhere/etcd.sock".into());
         let error = dial(&nowhere, None, MOMENT).await.unwrap_err();

@@ -140,7 +140,7 @@ impl ForwardProxy {
         let address = self.address()?;
         let failed = |kind, cause, reason: &dyn std::fmt::Display| {
             let text = format!("proxyconnect tcp {address} (HTTPS_PROXY; see NO_PROXY): {reason}");
-            io::Error::new(kind, ConnectError::new(cause, text))
+            io::Error::new(kind, ConnectError::new(cause, text).at(address.clone()))
         };
         let stream = dial(&address, from, time_limit).await;
         let mut stream = Some(

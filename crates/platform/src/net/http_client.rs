@@ -24,10 +24,9 @@ use hyper_util::client::legacy::connect::{Connected, Connection, capture_connect
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tower::Service;
 
-use super::{Address, ConnectError, ConnectErrorKind, ForwardProxies, Stream, Url, dial};
+use super::{Address, ConnectError, ForwardProxies, Stream, Url, dial};
 use crate::environment::Environment;
 use crate::tls;
-use etcd_base::go::os_error_text;
 use etcd_base::types::BoxError;
 
 /// The body of a response while it is received.
@@ -209,10 +208,7 @@ fn root_cause(error: &(dyn Error + 'static), end: &str) -> io::Error {
                     io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")
                 }
                 io::ErrorKind::UnexpectedEof => ended(),
-                kind => io::Error::new(
-                    kind,
-                    ConnectError::new(ConnectErrorKind::of(error), os_error_text(error)),
-                ),
+                kind => io::Error::new(kind, ConnectError::of(error)),
             };
         }
         if let Some(error) = last.downcast_ref::<hyper::Error>()
@@ -325,6 +321,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
+    use crate::net::ConnectErrorKind;
 
     type HttpResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
@@ -496,9 +493,10 @@ mod tests {
         let closed = ConnectError::new(ConnectErrorKind::Closed, "EOF");
         assert_eq!(ConnectError::from(error.unwrap_err()), closed);
         drop(listener);
-        let error = text(&client, &url, "/").await.unwrap_err().to_string();
+        let error = ConnectError::from(text(&client, &url, "/").await.unwrap_err());
         let rejected = format!("dial tcp {}: connect: connection refused", url.authority());
-        assert_eq!(error, rejected);
+        assert_eq!(error.text, rejected);
+        assert_eq!(error.address, url.address().ok());
     }
 
     /// TLS settings for a server, and for a client that trusts it, for one host.

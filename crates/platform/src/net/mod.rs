@@ -27,7 +27,7 @@ mod send_queue;
 mod stream;
 pub mod url;
 
-pub use address::Address;
+pub use address::{Address, AddressError};
 pub use coalescing_writer::CoalescingWriter;
 pub use connect_error::{ConnectError, ConnectErrorKind};
 pub use dial::{dial, keep_alive};
@@ -38,7 +38,7 @@ pub use lookups::{resolve, resolve_blocking};
 pub use origins::Origins;
 pub use send_queue::SendQueue;
 pub use stream::{Stream, address_text};
-pub use url::Url;
+pub use url::{Url, UrlError};
 
 /// The first bytes of a connection that a member's peer port relays to its host's PKI agent (ADR
 /// 34).

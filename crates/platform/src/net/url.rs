@@ -8,7 +8,7 @@
 use std::fmt;
 use std::net::Ipv6Addr;
 
-use super::address::{Address, split_host_port};
+use super::address::{Address, AddressError, split_host_port};
 use etcd_base::go::quote;
 use etcd_base::secrets::without_secrets;
 
@@ -31,23 +31,58 @@ pub struct Url {
     path: String,
 }
 
+/// Why a text is not a URL of etcd. The texts are those of Go and etcd.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UrlError {
+    #[error("parse {}: {reason}", quote(url))]
+    Syntax { url: String, reason: SyntaxError },
+    #[error("URL scheme must be http, https, unix, or unixs: {url}")]
+    Scheme { url: String },
+    #[error("URL address does not have the form \"host:port\": {url}")]
+    NoPort { url: String },
+    #[error("URL must not contain a path: {url}")]
+    HasPath { url: String },
+    /// Has no URL, because redaction would not find the whole password in it.
+    #[error("a password in a URL needs its special characters as %40, %2F, %2C and so on")]
+    UnescapedPassword,
+    #[error("dial tcp: {0}")]
+    Undialable(AddressError),
+}
+
+/// Why Go's `net/url` rejects a text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SyntaxError {
+    #[error("net/url: invalid control character in URL")]
+    ControlCharacter,
+    #[error("missing protocol scheme")]
+    MissingScheme,
+    #[error("first path segment in URL cannot contain colon")]
+    ColonInPath,
+    #[error("missing ']' in host")]
+    MissingBracket,
+    #[error("invalid port {} after host", quote(.0))]
+    Port(String),
+    #[error("invalid character {} in host name", quote(.0.to_string()))]
+    HostCharacter(char),
+    #[error("invalid URL escape {}", quote(.0))]
+    Escape(String),
+}
+
 impl Url {
-    /// Parses a URL, ignoring surrounding whitespace. Errors have the text of Go and etcd.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    /// Parses a URL, ignoring surrounding whitespace.
+    pub fn parse(text: &str) -> Result<Self, UrlError> {
         let text = text.trim();
         check_passwords(text)?;
-        let (scheme, authority, path) =
-            split(text).map_err(|reason| format!("parse {}: {reason}", quote(text)))?;
+        let (scheme, authority, path) = split(text).map_err(|reason| UrlError::Syntax {
+            url: text.into(),
+            reason,
+        })?;
         let scheme = match scheme.to_ascii_lowercase().as_str() {
             "http" => Scheme::Http,
             "https" => Scheme::Https,
             "unix" => Scheme::Unix,
             "unixs" => Scheme::Unixs,
-            _ => {
-                return Err(format!(
-                    "URL scheme must be http, https, unix, or unixs: {text}"
-                ));
-            }
+            _ => return Err(UrlError::Scheme { url: text.into() }),
         };
         let url = Self {
             text: format!("{scheme}{}", &text[scheme.to_string().len()..]),
@@ -57,19 +92,17 @@ impl Url {
         };
         if !url.is_unix() {
             if url.host_port().is_none() {
-                return Err(format!(
-                    "URL address does not have the form \"host:port\": {text}"
-                ));
+                return Err(UrlError::NoPort { url: text.into() });
             }
             if !path.is_empty() {
-                return Err(format!("URL must not contain a path: {text}"));
+                return Err(UrlError::HasPath { url: text.into() });
             }
         }
         Ok(url)
     }
 
-    /// Whether it also passes Go's remaining checks, which earlier releases did not apply to
-    /// settings and stored URLs. etcd panics on a member with a URL that does not.
+    /// Whether it also passes Go's remaining checks, which [`Url::parse`] leaves out because stored
+    /// URLs may fail them. etcd panics on a member with such a URL.
     pub fn is_portable(&self) -> bool {
         let (rest, fragment) = self.text.split_once('#').unwrap_or((&self.text, ""));
         let rest = rest.split_once("://").unwrap_or_default().1;
@@ -110,8 +143,8 @@ impl Url {
     }
 
     /// What to bind or dial: host and port, or the socket's path (host and path joined, as etcd
-    /// does). See [`Address::parse`] for the error.
-    pub fn address(&self) -> Result<Address, String> {
+    /// does).
+    pub fn address(&self) -> Result<Address, AddressError> {
         if self.is_unix() {
             Ok(Address::Unix(
                 format!("{}{}", self.authority, self.path).into(),
@@ -168,7 +201,7 @@ impl fmt::Display for Scheme {
 }
 
 /// Parses comma-separated URLs and sorts them as text; duplicates are kept.
-pub fn parse_list(text: &str) -> Result<Vec<Url>, String> {
+pub fn parse_list(text: &str) -> Result<Vec<Url>, UrlError> {
     check_passwords(text)?;
     let mut urls = text
         .split(',')
@@ -179,7 +212,7 @@ pub fn parse_list(text: &str) -> Result<Vec<Url>, String> {
 }
 
 /// Parses comma-separated URLs, sorts them as text and removes duplicates.
-pub fn parse_unique_list(text: &str) -> Result<Vec<Url>, String> {
+pub fn parse_unique_list(text: &str) -> Result<Vec<Url>, UrlError> {
     let mut urls = parse_list(text)?;
     urls.dedup();
     Ok(urls)
@@ -193,11 +226,10 @@ pub fn join(urls: &[Url]) -> String {
         .join(",")
 }
 
-/// Scheme, authority without a user, and path, or what is wrong, with the error text of Go's
-/// library.
-pub fn split(text: &str) -> Result<(&str, &str, &str), String> {
+/// Scheme, authority without a user, and path.
+pub fn split(text: &str) -> Result<(&str, &str, &str), SyntaxError> {
     if text.bytes().any(|b| b < 0x20 || b == 0x7f) {
-        return Err("net/url: invalid control character in URL".to_owned());
+        return Err(SyntaxError::ControlCharacter);
     }
     let without_fragment = text.split('#').next().unwrap_or_default();
     let (scheme, rest) = scheme_of(without_fragment)?;
@@ -207,7 +239,7 @@ pub fn split(text: &str) -> Result<(&str, &str, &str), String> {
             return Ok((scheme, "", "")); // opaque, as in `localhost:2379`
         }
         if rest.split('/').next().unwrap_or_default().contains(':') {
-            return Err("first path segment in URL cannot contain colon".to_owned());
+            return Err(SyntaxError::ColonInPath);
         }
     }
     let (authority, path) = match rest.strip_prefix("//") {
@@ -224,28 +256,25 @@ pub fn split(text: &str) -> Result<(&str, &str, &str), String> {
 
 /// Rejects a text with a login whose password ends early, at a character that separates the parts
 /// of URLs and lists. Errors about such a part would quote it.
-pub fn check_passwords(text: &str) -> Result<(), String> {
+pub fn check_passwords(text: &str) -> Result<(), UrlError> {
     let is_cut = |url: &str| {
         let user = url.split(['/', '?', '#', ',']).next().unwrap_or_default();
         let url = format!("://{url}");
         !user.contains('@') && without_secrets(&url) != url
     };
     if text.split("://").skip(1).any(is_cut) {
-        Err(
-            "a password in a URL needs its special characters as %40, %2F, %2C and so on"
-                .to_owned(),
-        )
+        Err(UrlError::UnescapedPassword)
     } else {
         Ok(())
     }
 }
 
-fn scheme_of(text: &str) -> Result<(&str, &str), String> {
+fn scheme_of(text: &str) -> Result<(&str, &str), SyntaxError> {
     for (at, byte) in text.bytes().enumerate() {
         match byte {
             b'a'..=b'z' | b'A'..=b'Z' => {}
             b'0'..=b'9' | b'+' | b'-' | b'.' if at > 0 => {}
-            b':' if at == 0 => return Err("missing protocol scheme".to_owned()),
+            b':' if at == 0 => return Err(SyntaxError::MissingScheme),
             b':' => return Ok((&text[..at], &text[at + 1..])),
             _ => break,
         }
@@ -253,11 +282,11 @@ fn scheme_of(text: &str) -> Result<(&str, &str), String> {
     Ok(("", text))
 }
 
-fn check_authority(authority: &str) -> Result<(), String> {
+fn check_authority(authority: &str) -> Result<(), SyntaxError> {
     let port = match authority.strip_prefix('[') {
         Some(inner) => match inner.rfind(']') {
             Some(end) => &inner[end + 1..],
-            None => return Err("missing ']' in host".to_owned()),
+            None => return Err(SyntaxError::MissingBracket),
         },
         None => authority.find(':').map_or("", |colon| &authority[colon..]),
     };
@@ -266,26 +295,23 @@ fn check_authority(authority: &str) -> Result<(), String> {
         None => port.is_empty(),
     };
     if !valid {
-        return Err(format!("invalid port {} after host", quote(port)));
+        return Err(SyntaxError::Port(port.into()));
     }
     check_escapes(authority)?;
     let outside = |c: &char| {
         c.is_ascii() && !c.is_ascii_alphanumeric() && !"-_.~!$&'()*+,;=:[]<>\"%".contains(*c)
     };
     match authority.chars().find(outside) {
-        Some(c) => Err(format!(
-            "invalid character {} in host name",
-            quote(c.encode_utf8(&mut [0; 4]))
-        )),
+        Some(c) => Err(SyntaxError::HostCharacter(c)),
         None => Ok(()),
     }
 }
 
-fn check_escapes(text: &str) -> Result<(), String> {
+fn check_escapes(text: &str) -> Result<(), SyntaxError> {
     for (at, _) in text.match_indices('%') {
         let escape: String = text[at..].chars().take(3).collect();
         if escape.len() != 3 || !escape[1..].bytes().all(|b| b.is_ascii_hexdigit()) {
-            return Err(format!("invalid URL escape {}", quote(&escape)));
+            return Err(SyntaxError::Escape(escape));
         }
     }
     Ok(())
@@ -387,7 +413,7 @@ mod tests {
                 "parse \"http://::1:2379\": invalid port \"::1:2379\" after host",
             ),
         ] {
-            assert_eq!(Url::parse(text).unwrap_err(), error);
+            assert_eq!(Url::parse(text).unwrap_err().to_string(), error);
         }
     }
 
@@ -398,7 +424,7 @@ mod tests {
             "http://me:se#cr@h:1",
             "http://a:1,http://me:se,cr@h:1",
         ] {
-            let error = parse_list(text).unwrap_err();
+            let error = parse_list(text).unwrap_err().to_string();
             assert!(error.contains("%2F") && !error.contains("se,"), "{error}");
             assert!(!error.contains("cr@"), "{error}");
         }

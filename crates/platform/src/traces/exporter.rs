@@ -10,11 +10,25 @@ use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
 use tonic::transport::Endpoint;
 
-use super::target;
+use super::target::{self, TargetError};
 use crate::net::{Address, dial};
 
 /// OpenTelemetry's default for an export.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why the export of spans cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum TraceError {
+    #[error(transparent)]
+    Target(#[from] TargetError),
+    #[error("cannot export traces to {address}: {source}")]
+    Exporter {
+        address: String,
+        source: opentelemetry_otlp::ExporterBuildError,
+    },
+    #[error("tracing is already started")]
+    Twice,
+}
 
 #[derive(Debug)]
 pub(super) struct Exporter {
@@ -25,7 +39,7 @@ pub(super) struct Exporter {
 
 impl Exporter {
     /// As in etcd, the connection has no TLS.
-    pub(super) fn new(address: &str) -> Result<Self, String> {
+    pub(super) fn new(address: &str) -> Result<Self, TraceError> {
         let collector = target::parse(address)?;
         // Proxies in front of a collector route by `:authority`.
         let named = match &collector {
@@ -46,7 +60,10 @@ impl Exporter {
             )
             .build();
         Ok(Self {
-            otlp: otlp.map_err(|error| format!("cannot export traces to {address}: {error}"))?,
+            otlp: otlp.map_err(|source| TraceError::Exporter {
+                address: address.to_owned(),
+                source,
+            })?,
             address: address.to_owned(),
             is_failing: AtomicBool::new(false),
         })

@@ -23,6 +23,9 @@ use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider};
 use tonic::Code;
 
+pub use exporter::TraceError;
+pub use target::TargetError;
+
 /// How long a stopping member waits for the collector.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -40,12 +43,12 @@ pub struct TraceOptions {
 }
 
 /// Why no collector can be at this address, if so.
-pub fn check_address(address: &str) -> Result<(), String> {
+pub fn check_address(address: &str) -> Result<(), TargetError> {
     target::parse(address).map(drop)
 }
 
 /// Starts to export spans. Needs a runtime; does not wait for a connection.
-pub fn start(options: &TraceOptions) -> Result<(), String> {
+pub fn start(options: &TraceOptions) -> Result<(), TraceError> {
     let mut resource = Resource::builder().with_service_name(options.service_name.clone());
     if !options.instance_id.is_empty() {
         let id = KeyValue::new("service.instance.id", options.instance_id.clone());
@@ -59,7 +62,7 @@ pub fn start(options: &TraceOptions) -> Result<(), String> {
         .build();
     let tracer = provider.tracer("etcd");
     let set = TRACING.set((provider, tracer));
-    set.map_err(|_| "tracing is already started".to_owned())
+    set.map_err(|_| TraceError::Twice)
 }
 
 /// Exports the remaining spans, if the collector takes them soon.

@@ -2,14 +2,25 @@
 
 use percent_encoding::percent_decode_str;
 
-use crate::net::Address;
+use crate::net::{Address, AddressError};
+
+/// Why no collector can be at an address.
+#[derive(Debug, thiserror::Error)]
+pub enum TargetError {
+    #[error("the address is empty")]
+    Empty,
+    #[error("{0}:// is not a scheme of gRPC targets")]
+    Scheme(String),
+    #[error(transparent)]
+    Address(#[from] AddressError),
+}
 
 /// gRPC's port for targets without one.
 const DEFAULT_PORT: u16 = 443;
 
 /// Parses `host:port`, `dns:///host:port`, `passthrough:///host:port`, `unix:path`, `unix:///path`
 /// or `unix-abstract:name`.
-pub(super) fn parse(target: &str) -> Result<Address, String> {
+pub(super) fn parse(target: &str) -> Result<Address, TargetError> {
     let (scheme, rest) = target.split_once(':').unwrap_or_default();
     match (&*scheme.to_ascii_lowercase(), rest.strip_prefix("//")) {
         ("unix", Some(path)) => Ok(unix(&percent_decode_str(path).decode_utf8_lossy())),
@@ -19,7 +30,7 @@ pub(super) fn parse(target: &str) -> Result<Address, String> {
         // The authority would name a DNS server; the system's resolver is used instead.
         ("dns" | "passthrough", Some(path)) => tcp(path.split_once('/').unwrap_or_default().1),
         ("dns" | "passthrough", None) => tcp(rest.trim_start_matches('/')),
-        (_, Some(_)) => Err(format!("{scheme}:// is not a scheme of gRPC targets")),
+        (_, Some(_)) => Err(TargetError::Scheme(scheme.to_owned())),
         _ => tcp(target),
     }
 }
@@ -30,15 +41,15 @@ fn unix(path: &str) -> Address {
     Address::Unix(abstract_name.as_deref().unwrap_or(path).into())
 }
 
-fn tcp(endpoint: &str) -> Result<Address, String> {
+fn tcp(endpoint: &str) -> Result<Address, TargetError> {
     if endpoint.is_empty() {
-        return Err("the address is empty".to_owned());
+        return Err(TargetError::Empty);
     }
     let host = endpoint.trim_start_matches('[').trim_end_matches(']');
     if !endpoint.contains(':') || host.parse::<std::net::Ipv6Addr>().is_ok() {
         return Ok(Address::Tcp(host.to_owned(), DEFAULT_PORT));
     }
-    Address::parse(endpoint)
+    Ok(Address::parse(endpoint)?)
 }
 
 #[cfg(test)]
