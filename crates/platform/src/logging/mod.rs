@@ -32,13 +32,14 @@
 use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use tracing_subscriber::layer::SubscriberExt;
 
 mod audit;
 mod encode;
+mod error;
 mod fields;
 mod journal;
 #[cfg(test)]
@@ -56,6 +57,7 @@ mod tests;
 mod writer;
 
 pub use audit::{AuditError, AuditOutput, AuditSink};
+pub use error::LogError;
 pub use etcd_base::go::{GoDuration, HumanBytes};
 pub use fields::List;
 pub use journal::{NoJournal, set_journal_format};
@@ -66,26 +68,11 @@ pub use rate_limit::RateLimit;
 
 use encode::Encoder;
 use etcd_base::disk::open_or_create;
-use etcd_base::go::os_error_text;
 use journal::Journal;
 use rotate::RotatingFile;
 use writer::{Sink, Writer};
 
 static WRITER: OnceLock<Arc<Writer>> = OnceLock::new();
-
-/// Why logging to the outputs of `--log-outputs` cannot start. The texts are etcd's.
-#[derive(Debug, thiserror::Error)]
-pub enum LogError {
-    #[error("open sink {path:?}: open {}: {}", path.display(), os_error_text(source))]
-    Open { path: PathBuf, source: io::Error },
-    #[error(transparent)]
-    Journal(#[from] NoJournal),
-    #[error("{0}")]
-    Thread(#[from] io::Error),
-    /// Called twice, or another part of the process has set up `tracing`.
-    #[error("logging is already set up")]
-    Twice,
-}
 
 /// Opens the outputs, starts the log thread and installs it as the global `tracing` subscriber.
 ///

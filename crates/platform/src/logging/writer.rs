@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use flume::{Receiver, Sender, bounded};
 
-use super::LogError;
 use super::encode::Encoder;
+use super::error::LogError;
 use super::journal::Journal;
 use super::level::Level;
 use super::line::Line;
