@@ -26,7 +26,6 @@ mod error;
 mod forward;
 mod lease;
 mod locks;
-pub mod log;
 mod probe;
 pub mod read_ahead;
 mod request_body;
@@ -49,6 +48,7 @@ pub use watch::Watcher;
 pub use etcd_base::keys::{ALL_KEYS, prefix_end};
 
 use balancer::Balancer;
+use etcd_platform::logging::Logger;
 use etcd_platform::net::{ConnectError, ConnectErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +79,7 @@ pub struct ClientConfig {
     /// `None`: connections are direct.
     pub proxies: Option<Arc<etcd_platform::net::ForwardProxies>>,
     pub credentials: Credentials,
-    pub logger: log::Logger,
+    pub logger: Logger,
 }
 
 impl ClientConfig {
@@ -169,7 +169,7 @@ impl Client {
         self.inner.balancer.set_endpoints(endpoints.collect());
     }
 
-    pub fn logger(&self) -> &log::Logger {
+    pub fn logger(&self) -> &Logger {
         &self.inner.config.logger
     }
 

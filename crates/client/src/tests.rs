@@ -215,7 +215,7 @@ fn config(endpoints: &[&str]) -> ClientConfig {
         proxies: None,
         tls: None,
         credentials: Credentials::None,
-        logger: log::Logger::silent(),
+        logger: Logger::silent(),
     }
 }
 

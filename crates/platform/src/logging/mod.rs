@@ -25,9 +25,9 @@
 //! `module/file.rs:line`. Error lines have no `stacktrace`: capturing one takes milliseconds,
 //! inlining makes it unreliable in release builds, and nothing reads etcd's.
 //!
-//! **Invariant: logging never blocks.** A line is either queued or dropped and counted
+//! **Invariant: a server's logging never blocks.** A line is either queued or dropped and counted
 //! ([`dropped`]); a single thread writes. Only lines above level error block, for up to two
-//! seconds, because the process ends after them.
+//! seconds, because the process ends after them. Clients and tools use a [`Logger`] instead.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -51,6 +51,7 @@ mod options;
 mod rate_limit;
 mod rotate;
 mod sample;
+mod stderr;
 mod subscriber;
 #[cfg(test)]
 mod tests;
@@ -65,6 +66,7 @@ pub use level::{Level, UnknownLevel};
 pub use line::{FieldValue, Line};
 pub use options::{Format, Options, OptionsError, Output, OutputsError, Rotation, RotationError};
 pub use rate_limit::RateLimit;
+pub use stderr::{Logger, log, set_logger};
 
 use encode::Encoder;
 use etcd_base::disk::open_or_create;
@@ -133,21 +135,6 @@ pub fn emit_to_journal(line: Line) {
     if journal::reads_stderr() {
         emit(line);
     }
-}
-
-/// Formats a line in zap's console format with times in whole seconds, like etcd's offline tools.
-/// Ends in a line feed.
-pub fn console_line(line: &Line) -> String {
-    let mut text = String::new();
-    Encoder::to_the_second().encode(line, &mut text);
-    text
-}
-
-/// Formats a line as a JSON object. Ends in a line feed.
-pub fn json_line(line: &Line) -> String {
-    let mut text = String::new();
-    Encoder::new(Format::Json).encode(line, &mut text);
-    text
 }
 
 /// Waits up to two seconds until all lines are written. Call this before the process exits.
