@@ -7,9 +7,11 @@
 use super::connection::{CONNECT_TIMEOUT, Connection, ConnectionOptions, Peer};
 use super::endpoint::Endpoint;
 use super::error::Error;
+use backon::{BackoffBuilder, ExponentialBuilder};
 use etcd_platform::net::ConnectError;
 use parking_lot::Mutex;
 use rand::RngExt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -20,6 +22,13 @@ use tokio::time::Instant;
 /// Shortest and longest delay before reconnecting.
 const RECONNECT_MIN: Duration = Duration::from_millis(20);
 const RECONNECT_MAX: Duration = Duration::from_secs(2);
+/// The factor and the jitter are gRPC's. backon's own jitter would add up to 100%.
+const RECONNECT_BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(RECONNECT_MIN)
+    .with_factor(1.6)
+    .with_max_delay(RECONNECT_MAX)
+    .without_max_times();
+const RECONNECT_JITTER: Range<f64> = 0.8..1.2;
 /// An outage divided by the longest delay within it, so that a lock's holder is back in time.
 const RECONNECTS_PER_OUTAGE: u32 = 20;
 
@@ -244,8 +253,7 @@ async fn keep_connected(
     endpoint: Arc<Endpoint>,
     options: ConnectionOptions,
 ) {
-    let mut pause = RECONNECT_MIN;
-    let mut lost_at: Option<Instant> = None;
+    let mut pauses = reconnect_pauses(None);
     loop {
         let opening = Connection::open(&endpoint, &options);
         let opened = tokio::time::timeout(CONNECT_TIMEOUT, opening).await;
@@ -256,38 +264,44 @@ async fn keep_connected(
                 shared.changes.send_replace(());
                 driver.await;
                 shared.set_connection(&endpoint, None);
-                (pause, lost_at) = (RECONNECT_MIN, Some(Instant::now()));
+                pauses = reconnect_pauses(Some(Instant::now()));
             }
             Err(error) => {
                 *shared.last_error.lock() = Some(error);
                 shared.set_connection(&endpoint, None);
                 shared.changes.send_replace(());
-                let jitter = rand::rng().random_range(0.8..1.2);
+                let jitter = rand::rng().random_range(RECONNECT_JITTER);
+                let pause = pauses.next().unwrap_or(RECONNECT_MAX);
                 tokio::time::sleep(pause.mul_f64(jitter)).await;
-                pause = next_pause(pause, lost_at.map(|it| it.elapsed()));
             }
         }
     }
 }
 
-/// `outage`: how long ago the connection was lost, if there has been one.
-fn next_pause(pause: Duration, outage: Option<Duration>) -> Duration {
-    let longest = outage.map_or(RECONNECT_MAX, |it| it / RECONNECTS_PER_OUTAGE);
-    (pause.mul_f64(1.6)).min(longest.clamp(RECONNECT_MIN, RECONNECT_MAX))
+/// `lost_at`: when the connection was lost, if there has been one.
+fn reconnect_pauses(lost_at: Option<Instant>) -> impl Iterator<Item = Duration> {
+    RECONNECT_BACKOFF.build().map(move |pause| {
+        let longest = lost_at.map_or(pause, |it| it.elapsed() / RECONNECTS_PER_OUTAGE);
+        longest.min(pause).max(RECONNECT_MIN)
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_reconnection_adds_little_to_an_outage() {
-        let (mut pause, mut outage) = (RECONNECT_MIN, Duration::ZERO);
-        while outage < Duration::from_secs(100) {
-            outage += pause;
-            pause = next_pause(pause, Some(outage));
-            assert!(pause <= RECONNECT_MIN.max(outage / 10), "{outage:?}");
+    #[tokio::test(start_paused = true)]
+    async fn a_reconnection_adds_little_to_an_outage() {
+        let lost_at = Instant::now();
+        let mut pauses = reconnect_pauses(Some(lost_at));
+        while lost_at.elapsed() < Duration::from_secs(100) {
+            let pause = pauses.next().unwrap();
+            assert!(
+                pause <= RECONNECT_MIN.max(lost_at.elapsed() / 10),
+                "{pause:?}"
+            );
+            tokio::time::advance(pause).await;
         }
-        assert_eq!(pause, RECONNECT_MAX);
+        assert_eq!(pauses.next(), Some(RECONNECT_MAX));
     }
 }

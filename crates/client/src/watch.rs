@@ -12,6 +12,7 @@
 use super::call::{Method, Repeat, is_final};
 use super::error::{Error, text};
 use super::{Client, read_ahead};
+use backon::{BackoffBuilder, ExponentialBuilder};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::{Event, EventFields, KeyValueFields};
 use pb::WatchResponse;
@@ -30,8 +31,11 @@ const DECODED_EVENT_BYTES: usize = size_of::<(Event, EventFields, [KeyValueField
 const REQUESTS_MAX: usize = 64;
 
 /// Shortest and longest delay before a broken stream is reopened.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const REOPEN_BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(1))
+    .with_factor(1.25)
+    .with_max_delay(Duration::from_millis(100))
+    .without_max_times();
 
 /// The watch id of responses to all watchers.
 const EVERY_WATCHER: i64 = -1;
@@ -173,17 +177,13 @@ impl Task {
 
     /// Returns once all watches have ended.
     async fn serve_with_retries(&mut self) {
-        let mut pause = PAUSE_MIN;
-        loop {
+        for pause in REOPEN_BACKOFF.build() {
             match self.serve().await {
                 End::Unused => return,
                 End::Broken(status) if is_final(&status) && status.code() != Code::Cancelled => {
                     return self.end_all(&status).await;
                 }
-                End::Broken(_) => {
-                    tokio::time::sleep(pause).await;
-                    pause = (pause + pause / 4).min(PAUSE_MAX);
-                }
+                End::Broken(_) => tokio::time::sleep(pause).await,
             }
         }
     }
