@@ -29,9 +29,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     prost.bytes(["."]);
     // An enum is as large as its largest variant, and no other is much larger than a put.
     prost.boxed(".etcdserverpb.InternalRaftRequest.command.range");
-    for message in ["HostsRequest", "HostsResponse", "HostState"] {
-        prost.type_attribute(format!(".inspectpb.{message}"), "#[non_exhaustive]");
-    }
     tonic_prost_build::configure()
         // Served in encoded form; see `src/pb/encoded.rs`.
         .extern_path(".mvccpb.KeyValue", "crate::pb::KeyValue")
@@ -41,29 +38,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for message in lenient_messages(&pool).ok_or("the entry's message does not exist")? {
         use_codec(out.as_ref(), &message)?;
     }
-    add_default_methods(out.as_ref())
-}
-
-/// Keeps implementations of `Inspection` compiling that predate some of its methods. The option of
-/// tonic for this would also remove the associated stream types of the other services.
-fn add_default_methods(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    let path = out.join("inspectpb.rs");
-    let mut source = std::fs::read_to_string(&path)?;
-    let body = r#"{ let _ = request; Err(tonic::Status::unimplemented("")) }"#;
-    for method in [
-        "backups",
-        "clients",
-        "hosts",
-        "quotas",
-        "revision_at",
-        "scrub",
-    ] {
-        // The server's trait follows the client.
-        let start = source.rfind(&format!("async fn {method}(")).ok_or(method)?;
-        let end = start + source[start..].find(';').ok_or(method)?;
-        source.replace_range(end..=end, body);
-    }
-    Ok(std::fs::write(path, source)?)
+    Ok(())
 }
 
 /// Edits the generated code, because prost-build would put the attribute before the derive that

@@ -5,8 +5,9 @@ use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::sync::Arc;
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub enum Environment {
+    #[default]
     Process,
     /// For connections that are made on behalf of another service.
     Given(Arc<BTreeMap<OsString, OsString>>),

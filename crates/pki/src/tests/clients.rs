@@ -18,26 +18,24 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConnection, St
 use super::model::seeds;
 use super::{TestHost, generated};
 use crate::{Authority, DAY, Issued, Leaf, Pair, Pkcs12Cipher, Role, Stage, names, now, rehearse};
+use etcd_base::types::BoxError;
 use etcd_platform::tls::{self, ServerOptions};
 
 const SEEDS: u64 = 2;
 const ROTATIONS: usize = 4;
 const GREETING: &str = "connected\n";
 
-fn run(command: &mut Command) -> Result<String, String> {
-    let output = command
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|error| error.to_string())?;
+fn run(command: &mut Command) -> Result<String, BoxError> {
+    let output = command.stdin(Stdio::null()).output()?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() {
         Ok(text(&output.stdout))
     } else {
-        Err(text(&output.stderr))
+        Err(text(&output.stderr).into())
     }
 }
 
-fn openssl(directory: &Path, arguments: &str) -> Result<String, String> {
+fn openssl(directory: &Path, arguments: &str) -> Result<String, BoxError> {
     run(Command::new("openssl")
         .current_dir(directory)
         .args(arguments.split_whitespace()))
@@ -84,9 +82,12 @@ fn listen(options: ServerOptions) -> (String, Arc<tls::Server>) {
     );
     let (address, own) = (listener.local_addr().unwrap().to_string(), server.clone());
     std::thread::spawn(move || {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().build().unwrap();
         for socket in listener.incoming().flatten() {
             socket.set_nodelay(true).unwrap();
-            let mut stream = StreamOwned::new(ServerConnection::new(own.config()).unwrap(), socket);
+            let config = runtime.block_on(own.config()).unwrap();
+            let mut stream = StreamOwned::new(ServerConnection::new(config).unwrap(), socket);
             let _ = stream.write_all(GREETING.as_bytes());
             stream.conn.send_close_notify();
             let _ = stream.flush();
@@ -96,13 +97,13 @@ fn listen(options: ServerOptions) -> (String, Arc<tls::Server>) {
 }
 
 /// What each library receives.
-fn connect(address: &str, ca: &Path, pair: &Path) -> Vec<(&'static str, Result<String, String>)> {
+fn connect(address: &str, ca: &Path, pair: &Path) -> Vec<(&'static str, Result<String, BoxError>)> {
     let (ca_file, file) = (ca.display(), pair.display());
     let arguments = format!(
         "s_client -quiet -connect {address} -verify_return_error -verify_ip 127.0.0.1 -no-CApath -no-CAstore -CAfile {ca_file} \
          -cert {file} -key {file} -cert_chain {file}"
     );
-    let with_rustls = || -> Result<String, Box<dyn std::error::Error>> {
+    let with_rustls = || -> Result<String, BoxError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_file_iter(ca)?.flatten());
         let chain = CertificateDer::pem_file_iter(pair)?.flatten().collect();
@@ -121,7 +122,7 @@ fn connect(address: &str, ca: &Path, pair: &Path) -> Vec<(&'static str, Result<S
     };
     let mut results = vec![
         ("OpenSSL", openssl(Path::new("/"), &arguments)),
-        ("rustls", with_rustls().map_err(|error| error.to_string())),
+        ("rustls", with_rustls()),
     ];
     results.extend(GO_CLIENT.iter().map(|go| {
         (

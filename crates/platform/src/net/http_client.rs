@@ -51,6 +51,12 @@ pub struct HttpOptions {
     pub idle_connections_max: usize,
     /// Local address to connect from.
     pub local_address: Option<IpAddr>,
+    /// How long a connection is kept idle. `None`: a little shorter than etcd keeps it.
+    pub idle_timeout: Option<Duration>,
+    /// `None`: those that `environment` names.
+    pub proxies: Option<Arc<ForwardProxies>>,
+    /// Names the proxies and the system's CAs.
+    pub environment: Environment,
 }
 
 /// An HTTP client. Clones share idle connections.
@@ -61,50 +67,22 @@ pub struct HttpClient {
 }
 
 impl HttpClient {
-    /// Creates a client; it connects on first use. Proxies are taken from the environment.
+    /// Creates a client; it connects on first use.
     pub fn new(options: HttpOptions) -> Self {
-        Self::in_environment(options, IDLE_MAX, Environment::Process)
-    }
-
-    /// Creates a client with the proxies and system CAs that `environment` names.
-    pub fn in_environment(
-        options: HttpOptions,
-        idle_timeout: Duration,
-        environment: Environment,
-    ) -> Self {
-        let proxies = ForwardProxies::from_variables(|name| environment.get(name));
-        Self::build(options, idle_timeout, proxies, environment)
-    }
-
-    /// Creates a client that ignores the proxies in the environment.
-    pub fn with_proxies(
-        options: HttpOptions,
-        idle_timeout: Duration,
-        proxies: ForwardProxies,
-    ) -> Self {
-        Self::build(options, idle_timeout, proxies, Environment::Process)
-    }
-
-    fn build(
-        options: HttpOptions,
-        idle_timeout: Duration,
-        proxies: ForwardProxies,
-        environment: Environment,
-    ) -> Self {
-        let (pause_max, idle_max) = (options.pause_max, options.idle_connections_max);
+        let options = Arc::new(options);
+        let named = || ForwardProxies::from_variables(|name| options.environment.get(name)).into();
         let dialer = Dialer {
-            options: Arc::new(options),
-            proxies: Arc::new(proxies),
-            environment,
+            proxies: options.proxies.clone().unwrap_or_else(named),
+            options: options.clone(),
         };
         let mut connector = TimeoutConnector::new(dialer.clone());
-        connector.set_read_timeout(Some(pause_max));
-        connector.set_write_timeout(Some(pause_max));
+        connector.set_read_timeout(Some(options.pause_max));
+        connector.set_write_timeout(Some(options.pause_max));
         connector.set_reset_reader_on_write(true);
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(idle_timeout)
-            .pool_max_idle_per_host(idle_max)
+            .pool_idle_timeout(options.idle_timeout.unwrap_or(IDLE_MAX))
+            .pool_max_idle_per_host(options.idle_connections_max)
             .build(connector);
         Self { client, dialer }
     }
@@ -230,7 +208,6 @@ fn broken(error: hyper::Error) -> io::Error {
 /// Opens connections for the client.
 #[derive(Clone)]
 struct Dialer {
-    environment: Environment,
     options: Arc<HttpOptions>,
     proxies: Arc<ForwardProxies>,
 }
@@ -278,7 +255,7 @@ impl Dialer {
         }
         let tls = match &self.options.tls {
             Some(tls) => tls.clone(),
-            None => tls::Client::load_in(Default::default(), self.environment.clone())
+            None => tls::Client::load_in(Default::default(), self.options.environment.clone())
                 .map_err(io::Error::other)?,
         };
         let handshake = tls.connect(address.server_name(), stream, "http/1.1");
@@ -325,17 +302,16 @@ mod tests {
 
     type HttpResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
-    fn proxies(variable: &str, url: String) -> ForwardProxies {
-        ForwardProxies::from_variables(|name| (name == variable).then(|| url.clone()))
+    fn proxies(variable: &str, url: String) -> Option<Arc<ForwardProxies>> {
+        let get = |name: &str| (name == variable).then(|| url.clone());
+        Some(ForwardProxies::from_variables(get).into())
     }
 
     fn options() -> HttpOptions {
         HttpOptions {
-            tls: None,
             dial_timeout: Duration::from_secs(5),
             pause_max: Duration::from_secs(5),
-            idle_connections_max: 0,
-            local_address: None,
+            ..HttpOptions::default()
         }
     }
 
@@ -527,7 +503,7 @@ mod tests {
                 async move { response(host.as_bytes().to_vec()) }
             };
             respond(listener.accept().await.unwrap().0, name).await;
-            let acceptor = tokio_rustls::TlsAcceptor::from(server.config());
+            let acceptor = tokio_rustls::TlsAcceptor::from(server.config().await.unwrap());
             let stream = listener.accept().await.unwrap().0;
             respond(acceptor.accept(stream).await.unwrap(), name).await;
         });
@@ -550,11 +526,14 @@ mod tests {
             ))
         })
         .await;
-        let matcher = proxies(
+        let proxies = proxies(
             "HTTP_PROXY",
             format!("http://me:secret@{}", proxy.authority()),
         );
-        let client = HttpClient::with_proxies(options(), IDLE_MAX, matcher);
+        let client = HttpClient::new(HttpOptions {
+            proxies,
+            ..options()
+        });
         let far = Url::parse("http://etcd.example:2380").unwrap();
         let passed = text(&client, &far, "/version").await.unwrap();
         assert_eq!(
@@ -570,7 +549,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (server, tls) = tls_for("etcd.example", directory.path());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let proxy = proxies(
+        let proxies = proxies(
             "HTTPS_PROXY",
             format!("http://{}", listener.local_addr().unwrap()),
         );
@@ -582,7 +561,7 @@ mod tests {
             }
             assert!(head.starts_with(b"CONNECT etcd.example:2380 HTTP/1.1\r\n"));
             stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
-            let acceptor = tokio_rustls::TlsAcceptor::from(server.config());
+            let acceptor = tokio_rustls::TlsAcceptor::from(server.config().await.unwrap());
             let stream = acceptor.accept(stream).await.unwrap();
             respond(stream, |request| async move {
                 response(request.uri().to_string())
@@ -590,7 +569,11 @@ mod tests {
             .await;
         });
         let tls = Some(tls);
-        let client = HttpClient::with_proxies(HttpOptions { tls, ..options() }, IDLE_MAX, proxy);
+        let client = HttpClient::new(HttpOptions {
+            tls,
+            proxies,
+            ..options()
+        });
         let url = Url::parse("https://etcd.example:2380").unwrap();
         let respond = client.get(&url, "/version", 1000).await.unwrap();
         assert!(respond.headers().contains_key(DATE));

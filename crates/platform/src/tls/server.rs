@@ -12,7 +12,7 @@ use rustls::ServerConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, ProducesTickets, ResolvesServerCert};
+use rustls::server::{NoServerSessionStorage, ProducesTickets};
 use rustls::sign::SingleCertAndKey;
 use tokio::sync::watch;
 
@@ -81,7 +81,8 @@ pub struct Server {
 }
 
 struct Loaded {
-    config: Arc<ServerConfig>,
+    provider: Arc<CryptoProvider>,
+    certificate: Arc<SingleCertAndKey>,
     client_verifier: Option<Arc<ClientVerifier>>,
     /// New with each reload, which thereby ends all sessions.
     ticket_keys: Arc<dyn ProducesTickets>,
@@ -126,36 +127,14 @@ impl Server {
         Ok(Arc::new(server))
     }
 
-    /// The configuration for the next handshake, based on the current files.
-    pub fn config(&self) -> Arc<ServerConfig> {
-        self.check();
-        self.current.load().config.clone()
-    }
-
-    /// Like [`Self::config`], but a slow file system does not block the runtime.
-    pub async fn config_async(self: &Arc<Self>) -> Arc<ServerConfig> {
+    /// The configuration for a single handshake, from the current files.
+    pub async fn config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, TlsError> {
         let server = self.clone();
         self.files.check_in_background(move || server.check()).await;
-        self.current.load().config.clone()
-    }
-
-    /// Like [`Self::config_async`], but the client may resume a session. The result serves a single
-    /// handshake.
-    pub async fn resuming_config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, TlsError> {
-        self.config_async().await;
-        let loaded = self.current.load();
-        let keys = loaded.ticket_keys.clone();
-        let verified = (loaded.client_verifier.clone())
-            .map(|verifier| Arc::new(VerifiedTickets::new(keys.clone(), verifier)));
-        let mut config = server_config(
-            &self.options.protocol,
-            loaded.config.crypto_provider().clone(),
-            verified.clone().map(|it| it as _),
-            loaded.config.cert_resolver.clone(),
-        )?;
-        config.ticketer = verified.map_or(keys, |it| it as _);
-        config.send_tls13_tickets = 1;
-        Ok(Arc::new(config))
+        self.current
+            .load()
+            .config(&self.options.protocol)
+            .map(Arc::new)
     }
 
     /// Reloads the files if one has changed since the last attempt.
@@ -346,10 +325,8 @@ impl Loaded {
         if cert_file.as_os_str().is_empty() || key_file.as_os_str().is_empty() {
             return Err(half_pair());
         }
-        let (provider, verifies) = (
-            options.protocol.provider()?,
-            options.requires_certificates(),
-        );
+        let provider = options.protocol.provider()?;
+        let verifies = options.requires_certificates();
         let is_first = parts.key.is_none();
         let mut errors = parts.update(&TlsSources {
             pair: Some((cert_file, key_file)),
@@ -383,43 +360,39 @@ impl Loaded {
             }
             client_verifier = Some(Arc::new(verifier));
         }
-        let config = server_config(
-            &options.protocol,
-            provider,
-            client_verifier.clone().map(|it| it as _),
-            Arc::new(SingleCertAndKey::from(key)),
-        )?;
         let loaded = Self {
-            config: Arc::new(config),
+            provider,
+            certificate: Arc::new(SingleCertAndKey::from(key)),
             client_verifier,
             ticket_keys: aws_lc_rs::Ticketer::new().map_err(TlsError::Protocol)?,
             certificates,
             revoked,
             parts,
         };
+        // Versions and cipher suites that do not fit must fail now, not in each handshake.
+        loaded.config(&options.protocol)?;
         Ok((loaded, errors))
     }
-}
 
-/// A configuration that resumes no sessions.
-fn server_config(
-    protocol: &Protocol,
-    provider: Arc<CryptoProvider>,
-    verifier: Option<Arc<dyn ClientCertVerifier>>,
-    certificate: Arc<dyn ResolvesServerCert>,
-) -> Result<ServerConfig, TlsError> {
-    let builder = ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&protocol.versions())
-        .map_err(TlsError::Protocol)?;
-    let builder = match verifier {
-        Some(verifier) => builder.with_client_cert_verifier(verifier),
-        None => builder.with_no_client_auth(),
-    };
-    let mut config = builder.with_cert_resolver(certificate);
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    Ok(config)
+    /// A configuration for a single handshake, in which the client may resume a session.
+    fn config(&self, protocol: &Protocol) -> Result<ServerConfig, TlsError> {
+        let builder = ServerConfig::builder_with_provider(self.provider.clone())
+            .with_protocol_versions(&protocol.versions())
+            .map_err(TlsError::Protocol)?;
+        let keys = self.ticket_keys.clone();
+        let verified = (self.client_verifier.clone())
+            .map(|verifier| Arc::new(VerifiedTickets::new(keys.clone(), verifier)));
+        let builder = match verified.clone() {
+            Some(verifier) => builder.with_client_cert_verifier(verifier),
+            None => builder.with_no_client_auth(),
+        };
+        let mut config = builder.with_cert_resolver(self.certificate.clone());
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.ticketer = verified.map_or(keys, |it| it as _);
+        config.send_tls13_tickets = 1;
+        Ok(config)
+    }
 }
 
 fn fact(file: &std::path::Path, der: &CertificateDer<'_>) -> Option<CertificateFact> {

@@ -154,7 +154,7 @@ async fn connect(
     client: Arc<rustls::ClientConfig>,
 ) -> Result<Pair, (String, io::Error)> {
     let (near, far) = duplex(64 * 1024);
-    let acceptor = TlsAcceptor::from(server.resuming_config().await.unwrap());
+    let acceptor = TlsAcceptor::from(server.config().await.unwrap());
     let name = ServerName::try_from("localhost").unwrap();
     let connecting = async {
         let mut stream = TlsConnector::from(client).connect(name, near).await?;
@@ -340,7 +340,7 @@ async fn a_client_with_an_allow_list_rejects_other_servers() {
             ..ClientOptions::default()
         });
         let (near, far) = duplex(64 * 1024);
-        let acceptor = TlsAcceptor::from(server.config());
+        let acceptor = TlsAcceptor::from(server.config().await.unwrap());
         let client = client.unwrap();
         let (connected, _) = tokio::join!(
             client.connect("localhost", near, "h2"),
@@ -597,7 +597,13 @@ async fn a_server_is_verified_for_the_name_as_it_was_dialled() {
     let files = Files::new();
     let names = ["absolute.example.", "relative.example", "node.1"];
     (files.authority).write(files.dir.path(), "server", "server", &names, 10);
-    let acceptor = TlsAcceptor::from(Server::load(files.options()).unwrap().config());
+    let acceptor = TlsAcceptor::from(
+        Server::load(files.options())
+            .unwrap()
+            .config()
+            .await
+            .unwrap(),
+    );
     let client = Client::load(ClientOptions {
         trusted_ca_file: Some(files.path("ca.crt")),
         ..ClientOptions::default()
@@ -628,7 +634,7 @@ async fn a_server_that_rejects_the_client_still_shows_its_certificate() {
         ..ServerOptions::default()
     };
     options.protocol.version_max = Some(Version::Tls12);
-    let acceptor = TlsAcceptor::from(Server::load(options).unwrap().config());
+    let acceptor = TlsAcceptor::from(Server::load(options).unwrap().config().await.unwrap());
     let client = Client::load(ClientOptions::default()).unwrap();
     let (near, far) = duplex(64 * 1024);
     let presented = client.presented_chain("localhost", near);

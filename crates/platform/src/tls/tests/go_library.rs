@@ -99,7 +99,9 @@ impl Report {
         let as_client = async {
             let stream = dial().await;
             let server = Server::load(files.mutual()).map_err(|it| it.to_string())?;
-            let accepted = TlsAcceptor::from(server.config()).accept(stream).await;
+            let accepted = TlsAcceptor::from(server.config().await.unwrap())
+                .accept(stream)
+                .await;
             accepted.map(drop).map_err(|it| handshake_error_text(&it))
         };
         [Box::pin(as_server).await, Box::pin(as_client).await]

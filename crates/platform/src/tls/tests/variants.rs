@@ -277,7 +277,7 @@ async fn a_client_names_the_authority_that_it_could_not_read() {
         ..ClientOptions::default()
     });
     let (near, far) = duplex(64 * 1024);
-    let acceptor = TlsAcceptor::from(server.config());
+    let acceptor = TlsAcceptor::from(server.config().await.unwrap());
     let client = client.unwrap();
     let (connected, _) = tokio::join!(
         client.connect("localhost", near, "h2"),
