@@ -209,8 +209,8 @@ impl Flags {
         self.given.iter().any(|(flag, _)| flag.name == name)
     }
 
-    /// Says which flag has no effect. Not an error, because earlier releases accepted every
-    /// combination. For the command line only: a variable is meant for many commands.
+    /// Says which flag has no effect. Not an error, because scripts may pass any combination.
+    /// For the command line only: a variable is meant for many commands.
     pub fn ignored(&self) -> Option<String> {
         let given = self.given.iter();
         let changed = given.filter(|(flag, value)| *value != flag.default_value());

@@ -48,8 +48,8 @@ impl PkiState {
                 .iter()
                 .map(|it| format!("# recovery key: {it}\n")),
         );
-        // An earlier release drops the keys from the state, and the file is then their only copy on
-        // this host. A corrupt line would make all of the file unusable.
+        // The stored state may lack keys, and the file is then their only copy on this host. A
+        // corrupt line would make all of the file unusable.
         let stored = files::read_text(path)?.unwrap_or_default();
         let is_unknown = |line: &&str| !self.archive_keys.values().any(|it| it == line);
         let stored = stored

@@ -47,7 +47,7 @@ pub use registry::{
     ArchiveKey, Generation, Host, HostDetails, Invitation, Issued, Registry, Stage,
 };
 pub use rehearsal::rehearse;
-pub use replication::{check_clock, share_archive_keys, synchronize};
+pub use replication::{check_clock, synchronize};
 pub use state::PkiState;
 pub use store::PkiStore;
 

@@ -27,8 +27,7 @@ pub struct Registry {
     /// Application certificates, by serial number, in hexadecimal.
     pub certificates: BTreeMap<String, Issued>,
     pub invitations: BTreeMap<String, Invitation>,
-    /// The archive's keys, by an ID that sorts in the order of creation. Earlier releases ignore
-    /// them.
+    /// The archive's keys, by an ID that sorts in the order of creation.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub archive_keys: BTreeMap<String, ArchiveKey>,
 }
@@ -119,7 +118,7 @@ pub struct Issued {
     /// The kind of client, as given to `etcd cert issue --for`.
     pub kind: String,
     pub generation: String,
-    /// Absent if the record has passed through 0.4.0 or an earlier release.
+    /// Stored records may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<i64>,
     pub not_after: i64,

@@ -17,18 +17,21 @@ use crate::{Error, now};
 /// Merges this host's state with that of the host behind a peer port, and returns that host's ID.
 /// On success, the other host has updated its member's files.
 pub async fn synchronize(store: &PkiStore, address: &str) -> Result<String, Error> {
-    Ok(exchange(store, address).await?.0)
-}
-
-/// Synchronizes, and fails unless the other host has stored all archive keys. An earlier release
-/// drops them.
-pub async fn share_archive_keys(store: &PkiStore, address: &str) -> Result<(), Error> {
-    let (_, has_archive_keys) = exchange(store, address).await?;
-    has_archive_keys.then_some(()).ok_or_else(|| {
-        Error::Invalid(format!(
-            "the host at {address} cannot store the archive key: upgrade etcd there"
-        ))
-    })
+    let mut channel = Channel::connect(address, &store.state()?.host_key).await?;
+    // Read after connecting, so that keys never go to a host whose removal has arrived meanwhile.
+    let state = store.state()?;
+    let host = channel.host().to_owned();
+    if !state.registry.current_hosts().any(|(id, _)| *id == host) {
+        return Err(Error::Invalid(format!(
+            "the host at {address} is not enrolled in this cluster, or has been removed from it"
+        )));
+    }
+    call(&mut channel, &Request::Synchronize).await?;
+    let Response::Bundle(merged) = call(&mut channel, &state.bundle()).await? else {
+        return Err(unexpected());
+    };
+    store.update(now(), |state| state.merge(merged))?;
+    Ok(host)
 }
 
 /// Returns the times of the other hosts, with their names. Fails if one differs from `now` by as
@@ -56,24 +59,4 @@ pub async fn check_clock(state: &PkiState, now: i64) -> Result<Vec<(String, i64)
         ))),
         None => Ok(times),
     }
-}
-
-async fn exchange(store: &PkiStore, address: &str) -> Result<(String, bool), Error> {
-    let mut channel = Channel::connect(address, &store.state()?.host_key).await?;
-    // Read after connecting, so that keys never go to a host whose removal has arrived meanwhile.
-    let state = store.state()?;
-    let host = channel.host().to_owned();
-    if !state.registry.current_hosts().any(|(id, _)| *id == host) {
-        return Err(Error::Invalid(format!(
-            "the host at {address} is not enrolled in this cluster, or has been removed from it"
-        )));
-    }
-    call(&mut channel, &Request::Synchronize).await?;
-    let Response::Bundle(merged) = call(&mut channel, &state.bundle()).await? else {
-        return Err(unexpected());
-    };
-    let mut keys = state.archive_keys.keys();
-    let has_archive_keys = keys.all(|id| merged.archive_keys.contains_key(id));
-    store.update(now(), |state| state.merge(merged))?;
-    Ok((host, has_archive_keys))
 }

@@ -129,8 +129,8 @@ impl Registry {
         }
         let mut best =
             best.ok_or_else(|| Error::Invalid(format!("the PKI registry has no CA {signer}")))?;
-        // After --force, or a rotation by an earlier release. Clients that backtrack, such as Go's,
-        // may still find a path.
+        // The rotation was forced, or stored without this check. Clients that backtrack, such as
+        // Go's, may still find a path.
         let crossed = self.generations.get(signer).map(|it| &it.cross_signed);
         for (id, _) in best
             .rejected_by

@@ -435,7 +435,7 @@ async fn a_ca_from_the_future_is_noticed_and_can_be_replaced() {
     );
     let host = TestHost::initial_member(&generated(now()), now()).await;
     let (store, ahead) = (&host.store, now() + 400 * DAY);
-    // As an earlier release has left it.
+    // A stored registry may have such a CA, although none can be added.
     host.change(|state| {
         let (active, first) = state.registry.active().unwrap();
         let (peer, client) = generated(ahead);
