@@ -5,7 +5,7 @@
 //! candidates: 4 nothing, 0 complete file names.
 
 use super::help::{HelpReader, listed_children};
-use super::{Arg, Command, Flag, FlagKind, Flags, Path, find};
+use super::{Arg, Command, Flag, FlagKind, Flags, Path, UsageError, find};
 
 /// What the script should do besides offering the candidates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,11 +20,24 @@ pub struct Completions {
     pub stderr: String,
 }
 
+/// Why the words before the last one cannot be understood, in cobra's words.
+#[derive(Debug, thiserror::Error)]
+enum CompletionError {
+    #[error("unable to find a command for arguments: [{words}]")]
+    Command { words: String },
+    #[error("Error while parsing flags from args [{words}]: {source}")]
+    Flags { words: String, source: UsageError },
+}
+
 /// Completes a command line.
 pub fn complete(root: &'static Command, words: &[Arg], describe: bool) -> Completions {
     let (candidates, directive, note) = match candidates(root, words) {
         Ok((candidates, directive)) => (candidates, directive, String::new()),
-        Err(note) => (Vec::new(), Directive::Default, note),
+        Err(error) => (
+            Vec::new(),
+            Directive::Default,
+            format!("[Debug] [Error] {error}\n"),
+        ),
     };
     let mut stdout = String::new();
     for candidate in candidates {
@@ -43,24 +56,29 @@ pub fn complete(root: &'static Command, words: &[Arg], describe: bool) -> Comple
     }
 }
 
-/// The error says why there are none.
-fn candidates(root: &'static Command, words: &[Arg]) -> Result<(Vec<String>, Directive), String> {
+fn candidates(
+    root: &'static Command,
+    words: &[Arg],
+) -> Result<(Vec<String>, Directive), CompletionError> {
     let joined = |words: &[Arg]| String::from_utf8_lossy(&words.join(&b' ')).into_owned();
-    let (last, before) = words.split_last().ok_or("")?;
+    let Some((last, before)) = words.split_last() else {
+        return Ok((Vec::new(), Directive::Default));
+    };
     let last = String::from_utf8_lossy(last);
-    let (path, mut args) = find::find(root, before).map_err(|_| {
-        let words = joined(before);
-        format!("[Debug] [Error] unable to find a command for arguments: [{words}]\n")
+    let (path, mut args) = find::find(root, before).map_err(|_| CompletionError::Command {
+        words: joined(before),
     })?;
     let mut flags = path.flags();
     if let Some(flag) = flag_being_filled(&flags, &mut args, &last) {
         let values = flag.values.iter().map(|value| (*value).to_owned());
         return Ok((values.collect(), Directive::Default));
     }
-    let rest = flags.parse(&args).map_err(|error| {
-        let words = joined(&args);
-        format!("[Debug] [Error] Error while parsing flags from args [{words}]: {error}\n")
-    })?;
+    let rest = flags
+        .parse(&args)
+        .map_err(|source| CompletionError::Flags {
+            words: joined(&args),
+            source,
+        })?;
     if flags.is_given("help") {
         return Ok((Vec::new(), Directive::NoFiles));
     }

@@ -1,12 +1,10 @@
 //! Finds the command for a command line: by name or unambiguous prefix, with suggestions.
 
-use super::{Arg, Command, FlagKind, Flags, HELP, Path};
-use etcd_base::go::quote;
+use super::{Arg, Command, FlagKind, Flags, HELP, Path, UsageError};
 use strsim::levenshtein;
 
 /// Follows the arguments down the command tree; returns the command and the remaining arguments.
-/// The error has suggestions.
-pub fn find(root: &'static Command, args: &[Arg]) -> Result<(Path, Vec<Arg>), String> {
+pub fn find(root: &'static Command, args: &[Arg]) -> Result<(Path, Vec<Arg>), UsageError> {
     let mut path = Path(vec![root]);
     let mut args = args.to_vec();
     loop {
@@ -61,21 +59,19 @@ fn child(parent: &Command, word: &str) -> Option<&'static Command> {
     }
 }
 
-fn unknown(root: &Command, word: &str) -> String {
-    let mut message = format!("unknown command {} for {}", quote(word), quote(root.name));
+fn unknown(root: &Command, word: &str) -> UsageError {
     let lower = word.to_lowercase();
-    let near: Vec<_> = root
+    let similar = root
         .children
         .iter()
         .filter(|child| !child.hidden && !child.beyond)
         .filter(|child| child.name.starts_with(&lower) || levenshtein(&lower, child.name) <= 2)
-        .collect();
-    if !near.is_empty() {
-        message.push_str("\n\nDid you mean this?\n");
-        near.iter()
-            .for_each(|child| message += &format!("\t{}\n", child.name));
+        .map(|child| child.name);
+    UsageError::UnknownCommand {
+        word: word.to_owned(),
+        program: root.name,
+        similar: similar.collect(),
     }
-    message
 }
 
 #[cfg(test)]
@@ -112,7 +108,7 @@ mod tests {
         ..Command::NEW
     };
 
-    fn found(line: &str) -> Result<(String, Vec<String>), String> {
+    fn found(line: &str) -> Result<(String, Vec<String>), UsageError> {
         let args: Vec<Arg> = line
             .split(' ')
             .map(|word| word.as_bytes().to_vec())
@@ -152,16 +148,16 @@ mod tests {
     #[test]
     fn an_unknown_command_comes_with_suggestions() {
         assert_eq!(
-            found("xyzzy"),
-            Err("unknown command \"xyzzy\" for \"ctl\"".into())
+            found("xyzzy").unwrap_err().to_string(),
+            "unknown command \"xyzzy\" for \"ctl\""
         );
         assert_eq!(
-            found("m"),
-            Err("unknown command \"m\" for \"ctl\"\n\nDid you mean this?\n\tmember\n\tmove-leader\n".into())
+            found("m").unwrap_err().to_string(),
+            "unknown command \"m\" for \"ctl\"\n\nDid you mean this?\n\tmember\n\tmove-leader\n"
         );
         assert_eq!(
-            found("gett"),
-            Err("unknown command \"gett\" for \"ctl\"\n\nDid you mean this?\n\tget\n".into())
+            found("gett").unwrap_err().to_string(),
+            "unknown command \"gett\" for \"ctl\"\n\nDid you mean this?\n\tget\n"
         );
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::Arg;
+use super::{Arg, UsageError, ValueError};
 use etcd_base::go::{
-    parse_bool, parse_csv, parse_duration, parse_duration_with_days, parse_int, parse_uint, quote,
+    parse_bool, parse_csv, parse_duration, parse_duration_with_days, parse_int, parse_uint,
 };
 
 pub struct Flag {
@@ -147,7 +147,7 @@ impl Flag {
     }
 
     /// Parses a value of this flag.
-    fn read(&self, given: &[u8], accepts_days: bool) -> Result<FlagValue, String> {
+    fn read(&self, given: &[u8], accepts_days: bool) -> Result<FlagValue, ValueError> {
         let text = String::from_utf8_lossy(given);
         Ok(match self.kind {
             FlagKind::Bool => FlagValue::Bool(parse_bool(&text)?),
@@ -293,15 +293,14 @@ impl Flags {
     }
 
     /// Sets a flag from the command line or the environment.
-    pub fn set(&mut self, flag: &'static Flag, given: &[u8]) -> Result<(), String> {
+    pub fn set(&mut self, flag: &'static Flag, given: &[u8]) -> Result<(), UsageError> {
         let accepts_days = flag.beyond || self.beyond.contains(&flag.name);
-        let value = flag.read(given, accepts_days).map_err(|why| {
-            let name = match flag.short {
-                Some(letter) => format!("-{letter}, --{}", flag.name),
-                None => format!("--{}", flag.name),
-            };
-            let (given, name) = (quote(given), quote(name));
-            format!("invalid argument {given} for {name} flag: {why}")
+        let value = flag.read(given, accepts_days);
+        let value = value.map_err(|source| UsageError::InvalidValue {
+            flag: flag.name,
+            short: flag.short,
+            value: given.to_vec(),
+            source,
         })?;
         let mut given = self.given.iter_mut();
         match (given.find(|(given, _)| given.name == flag.name), value) {
@@ -313,7 +312,7 @@ impl Flags {
     }
 
     /// Parses all flags and returns the remaining arguments.
-    pub fn parse(&mut self, args: &[Arg]) -> Result<Vec<Arg>, String> {
+    pub fn parse(&mut self, args: &[Arg]) -> Result<Vec<Arg>, UsageError> {
         let mut rest = Vec::new();
         let mut args = args.iter();
         while let Some(arg) = args.next() {
@@ -337,21 +336,21 @@ impl Flags {
         arg: &[u8],
         long: &[u8],
         args: &mut impl Iterator<Item = &'a Arg>,
-    ) -> Result<(), String> {
+    ) -> Result<(), UsageError> {
         if long.starts_with(b"-") || long.starts_with(b"=") {
-            return Err(format!("bad flag syntax: {}", String::from_utf8_lossy(arg)));
+            return Err(UsageError::FlagSyntax(arg.to_vec()));
         }
         let mut parts = long.splitn(2, |byte| *byte == b'=');
         let name = String::from_utf8_lossy(parts.next().unwrap_or_default());
         let flag = self
             .find(&name)
-            .ok_or_else(|| format!("unknown flag: --{name}"))?;
+            .ok_or_else(|| UsageError::UnknownFlag(name.to_string()))?;
         match parts.next() {
             Some(value) => self.set(flag, value),
             None if flag.kind == FlagKind::Bool => self.set(flag, b"true"),
             None => match args.next() {
                 Some(value) => self.set(flag, value),
-                None => Err(format!("flag needs an argument: --{name}")),
+                None => Err(UsageError::MissingValue(name.into_owned())),
             },
         }
     }
@@ -361,20 +360,22 @@ impl Flags {
         &mut self,
         shorts: &[u8],
         args: &mut impl Iterator<Item = &'a Arg>,
-    ) -> Result<(), String> {
+    ) -> Result<(), UsageError> {
         let mut left = shorts;
         while let [letter, tail @ ..] = left {
             let letter = char::from(*letter);
-            let all = String::from_utf8_lossy(left);
             let flag = self
                 .find_short(letter)
-                .ok_or_else(|| format!("unknown shorthand flag: {letter:?} in -{all}"))?;
+                .ok_or_else(|| UsageError::UnknownShorthand {
+                    letter,
+                    letters: String::from_utf8_lossy(left).into_owned(),
+                })?;
             match tail {
                 [b'=', value @ ..] if !value.is_empty() => return self.set(flag, value),
                 _ if flag.kind == FlagKind::Bool => self.set(flag, b"true")?,
                 [] => {
-                    let missing = || format!("flag needs an argument: {letter:?} in -{all}");
-                    return self.set(flag, args.next().ok_or_else(missing)?);
+                    let missing = UsageError::MissingShorthandValue(letter);
+                    return self.set(flag, args.next().ok_or(missing)?);
                 }
                 value => return self.set(flag, value),
             }
@@ -397,7 +398,7 @@ mod tests {
         Flag::duration("timeout", "").or("5s"),
     ];
 
-    fn parse(line: &str) -> Result<(Flags, Vec<String>), String> {
+    fn parse(line: &str) -> Result<(Flags, Vec<String>), UsageError> {
         let args: Vec<Arg> = line
             .split(' ')
             .map(|word| word.as_bytes().to_vec())
@@ -439,7 +440,7 @@ mod tests {
 
     #[test]
     fn errors_match_pflag() {
-        let error = |line| parse(line).err().unwrap();
+        let error = |line| parse(line).err().unwrap().to_string();
         assert_eq!(error("--bogus"), "unknown flag: --bogus");
         assert_eq!(error("-z"), "unknown shorthand flag: 'z' in -z");
         assert_eq!(error("-iz"), "unknown shorthand flag: 'z' in -z");

@@ -9,6 +9,7 @@
 
 pub mod clap;
 pub mod complete;
+mod error;
 pub mod exit;
 pub mod find;
 pub mod flags;
@@ -18,6 +19,7 @@ mod output;
 mod plural;
 mod program;
 
+pub use error::{UsageError, ValueError};
 pub use flags::{Flag, FlagKind, FlagValue, Flags, HELP};
 pub use output::{emit, eprint, say};
 pub use plural::counted;

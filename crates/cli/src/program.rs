@@ -2,8 +2,7 @@
 
 use super::exit::Failure;
 use super::output::{eprint, say};
-use super::{Arg, Command, Invocation, Path, Program, complete, find, help};
-use etcd_base::go::quote;
+use super::{Arg, Command, Invocation, Path, Program, UsageError, complete, find, help};
 use std::io::{IsTerminal, Write};
 use std::os::unix::ffi::OsStringExt;
 
@@ -43,18 +42,18 @@ impl Program {
         }
         let (path, rest) = find::find(self.root, args).map_err(|unknown| {
             let usage = format!("Run '{} --help' for usage.", self.root.name);
-            self.mistake(&unknown, &usage)
+            self.mistake(&unknown.to_string(), &usage)
         })?;
         let mut flags = path.flags();
         let args = flags
             .parse(&rest)
-            .map_err(|message| self.misused(&path, &message))?;
+            .map_err(|error| self.misused(&path, &error.to_string()))?;
         let command = path.command();
         let Some(run) = command.run.filter(|_| !flags.bool("help")) else {
             return self.print_help(&path);
         };
         if !command.choices.is_empty() {
-            check_choice(&path, &args).map_err(|message| self.misused(&path, &message))?;
+            check_choice(&path, &args).map_err(|error| self.misused(&path, &error.to_string()))?;
         }
         if let Some(warning) = flags.ignored() {
             eprint(format!("Warning: {warning}"));
@@ -149,14 +148,16 @@ async fn explain(invocation: Invocation) -> Result<(), Failure> {
     }
 }
 
-fn check_choice(path: &Path, args: &[Arg]) -> Result<(), String> {
+fn check_choice(path: &Path, args: &[Arg]) -> Result<(), UsageError> {
     let [choice] = args else {
-        return Err(format!("accepts 1 arg(s), received {}", args.len()));
+        return Err(UsageError::ChoiceCount(args.len()));
     };
     let mut choices = path.command().choices.iter();
     if choices.any(|known| known.as_bytes() == choice) {
         return Ok(());
     }
-    let (choice, command) = (quote(choice), quote(path.text()));
-    Err(format!("invalid argument {choice} for {command}"))
+    Err(UsageError::UnknownChoice {
+        choice: choice.clone(),
+        command: path.text(),
+    })
 }

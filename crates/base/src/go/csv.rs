@@ -1,18 +1,22 @@
 //! Lists as pflag reads them: one record of CSV.
 
+/// The only error of a list, with the message of Go's `encoding/csv`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("extraneous or missing \" in quoted-field")]
+pub struct UnbalancedQuote;
+
 /// Splits a list at commas, and removes the double quotes around an item. As an exception to CSV, a
 /// quote inside an item without them is text. Line breaks separate items too, where pflag ignores
 /// all lines but the first.
-pub fn parse_csv(text: &str) -> Result<Vec<String>, String> {
+pub fn parse_csv(text: &str) -> Result<Vec<String>, UnbalancedQuote> {
     const BREAKS: [char; 2] = ['\r', '\n'];
-    let malformed = || "extraneous or missing \" in quoted-field".to_owned();
     let mut items = Vec::new();
     let mut rest = text.trim_matches(BREAKS);
     loop {
         let mut item = String::new();
         if rest.starts_with('"') {
             while let Some(quoted) = rest.strip_prefix('"') {
-                let (part, behind) = quoted.split_once('"').ok_or_else(malformed)?;
+                let (part, behind) = quoted.split_once('"').ok_or(UnbalancedQuote)?;
                 item.push_str(part);
                 // A doubled quote stands for one.
                 item.extend(behind.starts_with('"').then_some('"'));
@@ -27,7 +31,9 @@ pub fn parse_csv(text: &str) -> Result<Vec<String>, String> {
         if rest.is_empty() {
             return Ok(items);
         }
-        let behind = rest.strip_prefix([',', '\r', '\n']).ok_or_else(malformed)?;
+        let behind = rest
+            .strip_prefix([',', '\r', '\n'])
+            .ok_or(UnbalancedQuote)?;
         rest = behind.trim_start_matches(BREAKS);
     }
 }

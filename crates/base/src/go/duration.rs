@@ -18,18 +18,29 @@ const UNITS: [(&str, u64); 8] = [
 
 const DAY: (&str, u64) = ("d", 24 * 3_600_000_000_000);
 
-/// `time.ParseDuration`: nanoseconds, or Go's error text.
-pub fn parse_duration(text: &str) -> Result<i64, String> {
+/// Why a text is no duration, with the messages of Go's `time`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DurationError {
+    #[error("time: invalid duration {}", quote(.text))]
+    Invalid { text: String },
+    #[error("time: missing unit in duration {}", quote(.text))]
+    MissingUnit { text: String },
+    #[error("time: unknown unit {} in duration {}", quote(.unit), quote(.text))]
+    UnknownUnit { text: String, unit: String },
+}
+
+/// `time.ParseDuration`: nanoseconds.
+pub fn parse_duration(text: &str) -> Result<i64, DurationError> {
     parse(text, None)
 }
 
 /// Also accepts `d` for 24 hours. It is for the flags and settings that etcd does not have.
-pub fn parse_duration_with_days(text: &str) -> Result<i64, String> {
+pub fn parse_duration_with_days(text: &str) -> Result<i64, DurationError> {
     parse(text, Some(DAY))
 }
 
-fn parse(text: &str, extra_unit: Option<(&str, u64)>) -> Result<i64, String> {
-    let invalid = || format!("time: invalid duration {}", quote(text));
+fn parse(text: &str, extra_unit: Option<(&str, u64)>) -> Result<i64, DurationError> {
+    let invalid = || DurationError::Invalid { text: text.into() };
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
         return Ok(0);
@@ -51,15 +62,17 @@ fn parse(text: &str, extra_unit: Option<(&str, u64)>) -> Result<i64, String> {
             digits => digits.parse().map_err(|_| invalid())?,
         };
         if unit.is_empty() {
-            return Err(format!("time: missing unit in duration {}", quote(text)));
+            return Err(DurationError::MissingUnit { text: text.into() });
         }
         let Some((_, nanos)) = UNITS
             .iter()
             .chain(&extra_unit)
             .find(|(name, _)| *name == unit)
         else {
-            let (unit, text) = (quote(unit), quote(text));
-            return Err(format!("time: unknown unit {unit} in duration {text}"));
+            return Err(DurationError::UnknownUnit {
+                text: text.into(),
+                unit: unit.into(),
+            });
         };
         let part = whole.checked_mul(*nanos);
         let part = part.and_then(|part| part.checked_add(share(fraction, *nanos)));
@@ -180,7 +193,7 @@ mod tests {
 
     #[test]
     fn invalid_durations_have_descriptive_errors() {
-        let error = |text| parse_duration(text).unwrap_err();
+        let error = |text| parse_duration(text).unwrap_err().to_string();
         assert_eq!(error("5"), "time: missing unit in duration \"5\"");
         assert_eq!(error("5y"), "time: unknown unit \"y\" in duration \"5y\"");
         for text in ["", ".", "x", "9999999h"] {

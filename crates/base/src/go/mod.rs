@@ -13,9 +13,9 @@ mod number;
 mod quote;
 mod size;
 
-pub use csv::parse_csv;
-pub use duration::{GoDuration, parse_duration, parse_duration_with_days};
-pub use number::{parse_bool, parse_int, parse_uint, push_float};
+pub use csv::{UnbalancedQuote, parse_csv};
+pub use duration::{DurationError, GoDuration, parse_duration, parse_duration_with_days};
+pub use number::{NumberError, parse_bool, parse_int, parse_uint, push_float};
 pub use quote::{escape, escape_controls, quote, unquote_prefix};
 pub use size::HumanBytes;
 

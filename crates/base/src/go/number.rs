@@ -4,8 +4,13 @@ use std::fmt::Write as _;
 
 use super::quote;
 
-const SYNTAX: &str = "invalid syntax";
-const RANGE: &str = "value out of range";
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum Reason {
+    #[error("invalid syntax")]
+    Syntax,
+    #[error("value out of range")]
+    Range,
+}
 
 /// Why a text was rejected, with the messages of `strconv`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -13,11 +18,11 @@ const RANGE: &str = "value out of range";
 pub struct NumberError {
     function: &'static str,
     text: String,
-    reason: &'static str,
+    reason: Reason,
 }
 
 impl NumberError {
-    fn new(function: &'static str, text: &str, reason: &'static str) -> Self {
+    fn new(function: &'static str, text: &str, reason: Reason) -> Self {
         let text = text.to_owned();
         Self {
             function,
@@ -29,8 +34,8 @@ impl NumberError {
     /// The text of Go's `flag` package.
     pub fn flag_text(&self) -> &'static str {
         match self.reason {
-            SYNTAX => "parse error",
-            reason => reason,
+            Reason::Syntax => "parse error",
+            Reason::Range => "value out of range",
         }
     }
 }
@@ -46,7 +51,7 @@ pub fn parse_bool(text: &str) -> Result<bool, NumberError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(NumberError::new("ParseBool", text, SYNTAX)),
+        _ => Err(NumberError::new("ParseBool", text, Reason::Syntax)),
     }
 }
 
@@ -59,18 +64,19 @@ pub fn parse_int(text: &str, radix: u32) -> Result<i64, NumberError> {
         } else {
             i64::try_from(magnitude).ok()
         };
-        number.ok_or(RANGE)
+        number.ok_or(Reason::Range)
     });
     number.map_err(|reason| NumberError::new("ParseInt", text, reason))
 }
 
 /// `strconv.ParseUint` for a type of any size.
 pub fn parse_uint<T: TryFrom<u64>>(text: &str, radix: u32) -> Result<T, NumberError> {
-    let number = magnitude(text, radix).and_then(|number| T::try_from(number).map_err(|_| RANGE));
+    let number =
+        magnitude(text, radix).and_then(|number| T::try_from(number).map_err(|_| Reason::Range));
     number.map_err(|reason| NumberError::new("ParseUint", text, reason))
 }
 
-fn magnitude(text: &str, radix: u32) -> Result<u64, &'static str> {
+fn magnitude(text: &str, radix: u32) -> Result<u64, Reason> {
     if radix != 0 {
         return digits(text, radix);
     }
@@ -83,16 +89,16 @@ fn magnitude(text: &str, radix: u32) -> Result<u64, &'static str> {
     };
     // A prefix counts as a digit before `_`.
     if rest.ends_with('_') || rest.contains("__") || text.starts_with('_') {
-        return Err(SYNTAX);
+        return Err(Reason::Syntax);
     }
     digits(&rest.replace('_', ""), radix)
 }
 
-fn digits(text: &str, radix: u32) -> Result<u64, &'static str> {
+fn digits(text: &str, radix: u32) -> Result<u64, Reason> {
     if text.is_empty() || !text.chars().all(|c| c.is_digit(radix)) {
-        return Err(SYNTAX);
+        return Err(Reason::Syntax);
     }
-    u64::from_str_radix(text, radix).map_err(|_| RANGE)
+    u64::from_str_radix(text, radix).map_err(|_| Reason::Range)
 }
 
 /// The exponents for which Go's shortest `%g` uses plain notation.
