@@ -42,6 +42,7 @@ fn trust(roots: Roots<'_>, purpose: Purpose, provider: &CryptoProvider) -> Optio
             purpose,
             provider,
             &Environment::Process,
+            &mut Vec::new(),
         )),
         Roots::Unknown => None,
     }

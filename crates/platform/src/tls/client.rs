@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
 use rustls::ClientConfig;
@@ -14,8 +14,9 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::certificate::Purpose;
+use super::defect::FileError;
 use super::error::HandshakeError;
-use super::files::{Watched, system_trust};
+use super::files::{Watched, system_trust, warn};
 use super::reload::{TlsParts, TlsSources};
 use super::verify::{Allowed, ChainRecorder, LazyTrust, NamedVerifier, ServerVerifier};
 use super::{Protocol, TlsError, TlsFailure, VerificationError, handshake_error_text};
@@ -57,6 +58,8 @@ struct Loaded {
     config: Arc<ClientConfig>,
     verifier: Arc<ServerVerifier>,
     parts: TlsParts,
+    /// What cannot be read of the system's CAs, once they have been needed.
+    broken_in_system: Arc<OnceLock<Vec<FileError>>>,
 }
 
 impl Client {
@@ -135,9 +138,11 @@ impl Client {
         connected.map_err(|error| {
             let mut text = handshake_error_text(&error);
             // The authority may be the one that could not be read.
-            let (loaded, failure) = (self.current.load(), TlsFailure::of_handshake(&error));
-            if let (Some(TlsFailure::UnknownAuthority), Some(broken)) =
-                (failure, loaded.parts.broken().next())
+            let failure = TlsFailure::of_handshake(&error);
+            let loaded = self.current.load();
+            let in_system = loaded.broken_in_system.get().into_iter().flatten();
+            if failure == Some(TlsFailure::UnknownAuthority)
+                && let Some(broken) = in_system.chain(loaded.parts.broken()).next()
             {
                 text = format!("{text}; skipped {}", broken.defect.at(&broken.path));
             }
@@ -194,7 +199,8 @@ impl Loaded {
     ) -> Result<(Self, Vec<TlsError>), TlsError> {
         let provider = options.protocol.provider()?;
         let algorithms = provider.signature_verification_algorithms;
-        let (is_first, mut parts) = (previous.is_none(), previous.unwrap_or_default());
+        let is_first = previous.is_none();
+        let mut parts = previous.unwrap_or_default();
         let mut errors = parts.update(&TlsSources {
             pair: (options.certificate.as_ref()).map(|(cert, key)| (&**cert, &**key)),
             authorities: (options.trusted_ca_file.as_deref())
@@ -213,8 +219,18 @@ impl Loaded {
         // Parsing the system's CAs takes longer than the rest of a member's start, and most members
         // never need them.
         let given = parts.trust.clone().map(|it| it.value);
-        let (environment, system_provider) = (environment.clone(), provider.clone());
-        let system = move || system_trust(Purpose::Server, &system_provider, &environment);
+        let broken_in_system = Arc::new(OnceLock::new());
+        let system = {
+            let environment = environment.clone();
+            let provider = provider.clone();
+            let kept = broken_in_system.clone();
+            move || {
+                let mut broken = Vec::new();
+                let trust = system_trust(Purpose::Server, &provider, &environment, &mut broken);
+                warn(kept.get_or_init(|| broken));
+                trust
+            }
+        };
         let trust = (!options.insecure_skip_verify)
             .then(|| LazyTrust::new(Box::new(move || given.unwrap_or_else(system))));
         let verifier = Arc::new(ServerVerifier {
@@ -240,6 +256,7 @@ impl Loaded {
             config: Arc::new(config),
             verifier,
             parts,
+            broken_in_system,
         };
         Ok((loaded, errors))
     }

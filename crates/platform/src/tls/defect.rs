@@ -22,6 +22,12 @@ pub(super) enum Cause {
     NoPem,
     /// Base64 of a PEM file, such as a value of a Kubernetes secret.
     EncodedTwice,
+    /// A certificate or key without PEM around it.
+    Der(PemContent),
+    /// UTF-16 that no byte order mark at the start of the file announces.
+    UnmarkedUtf16,
+    /// Other text is in the line that begins a block.
+    SharedLine,
     NoEnd,
     NotBase64,
     CutOff,
@@ -68,6 +74,18 @@ impl PemDefect {
             Cause::Empty => "the file is empty".to_owned(),
             Cause::NoPem => "no line starts with -----BEGIN".to_owned(),
             Cause::EncodedTwice => command("this is base64 of a PEM file; decode it", "base64 -d"),
+            Cause::Der(content) => {
+                let tool = match content {
+                    PemContent::Key => "openssl pkey -inform DER -in",
+                    PemContent::PublicKey => "openssl pkey -pubin -inform DER -in",
+                    _ => "openssl x509 -inform DER -in",
+                };
+                command("this is DER; convert it to PEM", tool) + " -out NEW_FILE"
+            }
+            Cause::UnmarkedUtf16 => "this is UTF-16; save the file as UTF-8".to_owned(),
+            Cause::SharedLine => {
+                "-----BEGIN needs a line of its own; restore the file's line breaks".to_owned()
+            }
             Cause::NoEnd => {
                 "the block that begins here has no -----END; copy the file again".to_owned()
             }

@@ -221,10 +221,12 @@ pub(super) fn warn(broken: &[FileError]) {
 }
 
 /// Trusts the system's CA certificates, from the files and directories used by Go's library.
+/// Adds to `broken` which blocks cannot be read.
 pub(super) fn system_trust(
     purpose: Purpose,
     provider: &CryptoProvider,
     environment: &Environment,
+    broken: &mut Vec<FileError>,
 ) -> Trust {
     const BUNDLES: [&str; 6] = [
         "/etc/ssl/certs/ca-certificates.crt",
@@ -236,9 +238,10 @@ pub(super) fn system_trust(
     ];
     const DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
     let variable = |name| environment.get(name).filter(|text| !text.is_empty());
+    let read = |path: PathBuf| Some((fs::read(&path).ok()?, path));
     let bundle = match variable("SSL_CERT_FILE") {
-        Some(file) => fs::read(file).ok(),
-        None => BUNDLES.iter().find_map(|file| fs::read(file).ok()),
+        Some(path) => read(path.into()),
+        None => BUNDLES.iter().find_map(|path| read(path.into())),
     };
     let given = variable("SSL_CERT_DIR");
     // Beside a bundle, the default directories also hold certificates that nobody has chosen to
@@ -253,20 +256,22 @@ pub(super) fn system_trust(
     let is_alias = |path: &Path| fs::read_link(path).is_ok_and(|it| it.iter().count() == 1);
     let paths = entries.flatten().flatten().map(|entry| entry.path());
     let paths = paths.filter(|path| !is_alias(path) && path.is_file());
-    let files = paths.filter_map(|path| fs::read(path).ok());
+    let files = paths.filter_map(read).map(|file| (file, is_strict));
     let mut trust = Trust::new(provider.signature_verification_algorithms);
-    let read = |file: Vec<u8>, is_strict: bool| {
+    for ((file, path), is_strict) in bundle.map(|file| (file, false)).into_iter().chain(files) {
         // A CA of clients can name any user, so none may count that Go ignores.
-        if is_strict || purpose == Purpose::Client {
-            return pem::plain_certificates(&file);
+        let found = if is_strict || purpose == Purpose::Client {
+            pem::plain_certificates(&file)
+        } else {
+            pem::any_certificates(&file, purpose)
+        };
+        for one in found {
+            match one {
+                // Distributions ship certificates that Go cannot parse either.
+                Ok(certificate) => _ = trust.add(certificate),
+                Err(defect) => broken.push(FileError::new(&path, TlsFile::Authorities, defect)),
+            }
         }
-        let (readable, _) = pem::certificates(&file, Some(purpose)).unwrap_or_default();
-        readable.into_iter().map(|one| one.item).collect()
-    };
-    let bundled = bundle.into_iter().flat_map(|file| read(file, false));
-    for one in bundled.chain(files.flat_map(|file| read(file, is_strict))) {
-        // Of those that come with the system, what cannot be read is not missed.
-        let _ = trust.add(one);
     }
     trust
 }

@@ -1,17 +1,16 @@
-//! Reads certificates and keys, tolerating common formatting errors.
+//! Reads certificates, keys and revocation lists from PEM files.
 //!
-//! They come out of editors, mail, environment variables and other programs: with other line ends
-//! or none, `\n` as two letters, indented, joined, in UTF-16, under a wrong label, or in DER.
-//! Whatever is unambiguous is read, which includes everything that Go's library reads. What a block
-//! holds is decided by its contents, not by its label.
+//! The syntax is that of Go's library, in any encoding with a byte order mark, with any line ends
+//! and indentation. What a block holds is decided by its contents, not by its label. Only a
+//! revocation list may be in DER. Nothing is repaired: a block that cannot be read is a defect with
+//! a line and a cause.
 //!
 //! Invariant: no error contains anything from a file; see `defect`.
 
-use std::borrow::Cow;
-
 use base64::Engine;
 use base64::alphabet::STANDARD;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use base64::engine::{GeneralPurpose, general_purpose::PAD};
+use encoding_rs::UTF_8;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{
     CertificateRevocationList, FromDer, SubjectPublicKeyInfo, X509CertificationRequest,
@@ -47,18 +46,7 @@ pub(super) fn certificates(
     file: &[u8],
     purpose: Option<Purpose>,
 ) -> Result<(Vec<Found<CertificateDer<'static>>>, Vec<PemDefect>), PemDefect> {
-    let (found, mut defects) = pick(file, |content, mut der| {
-        if content != PemContent::Certificate {
-            return Err(Cause::Holds(content));
-        }
-        // openssl's "trusted certificates" have more data behind the certificate.
-        let (_, _, behind) = element(&der).map_err(|_| Cause::CutOff)?;
-        if purpose.is_some_and(|purpose| excludes(behind, purpose)) {
-            return Err(Cause::Distrusted);
-        }
-        der.truncate(der.len() - behind.len());
-        Ok(CertificateDer::from(der))
-    });
+    let (found, mut defects) = pick(file, |content, der| take_certificate(content, der, purpose));
     for defect in &mut defects {
         if let Cause::Holds(PemContent::EncryptedKey | PemContent::OpenSshKey) = defect.cause {
             defect.cause = Cause::Holds(PemContent::Key);
@@ -72,14 +60,50 @@ pub(super) fn certificates(
     Ok((found, defects))
 }
 
+fn take_certificate(
+    content: PemContent,
+    mut der: Vec<u8>,
+    purpose: Option<Purpose>,
+) -> Result<CertificateDer<'static>, Cause> {
+    if content != PemContent::Certificate {
+        return Err(Cause::Holds(content));
+    }
+    // openssl's "trusted certificates" have more data behind the certificate.
+    let (_, _, behind) = element(&der).map_err(|_| Cause::CutOff)?;
+    if purpose.is_some_and(|purpose| excludes(behind, purpose)) {
+        return Err(Cause::Distrusted);
+    }
+    der.truncate(der.len() - behind.len());
+    Ok(CertificateDer::from(der))
+}
+
+/// The certificates, readable or not, of a file that may well be something else.
+pub(super) fn any_certificates(
+    file: &[u8],
+    purpose: Purpose,
+) -> Vec<Result<CertificateDer<'static>, PemDefect>> {
+    let (found, defects) = pick(file, |content, der| {
+        take_certificate(content, der, Some(purpose))
+    });
+    let is_lost = |defect: &PemDefect| match defect.cause {
+        Cause::Der(_) | Cause::UnmarkedUtf16 => true,
+        _ => defect.line.is_some() && defect.is_corruption(),
+    };
+    let lost = defects.into_iter().filter(is_lost).map(Err);
+    found
+        .into_iter()
+        .map(|it| Ok(it.item))
+        .chain(lost)
+        .collect()
+}
+
 /// Only the blocks that Go takes for certificates: those that start a line with the label
 /// `CERTIFICATE`.
-pub(super) fn plain_certificates(file: &[u8]) -> Vec<CertificateDer<'static>> {
-    let text = format!("\n{}", String::from_utf8_lossy(file));
-    let parts = text.split("\n-----BEGIN ").skip(1);
-    let plain = parts.filter(|part| part.starts_with("CERTIFICATE-----"));
-    let found = plain.filter_map(|part| block(part, 1).ok());
-    found.map(|it| CertificateDer::from(it.item)).collect()
+pub(super) fn plain_certificates(file: &[u8]) -> Vec<Result<CertificateDer<'static>, PemDefect>> {
+    let text = String::from_utf8_lossy(file);
+    let plain = sections(&text)
+        .filter(|it| it.before.is_empty() && it.rest.starts_with("CERTIFICATE-----"));
+    plain.map(|it| Ok(it.decode()?.item.into())).collect()
 }
 
 /// The first certificate of a file.
@@ -139,7 +163,12 @@ fn pick<T>(
     let (mut found, mut defects) = (Vec::new(), Vec::new());
     for block in blocks(file) {
         let taken = block.and_then(|Found { line, item: der }| {
-            let item = content(&der).and_then(|content| take(content, der));
+            let item = content(&der).and_then(|content| match take(content, der)? {
+                _ if line.is_none() && content != PemContent::RevocationList => {
+                    Err(Cause::Der(content))
+                }
+                item => Ok(item),
+            });
             let item = item.map_err(|cause| PemDefect { line, cause })?;
             Ok(Found { line, item })
         });
@@ -166,6 +195,9 @@ fn decisive(defects: &[PemDefect]) -> PemDefect {
 
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END";
+/// Like Go's, it ignores the unused bits of the last character.
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
 /// The contents of all blocks of a file, or the file itself if it is in DER.
 fn blocks(file: &[u8]) -> Vec<Result<Found<Vec<u8>>, PemDefect>> {
@@ -173,90 +205,88 @@ fn blocks(file: &[u8]) -> Vec<Result<Found<Vec<u8>>, PemDefect>> {
     if let [SEQUENCE, 0x80..=0xff, ..] = file {
         return vec![whole(file, "-")];
     }
-    let text = text(file);
-    let line_ends = |text: &str| text.matches('\n').count();
-    let mut parts = text.split(BEGIN);
-    let mut before = parts.next().unwrap_or_default();
-    let (mut line, mut found) = (1, Vec::new());
-    for part in parts {
-        line += line_ends(before);
-        if !ends_in_comment_mark(before) {
-            found.push(block(part, line));
-        }
-        before = part;
+    let (text, ..) = UTF_8.decode(file);
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let active = sections(&text).filter(|it| !it.is_commented_out());
+    let mut found: Vec<_> = active.map(|it| it.decode()).collect();
+    if text.contains("B\0E\0G\0I\0N") {
+        found.push(Err(PemDefect::of_file(Cause::UnmarkedUtf16)));
     }
     if found.is_empty() {
-        vec![whole(file, &text)]
-    } else {
-        found
+        found.push(whole(file, &text));
     }
+    found
 }
 
-/// Whether the last line of a text has a comment mark and no words. Go ignores a block that begins
-/// there, so a CA that is commented out must not be trusted.
-fn ends_in_comment_mark(text: &str) -> bool {
-    let last = text.rsplit_once('\n').map_or(text, |(_, last)| last);
-    last.contains(['#', ';', '/']) && !last.contains(char::is_alphanumeric)
+/// The text around one `-----BEGIN `.
+struct Section<'a> {
+    line: usize,
+    /// What precedes it in its line.
+    before: &'a str,
+    /// What follows it, up to the next one.
+    rest: &'a str,
 }
 
-/// The text of a file, which may be in UTF-16, with LF as line ends.
-fn text(file: &[u8]) -> Cow<'_, str> {
-    let wide = |unit: fn([u8; 2]) -> u16| {
-        let units = file.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        Cow::Owned(String::from_utf16_lossy(&units.collect::<Vec<_>>()))
-    };
-    let text = match file {
-        [0xff, 0xfe, ..] | [b'-', 0, ..] => wide(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, b'-', ..] => wide(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(file),
-    };
-    if text.contains('\r') {
-        text.replace("\r\n", "\n").replace('\r', "\n").into()
-    } else {
-        text
-    }
+fn sections(text: &str) -> impl Iterator<Item = Section<'_>> {
+    let mut line = 1;
+    let parts = text.split(BEGIN);
+    parts
+        .clone()
+        .zip(parts.skip(1))
+        .map(move |(previous, rest)| {
+            line += previous.matches('\n').count();
+            let before = previous
+                .rsplit_once('\n')
+                .map_or(previous, |(_, last)| last);
+            Section { line, before, rest }
+        })
 }
 
-/// Decodes what is between `-----BEGIN ` and the next block.
-fn block(part: &str, line: usize) -> Result<Found<Vec<u8>>, PemDefect> {
-    let defect = |line, cause| PemDefect {
-        line: Some(line),
-        cause,
-    };
-    let body = part.split_once("-----").map(|(_, behind)| behind);
-    let body = body.and_then(|behind| behind.split_once(END));
-    let (body, _) = body.ok_or(defect(line, Cause::NoEnd))?;
-    if body.contains("Proc-Type: 4,ENCRYPTED") {
-        return Err(defect(line, Cause::Holds(PemContent::EncryptedKey)));
+impl Section<'_> {
+    /// Go ignores such a block, so a CA that is commented out must not be trusted.
+    fn is_commented_out(&self) -> bool {
+        self.before.contains(['#', ';', '/']) && !self.before.contains(char::is_alphanumeric)
     }
-    let mut encoded = String::with_capacity(body.len());
-    for (row, line) in body.split('\n').zip(line..) {
-        // Lines such as `name: value` may come first.
-        if encoded.is_empty() && row.contains(':') {
-            continue;
-        }
-        // Line ends may have become two letters.
-        let row = if row.contains('\\') {
-            row.replace("\\n", "").replace("\\r", "").into()
-        } else {
-            Cow::Borrowed(row)
+
+    fn decode(&self) -> Result<Found<Vec<u8>>, PemDefect> {
+        let defect = |line, cause| PemDefect {
+            line: Some(line),
+            cause,
         };
-        let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
-        for word in row.split_whitespace() {
-            if !word.chars().all(is_base64) {
-                return Err(defect(line, Cause::NotBase64));
-            }
-            encoded.push_str(word);
+        // Concatenated files keep their byte order marks.
+        let is_blank = |text: &str| text.chars().all(|c| c.is_whitespace() || c == '\u{feff}');
+        let (first, body) = self.rest.split_once('\n').unwrap_or((self.rest, ""));
+        let (_label, behind) = first.split_once("-----").unwrap_or_default();
+        if !is_blank(self.before) || !is_blank(behind) {
+            return Err(defect(self.line, Cause::SharedLine));
         }
+        let (body, _) = body
+            .split_once(END)
+            .ok_or(defect(self.line, Cause::NoEnd))?;
+        if body.contains("Proc-Type: 4,ENCRYPTED") {
+            return Err(defect(self.line, Cause::Holds(PemContent::EncryptedKey)));
+        }
+        let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
+        let mut encoded = String::with_capacity(body.len());
+        for (row, line) in body.lines().zip(self.line + 1..) {
+            // Lines such as `name: value` may come first.
+            if encoded.is_empty() && row.contains(':') {
+                continue;
+            }
+            for word in row.split_whitespace() {
+                if !word.chars().all(is_base64) {
+                    return Err(defect(line, Cause::NotBase64));
+                }
+                encoded.push_str(word);
+            }
+        }
+        Ok(Found {
+            line: Some(self.line),
+            item: BASE64
+                .decode(encoded)
+                .map_err(|_| defect(self.line, Cause::CutOff))?,
+        })
     }
-    let lenient = GeneralPurposeConfig::new()
-        .with_decode_allow_trailing_bits(true)
-        .with_decode_padding_mode(DecodePaddingMode::Indifferent);
-    let der = GeneralPurpose::new(&STANDARD, lenient).decode(encoded);
-    Ok(Found {
-        line: Some(line),
-        item: der.map_err(|_| defect(line, Cause::CutOff))?,
-    })
 }
 
 /// A file without any PEM block.

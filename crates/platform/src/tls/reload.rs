@@ -64,7 +64,12 @@ impl TlsParts {
         let trust = from.authorities.map(|file| {
             update(&mut self.trust, |broken| match file {
                 Some(file) => files::trust(file, purpose, provider, broken),
-                None => Ok(files::system_trust(purpose, provider, from.environment)),
+                None => Ok(files::system_trust(
+                    purpose,
+                    provider,
+                    from.environment,
+                    broken,
+                )),
             })
         });
         let revoked = (from.revocations)

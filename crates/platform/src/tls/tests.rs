@@ -582,7 +582,7 @@ fn the_default_directories_only_contribute_plain_certificates() {
     let text = Authority::new("one").pem;
     let der = pem::certificate(text.as_bytes()).unwrap().item;
     let count = |file: &[u8]| pem::plain_certificates(file).len();
-    assert_eq!(pem::plain_certificates(text.as_bytes())[0], der);
+    assert_eq!(pem::plain_certificates(text.as_bytes()), [Ok(der.clone())]);
     let twice = format!("# one\n{text}{text}").replace('\n', "\r\n");
     assert_eq!(count(twice.as_bytes()), 2);
     // OpenSSL's format also lists certificates that are no trust anchors.

@@ -3,6 +3,8 @@
 
 use proptest::prelude::*;
 
+use etcd_base::types::BoxError;
+
 use super::*;
 use crate::tls::pem;
 
@@ -23,9 +25,8 @@ impl Clean {
     }
 }
 
-/// What a server makes of these files: the subjects of all certificates in use, or the error
-/// without the names of the files' directory.
-fn serve(cert: &[u8], key: &[u8], authorities: &[u8]) -> Result<Vec<String>, String> {
+/// What a server makes of these files: the subjects of all certificates in use.
+fn serve(cert: &[u8], key: &[u8], authorities: &[u8]) -> Result<Vec<String>, BoxError> {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, bytes: &[u8]| {
         let path = dir.path().join(name);
@@ -39,6 +40,7 @@ fn serve(cert: &[u8], key: &[u8], authorities: &[u8]) -> Result<Vec<String>, Str
         trusted_ca_file: Some(write("ca", authorities)),
         ..ServerOptions::default()
     });
+    // Errors are compared without the directory.
     let directory = format!("{}/", dir.path().display());
     let server = server.map_err(|error| error.to_string().replace(&directory, ""))?;
     let certificates = server.certificates().into_iter();
@@ -55,16 +57,29 @@ fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
     text.encode_utf16().flat_map(unit).collect()
 }
 
-#[test]
-fn every_unambiguous_form_is_read() {
-    let clean = Clean::new();
-    let expected = serve(
-        clean.cert.as_bytes(),
-        clean.key.as_bytes(),
-        clean.cert.as_bytes(),
+fn with_trust_data(pem: &str, data: &[u8]) -> Vec<u8> {
+    let text = base64::Engine::encode(
+        &base64::prelude::BASE64_STANDARD,
+        [&der(pem), data].concat(),
     );
-    assert_eq!(expected.as_ref().map(Vec::len), Ok(4));
-    type Save = fn(&str) -> Vec<u8>;
+    format!("-----BEGIN TRUSTED CERTIFICATE-----\n{text}\n-----END TRUSTED CERTIFICATE-----\n")
+        .into()
+}
+
+type Save = fn(&str) -> Vec<u8>;
+
+/// Each block of a text as a file of its own, concatenated.
+fn each_block(text: &str, save: Save) -> Vec<u8> {
+    let blocks = text.split_inclusive("-----END CERTIFICATE-----\n");
+    blocks.flat_map(save).collect()
+}
+
+#[test]
+fn files_of_any_editor_are_read() {
+    let clean = Clean::new();
+    let cert = clean.cert.as_bytes();
+    let expected = serve(cert, clean.key.as_bytes(), cert).unwrap();
+    assert_eq!(expected.len(), 4);
     let forms: &[(&str, Save)] = &[
         ("CRLF", |text| text.replace('\n', "\r\n").into()),
         ("CR", |text| text.replace('\n', "\r").into()),
@@ -75,11 +90,20 @@ fn every_unambiguous_form_is_read() {
         ("UTF-16, big end first", |text| {
             utf16(&format!("\u{feff}{text}"), u16::to_be_bytes)
         }),
-        ("UTF-16 without BOM", |text| utf16(text, u16::to_le_bytes)),
-        ("no line end at the end", |text| text.trim().into()),
-        ("blocks joined", |text| {
-            text.replace("-----\n-----BEGIN", "----------BEGIN").into()
+        ("concatenated, each with a BOM", |text| {
+            each_block(text, |block| format!("\u{feff}{block}").into())
         }),
+        ("concatenated UTF-16", |text| {
+            each_block(text, |block| {
+                utf16(&format!("\u{feff}{block}"), u16::to_le_bytes)
+            })
+        }),
+        ("comments in Latin-1", |text| {
+            each_block(text, |block| {
+                [b"# f\xfcr M\xfcller\n", block.as_bytes()].concat()
+            })
+        }),
+        ("no line end at the end", |text| text.trim().into()),
         ("text around the blocks", |text| {
             let text = text.replace(
                 "-----BEGIN",
@@ -91,16 +115,6 @@ fn every_unambiguous_form_is_read() {
             text.replace('\n', "  \n    ").into()
         }),
         ("blank lines", |text| text.replace('\n', "\n\n").into()),
-        ("one line", |text| text.replace('\n', "").into()),
-        ("spaces instead of line ends", |text| {
-            text.replace('\n', " ").into()
-        }),
-        ("line ends as letters, quoted", |text| {
-            format!("\"{}\"", text.replace('\n', "\\n")).into()
-        }),
-        ("line ends as more letters", |text| {
-            text.replace('\n', "\\r\\n").into()
-        }),
         ("another label", |text| {
             let text = text.replace(" CERTIFICATE-", " X509 CERTIFICATE-");
             text.replace(" PRIVATE KEY-", " EC PRIVATE KEY-").into()
@@ -108,34 +122,115 @@ fn every_unambiguous_form_is_read() {
         ("headers in the blocks", |text| {
             text.replace("-----\nM", "-----\nComment: mine\n\nM").into()
         }),
-        ("padding left out", |text| text.replace('=', "").into()),
         ("openssl's trusted certificates", |text| {
-            let trusted = |part: &str| {
-                // Trusted for clients.
-                const TRUST: &[u8] = b"\x30\x0c\x30\x0a\x06\x08\x2b\x06\x01\x05\x05\x07\x03\x02";
-                let bytes = [&der(part), TRUST].concat();
-                let text = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, bytes);
-                format!(
-                    "-----BEGIN TRUSTED CERTIFICATE-----\n{text}\n-----END TRUSTED CERTIFICATE-----\n"
-                )
-            };
+            // Trusted for clients.
+            const TRUST: &[u8] = b"\x30\x0c\x30\x0a\x06\x08\x2b\x06\x01\x05\x05\x07\x03\x02";
             if text.contains("KEY") {
                 return text.into();
             }
-            let parts = text.split_inclusive("-----END CERTIFICATE-----\n");
-            parts.map(trusted).collect::<String>().into()
+            each_block(text, |block| with_trust_data(block, TRUST))
         }),
     ];
     for (form, save) in forms {
-        let (cert, key) = (save(&clean.cert), save(&clean.key));
-        assert_eq!(serve(&cert, &key, &cert), expected, "{form}");
+        let cert = save(&clean.cert);
+        let served = serve(&cert, &save(&clean.key), &cert);
+        assert_eq!(served.expect(form), expected, "{form}");
     }
-    // One file for all, and DER.
     let all = format!("{}{}", clean.key, clean.cert);
     let all = all.as_bytes();
-    assert_eq!(serve(all, all, all), expected);
-    let (cert, key) = (der(&clean.cert), der(&clean.key));
-    assert_eq!(serve(&cert, &key, &cert).unwrap().len(), 2);
+    assert_eq!(serve(all, all, all).unwrap(), expected);
+}
+
+const SHARED_LINE: &str = "-----BEGIN needs a line of its own";
+
+/// Forms that are not PEM, and the cause that is named for each.
+const MANGLED: &[(Save, &str)] = &[
+    (|text| text.replace('\n', "").into(), SHARED_LINE),
+    (|text| text.replace('\n', " ").into(), SHARED_LINE),
+    (|text| text.replace('\n', "\\n").into(), SHARED_LINE),
+    (|text| format!("\"{text}\"").into(), SHARED_LINE),
+    (|text| format!("# old: {text}").into(), SHARED_LINE),
+    (
+        |text| text.replacen("\nM", "\nM\\n", 1).into(),
+        "this is not base64",
+    ),
+    (|text| utf16(text, u16::to_le_bytes), "this is UTF-16"),
+    (|text| utf16(text, u16::to_be_bytes), "this is UTF-16"),
+    (der, "this is DER; convert it to PEM: openssl"),
+];
+
+#[test]
+fn a_mangled_file_is_rejected_with_its_cause() {
+    let clean = Clean::new();
+    let [cert, key] = [&clean.cert, &clean.key].map(String::as_bytes);
+    let authority = Authority::new("one").pem;
+    for (save, cause) in MANGLED {
+        for served in [
+            serve(&save(&clean.cert), key, cert),
+            serve(cert, &save(&clean.key), cert),
+            serve(cert, key, &save(&authority)),
+        ] {
+            let error = served.unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}
+
+#[test]
+fn a_mangled_certificate_of_a_bundle_is_named() {
+    let [good, other] = ["one", "two"].map(|name| Authority::new(name).pem);
+    let mut bundles: Vec<_> = MANGLED
+        .iter()
+        .filter(|(_, cause)| !cause.contains("DER"))
+        .map(|(save, cause)| ([good.as_bytes(), &save(&other)].concat(), *cause))
+        .collect();
+    // The first of two concatenated files has no line end at its end.
+    bundles.push((format!("{}{other}", good.trim_end()).into(), SHARED_LINE));
+    for (bundle, cause) in bundles {
+        let (found, defects) = pem::certificates(&bundle, None).unwrap();
+        assert_eq!((found.len(), defects.len()), (1, 1), "{cause}");
+        let reason = defects[0].at(Path::new("ca"));
+        assert!(reason.contains(cause), "{reason}");
+    }
+}
+
+#[tokio::test]
+async fn a_client_names_the_authority_of_the_system_that_it_could_not_read() {
+    let files = Files::new();
+    let server = Server::load(files.options()).unwrap();
+    fs::create_dir(files.path("store")).unwrap();
+    fs::write(files.path("bundle"), "no certificates yet").unwrap();
+    let variables = [("SSL_CERT_FILE", "bundle"), ("SSL_CERT_DIR", "store")];
+    let variables = variables.map(|(name, file)| (name.into(), files.path(file).into()));
+    let environment = crate::environment::Environment::Given(Arc::new(variables.into()));
+    for (save, cause) in MANGLED {
+        fs::write(files.path("store/company"), save(&files.authority.pem)).unwrap();
+        let client = Client::load_in(ClientOptions::default(), environment.clone()).unwrap();
+        let acceptor = TlsAcceptor::from(server.config().await.unwrap());
+        let (near, far) = duplex(64 * 1024);
+        let (connected, _) = tokio::join!(
+            client.connect("localhost", near, "h2"),
+            acceptor.accept(far)
+        );
+        let error = connected.unwrap_err().to_string();
+        assert!(
+            error.contains("store/company") && error.contains(cause),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn an_error_has_the_file_and_the_cause_as_fields() {
+    let files = Files::new();
+    let missing = files.path("missing");
+    let options = ServerOptions {
+        key_file: missing.clone(),
+        ..files.options()
+    };
+    let error = Server::load(options).err().unwrap();
+    assert_eq!(error.files(), [(TlsFile::Key, missing.as_path())]);
+    assert_eq!(error.io_error().unwrap().1.kind(), io::ErrorKind::NotFound);
 }
 
 #[test]
@@ -229,10 +324,8 @@ fn what_cannot_be_read_is_named_with_a_remedy() {
             format!("{no_certificate}, line 2: this is not base64; copy the file again"),
         ),
     ] {
-        assert_eq!(
-            serve(cert.as_bytes(), key.as_bytes(), clean.cert.as_bytes()),
-            Err(error)
-        );
+        let served = serve(cert.as_bytes(), key.as_bytes(), clean.cert.as_bytes());
+        assert_eq!(served.unwrap_err().to_string(), error);
     }
 }
 
@@ -291,7 +384,7 @@ async fn a_client_names_the_authority_that_it_could_not_read() {
 #[test]
 fn authorities_can_be_excluded_by_their_file() {
     let clean = Clean::new();
-    let with_data = |data: &[u8]| [&der(&clean.cert), data].concat();
+    let with_data = |data: &[u8]| with_trust_data(&clean.cert, data);
     let client_auth = b"\x06\x08\x2b\x06\x01\x05\x05\x07\x03\x02";
     let server_auth = b"\x06\x08\x2b\x06\x01\x05\x05\x07\x03\x01";
     let trusted = |purpose: &[u8]| with_data(&[b"\x30\x0c\x30\x0a", purpose].concat());
