@@ -52,7 +52,7 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, Error> {
 
 /// The contents of a file as text, or `None` if it does not exist.
 pub fn read_text(path: &Path) -> Result<Option<String>, Error> {
-    Ok(read(path)?.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+    Ok(read(path)?.map(|bytes| encoding_rs::UTF_8.decode(&bytes).0.into_owned()))
 }
 
 /// Replaces a file unless it has these contents. Returns whether it did.

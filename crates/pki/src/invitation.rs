@@ -39,6 +39,20 @@ pub(crate) struct Ticket {
     secret: String,
 }
 
+/// Why an input has no join token.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    #[error("the token has NUL bytes, and may be UTF-16: save it as UTF-8")]
+    NotText,
+    #[error(
+        "this is not a join token, which starts with {PREFIX}: create one with etcd cluster \
+         invite on a member"
+    )]
+    Missing,
+    #[error("the token is mistyped or incomplete (its checksum does not match): copy it again")]
+    Checksum,
+}
+
 impl Token {
     /// The public ID of its invitation.
     pub fn id(&self) -> &str {
@@ -47,23 +61,19 @@ impl Token {
 
     /// Finds the token in a text, which may be a whole command, quoted, or wrapped over several
     /// lines.
-    pub fn parse(text: &str) -> Result<Self, Error> {
-        // UTF-16 has a NUL in every ASCII character.
-        let is_noise = |c: char| c.is_whitespace() || matches!(c, '\0' | '"' | '\'');
-        let text = text.replace(is_noise, "");
+    pub fn parse(input: &[u8]) -> Result<Self, TokenError> {
+        let (text, ..) = encoding_rs::UTF_8.decode(input);
+        let text = text.replace(|c: char| c.is_whitespace() || matches!(c, '"' | '\''), "");
+        if text.contains('\0') {
+            return Err(TokenError::NotText);
+        }
         if !text.contains(PREFIX) {
-            return Err(Error::Invalid(format!(
-                "this is not a join token, which starts with {PREFIX}: create one with etcd cluster invite on a member"
-            )));
+            return Err(TokenError::Missing);
         }
         // The prefix also occurs in host names, as in a shell's prompt.
         let mut starts = text.match_indices(PREFIX);
         let token = starts.find_map(|(at, _)| Self::decode(&text[at + PREFIX.len()..]));
-        token.ok_or_else(|| {
-            Error::invalid(
-                "the token is mistyped or incomplete (its checksum does not match): copy it again",
-            )
-        })
+        token.ok_or(TokenError::Checksum)
     }
 
     fn decode(encoded: &str) -> Option<Self> {

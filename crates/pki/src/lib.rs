@@ -41,7 +41,7 @@ pub use credentials::names;
 pub use error::Error;
 pub use host_key::HostKey;
 pub use identity::{HostIdentity, is_clone};
-pub use invitation::Token;
+pub use invitation::{Token, TokenError};
 pub use protocol::{Checked, ClusterMember, Overview, check, enroll};
 pub use registry::{
     ArchiveKey, Generation, Host, HostDetails, Invitation, Issued, Registry, Stage,

@@ -204,22 +204,27 @@ async fn a_token_survives_reformatting_and_typos_are_detected() {
         .invite(1, 60);
     let text = token.to_string();
     let (head, tail) = text.split_at(40);
-    let wide: String = text.chars().flat_map(|c| [c, '\0']).collect();
     let saved = [
         format!("\u{feff}{text}\r\n"),
         format!("  etcd cluster join '{text}'\n"),
         format!("root@etcd1-prod:~# etcd cluster join {text}"),
         format!("{head}\n  {tail}"),
-        wide,
     ];
     for saved in saved {
-        assert!(Token::parse(&saved).unwrap() == token, "{saved:?}");
+        assert!(
+            Token::parse(saved.as_bytes()).unwrap() == token,
+            "{saved:?}"
+        );
     }
+    let marked = format!("\u{feff}{text}\r\n");
+    let wide = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+    assert!(Token::parse(&wide).unwrap() == token);
+    assert_eq!(Token::parse(&wide[2..]).err(), Some(TokenError::NotText));
     for at in 0..text.len() {
         let mut typo = text.clone();
         typo.replace_range(at..=at, if &text[at..=at] == "A" { "B" } else { "A" });
         assert!(
-            Token::parse(&typo).is_err() && Token::parse(&text[..at]).is_err(),
+            Token::parse(typo.as_bytes()).is_err() && Token::parse(&text.as_bytes()[..at]).is_err(),
             "{at}"
         );
     }

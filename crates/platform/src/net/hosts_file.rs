@@ -13,13 +13,12 @@ impl HostsFile {
     }
 
     pub(super) fn new(bytes: &[u8]) -> Self {
-        Self(String::from_utf8_lossy(bytes).into_owned())
+        Self(encoding_rs::UTF_8.decode(bytes).0.into_owned())
     }
 
     /// Each name, without a dot at its end, and its address.
     fn entries(&self) -> impl Iterator<Item = (&str, IpAddr)> {
-        let lines = self.0.trim_start_matches('\u{feff}').lines();
-        let entries = lines.filter_map(|line| {
+        let entries = self.0.lines().filter_map(|line| {
             let mut words = line.split('#').next()?.split_ascii_whitespace();
             let address = words.next()?.parse::<IpAddr>().ok()?.to_canonical();
             Some(words.map(move |name| (name.trim_end_matches('.'), address)))
@@ -63,5 +62,12 @@ mod tests {
         assert_eq!(hosts.addresses("db.test"), [first]);
         assert!(hosts.addresses("other").is_empty());
         assert_eq!(hosts.names(first), ["db_1", "DB.test", "db.test"]);
+        let wide = "\u{feff}10.0.0.1 db\r\n"
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes);
+        assert_eq!(
+            HostsFile::new(&Vec::from_iter(wide)).addresses("db"),
+            [first]
+        );
     }
 }
