@@ -1,14 +1,15 @@
 //! The system's configuration for DNS, `/etc/resolv.conf`.
 //!
-//! It is read by the rules of Go's library: whatever is unknown or malformed is ignored, and a host
-//! without name servers queries localhost.
+//! As in Go's library, whatever is unknown or malformed is ignored, and a host without name servers
+//! queries localhost.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::net::{SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
 use hickory_resolver::Name;
 use hickory_resolver::config::{NameServerConfig, ResolverConfig, ResolverOpts};
 use hickory_resolver::proto::xfer::Protocol;
+use resolv_conf::{Config, ScopedIp};
 
 const FILE: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
@@ -20,56 +21,38 @@ const DOTS_MAX: usize = 15;
 pub(super) fn of_system() -> (ResolverConfig, ResolverOpts) {
     let file = std::fs::read(FILE).unwrap_or_default();
     let host = nix::unistd::gethostname().unwrap_or_default();
-    parse(&String::from_utf8_lossy(&file), &host.to_string_lossy())
+    parse(&file, &host.to_string_lossy())
 }
 
-fn parse(text: &str, host: &str) -> (ResolverConfig, ResolverOpts) {
+fn parse(file: &[u8], host: &str) -> (ResolverConfig, ResolverOpts) {
+    let (text, ..) = encoding_rs::UTF_8.decode(file);
+    let (conf, _ignored) = Config::parse_with_errors(text.as_bytes());
     let mut options = ResolverOpts::default();
-    let mut servers = Vec::new();
-    let mut over_tcp_only = false;
-    // The domain of the host counts if the file names none.
-    let own_domain = host.split_once('.').and_then(|(_, domain)| name(domain));
-    let mut search: Vec<Name> = own_domain.into_iter().collect();
-    for line in text.lines().filter(|line| !line.starts_with(['#', ';'])) {
-        let mut words = line.split_whitespace();
-        match words.next() {
-            Some("nameserver") => servers.extend(words.next().and_then(server)),
-            Some("domain") => search = words.take(1).filter_map(name).collect(),
-            Some("search") => search = words.filter_map(name).collect(),
-            Some("options") => {
-                for option in words {
-                    let (key, value) = option.split_once(':').unwrap_or((option, ""));
-                    let number = value.parse::<u32>();
-                    match (key, number) {
-                        ("ndots", Ok(dots)) => options.ndots = DOTS_MAX.min(dots as usize),
-                        ("timeout", Ok(seconds)) => {
-                            options.timeout = Duration::from_secs(seconds.max(1).into());
-                        }
-                        ("attempts", Ok(attempts)) => options.attempts = attempts.max(1) as usize,
-                        ("edns0", _) => options.edns0 = true,
-                        ("use-vc" | "usevc" | "tcp", _) => over_tcp_only = true,
-                        _ => {}
-                    }
-                }
-            }
-            _ => {}
-        }
-    }
-    servers.truncate(NAME_SERVERS_MAX);
-    if servers.is_empty() {
-        let own: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-        servers.extend(own.map(|address| SocketAddr::new(address, PORT)));
-    }
-    let protocols: &[Protocol] = if over_tcp_only {
+    options.ndots = DOTS_MAX.min(conf.ndots as usize);
+    options.timeout = Duration::from_secs(conf.timeout.max(1).into());
+    options.attempts = conf.attempts.max(1) as usize;
+    options.edns0 = conf.edns0;
+    let search = match (conf.get_search(), conf.get_domain()) {
+        (None, None) => Vec::from_iter(host.split_once('.').and_then(|(_, domain)| name(domain))),
+        _ => conf
+            .get_last_search_or_domain()
+            .filter_map(|it| name(it))
+            .collect(),
+    };
+    let protocols: &[Protocol] = if conf.use_vc {
         &[Protocol::Tcp]
     } else {
         &[Protocol::Udp, Protocol::Tcp]
     };
-    let servers = servers.iter().flat_map(|address| {
-        protocols.iter().map(|protocol| NameServerConfig {
+    let addresses = conf
+        .get_nameservers_or_local()
+        .into_iter()
+        .filter_map(server);
+    let servers = addresses.take(NAME_SERVERS_MAX).flat_map(|address| {
+        protocols.iter().map(move |protocol| NameServerConfig {
             // The next name server may know more.
             trust_negative_responses: false,
-            ..NameServerConfig::new(*address, *protocol)
+            ..NameServerConfig::new(address, *protocol)
         })
     });
     let servers: Vec<_> = servers.collect();
@@ -82,15 +65,14 @@ fn name(text: &str) -> Option<Name> {
     (!name.is_root()).then_some(name)
 }
 
-/// A name server's address. One that is only valid in a link has its interface behind a percent
-/// sign.
-fn server(text: &str) -> Option<SocketAddr> {
-    let Some((address, interface)) = text.split_once('%') else {
-        return Some(SocketAddr::new(text.parse().ok()?, PORT));
+/// `None`: the address is that of a link whose interface does not exist.
+fn server(address: ScopedIp) -> Option<SocketAddr> {
+    let ScopedIp::V6(address, Some(interface)) = address else {
+        return Some(SocketAddr::new(address.into(), PORT));
     };
-    let index = nix::net::if_::if_nametoindex(interface).ok();
+    let index = nix::net::if_::if_nametoindex(interface.as_str()).ok();
     let index = index.or_else(|| interface.parse().ok())?;
-    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, index).into())
+    Some(SocketAddrV6::new(address, PORT, 0, index).into())
 }
 
 #[cfg(test)]
@@ -103,8 +85,8 @@ mod tests {
         options: ResolverOpts,
     }
 
-    fn read(text: &str) -> Read {
-        let (config, options) = parse(text, "m1.corp.test");
+    fn read(file: impl AsRef<[u8]>) -> Read {
+        let (config, options) = parse(file.as_ref(), "m1.corp.test");
         let servers = config.name_servers().iter();
         let servers = servers.filter(|server| server.protocol == Protocol::Tcp);
         Read {
@@ -120,6 +102,18 @@ mod tests {
             let read = read(text);
             assert_eq!(read.servers, ["127.0.0.1:53", "[::1]:53"], "{text}");
             assert_eq!(read.search, ["corp.test."], "{text}");
+        }
+    }
+
+    #[test]
+    fn files_of_any_editor_are_read() {
+        let marked = "\u{feff}nameserver 10.0.0.1\r\n";
+        for file in [
+            marked.into(),
+            Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes)),
+            b"  nameserver 10.0.0.1 # f\xfcr alle".to_vec(),
+        ] {
+            assert_eq!(read(file).servers, ["10.0.0.1:53"]);
         }
     }
 
