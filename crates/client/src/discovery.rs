@@ -1,7 +1,7 @@
 //! Endpoints from DNS: the SRV records `_etcd-client-ssl._tcp` and `_etcd-client._tcp` of a domain.
 
 use super::Error;
-use etcd_platform::net::{Address, Resolver, ServiceRecord};
+use etcd_platform::net::{Address, LookupError, Resolver, ServiceRecord};
 
 /// Looks up the endpoints of a domain, encrypted ones first. `suffix` is appended to the service
 /// name.
@@ -28,7 +28,7 @@ pub async fn discover_records(
             let address = Address::Tcp(record.host.clone(), record.port);
             (format!("{scheme}://{address}"), record)
         };
-        Ok::<Vec<_>, String>(records.map(endpoint).collect())
+        Ok::<Vec<_>, LookupError>(records.map(endpoint).collect())
     };
     let (secure, plain) = tokio::join!(
         lookup("etcd-client-ssl", "https"),

@@ -30,7 +30,7 @@ const DECODED_EVENT_BYTES: usize = size_of::<(Event, EventFields, [KeyValueField
 /// Requests buffered for the stream.
 const REQUESTS_MAX: usize = 64;
 
-/// Shortest and longest delay before a broken stream is reopened.
+/// The delays before a broken stream is reopened.
 const REOPEN_BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(Duration::from_millis(1))
     .with_factor(1.25)

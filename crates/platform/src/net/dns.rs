@@ -2,7 +2,7 @@
 //! (ADR 49).
 
 use std::cmp::Reverse;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hickory_resolver::config::{LookupIpStrategy, ResolveHosts, ResolverConfig, ResolverOpts};
@@ -18,8 +18,18 @@ use etcd_base::go::os_error_text;
 /// How long NSS is waited for once DNS has failed.
 const NSS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A DNS resolver. Errors have the text of Go's library, such as
-/// `lookup x on 10.0.0.1:53: no such host`.
+/// A failed lookup. The text is Go's, such as `lookup x on 10.0.0.1:53: no such host`.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("lookup {name}{}: {}", server.map_or(String::new(), |it| format!(" on {it}")), reason(cause.as_deref()))]
+pub struct LookupError {
+    pub name: String,
+    /// The first name server.
+    pub server: Option<SocketAddr>,
+    /// `None`: the name is not valid, so no server was asked.
+    cause: Option<Box<ResolveError>>,
+}
+
+/// A DNS resolver.
 pub struct Resolver {
     resolver: TokioResolver,
     /// What `/etc/hosts` says comes first.
@@ -53,12 +63,12 @@ impl From<&SRV> for ServiceRecord {
 
 impl Resolver {
     /// Uses the system's configuration.
-    pub fn of_system() -> Result<Self, String> {
+    pub fn of_system() -> Self {
         let (config, options) = resolv_conf::of_system();
-        Ok(Self {
+        Self {
             asks_nss: true,
             ..Self::new(config, options, HostsFile::of_system())
-        })
+        }
     }
 
     fn new(config: ResolverConfig, mut options: ResolverOpts, hosts: HostsFile) -> Self {
@@ -74,13 +84,13 @@ impl Resolver {
     }
 
     /// Hosts and ports of a service such as `_etcd-client._tcp.example.com`, preferred ones first.
-    pub async fn services(&self, name: &str) -> Result<Vec<(String, u16)>, String> {
+    pub async fn services(&self, name: &str) -> Result<Vec<(String, u16)>, LookupError> {
         let records = self.service_records(name).await?.into_iter();
         Ok(records.map(|record| (record.host, record.port)).collect())
     }
 
     /// The SRV records of a service, with their priorities and weights.
-    pub async fn service_records(&self, name: &str) -> Result<Vec<ServiceRecord>, String> {
+    pub async fn service_records(&self, name: &str) -> Result<Vec<ServiceRecord>, LookupError> {
         let found = self.search(name, |name| self.resolver.srv_lookup(name));
         let found = found.await?;
         let mut records: Vec<_> = found.iter().map(ServiceRecord::from).collect();
@@ -89,7 +99,7 @@ impl Resolver {
     }
 
     /// All addresses of a host, at least one, those of IPv4 first.
-    pub async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+    pub async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, LookupError> {
         if let Ok(address) = host.parse() {
             return Ok(vec![address]);
         }
@@ -128,25 +138,25 @@ impl Resolver {
     }
 
     /// The names of the host with this address.
-    pub async fn names(&self, address: IpAddr) -> Result<Vec<String>, String> {
+    pub async fn names(&self, address: IpAddr) -> Result<Vec<String>, LookupError> {
         let listed = self.hosts.names(address);
         if !listed.is_empty() {
             return Ok(listed);
         }
         let found = self.resolver.reverse_lookup(address).await;
-        let found = found.map_err(|error| self.failed(&address.to_string(), &error))?;
+        let found = found.map_err(|error| self.failed(&address.to_string(), Some(error)))?;
         let name = |name: &PTR| name.to_string().trim_end_matches('.').to_owned();
         Ok(found.iter().map(name).collect())
     }
 
     /// Asks for a name by itself and in the domains of the search list. If it is found nowhere, a
     /// server that failed is a better reason than one that does not know it.
-    async fn search<T, F>(&self, name: &str, ask: impl Fn(Name) -> F) -> Result<T, String>
+    async fn search<T, F>(&self, name: &str, ask: impl Fn(Name) -> F) -> Result<T, LookupError>
     where
         F: Future<Output = Result<T, ResolveError>>,
     {
         let mut failure: Option<ResolveError> = None;
-        for name in self.full_names(name)? {
+        for name in self.full_names(name).unwrap_or_default() {
             match ask(name).await {
                 Ok(found) => return Ok(found),
                 Err(error) => {
@@ -157,20 +167,16 @@ impl Resolver {
                 }
             }
         }
-        Err(match failure {
-            Some(error) => self.failed(name, &error),
-            None => format!("lookup {name}: no such host"),
-        })
+        Err(self.failed(name, failure))
     }
 
     /// A name with enough dots is first tried as it is, and others last. With a dot at the end it
-    /// is complete.
-    fn full_names(&self, name: &str) -> Result<Vec<Name>, String> {
-        let missing = |_| format!("lookup {name}: no such host");
-        let mut whole = Name::from_str_relaxed(name).map_err(missing)?;
+    /// is complete. `None`: it is not valid.
+    fn full_names(&self, name: &str) -> Option<Vec<Name>> {
+        let mut whole = Name::from_str_relaxed(name).ok()?;
         if whole.is_fqdn() || whole.is_localhost() {
             whole.set_fqdn(true);
-            return Ok(vec![whole]);
+            return Some(vec![whole]);
         }
         let dots = name.matches('.').count();
         let domains = self.resolver.config().search().iter();
@@ -182,21 +188,28 @@ impl Resolver {
         } else {
             names.push(whole)
         }
-        Ok(names)
+        Some(names)
     }
 
-    fn failed(&self, name: &str, error: &ResolveError) -> String {
+    fn failed(&self, name: &str, cause: Option<ResolveError>) -> LookupError {
         let server = self.resolver.config().name_servers().first();
-        let server = server.map(|server| format!(" on {}", server.socket_addr));
-        let server = server.unwrap_or_default();
-        let reason = match error.proto().map(ProtoError::kind) {
-            _ if is_missing(error) => "no such host".to_owned(),
-            Some(ProtoErrorKind::NoRecordsFound { .. }) => "server misbehaving".to_owned(),
-            Some(ProtoErrorKind::Timeout) => "i/o timeout".to_owned(),
-            Some(ProtoErrorKind::Io(error)) => os_error_text(error),
-            _ => error.to_string(),
-        };
-        format!("lookup {name}{server}: {reason}")
+        LookupError {
+            name: name.to_owned(),
+            server: cause.as_ref().and(server).map(|server| server.socket_addr),
+            cause: cause.map(Box::new),
+        }
+    }
+}
+
+fn reason(cause: Option<&ResolveError>) -> String {
+    let Some(error) = cause.filter(|error| !is_missing(error)) else {
+        return "no such host".to_owned();
+    };
+    match error.proto().map(ProtoError::kind) {
+        Some(ProtoErrorKind::NoRecordsFound { .. }) => "server misbehaving".to_owned(),
+        Some(ProtoErrorKind::Timeout) => "i/o timeout".to_owned(),
+        Some(ProtoErrorKind::Io(error)) => os_error_text(error),
+        _ => error.to_string(),
     }
 }
 
@@ -219,7 +232,7 @@ impl Resolver {
     /// `name SRV priority weight port host`, `name A address`, `name AAAA address` or
     /// `name PTR host`. For `name FAIL` it fails, and for `name HANG` it is silent. The search list
     /// is `search.test`. Also returns the server's address.
-    pub async fn of_zone(zone: &str) -> (Self, std::net::SocketAddr) {
+    pub async fn of_zone(zone: &str) -> (Self, SocketAddr) {
         use hickory_resolver::config::NameServerConfig;
         use hickory_resolver::proto::op::{Message, MessageType};
         use hickory_resolver::proto::rr::{RData, Record};
@@ -318,12 +331,16 @@ mod tests {
             ["first.ex.test.", "lighter.ex.test.", "later.ex.test."]
         );
         assert_eq!(
-            resolver.services("_y._tcp.ex.test").await,
-            Err(format!("lookup _y._tcp.ex.test on {server}: no such host"))
+            resolver
+                .services("_y._tcp.ex.test")
+                .await
+                .unwrap_err()
+                .to_string(),
+            format!("lookup _y._tcp.ex.test on {server}: no such host")
         );
     }
 
-    async fn addresses(resolver: &Resolver, host: &str) -> Result<Vec<String>, String> {
+    async fn addresses(resolver: &Resolver, host: &str) -> Result<Vec<String>, LookupError> {
         let found = resolver.addresses(host).await?;
         Ok(found.iter().map(IpAddr::to_string).collect())
     }
@@ -371,7 +388,7 @@ mod tests {
             ("m1", resolver.addresses("m1").await.err()),
         ] {
             let text = format!("lookup {name} on {server}: server misbehaving");
-            assert_eq!(found, Some(text));
+            assert_eq!(found.unwrap().to_string(), text);
         }
     }
 }
