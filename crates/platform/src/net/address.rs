@@ -31,6 +31,13 @@ pub enum AddressError {
     PortOutOfRange { port: String },
 }
 
+// The parsers of flags report text.
+impl From<AddressError> for String {
+    fn from(error: AddressError) -> Self {
+        error.to_string()
+    }
+}
+
 impl Address {
     /// Parses `host:port`.
     pub fn parse(text: &str) -> Result<Self, AddressError> {

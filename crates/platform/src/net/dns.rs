@@ -19,14 +19,26 @@ use etcd_base::go::os_error_text;
 const NSS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A failed lookup. The text is Go's, such as `lookup x on 10.0.0.1:53: no such host`.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("lookup {name}{}: {}", server.map_or(String::new(), |it| format!(" on {it}")), reason(cause.as_deref()))]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[error("lookup {name}{}: {cause}", server.map_or(String::new(), |it| format!(" on {it}")))]
 pub struct LookupError {
     pub name: String,
-    /// The first name server.
+    /// The first name server. `None`: the name is not valid, so no server was asked.
     pub server: Option<SocketAddr>,
-    /// `None`: the name is not valid, so no server was asked.
-    cause: Option<Box<ResolveError>>,
+    pub cause: LookupFailure,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum LookupFailure {
+    #[error("no such host")]
+    NoSuchHost,
+    #[error("server misbehaving")]
+    ServerFailure,
+    #[error("i/o timeout")]
+    Timeout,
+    /// The reason that the system or the DNS library gives.
+    #[error("{0}")]
+    Transport(String),
 }
 
 /// A DNS resolver.
@@ -196,20 +208,18 @@ impl Resolver {
         LookupError {
             name: name.to_owned(),
             server: cause.as_ref().and(server).map(|server| server.socket_addr),
-            cause: cause.map(Box::new),
+            cause: cause.as_ref().map_or(LookupFailure::NoSuchHost, failure),
         }
     }
 }
 
-fn reason(cause: Option<&ResolveError>) -> String {
-    let Some(error) = cause.filter(|error| !is_missing(error)) else {
-        return "no such host".to_owned();
-    };
+fn failure(error: &ResolveError) -> LookupFailure {
     match error.proto().map(ProtoError::kind) {
-        Some(ProtoErrorKind::NoRecordsFound { .. }) => "server misbehaving".to_owned(),
-        Some(ProtoErrorKind::Timeout) => "i/o timeout".to_owned(),
-        Some(ProtoErrorKind::Io(error)) => os_error_text(error),
-        _ => error.to_string(),
+        _ if is_missing(error) => LookupFailure::NoSuchHost,
+        Some(ProtoErrorKind::NoRecordsFound { .. }) => LookupFailure::ServerFailure,
+        Some(ProtoErrorKind::Timeout) => LookupFailure::Timeout,
+        Some(ProtoErrorKind::Io(error)) => LookupFailure::Transport(os_error_text(error)),
+        _ => LookupFailure::Transport(error.to_string()),
     }
 }
 

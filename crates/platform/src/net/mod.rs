@@ -31,7 +31,7 @@ pub use address::{Address, AddressError};
 pub use coalescing_writer::CoalescingWriter;
 pub use connect_error::{ConnectError, ConnectErrorKind};
 pub use dial::{dial, keep_alive};
-pub use dns::{LookupError, Resolver, ServiceRecord};
+pub use dns::{LookupError, LookupFailure, Resolver, ServiceRecord};
 pub use forward_proxy::ForwardProxies;
 pub use http_client::{HttpClient, HttpOptions, ResponseBody, observe_connection};
 pub use lookups::{resolve, resolve_blocking};

@@ -68,6 +68,19 @@ pub enum SyntaxError {
     Escape(String),
 }
 
+// The parsers of flags report text.
+impl From<UrlError> for String {
+    fn from(error: UrlError) -> Self {
+        error.to_string()
+    }
+}
+
+impl From<SyntaxError> for String {
+    fn from(error: SyntaxError) -> Self {
+        error.to_string()
+    }
+}
+
 impl Url {
     /// Parses a URL, ignoring surrounding whitespace.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
