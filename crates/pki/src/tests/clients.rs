@@ -296,7 +296,7 @@ impl World {
             for trust in ["ca"].into_iter().chain(is_active.then_some("browser")) {
                 for (library, result) in connect(clients, &pair.with_extension(trust), &pair) {
                     assert_eq!(
-                        result.as_deref(),
+                        result.as_deref().map_err(ToString::to_string),
                         Ok(GREETING),
                         "{library} as app{number} with its {trust} file"
                     );
@@ -319,7 +319,7 @@ impl World {
             for (library, result) in connect(peers, &self.path("peers.ca"), &self.path("intruder"))
             {
                 assert_ne!(
-                    result.as_deref(),
+                    result.as_deref().map_err(ToString::to_string),
                     Ok(GREETING),
                     "{library} as app{number} on the peer port"
                 );
