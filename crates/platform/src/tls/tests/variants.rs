@@ -339,9 +339,8 @@ fn a_malformed_certificate_does_not_affect_the_others() {
         Server::load(files.mutual()).unwrap()
     };
     let broken = clean.cert.replacen("\nM", "\n?", 1);
-    // Its last line is missing.
-    let short = clean.cert.replacen("==\n-----END", "\n-----END", 1);
-    let short = short.replacen(&short[100..164], "", 1);
+    // A line is missing.
+    let short = clean.cert.replacen(&clean.cert[100..164], "", 1);
     for bundle in [bundle(&broken), bundle(&short)] {
         let server = server(&bundle);
         assert_eq!(server.certificates().len(), 3, "{bundle}");
