@@ -26,7 +26,6 @@ mod error;
 mod forward;
 mod lease;
 mod locks;
-pub mod log;
 mod probe;
 pub mod read_ahead;
 mod request_body;
@@ -49,7 +48,8 @@ pub use watch::Watcher;
 pub use etcd_base::keys::{ALL_KEYS, prefix_end};
 
 use balancer::Balancer;
-use etcd_platform::net::ConnectError;
+use etcd_platform::logging::Logger;
+use etcd_platform::net::{ConnectError, ConnectErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ pub struct ClientConfig {
     /// `None`: connections are direct.
     pub proxies: Option<Arc<etcd_platform::net::ForwardProxies>>,
     pub credentials: Credentials,
-    pub logger: log::Logger,
+    pub logger: Logger,
 }
 
 impl ClientConfig {
@@ -150,8 +150,10 @@ impl Client {
         };
         if is_once {
             let connected = within(deadline, client.inner.balancer.connect_once()).await;
-            let timeout = |_| Error::Local("no response to a connection attempt".to_owned());
-            connected.map_err(timeout)?.map_err(Error::Local)?;
+            connected.map_err(|_| {
+                let text = "no response to a connection attempt";
+                Error::Connect(ConnectError::new(ConnectErrorKind::NoResponse, text))
+            })??;
         }
         client.log_in(deadline).await?;
         Ok(client)
@@ -167,15 +169,15 @@ impl Client {
         self.inner.balancer.set_endpoints(endpoints.collect());
     }
 
-    pub fn logger(&self) -> &log::Logger {
+    pub fn logger(&self) -> &Logger {
         &self.inner.config.logger
     }
 
     /// The error of the last failed connection attempt.
     pub fn last_connection_error(&self) -> Option<ConnectError> {
-        let ConnectError { kind, text } = self.inner.balancer.last_error()?;
-        let text = format!("connection error: desc = {text:?}");
-        Some(ConnectError { kind, text })
+        let error = self.inner.balancer.last_error()?;
+        let text = format!("connection error: desc = {:?}", error.text);
+        Some(ConnectError { text, ..error })
     }
 
     /// Waits for the first connection, with a timeout, so that a wrong address is reported. Later
@@ -193,7 +195,7 @@ impl Client {
             Error::Unreachable {
                 endpoints: endpoints.join(", "),
                 seconds: timeout.as_secs(),
-                reason: self.inner.balancer.last_error().map(|error| error.text),
+                reason: self.inner.balancer.last_error(),
             }
         })
     }

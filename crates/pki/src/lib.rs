@@ -41,13 +41,13 @@ pub use credentials::names;
 pub use error::Error;
 pub use host_key::HostKey;
 pub use identity::{HostIdentity, is_clone};
-pub use invitation::Token;
+pub use invitation::{Token, TokenError};
 pub use protocol::{Checked, ClusterMember, Overview, check, enroll};
 pub use registry::{
     ArchiveKey, Generation, Host, HostDetails, Invitation, Issued, Registry, Stage,
 };
 pub use rehearsal::rehearse;
-pub use replication::{check_clock, share_archive_keys, synchronize};
+pub use replication::{check_clock, synchronize};
 pub use state::PkiState;
 pub use store::PkiStore;
 

@@ -25,9 +25,9 @@
 //! `module/file.rs:line`. Error lines have no `stacktrace`: capturing one takes milliseconds,
 //! inlining makes it unreliable in release builds, and nothing reads etcd's.
 //!
-//! **Invariant: logging never blocks.** A line is either queued or dropped and counted
+//! **Invariant: a server's logging never blocks.** A line is either queued or dropped and counted
 //! ([`dropped`]); a single thread writes. Only lines above level error block, for up to two
-//! seconds, because the process ends after them.
+//! seconds, because the process ends after them. Clients and tools use a [`Logger`] instead.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -39,6 +39,7 @@ use tracing_subscriber::layer::SubscriberExt;
 
 mod audit;
 mod encode;
+mod error;
 mod fields;
 mod journal;
 #[cfg(test)]
@@ -50,43 +51,30 @@ mod options;
 mod rate_limit;
 mod rotate;
 mod sample;
+mod stderr;
 mod subscriber;
 #[cfg(test)]
 mod tests;
 mod writer;
 
-pub use audit::{AuditOutput, AuditSink};
+pub use audit::{AuditError, AuditOutput, AuditSink};
+pub use error::LogError;
 pub use etcd_base::go::{GoDuration, HumanBytes};
 pub use fields::List;
-pub use journal::set_journal_format;
-pub use level::Level;
+pub use journal::{NoJournal, set_journal_format};
+pub use level::{Level, UnknownLevel};
 pub use line::{FieldValue, Line};
-pub use options::{Format, Options, OptionsError, Output, Rotation};
+pub use options::{Format, Options, OptionsError, Output, OutputsError, Rotation, RotationError};
 pub use rate_limit::RateLimit;
+pub use stderr::{Logger, log, set_logger};
 
 use encode::Encoder;
 use etcd_base::disk::open_or_create;
-use etcd_base::go::os_error_text;
 use journal::Journal;
 use rotate::RotatingFile;
 use writer::{Sink, Writer};
 
 static WRITER: OnceLock<Arc<Writer>> = OnceLock::new();
-
-/// Why logging could not be initialised. The texts are etcd's.
-#[derive(Debug, thiserror::Error)]
-pub enum LogError {
-    #[error("open sink {path:?}: open {path}: {reason}")]
-    Open { path: String, reason: String },
-    /// The journal is not available.
-    #[error("{0}")]
-    Journal(String),
-    #[error("{0}")]
-    Thread(#[from] io::Error),
-    /// Called twice, or another part of the process has set up `tracing`.
-    #[error("logging is already set up")]
-    Twice,
-}
 
 /// Opens the outputs, starts the log thread and installs it as the global `tracing` subscriber.
 ///
@@ -149,21 +137,6 @@ pub fn emit_to_journal(line: Line) {
     }
 }
 
-/// Formats a line in zap's console format with times in whole seconds, like etcd's offline tools.
-/// Ends in a line feed.
-pub fn console_line(line: &Line) -> String {
-    let mut text = String::new();
-    Encoder::to_the_second().encode(line, &mut text);
-    text
-}
-
-/// Formats a line as a JSON object. Ends in a line feed.
-pub fn json_line(line: &Line) -> String {
-    let mut text = String::new();
-    Encoder::new(Format::Json).encode(line, &mut text);
-    text
-}
-
 /// Waits up to two seconds until all lines are written. Call this before the process exits.
 pub fn flush() {
     if let Some(writer) = WRITER.get() {
@@ -190,18 +163,17 @@ fn open_sinks(options: &Options) -> Result<Vec<Sink>, LogError> {
         sinks.push(match output {
             Output::Stderr => text(Box::new(io::stderr())),
             Output::Stdout => text(Box::new(io::stdout())),
-            Output::Journal => Sink::Journal(Journal::connect().map_err(LogError::Journal)?),
+            Output::Journal => Sink::Journal(Journal::connect()?),
             Output::Default if journal::reads_stderr() => match Journal::connect() {
                 Ok(journal) => Sink::Journal(journal),
                 Err(_) => text(Box::new(io::stderr())),
             },
             Output::Default => text(Box::new(io::stderr())),
             Output::File(path) => {
-                let (path, rotation) = (path.clone(), options.rotation.clone());
+                let path = path.clone();
+                let rotation = options.rotation.clone();
                 let open = move || open_file(&path, rotation.as_ref());
-                let file = open()?;
-                let reopen = move || open().map_err(|error| error.to_string());
-                Sink::File(Encoder::new(options.format), file, Box::new(reopen))
+                Sink::File(Encoder::new(options.format), open()?, Box::new(open))
             }
         });
     }
@@ -218,8 +190,8 @@ fn open_file(
         None => open_or_create(Path::new(path), OpenOptions::new().append(true).mode(0o644))
             .map(|file| Box::new(file) as Box<dyn io::Write + Send>),
     };
-    opened.map_err(|error| LogError::Open {
-        path: path.to_owned(),
-        reason: os_error_text(&error),
+    opened.map_err(|source| LogError::Open {
+        path: path.into(),
+        source,
     })
 }

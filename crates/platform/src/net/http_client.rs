@@ -24,10 +24,9 @@ use hyper_util::client::legacy::connect::{Connected, Connection, capture_connect
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tower::Service;
 
-use super::{Address, ConnectError, ConnectErrorKind, ForwardProxies, Stream, Url, dial};
+use super::{Address, ConnectError, ForwardProxies, Stream, Url, dial};
 use crate::environment::Environment;
 use crate::tls;
-use etcd_base::go::os_error_text;
 use etcd_base::types::BoxError;
 
 /// The body of a response while it is received.
@@ -52,6 +51,12 @@ pub struct HttpOptions {
     pub idle_connections_max: usize,
     /// Local address to connect from.
     pub local_address: Option<IpAddr>,
+    /// How long a connection is kept idle. `None`: a little shorter than etcd keeps it.
+    pub idle_timeout: Option<Duration>,
+    /// `None`: those that `environment` names.
+    pub proxies: Option<Arc<ForwardProxies>>,
+    /// Names the proxies and the system's CAs.
+    pub environment: Environment,
 }
 
 /// An HTTP client. Clones share idle connections.
@@ -62,50 +67,22 @@ pub struct HttpClient {
 }
 
 impl HttpClient {
-    /// Creates a client; it connects on first use. Proxies are taken from the environment.
+    /// Creates a client; it connects on first use.
     pub fn new(options: HttpOptions) -> Self {
-        Self::in_environment(options, IDLE_MAX, Environment::Process)
-    }
-
-    /// Creates a client with the proxies and system CAs that `environment` names.
-    pub fn in_environment(
-        options: HttpOptions,
-        idle_timeout: Duration,
-        environment: Environment,
-    ) -> Self {
-        let proxies = ForwardProxies::from_variables(|name| environment.get(name));
-        Self::build(options, idle_timeout, proxies, environment)
-    }
-
-    /// Creates a client that ignores the proxies in the environment.
-    pub fn with_proxies(
-        options: HttpOptions,
-        idle_timeout: Duration,
-        proxies: ForwardProxies,
-    ) -> Self {
-        Self::build(options, idle_timeout, proxies, Environment::Process)
-    }
-
-    fn build(
-        options: HttpOptions,
-        idle_timeout: Duration,
-        proxies: ForwardProxies,
-        environment: Environment,
-    ) -> Self {
-        let (pause_max, idle_max) = (options.pause_max, options.idle_connections_max);
+        let options = Arc::new(options);
+        let named = || ForwardProxies::from_variables(|name| options.environment.get(name)).into();
         let dialer = Dialer {
-            options: Arc::new(options),
-            proxies: Arc::new(proxies),
-            environment,
+            proxies: options.proxies.clone().unwrap_or_else(named),
+            options: options.clone(),
         };
         let mut connector = TimeoutConnector::new(dialer.clone());
-        connector.set_read_timeout(Some(pause_max));
-        connector.set_write_timeout(Some(pause_max));
+        connector.set_read_timeout(Some(options.pause_max));
+        connector.set_write_timeout(Some(options.pause_max));
         connector.set_reset_reader_on_write(true);
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(idle_timeout)
-            .pool_max_idle_per_host(idle_max)
+            .pool_idle_timeout(options.idle_timeout.unwrap_or(IDLE_MAX))
+            .pool_max_idle_per_host(options.idle_connections_max)
             .build(connector);
         Self { client, dialer }
     }
@@ -209,10 +186,7 @@ fn root_cause(error: &(dyn Error + 'static), end: &str) -> io::Error {
                     io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")
                 }
                 io::ErrorKind::UnexpectedEof => ended(),
-                kind => io::Error::new(
-                    kind,
-                    ConnectError::new(ConnectErrorKind::of(error), os_error_text(error)),
-                ),
+                kind => io::Error::new(kind, ConnectError::of(error)),
             };
         }
         if let Some(error) = last.downcast_ref::<hyper::Error>()
@@ -234,7 +208,6 @@ fn broken(error: hyper::Error) -> io::Error {
 /// Opens connections for the client.
 #[derive(Clone)]
 struct Dialer {
-    environment: Environment,
     options: Arc<HttpOptions>,
     proxies: Arc<ForwardProxies>,
 }
@@ -282,7 +255,7 @@ impl Dialer {
         }
         let tls = match &self.options.tls {
             Some(tls) => tls.clone(),
-            None => tls::Client::load_in(Default::default(), self.environment.clone())
+            None => tls::Client::load_in(Default::default(), self.options.environment.clone())
                 .map_err(io::Error::other)?,
         };
         let handshake = tls.connect(address.server_name(), stream, "http/1.1");
@@ -325,20 +298,20 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
+    use crate::net::ConnectErrorKind;
 
     type HttpResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
-    fn proxies(variable: &str, url: String) -> ForwardProxies {
-        ForwardProxies::from_variables(|name| (name == variable).then(|| url.clone()))
+    fn proxies(variable: &str, url: String) -> Option<Arc<ForwardProxies>> {
+        let get = |name: &str| (name == variable).then(|| url.clone());
+        Some(ForwardProxies::from_variables(get).into())
     }
 
     fn options() -> HttpOptions {
         HttpOptions {
-            tls: None,
             dial_timeout: Duration::from_secs(5),
             pause_max: Duration::from_secs(5),
-            idle_connections_max: 0,
-            local_address: None,
+            ..HttpOptions::default()
         }
     }
 
@@ -496,9 +469,10 @@ mod tests {
         let closed = ConnectError::new(ConnectErrorKind::Closed, "EOF");
         assert_eq!(ConnectError::from(error.unwrap_err()), closed);
         drop(listener);
-        let error = text(&client, &url, "/").await.unwrap_err().to_string();
+        let error = ConnectError::from(text(&client, &url, "/").await.unwrap_err());
         let rejected = format!("dial tcp {}: connect: connection refused", url.authority());
-        assert_eq!(error, rejected);
+        assert_eq!(error.text, rejected);
+        assert_eq!(error.address, url.address().ok());
     }
 
     /// TLS settings for a server, and for a client that trusts it, for one host.
@@ -529,7 +503,7 @@ mod tests {
                 async move { response(host.as_bytes().to_vec()) }
             };
             respond(listener.accept().await.unwrap().0, name).await;
-            let acceptor = tokio_rustls::TlsAcceptor::from(server.config());
+            let acceptor = tokio_rustls::TlsAcceptor::from(server.config().await.unwrap());
             let stream = listener.accept().await.unwrap().0;
             respond(acceptor.accept(stream).await.unwrap(), name).await;
         });
@@ -552,11 +526,14 @@ mod tests {
             ))
         })
         .await;
-        let matcher = proxies(
+        let proxies = proxies(
             "HTTP_PROXY",
             format!("http://me:secret@{}", proxy.authority()),
         );
-        let client = HttpClient::with_proxies(options(), IDLE_MAX, matcher);
+        let client = HttpClient::new(HttpOptions {
+            proxies,
+            ..options()
+        });
         let far = Url::parse("http://etcd.example:2380").unwrap();
         let passed = text(&client, &far, "/version").await.unwrap();
         assert_eq!(
@@ -572,7 +549,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (server, tls) = tls_for("etcd.example", directory.path());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let proxy = proxies(
+        let proxies = proxies(
             "HTTPS_PROXY",
             format!("http://{}", listener.local_addr().unwrap()),
         );
@@ -584,7 +561,7 @@ mod tests {
             }
             assert!(head.starts_with(b"CONNECT etcd.example:2380 HTTP/1.1\r\n"));
             stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
-            let acceptor = tokio_rustls::TlsAcceptor::from(server.config());
+            let acceptor = tokio_rustls::TlsAcceptor::from(server.config().await.unwrap());
             let stream = acceptor.accept(stream).await.unwrap();
             respond(stream, |request| async move {
                 response(request.uri().to_string())
@@ -592,7 +569,11 @@ mod tests {
             .await;
         });
         let tls = Some(tls);
-        let client = HttpClient::with_proxies(HttpOptions { tls, ..options() }, IDLE_MAX, proxy);
+        let client = HttpClient::new(HttpOptions {
+            tls,
+            proxies,
+            ..options()
+        });
         let url = Url::parse("https://etcd.example:2380").unwrap();
         let respond = client.get(&url, "/version", 1000).await.unwrap();
         assert!(respond.headers().contains_key(DATE));

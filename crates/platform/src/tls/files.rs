@@ -16,7 +16,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::certificate::{Certificate, Purpose, without_zeros};
 use super::chain::Trust;
-use super::defect::{Cause, FileError, Input, PemDefect};
+use super::defect::{Cause, FileError, PemDefect, TlsFile};
 use super::{TlsError, pem};
 use crate::environment::Environment;
 
@@ -121,8 +121,12 @@ fn stamps(paths: &[PathBuf]) -> Vec<Option<Stamp>> {
     paths.iter().map(stamp).collect()
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|error| TlsError::open(path, &error))
+fn read(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsError> {
+    fs::read(path).map_err(|source| TlsError::Open {
+        file,
+        path: path.to_owned(),
+        source,
+    })
 }
 
 /// Reads a certificate chain and its key, and checks that they match. Adds to `broken` which of the
@@ -133,13 +137,14 @@ pub(super) fn certified_key(
     provider: &CryptoProvider,
     broken: &mut Vec<FileError>,
 ) -> Result<CertifiedKey, TlsError> {
-    let in_cert = |defect| FileError::new(cert, Input::Certificate, defect);
-    let in_key = |defect| FileError::new(key, Input::Key, defect);
-    let (chain, defects) = pem::certificates(&read(cert)?, None).map_err(in_cert)?;
+    let in_cert = |defect| FileError::new(cert, TlsFile::Certificate, defect);
+    let in_key = |defect| FileError::new(key, TlsFile::Key, defect);
+    let (chain, defects) =
+        pem::certificates(&read(cert, TlsFile::Certificate)?, None).map_err(in_cert)?;
     let end_entity = Certificate::parse(&chain[0].item);
     let end_entity =
         end_entity.map_err(|reason| in_cert(chain[0].defect(Cause::Certificate(reason))))?;
-    let found = pem::private_key(&read(key)?).map_err(in_key)?;
+    let found = pem::private_key(&read(key, TlsFile::Key)?).map_err(in_key)?;
     let unsupported = found.unsupported();
     let private = provider.key_provider.load_private_key(found.item);
     let private = private.map_err(|_| in_key(unsupported))?;
@@ -163,13 +168,14 @@ pub fn read_pair(
     cert: &Path,
     key: &Path,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
-    let in_cert = |defect| FileError::new(cert, Input::Certificate, defect);
-    let (chain, defects) = pem::certificates(&read(cert)?, None).map_err(in_cert)?;
+    let in_cert = |defect| FileError::new(cert, TlsFile::Certificate, defect);
+    let (chain, defects) =
+        pem::certificates(&read(cert, TlsFile::Certificate)?, None).map_err(in_cert)?;
     if let Some(defect) = defects.first() {
         return Err(in_cert(*defect).into());
     }
-    let found = pem::private_key(&read(key)?);
-    let found = found.map_err(|defect| FileError::new(key, Input::Key, defect))?;
+    let found = pem::private_key(&read(key, TlsFile::Key)?);
+    let found = found.map_err(|defect| FileError::new(key, TlsFile::Key, defect))?;
     Ok((chain.into_iter().map(|it| it.item).collect(), found.item))
 }
 
@@ -180,8 +186,9 @@ pub(super) fn trust(
     provider: &CryptoProvider,
     broken: &mut Vec<FileError>,
 ) -> Result<Trust, TlsError> {
-    let in_file = |defect| FileError::new(path, Input::Authorities, defect);
-    let (found, mut defects) = pem::certificates(&read(path)?, Some(purpose)).map_err(in_file)?;
+    let in_file = |defect| FileError::new(path, TlsFile::Authorities, defect);
+    let file = read(path, TlsFile::Authorities)?;
+    let (found, mut defects) = pem::certificates(&file, Some(purpose)).map_err(in_file)?;
     let mut trust = Trust::new(provider.signature_verification_algorithms);
     for one in found {
         let defect = |reason| one.defect(Cause::Certificate(reason));
@@ -214,10 +221,12 @@ pub(super) fn warn(broken: &[FileError]) {
 }
 
 /// Trusts the system's CA certificates, from the files and directories used by Go's library.
+/// Adds to `broken` which blocks cannot be read.
 pub(super) fn system_trust(
     purpose: Purpose,
     provider: &CryptoProvider,
     environment: &Environment,
+    broken: &mut Vec<FileError>,
 ) -> Trust {
     const BUNDLES: [&str; 6] = [
         "/etc/ssl/certs/ca-certificates.crt",
@@ -229,9 +238,10 @@ pub(super) fn system_trust(
     ];
     const DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
     let variable = |name| environment.get(name).filter(|text| !text.is_empty());
+    let read = |path: PathBuf| Some((fs::read(&path).ok()?, path));
     let bundle = match variable("SSL_CERT_FILE") {
-        Some(file) => fs::read(file).ok(),
-        None => BUNDLES.iter().find_map(|file| fs::read(file).ok()),
+        Some(path) => read(path.into()),
+        None => BUNDLES.iter().find_map(|path| read(path.into())),
     };
     let given = variable("SSL_CERT_DIR");
     // Beside a bundle, the default directories also hold certificates that nobody has chosen to
@@ -246,29 +256,32 @@ pub(super) fn system_trust(
     let is_alias = |path: &Path| fs::read_link(path).is_ok_and(|it| it.iter().count() == 1);
     let paths = entries.flatten().flatten().map(|entry| entry.path());
     let paths = paths.filter(|path| !is_alias(path) && path.is_file());
-    let files = paths.filter_map(|path| fs::read(path).ok());
+    let files = paths.filter_map(read).map(|file| (file, is_strict));
     let mut trust = Trust::new(provider.signature_verification_algorithms);
-    let read = |file: Vec<u8>, is_strict: bool| {
+    for ((file, path), is_strict) in bundle.map(|file| (file, false)).into_iter().chain(files) {
         // A CA of clients can name any user, so none may count that Go ignores.
-        if is_strict || purpose == Purpose::Client {
-            return pem::plain_certificates(&file);
+        let found = if is_strict || purpose == Purpose::Client {
+            pem::plain_certificates(&file)
+        } else {
+            pem::any_certificates(&file, purpose)
+        };
+        for one in found {
+            match one {
+                // Distributions ship certificates that Go cannot parse either.
+                Ok(certificate) => _ = trust.add(certificate),
+                Err(defect) => broken.push(FileError::new(&path, TlsFile::Authorities, defect)),
+            }
         }
-        let (readable, _) = pem::certificates(&file, Some(purpose)).unwrap_or_default();
-        readable.into_iter().map(|one| one.item).collect()
-    };
-    let bundled = bundle.into_iter().flat_map(|file| read(file, false));
-    for one in bundled.chain(files.flat_map(|file| read(file, is_strict))) {
-        // Of those that come with the system, what cannot be read is not missed.
-        let _ = trust.add(one);
     }
     trust
 }
 
 /// The serial numbers in certificate revocation lists in PEM or DER.
 pub(super) fn revoked_serials(path: &Path) -> Result<HashSet<Vec<u8>>, TlsError> {
-    let in_file = |defect| FileError::new(path, Input::RevocationList, defect);
+    let in_file = |defect| FileError::new(path, TlsFile::RevocationList, defect);
     let mut serials = HashSet::new();
-    for list in pem::revocation_lists(&read(path)?).map_err(in_file)? {
+    let file = read(path, TlsFile::RevocationList)?;
+    for list in pem::revocation_lists(&file).map_err(in_file)? {
         let list = CertificateRevocationList::from_der(&list);
         let (_, list) = list.map_err(|_| in_file(PemDefect::of_file(Cause::CutOff)))?;
         let revoked = list.iter_revoked_certificates();
