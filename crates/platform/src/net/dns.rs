@@ -5,11 +5,11 @@ use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{LookupIpStrategy, ResolveHosts, ResolverConfig, ResolverOpts};
-use hickory_resolver::proto::op::ResponseCode;
-use hickory_resolver::proto::rr::rdata::{PTR, SRV};
-use hickory_resolver::proto::{ProtoError, ProtoErrorKind};
-use hickory_resolver::{Name, ResolveError, TokioResolver};
+use hickory_resolver::net::{DnsError, NetError};
+use hickory_resolver::proto::rr::rdata::SRV;
+use hickory_resolver::proto::rr::{Name, RData};
 
 use super::hosts_file::HostsFile;
 use super::{resolv_conf, resolve};
@@ -44,6 +44,7 @@ pub enum LookupFailure {
 /// A DNS resolver.
 pub struct Resolver {
     resolver: TokioResolver,
+    config: ResolverConfig,
     /// What `/etc/hosts` says comes first.
     hosts: HostsFile,
     /// Whether NSS is asked for hosts that DNS does not know.
@@ -65,10 +66,10 @@ pub struct ServiceRecord {
 impl From<&SRV> for ServiceRecord {
     fn from(record: &SRV) -> Self {
         Self {
-            host: record.target().to_string(),
-            port: record.port(),
-            priority: record.priority(),
-            weight: record.weight(),
+            host: record.target.to_string(),
+            port: record.port,
+            priority: record.priority,
+            weight: record.weight,
         }
     }
 }
@@ -86,10 +87,11 @@ impl Resolver {
     fn new(config: ResolverConfig, mut options: ResolverOpts, hosts: HostsFile) -> Self {
         options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
         options.use_hosts_file = ResolveHosts::Never;
-        let builder = TokioResolver::builder_with_config(config, Default::default());
+        let builder = TokioResolver::builder_with_config(config.clone(), Default::default());
         let resolver = builder.with_options(options).build();
         Self {
-            resolver,
+            resolver: resolver.expect("only DNS over TLS and DNSSEC can fail to be set up"),
+            config,
             hosts,
             asks_nss: false,
         }
@@ -105,7 +107,11 @@ impl Resolver {
     pub async fn service_records(&self, name: &str) -> Result<Vec<ServiceRecord>, LookupError> {
         let found = self.search(name, |name| self.resolver.srv_lookup(name));
         let found = found.await?;
-        let mut records: Vec<_> = found.iter().map(ServiceRecord::from).collect();
+        let services = found.answers().iter().filter_map(|it| match &it.data {
+            RData::SRV(service) => Some(ServiceRecord::from(service)),
+            _ => None,
+        });
+        let mut records: Vec<_> = services.collect();
         records.sort_by_key(|record| (record.priority, Reverse(record.weight)));
         Ok(records)
     }
@@ -126,7 +132,7 @@ impl Resolver {
         Ok(found)
     }
 
-    async fn addresses_of(&self, name: Name) -> Result<Vec<IpAddr>, ResolveError> {
+    async fn addresses_of(&self, name: Name) -> Result<Vec<IpAddr>, NetError> {
         match self.hosts.addresses(&name.to_ascii()) {
             listed if listed.is_empty() => {
                 Ok(self.resolver.lookup_ip(name).await?.iter().collect())
@@ -157,23 +163,26 @@ impl Resolver {
         }
         let found = self.resolver.reverse_lookup(address).await;
         let found = found.map_err(|error| self.failed(&address.to_string(), Some(error)))?;
-        let name = |name: &PTR| name.to_string().trim_end_matches('.').to_owned();
-        Ok(found.iter().map(name).collect())
+        let names = found.answers().iter().filter_map(|it| match &it.data {
+            RData::PTR(name) => Some(name.to_string().trim_end_matches('.').to_owned()),
+            _ => None,
+        });
+        Ok(names.collect())
     }
 
     /// Asks for a name by itself and in the domains of the search list. If it is found nowhere, a
     /// server that failed is a better reason than one that does not know it.
     async fn search<T, F>(&self, name: &str, ask: impl Fn(Name) -> F) -> Result<T, LookupError>
     where
-        F: Future<Output = Result<T, ResolveError>>,
+        F: Future<Output = Result<T, NetError>>,
     {
-        let mut failure: Option<ResolveError> = None;
+        let mut failure: Option<NetError> = None;
         for name in self.full_names(name).unwrap_or_default() {
             match ask(name).await {
                 Ok(found) => return Ok(found),
                 Err(error) => {
                     failure = Some(match failure {
-                        Some(former) if !is_missing(&former) => former,
+                        Some(former) if !former.is_no_records_found() => former,
                         _ => error,
                     });
                 }
@@ -191,7 +200,7 @@ impl Resolver {
             return Some(vec![whole]);
         }
         let dots = name.matches('.').count();
-        let domains = self.resolver.config().search().iter();
+        let domains = self.config.search().iter();
         let in_domains = domains.filter_map(|domain| whole.clone().append_domain(domain).ok());
         let mut names: Vec<_> = in_domains.collect();
         whole.set_fqdn(true);
@@ -203,37 +212,25 @@ impl Resolver {
         Some(names)
     }
 
-    fn failed(&self, name: &str, cause: Option<ResolveError>) -> LookupError {
-        let server = self.resolver.config().name_servers().first();
+    fn failed(&self, name: &str, cause: Option<NetError>) -> LookupError {
+        let server = self.config.name_servers().first();
+        let server = server.and_then(|it| Some((it.ip, it.connections.first()?.port).into()));
         LookupError {
             name: name.to_owned(),
-            server: cause.as_ref().and(server).map(|server| server.socket_addr),
+            server: cause.as_ref().and(server),
             cause: cause.as_ref().map_or(LookupFailure::NoSuchHost, failure),
         }
     }
 }
 
-fn failure(error: &ResolveError) -> LookupFailure {
-    match error.proto().map(ProtoError::kind) {
-        _ if is_missing(error) => LookupFailure::NoSuchHost,
-        Some(ProtoErrorKind::NoRecordsFound { .. }) => LookupFailure::ServerFailure,
-        Some(ProtoErrorKind::Timeout) => LookupFailure::Timeout,
-        Some(ProtoErrorKind::Io(error)) => LookupFailure::Transport(os_error_text(error)),
+fn failure(error: &NetError) -> LookupFailure {
+    match error {
+        NetError::Dns(DnsError::NoRecordsFound(_)) => LookupFailure::NoSuchHost,
+        NetError::Dns(_) => LookupFailure::ServerFailure,
+        NetError::Timeout => LookupFailure::Timeout,
+        NetError::Io(error) => LookupFailure::Transport(os_error_text(error)),
         _ => LookupFailure::Transport(error.to_string()),
     }
-}
-
-/// Whether a server says that there is no such name or record, and not merely that it has failed.
-fn is_missing(error: &ResolveError) -> bool {
-    use ResponseCode::{NXDomain, NoError};
-    let kind = error.proto().map(ProtoError::kind);
-    matches!(
-        kind,
-        Some(ProtoErrorKind::NoRecordsFound {
-            response_code: NXDomain | NoError,
-            ..
-        })
-    )
 }
 
 #[cfg(any(test, feature = "test-support"))]
@@ -244,9 +241,8 @@ impl Resolver {
     /// is `search.test`. Also returns the server's address.
     pub async fn of_zone(zone: &str) -> (Self, SocketAddr) {
         use hickory_resolver::config::NameServerConfig;
-        use hickory_resolver::proto::op::{Message, MessageType};
-        use hickory_resolver::proto::rr::{RData, Record};
-        use hickory_resolver::proto::xfer::Protocol;
+        use hickory_resolver::proto::op::{Message, OpCode, ResponseCode};
+        use hickory_resolver::proto::rr::{Record, rdata::PTR};
 
         let (failing, zone): (Vec<_>, Vec<_>) =
             zone.lines().partition(|line| line.ends_with(" FAIL"));
@@ -284,34 +280,31 @@ impl Resolver {
             loop {
                 let (length, from) = socket.recv_from(&mut bytes).await.unwrap();
                 let question = Message::from_vec(&bytes[..length]).unwrap();
-                let query = question.query().unwrap().clone();
+                let query = question.queries[0].clone();
                 if hanging.contains(&query.name().to_string()) {
                     continue;
                 }
-                let mut response = Message::new();
+                let mut response = Message::response(question.metadata.id, OpCode::Query);
                 for record in &records {
-                    if record.name() == query.name() && record.record_type() == query.query_type() {
+                    if &record.name == query.name() && record.record_type() == query.query_type() {
                         response.add_answer(record.clone());
                     }
                 }
-                let code = match response.answers().is_empty() {
+                response.metadata.response_code = match response.answers.is_empty() {
                     true if failing.contains(&query.name().to_string()) => ResponseCode::ServFail,
                     true => ResponseCode::NXDomain,
                     false => ResponseCode::NoError,
                 };
-                response
-                    .set_id(question.id())
-                    .set_message_type(MessageType::Response)
-                    .set_response_code(code)
-                    .set_recursion_available(true)
-                    .add_query(query);
+                response.metadata.recursion_available = true;
+                response.add_query(query);
                 socket
                     .send_to(&response.to_vec().unwrap(), from)
                     .await
                     .unwrap();
             }
         });
-        let server = NameServerConfig::new(address, Protocol::Udp);
+        let mut server = NameServerConfig::udp(address.ip());
+        server.connections[0].port = address.port();
         let search = vec![Name::from_ascii("search.test.").unwrap()];
         let config = ResolverConfig::from_parts(None, search, vec![server]);
         let hosts = HostsFile::new(

@@ -6,13 +6,11 @@
 use std::net::{SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
-use hickory_resolver::Name;
-use hickory_resolver::config::{NameServerConfig, ResolverConfig, ResolverOpts};
-use hickory_resolver::proto::xfer::Protocol;
+use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig, ResolverOpts};
+use hickory_resolver::proto::rr::Name;
 use resolv_conf::{Config, ScopedIp};
 
 const FILE: &str = "/etc/resolv.conf";
-const PORT: u16 = 53;
 /// Further name servers are ignored.
 const NAME_SERVERS_MAX: usize = 3;
 const DOTS_MAX: usize = 15;
@@ -32,6 +30,8 @@ fn parse(file: &[u8], host: &str) -> (ResolverConfig, ResolverOpts) {
     options.timeout = Duration::from_secs(conf.timeout.max(1).into());
     options.attempts = conf.attempts.max(1) as usize;
     options.edns0 = conf.edns0;
+    // When hickory chooses the port, it drops the zone of a link-local source address.
+    options.os_port_selection = true;
     let search = match (conf.get_search(), conf.get_domain()) {
         (None, None) => Vec::from_iter(host.split_once('.').and_then(|(_, domain)| name(domain))),
         _ => conf
@@ -39,23 +39,9 @@ fn parse(file: &[u8], host: &str) -> (ResolverConfig, ResolverOpts) {
             .filter_map(|it| name(it))
             .collect(),
     };
-    let protocols: &[Protocol] = if conf.use_vc {
-        &[Protocol::Tcp]
-    } else {
-        &[Protocol::Udp, Protocol::Tcp]
-    };
-    let addresses = conf
-        .get_nameservers_or_local()
-        .into_iter()
-        .filter_map(server);
-    let servers = addresses.take(NAME_SERVERS_MAX).flat_map(|address| {
-        protocols.iter().map(move |protocol| NameServerConfig {
-            // The next name server may know more.
-            trust_negative_responses: false,
-            ..NameServerConfig::new(address, *protocol)
-        })
-    });
-    let servers: Vec<_> = servers.collect();
+    let addresses = conf.get_nameservers_or_local().into_iter();
+    let servers = addresses.filter_map(|address| server(address, conf.use_vc));
+    let servers = servers.take(NAME_SERVERS_MAX).collect();
     (ResolverConfig::from_parts(None, search, servers), options)
 }
 
@@ -65,14 +51,32 @@ fn name(text: &str) -> Option<Name> {
     (!name.is_root()).then_some(name)
 }
 
-/// `None`: the address is that of a link whose interface does not exist.
-fn server(address: ScopedIp) -> Option<SocketAddr> {
-    let ScopedIp::V6(address, Some(interface)) = address else {
-        return Some(SocketAddr::new(address.into(), PORT));
+/// `None`: the address is link-local, and this host has no address on that link.
+fn server(address: ScopedIp, over_tcp_only: bool) -> Option<NameServerConfig> {
+    // Hickory takes no zone, so the source address must select the interface.
+    let source = match &address {
+        ScopedIp::V6(_, Some(zone)) => Some(link_local_address(zone)?),
+        _ => None,
     };
-    let index = nix::net::if_::if_nametoindex(interface.as_str()).ok();
-    let index = index.or_else(|| interface.parse().ok())?;
-    Some(SocketAddrV6::new(address, PORT, 0, index).into())
+    let udp = (!over_tcp_only).then(ConnectionConfig::udp);
+    let mut connections = Vec::from_iter(udp.into_iter().chain([ConnectionConfig::tcp()]));
+    connections.iter_mut().for_each(|it| it.bind_addr = source);
+    // The next name server may know a name that this one does not.
+    let trusts_negative_responses = false;
+    Some(NameServerConfig::new(
+        address.into(),
+        trusts_negative_responses,
+        connections,
+    ))
+}
+
+/// This host's address on a link, which `zone` gives by the name or index of its interface.
+fn link_local_address(zone: &str) -> Option<SocketAddr> {
+    nix::ifaddrs::getifaddrs().ok()?.find_map(|interface| {
+        let address = SocketAddrV6::from(*interface.address?.as_sockaddr_in6()?);
+        let is_in_zone = interface.interface_name == zone || zone.parse() == Ok(address.scope_id());
+        (is_in_zone && address.ip().is_unicast_link_local()).then_some(address.into())
+    })
 }
 
 #[cfg(test)]
@@ -88,9 +92,8 @@ mod tests {
     fn read(file: impl AsRef<[u8]>) -> Read {
         let (config, options) = parse(file.as_ref(), "m1.corp.test");
         let servers = config.name_servers().iter();
-        let servers = servers.filter(|server| server.protocol == Protocol::Tcp);
         Read {
-            servers: servers.map(|one| one.socket_addr.to_string()).collect(),
+            servers: servers.map(|one| one.ip.to_string()).collect(),
             search: config.search().iter().map(Name::to_string).collect(),
             options,
         }
@@ -100,7 +103,7 @@ mod tests {
     fn without_a_file_localhost_is_queried() {
         for text in ["", "# nothing\n", "nameserver\nnameserver localhost\n"] {
             let read = read(text);
-            assert_eq!(read.servers, ["127.0.0.1:53", "[::1]:53"], "{text}");
+            assert_eq!(read.servers, ["127.0.0.1", "::1"], "{text}");
             assert_eq!(read.search, ["corp.test."], "{text}");
         }
     }
@@ -113,7 +116,7 @@ mod tests {
             Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes)),
             b"  nameserver 10.0.0.1 # f\xfcr alle".to_vec(),
         ] {
-            assert_eq!(read(file).servers, ["10.0.0.1:53"]);
+            assert_eq!(read(file).servers, ["10.0.0.1"]);
         }
     }
 
@@ -125,16 +128,14 @@ mod tests {
              search ex.test  sub.ex.test. .\n\
              frobnicate yes\n\
              nameserver 10.0.0.1 # first\r\n\
-             nameserver fe80::1%lo\n\
+             nameserver fe80::1%none0\n\
              nameserver 10.0.0.999\n\
              nameserver 2001:db8::1\n\
              nameserver 10.0.0.4\n\
+             nameserver 10.0.0.5\n\
              options no-such-option ndots:5 timeout:0 attempts:x trust-ad\n",
         );
-        assert_eq!(
-            read.servers,
-            ["10.0.0.1:53", "[fe80::1%1]:53", "[2001:db8::1]:53"]
-        );
+        assert_eq!(read.servers, ["10.0.0.1", "2001:db8::1", "10.0.0.4"]);
         assert_eq!(read.search, ["ex.test.", "sub.ex.test."]);
         assert_eq!(read.options.ndots, 5);
         assert_eq!(read.options.timeout, Duration::from_secs(1));
