@@ -5,12 +5,11 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::fix::{Fix, Step};
 use crate::model::Config;
 use crate::options::Opt;
-use crate::problem::Problem;
 use crate::settings::{Origin, Settings};
 use crate::table::{OPTIONS, position};
+use etcd_platform::diagnostic::{Diagnostic, Fix, Step, Subject};
 
 /// Where the operator writes a setting.
 enum Place<'a> {
@@ -29,6 +28,16 @@ impl Settings {
             Origin::Variable(name) => self.provenance.describe(name),
             origin @ (Origin::File(..) | Origin::Derived(_)) => origin.to_string(),
         })
+    }
+
+    /// Options as the subject of a problem, with the places where the operator has set them.
+    pub fn subject(&self, options: &[&'static str]) -> Subject {
+        let explicit = options.iter().filter(|option| self.is_explicit(option));
+        let places = Vec::from_iter(explicit.filter_map(|option| self.set_by(option)));
+        Subject::Settings {
+            options: options.to_vec(),
+            set_by: (!places.is_empty()).then(|| places.join(", ")),
+        }
     }
 
     /// The systemd unit that has these settings, without `.service`.
@@ -55,7 +64,7 @@ impl Settings {
     }
 
     /// The lines of the settings that do not do what their author meant.
-    pub fn misread_lines(&self) -> &[Problem] {
+    pub fn misread_lines(&self) -> &[Diagnostic] {
         &self.provenance.misread_lines
     }
 
@@ -76,7 +85,7 @@ impl Settings {
     /// The step that gives an option a value, such as ``set `ETCD_NAME=n1` in /etc/default/etcd``.
     pub fn assign(&self, option: &'static str, value: &str) -> Fix {
         let place = self.place(option);
-        Fix::of(Step::Set {
+        Fix::from(Step::Set {
             name: self.spelling(option),
             value: value.to_owned(),
             is_yaml: matches!(place, Place::Yaml(_)),
@@ -105,7 +114,7 @@ impl Settings {
 
     fn service_step(&self, verb: &'static str) -> Fix {
         let unit = self.provenance.unit.clone();
-        Fix::of(Step::Service { verb, unit })
+        Fix::from(Step::Service { verb, unit })
     }
 
     /// An option that is not set belongs where the others are.

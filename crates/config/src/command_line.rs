@@ -19,10 +19,32 @@ pub(super) enum Words {
     Help,
 }
 
+/// An invalid command line, with Go's texts. The process prints the usage after it, and exits with
+/// status 2.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UsageError {
+    #[error("bad flag syntax: {word}")]
+    Syntax { word: String },
+    #[error("flag provided but not defined: -{flag}")]
+    Undefined { flag: String },
+    #[error("flag needs an argument: -{flag}")]
+    NoValue { flag: String },
+    #[error("invalid boolean value {} for -{flag}: {reason}", quote(value))]
+    Bool {
+        flag: String,
+        value: String,
+        reason: String,
+    },
+    #[error("invalid value {} for flag -{flag}: {reason}", quote(value))]
+    Value {
+        flag: String,
+        value: String,
+        reason: String,
+    },
+}
+
 /// Reads the arguments after the program name into `settings`.
-///
-/// The error is Go's text, to be printed before the usage; the process then exits with status 2.
-pub(super) fn read(words: &[String], settings: &mut Settings) -> Result<Words, String> {
+pub(super) fn read(words: &[String], settings: &mut Settings) -> Result<Words, UsageError> {
     let mut rest = words.iter();
     let mut is_in_secret = false;
     while let Some(word) = rest.next() {
@@ -35,7 +57,7 @@ pub(super) fn read(words: &[String], settings: &mut Settings) -> Result<Words, S
             return Ok(Words::Flags(rest.next().cloned()));
         }
         if flag.starts_with(['-', '=']) {
-            return Err(format!("bad flag syntax: {word}"));
+            return Err(UsageError::Syntax { word: word.clone() });
         }
         let (name, value) = match flag.split_once('=') {
             Some((name, value)) => (name, Some(value)),
@@ -45,26 +67,35 @@ pub(super) fn read(words: &[String], settings: &mut Settings) -> Result<Words, S
             if name == "help" || name == "h" {
                 return Ok(Words::Help);
             }
-            return Err(format!("flag provided but not defined: -{name}"));
+            return Err(UsageError::Undefined {
+                flag: name.to_owned(),
+            });
         };
         let option = &OPTIONS[at];
         is_in_secret = option.has_secret();
         let text = match value {
             Some(value) => value,
             None if option.kind.is_bool() => "true",
-            None => rest
-                .next()
-                .ok_or_else(|| format!("flag needs an argument: -{name}"))?,
+            None => rest.next().ok_or_else(|| UsageError::NoValue {
+                flag: name.to_owned(),
+            })?,
         };
         let so_far = &settings.rows()[at].value;
         let value = option.parse(text, so_far).map_err(|reason| {
+            let flag = name.to_owned();
+            let value = text.to_owned();
             if option.kind.is_bool() {
-                format!(
-                    "invalid boolean value {} for -{name}: {reason}",
-                    quote(text)
-                )
+                UsageError::Bool {
+                    flag,
+                    value,
+                    reason,
+                }
             } else {
-                format!("invalid value {} for flag -{name}: {reason}", quote(text))
+                UsageError::Value {
+                    flag,
+                    value,
+                    reason,
+                }
             }
         })?;
         settings.set(at, value, Origin::Flag);

@@ -5,12 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use super::environment_file::{Parsed, parse};
+use super::environment_file::{EnvironmentFileError, Parsed, parse};
 
 /// Returns the file with these variables set or, for `None`, no longer set. A replaced line stays
 /// as a comment.
-pub fn edit(file: &[u8], changes: &[(&str, Option<&str>)]) -> Result<Vec<u8>, String> {
-    let before = parse(file).map_err(|reason| reason.to_string())?;
+pub fn edit(
+    file: &[u8],
+    changes: &[(&str, Option<&str>)],
+) -> Result<Vec<u8>, EnvironmentFileError> {
+    let before = parse(file)?;
     let mut expected = values(&before);
     let mut lines = lines(file);
     let newline = if lines.first().is_some_and(|line| line.ends_with(b"\r\n")) {
@@ -25,7 +28,9 @@ pub fn edit(file: &[u8], changes: &[(&str, Option<&str>)]) -> Result<Vec<u8>, St
         }
         let assignment = match value {
             Some(value) if value.contains(char::is_control) => {
-                return Err(format!("the value of {name} contains a control character"));
+                return Err(EnvironmentFileError::ControlCharacter {
+                    name: name.to_owned(),
+                });
             }
             Some(value) => {
                 expected.insert(name, value);
@@ -48,13 +53,13 @@ pub fn edit(file: &[u8], changes: &[(&str, Option<&str>)]) -> Result<Vec<u8>, St
     }
     let mut edited = lines.concat();
     append(&mut edited, &appended, newline);
-    let after = parse(&edited).map_err(|reason| reason.to_string())?;
+    let after = parse(&edited)?;
     let is_same = after.skipped.len() == before.skipped.len()
         && after.open_comments.len() == before.open_comments.len();
     if values(&after) == expected && is_same {
         Ok(edited)
     } else {
-        Err("a value spans several lines or has an unclosed quote: put it on one line".to_owned())
+        Err(EnvironmentFileError::MultilineValue)
     }
 }
 
@@ -113,17 +118,15 @@ mod tests {
         }
         for file in ["A=\"1\n2\"\n", "A=1\\\n2\n", "X=\"open\n"] {
             let error = edit(file.as_bytes(), &changes).unwrap_err();
-            assert!(error.contains("several lines"), "{file:?}: {error}");
+            assert_eq!(error, EnvironmentFileError::MultilineValue, "{file:?}");
         }
-        assert!(
-            edit(b"A\0=\x001\0", &changes)
-                .unwrap_err()
-                .contains("UTF-16")
+        assert_eq!(
+            edit(b"A\0=\x001\0", &changes),
+            Err(EnvironmentFileError::Encoding)
         );
-        assert!(
-            edit(b"", &[("A", Some("1\nB=2"))])
-                .unwrap_err()
-                .contains("control character")
+        assert_eq!(
+            edit(b"", &[("A", Some("1\nB=2"))]),
+            Err(EnvironmentFileError::ControlCharacter { name: "A".into() })
         );
     }
 

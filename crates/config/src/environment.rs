@@ -143,11 +143,28 @@ fn note_the_rest(
         notes.push(match similar(name) {
             Some(variable) => line
                 .with("set-by", settings.provenance.describe(name))
-                .with("fix", format!("write {variable}")),
+                .with("fix", keeping_data(&variable, format!("write {variable}"))),
             None => line,
         });
     }
     conflicts
+}
+
+/// The correction of the variable or option `name`. A member that has run with a misread directory
+/// would start empty in the corrected one.
+pub(super) fn keeping_data(name: &str, correction: String) -> String {
+    let name = name.to_lowercase().replace('_', "-");
+    let files = if name.contains("data-dir") {
+        "its directory named member"
+    } else if name.contains("wal-dir") {
+        "its *.wal files"
+    } else {
+        return correction;
+    };
+    format!(
+        "if the member has run with this line, it would not find its data after a correction, so first stop etcd and \
+         move {files} into the intended directory (the log of its start has the present path); then {correction}"
+    )
 }
 
 /// The variable that was probably meant, such as `ETCD_LISTEN_CLIENT_URLS` by one without the last

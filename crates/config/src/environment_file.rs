@@ -8,6 +8,8 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
+use encoding_rs::UTF_8;
+
 /// A file as systemd understands it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Parsed {
@@ -44,22 +46,60 @@ pub(super) struct Skipped {
     pub(super) value: Option<String>,
 }
 
-/// Why systemd ignores a whole file.
+/// Why a file of variables cannot be read or changed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Unreadable {
+pub enum EnvironmentFileError {
+    /// systemd ignores the whole file.
     #[error("it is not UTF-8 text; it may be UTF-16")]
     Encoding,
-    #[error("line {0} is not in UTF-8")]
-    Line(usize),
+    /// systemd ignores the whole file.
+    #[error("line {line} is not in UTF-8")]
+    LineEncoding { line: usize },
+    #[error("line {line} is not NAME=value")]
+    NoAssignment { line: usize },
+    #[error("the value of {name} contains a control character")]
+    ControlCharacter { name: String },
+    #[error("a value spans several lines or has an unclosed quote: put it on one line")]
+    MultilineValue,
 }
 
-/// Parses a file. Comments may have any encoding.
-pub(super) fn parse(bytes: &[u8]) -> Result<Parsed, Unreadable> {
-    if bytes.contains(&0) {
-        return Err(Unreadable::Encoding);
+impl Parsed {
+    fn into_variables(self) -> Vec<(String, String)> {
+        let assignments = self.assignments.into_iter();
+        assignments.map(|it| (it.name, it.value)).collect()
     }
-    let is_unicode = std::str::from_utf8(bytes).is_ok();
-    let text = String::from_utf8_lossy(bytes);
+}
+
+/// The assignments in an `EnvironmentFile`, in order.
+pub fn variables(file: &[u8]) -> Result<Vec<(String, String)>, EnvironmentFileError> {
+    Ok(parse(file)?.into_variables())
+}
+
+/// The assignments in a file of credentials. systemd does not read it, so it may have a byte order
+/// mark, be in UTF-16, and use `export`.
+pub fn credential_variables(file: &[u8]) -> Result<Vec<(String, String)>, EnvironmentFileError> {
+    let (text, _, is_malformed) = UTF_8.decode(file);
+    let lines = text.split_inclusive(['\n', '\r']);
+    let plain = lines.map(|it| it.trim_start().strip_prefix("export ").unwrap_or(it));
+    let parsed = parse_text(&String::from_iter(plain), is_malformed)?;
+    match parsed.skipped.first() {
+        Some(&Skipped { line, .. }) => Err(EnvironmentFileError::NoAssignment { line }),
+        None => Ok(parsed.into_variables()),
+    }
+}
+
+/// Parses a file. Comments may have any encoding. To systemd, a byte order mark is a part of the
+/// first line.
+pub(super) fn parse(bytes: &[u8]) -> Result<Parsed, EnvironmentFileError> {
+    let (text, is_malformed) = UTF_8.decode_without_bom_handling(bytes);
+    parse_text(&text, is_malformed)
+}
+
+/// `is_malformed` says that replacement characters stand for bytes which could not be decoded.
+fn parse_text(text: &str, is_malformed: bool) -> Result<Parsed, EnvironmentFileError> {
+    if text.contains('\0') {
+        return Err(EnvironmentFileError::Encoding);
+    }
     let mut reader = Scanner {
         rest: text.chars().peekable(),
         line: 1,
@@ -78,10 +118,10 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Parsed, Unreadable> {
             continue;
         }
         let (name, value) = reader.entry();
-        let is_broken = |text: &str| !is_unicode && text.contains(char::REPLACEMENT_CHARACTER);
+        let is_broken = |text: &str| is_malformed && text.contains(char::REPLACEMENT_CHARACTER);
         if let Some((value, end)) = value {
             if is_broken(&name) || is_broken(&value) {
-                return Err(Unreadable::Line(line));
+                return Err(EnvironmentFileError::LineEncoding { line });
             }
             if is_name(&name) {
                 // The quote of a later line may have closed it.
@@ -260,8 +300,14 @@ mod tests {
         assert_eq!(assignments(b"A=1\r\r\nB=2\r"), expected);
         // German comments of Windows are fine, values are not.
         assert_eq!(assignments(b"A=1 \n# gr\xfc\xdfe\nB=2"), expected);
-        assert_eq!(parse(b"A=1\nB=J\xfcrgen\n"), Err(Unreadable::Line(2)));
-        assert_eq!(parse(b"\xff\xfeA\0=\0b\0"), Err(Unreadable::Encoding));
+        assert_eq!(
+            parse(b"A=1\nB=J\xfcrgen\n"),
+            Err(EnvironmentFileError::LineEncoding { line: 2 })
+        );
+        assert_eq!(
+            parse(b"\xff\xfeA\0=\0b\0"),
+            Err(EnvironmentFileError::Encoding)
+        );
         let marked = parse("\u{feff}A=1\nB=\"2\nC=3\n".as_bytes()).unwrap();
         assert_eq!(marked.skipped[0].name, "\u{feff}A");
         assert!(marked.assignments[0].is_open && marked.assignments[0].value == "2\nC=3\n");

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::command_line::UsageError;
 use super::environment::{EnvironmentError, FLAGS};
 use super::exit::{Done, EXIT_CONFIG, EXIT_FAILURE};
 use super::file::{FileError, LocatedFileError};
@@ -12,10 +13,10 @@ use super::suggestion;
 use super::table::OPTIONS;
 use super::validate::ConfigError;
 use super::value::Kind;
-use crate::diagnostic::Diagnostic;
-use crate::fix::Fix;
 use etcd_base::go::quote;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 use etcd_platform::logging::{Line, message_id};
+use etcd_platform::systemd::exit_status;
 
 /// What went wrong while the configuration was read.
 #[derive(Debug)]
@@ -62,7 +63,7 @@ impl Misconfiguration {
             Some(FileError::Open { .. }) => (EXIT_FAILURE, message_id::FAILED),
             _ => (EXIT_CONFIG, message_id::CONFIGURATION_WRONG),
         };
-        lines.push(problem.to_problem().add_advice_to(line).exit_reason(id));
+        lines.push(problem.add_advice_to(line).exit_reason(id));
         if let Self::Config(error) = &self
             && error.option == "advertise-client-urls"
             && settings.urls(error.option).is_empty()
@@ -72,7 +73,7 @@ impl Misconfiguration {
         }
         Done {
             lines,
-            status: problem.status_of_exit(settings.misread_lines()),
+            status: exit_status(&problem, settings.misread_lines()),
             stderr: match file_error {
                 Some(FileError::Urls { .. }) => format!("{text}\n"),
                 _ => String::new(),
@@ -86,9 +87,9 @@ impl Misconfiguration {
     pub(super) fn problem(&self, settings: &Settings) -> Diagnostic {
         let (set_by, fix) = self.advice(settings);
         Diagnostic {
-            set_by,
+            subject: set_by.map_or(Subject::ThisMember, Subject::place),
             fix,
-            ..Diagnostic::error(self.to_string())
+            ..Diagnostic::critical(Code::InvalidSetting, self.to_string())
         }
     }
 
@@ -136,7 +137,7 @@ impl Misconfiguration {
 }
 
 /// An invalid command line. The packaged units take its flags from variables.
-pub(super) fn usage_problem(reason: &str, sources: &Sources<'_>) -> Diagnostic {
+pub(super) fn usage_problem(error: &UsageError, sources: &Sources<'_>) -> Diagnostic {
     let provenance = Provenance::of(sources);
     let given = FLAGS
         .iter()
@@ -144,10 +145,9 @@ pub(super) fn usage_problem(reason: &str, sources: &Sources<'_>) -> Diagnostic {
     let places = Vec::from_iter(given.map(|name| provenance.describe(name)));
     let set_by = (!places.is_empty()).then(|| places.join(" or "));
     let fix = "correct or remove the flag; `etcd --help` lists all flags";
-    Diagnostic {
-        set_by,
-        ..Diagnostic::error(reason).with_fix(fix)
-    }
+    Diagnostic::critical(Code::InvalidSetting, error.to_string())
+        .about(set_by.map_or(Subject::ThisMember, Subject::place))
+        .with_fix(fix)
 }
 
 fn with_example(
@@ -211,13 +211,15 @@ pub fn log_rejected(settings: &Settings, error: impl fmt::Display) -> Done {
         Some(set_by) => line.with("set-by", set_by.as_str()),
         None => line.with("option", option),
     };
-    let problem = Diagnostic {
-        set_by,
-        ..Diagnostic::error(error.to_string()).with_fix(fix)
-    };
+    let problem = Diagnostic::critical(Code::StartFailed, error.to_string())
+        .about(Subject::Settings {
+            options: vec![option],
+            set_by,
+        })
+        .with_fix(fix);
     Done {
         lines: vec![line.with("fix", fix).exit_reason(message_id::FAILED)],
-        status: problem.status_of_exit(&[]),
+        status: exit_status(&problem, &[]),
         exit_code: EXIT_FAILURE,
         ..Done::default()
     }

@@ -325,14 +325,17 @@ impl File<'_> {
             // etcd treats the key as set but ignores its value.
             YamlNode::Null => so_far,
             _ if OPTIONS[at].support.is_legacy() => {
-                match legacy_value(at, path, &resolved, &so_far) {
-                    Ok(value) => value,
-                    Err(reason) => {
-                        self.notes
-                            .push(legacy::unusable(&OPTIONS[at], &origin, &reason));
-                        return Ok(());
-                    }
-                }
+                let option = &OPTIONS[at];
+                let Some(value) = legacy_value(at, path, &resolved, &so_far) else {
+                    let reason = format!(
+                        "this {} is not a valid {}",
+                        resolved.json_kind(),
+                        option.kind.name()
+                    );
+                    self.notes.push(legacy::unusable(option, &origin, &reason));
+                    return Ok(());
+                };
+                value
             }
             node => value_of(at, path, &resolved, &so_far)
                 .or_else(|error| match self.keys.find(path) {
@@ -449,15 +452,13 @@ fn nearest(path: &str) -> Option<&'static str> {
 }
 
 /// The value of an option of an earlier version. A string may also be written as for the flag.
-fn legacy_value(at: usize, path: &str, node: &YamlNode, so_far: &Value) -> Result<Value, String> {
-    let kind = OPTIONS[at].kind;
-    value_of(at, path, node, so_far).or_else(|_| {
-        let parsed = match node {
-            YamlNode::Text(text) => kind.parse(text, so_far).ok(),
+fn legacy_value(at: usize, path: &str, node: &YamlNode, so_far: &Value) -> Option<Value> {
+    value_of(at, path, node, so_far)
+        .ok()
+        .or_else(|| match node {
+            YamlNode::Text(text) => OPTIONS[at].kind.parse(text, so_far).ok(),
             _ => None,
-        };
-        parsed.ok_or_else(|| format!("this {} is not a valid {}", node.json_kind(), kind.name()))
-    })
+        })
 }
 
 /// Converts a node that is present.

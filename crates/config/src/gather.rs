@@ -4,12 +4,12 @@ use std::path::Path;
 
 use super::failure::{self, Misconfiguration};
 use super::model::Config;
-use super::problem::Problem;
 use super::provenance::{Provenance, data_record};
 use super::settings::Settings;
 use super::sources::{Sources, lookup};
 use super::{environment, file, resolve, table};
 use crate::diagnostics::unintended;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 use etcd_platform::logging::Line;
 
 /// The settings as given, before validation.
@@ -17,6 +17,8 @@ pub(super) struct RawSettings {
     pub(super) settings: Settings,
     /// Read errors in order of occurrence.
     pub(super) failures: Vec<Misconfiguration>,
+    /// Lines and values that do not do what their author meant.
+    pub(super) unintended: Vec<Diagnostic>,
     /// The configuration file, if one was used.
     path: Option<String>,
 }
@@ -32,6 +34,7 @@ impl RawSettings {
             settings,
             failures,
             path,
+            ..
         } = self;
         if let Some(failure) = failure::reported(failures) {
             if !failure.is_conflict() {
@@ -61,10 +64,9 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
         if errors.is_empty() {
             resolve::derive_from_flags(&mut settings, notes);
         }
-        notes.extend(unintended::lost_lines(sources, &settings));
-        notes.extend(unintended::odd_values(&settings));
-        notes.iter_mut().for_each(protect_data);
-        settings.provenance.misread_lines = misread_lines(notes);
+        let mut unintended = unintended::lost_lines(sources, &settings);
+        unintended.extend(unintended::odd_values(&settings));
+        settings.provenance.misread_lines = misread_lines(notes, &unintended);
         let failures = errors
             .into_iter()
             .map(Misconfiguration::Environment)
@@ -72,6 +74,7 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
         return RawSettings {
             settings,
             failures,
+            unintended,
             path: None,
         };
     }
@@ -85,11 +88,11 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
             settings.set(at, flag.value.clone(), flag.origin.clone());
         }
     }
+    let mut unintended = Vec::new();
     let failures = match read_file_into(sources, Path::new(&path), &mut settings, notes) {
         Ok(()) => {
-            notes.extend(unintended::odd_values(&settings));
-            notes.iter_mut().for_each(protect_data);
-            settings.provenance.misread_lines = misread_lines(notes);
+            unintended = unintended::odd_values(&settings);
+            settings.provenance.misread_lines = misread_lines(notes, &unintended);
             Vec::new()
         }
         Err(rejection) => vec![Misconfiguration::File(rejection)],
@@ -97,44 +100,19 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
     RawSettings {
         settings,
         failures,
+        unintended,
         path: Some(path),
     }
 }
 
-/// A member that has run with a misread directory would start empty in the corrected one.
-fn protect_data(note: &mut Line) {
-    // A value may mention another variable.
-    let problem = Problem::of_line(note);
-    let subjects = [problem.text, problem.fix.unwrap_or_default()];
-    let names = |option| {
-        subjects.iter().any(|text| {
-            let before_value = text.split([':', '=']).next().unwrap_or_default();
-            before_value
-                .to_lowercase()
-                .replace('_', "-")
-                .contains(option)
-        })
-    };
-    let files = if names("data-dir") {
-        "its directory named member"
-    } else if names("wal-dir") {
-        "its *.wal files"
-    } else {
-        return;
-    };
-    if let Some((_, fix)) = note.fields.iter_mut().find(|(name, _)| name == "fix") {
-        *fix = format!(
-            "if the member has run with this line, it would not find its data after a correction, so first stop etcd and \
-             move {files} into the intended directory (the log of its start has the present path); then {fix}"
-        ).into();
-    }
-}
-
 /// The warnings that point to a place in the settings, and say how to correct it.
-fn misread_lines(notes: &[Line]) -> Vec<Problem> {
-    let problems = notes.iter().map(Problem::of_line);
-    problems
-        .filter(|problem| problem.set_by.is_some() && problem.fix.is_some())
+fn misread_lines(notes: &[Line], unintended: &[Diagnostic]) -> Vec<Diagnostic> {
+    let logged = notes
+        .iter()
+        .map(|line| Diagnostic::of_line(Code::MisreadLine, line));
+    logged
+        .chain(unintended.iter().cloned())
+        .filter(|problem| problem.subject.set_by().is_some() && problem.fix.is_some())
         .collect()
 }
 

@@ -10,6 +10,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use etcd_base::go::{os_error_text, quote};
+use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, member_id};
 use etcd_platform::logging::Line;
 use etcd_platform::net::{Address, Url, resolve_blocking, url};
@@ -22,36 +23,61 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InitialCluster(Vec<(String, Vec<Url>)>);
 
-/// Two lists of URLs do not lead to the same addresses.
+/// Why a list of members cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text}")]
-pub struct Mismatch {
-    /// etcd's text.
-    pub text: String,
-    /// Whether a name could not be resolved, which may be temporary.
-    pub is_unresolved: bool,
+pub enum InitialClusterError {
+    /// The reason is that of the URL parser.
+    #[error("{0}")]
+    InvalidUrl(String),
+    #[error(
+        "couldn't find local name {} in the initial cluster configuration",
+        quote(name)
+    )]
+    Unlisted { name: String },
+    #[error("initial cluster {0} has duplicate url")]
+    DuplicateUrl(InitialCluster),
+    #[error("member exists with identical ID {0}")]
+    DuplicateId(MemberId),
+    /// A member does not advertise the URLs that the list has for it.
+    #[error("{}", explain(name, advertised, listed, cause))]
+    NotAdvertised {
+        name: String,
+        advertised: Vec<Url>,
+        listed: Vec<Url>,
+        cause: Box<Mismatch>,
+    },
 }
 
-impl From<String> for Mismatch {
-    fn from(text: String) -> Self {
-        Self {
-            text,
-            is_unresolved: false,
-        }
+/// Why two lists of URLs do not lead to the same addresses.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Mismatch {
+    #[error("len({}) != len({})", quoted(.0), quoted(.1))]
+    Length(Vec<Url>, Vec<Url>),
+    #[error("resolved urls: {} != {}", quote(.0), quote(.1))]
+    Address(String, String),
+    /// This may be temporary.
+    #[error("failed to resolve {} ({reason})", quote(url))]
+    Unresolved { url: String, reason: String },
+}
+
+impl InitialClusterError {
+    /// Whether a name could not be resolved, which may be temporary.
+    pub fn is_unresolved(&self) -> bool {
+        matches!(self, Self::NotAdvertised { cause, .. } if matches!(**cause, Mismatch::Unresolved { .. }))
     }
 }
 
 impl InitialCluster {
     /// Parses `name=url,…`. A name may appear several times.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        url::check_passwords(text)?;
+    pub fn parse(text: &str) -> Result<Self, InitialClusterError> {
+        url::check_passwords(text).map_err(InitialClusterError::InvalidUrl)?;
         let mut members: std::collections::BTreeMap<String, Vec<Url>> = Default::default();
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
             let (name, url) = pair.split_once('=').unwrap_or((pair, ""));
             members
                 .entry(name.to_owned())
                 .or_default()
-                .push(Url::parse(url)?);
+                .push(Url::parse(url).map_err(InitialClusterError::InvalidUrl)?);
         }
         for urls in members.values_mut() {
             urls.sort_by_key(Url::to_string);
@@ -70,12 +96,12 @@ impl InitialCluster {
     }
 
     /// The URLs of a member, which must exist.
-    pub fn urls_of(&self, name: &str) -> Result<&[Url], String> {
+    pub fn urls_of(&self, name: &str) -> Result<&[Url], InitialClusterError> {
         let own = self.0.iter().find(|(other, _)| other == name);
-        own.map(|(_, urls)| urls.as_slice()).ok_or_else(|| {
-            let name = quote(name);
-            format!("couldn't find local name {name} in the initial cluster configuration")
-        })
+        own.map(|(_, urls)| urls.as_slice())
+            .ok_or_else(|| InitialClusterError::Unlisted {
+                name: name.to_owned(),
+            })
     }
 
     /// Checks that a member advertises the URLs it has here. Resolving host names may take half a
@@ -85,16 +111,18 @@ impl InitialCluster {
         name: &str,
         advertised: &[Url],
         log: &dyn Fn(Line),
-    ) -> Result<(), Mismatch> {
+    ) -> Result<(), InitialClusterError> {
         let own = self.urls_of(name)?;
-        same_addresses(advertised, own, log).map_err(|mismatch| Mismatch {
-            text: explain(name, advertised, own, &mismatch.text),
-            ..mismatch
+        same_addresses(advertised, own, log).map_err(|cause| InitialClusterError::NotAdvertised {
+            name: name.to_owned(),
+            advertised: advertised.to_vec(),
+            listed: own.to_vec(),
+            cause: Box::new(cause),
         })
     }
 
     /// Checks that no URL appears twice.
-    pub fn check_duplicates(&self) -> Result<(), String> {
+    pub fn check_duplicates(&self) -> Result<(), InitialClusterError> {
         let urls = self.0.iter().flat_map(|(_, urls)| urls);
         let mut urls: Vec<_> = urls.map(Url::to_string).collect();
         let count = urls.len();
@@ -103,18 +131,18 @@ impl InitialCluster {
         if urls.len() == count {
             Ok(())
         } else {
-            Err(format!("initial cluster {self} has duplicate url"))
+            Err(InitialClusterError::DuplicateUrl(self.clone()))
         }
     }
 
     /// The members with the IDs they get in a new cluster.
-    pub fn with_ids(&self, token: &str) -> Result<Vec<Member>, String> {
+    pub fn with_ids(&self, token: &str) -> Result<Vec<Member>, InitialClusterError> {
         let mut members: Vec<Member> = Vec::with_capacity(self.0.len());
         for (name, urls) in &self.0 {
             let peer_urls: Vec<_> = urls.iter().map(Url::to_string).collect();
             let id = member_id(&peer_urls, token);
             if members.iter().any(|member| member.id == id.0) {
-                return Err(format!("member exists with identical ID {id}"));
+                return Err(InitialClusterError::DuplicateId(id));
             }
             members.push(Member {
                 id: id.0,
@@ -142,7 +170,7 @@ impl fmt::Display for InitialCluster {
 /// Compares two lists as text, and by address where the texts differ.
 pub fn same_addresses(a: &[Url], b: &[Url], log: &dyn Fn(Line)) -> Result<(), Mismatch> {
     if a.len() != b.len() {
-        return Err(format!("len({}) != len({})", quoted(a), quoted(b)).into());
+        return Err(Mismatch::Length(a.to_vec(), b.to_vec()));
     }
     let sorted = |urls: &[Url]| {
         let mut texts: Vec<_> = urls.iter().map(Url::to_string).collect();
@@ -176,7 +204,7 @@ pub fn same_addresses(a: &[Url], b: &[Url], log: &dyn Fn(Line)) -> Result<(), Mi
     };
     match difference(first(a), first(b)) {
         None => Ok(()),
-        Some((a, b)) => Err(format!("resolved urls: {} != {}", quote(a), quote(b)).into()),
+        Some((a, b)) => Err(Mismatch::Address(a, b)),
     }
 }
 
@@ -229,9 +257,9 @@ fn resolve(url: &Url, deadline: Instant, log: &dyn Fn(Line)) -> Result<Vec<Strin
             .with("retry-interval", "1s")
             .with("error", reason.as_str()));
         if Instant::now() + RESOLVE_INTERVAL >= deadline {
-            return Err(Mismatch {
-                text: format!("failed to resolve {} ({reason})", quote(url.to_string())),
-                is_unresolved: true,
+            return Err(Mismatch::Unresolved {
+                url: url.to_string(),
+                reason,
             });
         }
         std::thread::sleep(RESOLVE_INTERVAL);
@@ -239,7 +267,7 @@ fn resolve(url: &Url, deadline: Instant, log: &dyn Fn(Line)) -> Result<Vec<Strin
 }
 
 /// Describes which list lacks which URLs.
-fn explain(name: &str, advertised: &[Url], configured: &[Url], reason: &str) -> String {
+fn explain(name: &str, advertised: &[Url], configured: &[Url], reason: &Mismatch) -> String {
     let lacking = |these: &[Url], those: &[Url]| {
         let lacking = these.iter().filter(|url| !those.contains(url));
         lacking.cloned().collect::<Vec<_>>()
@@ -271,7 +299,7 @@ mod tests {
         let cluster = InitialCluster::parse(listed).unwrap();
         let advertised = url::parse_list(advertised).unwrap();
         let checked = cluster.check_advertised("m", &advertised, &|_| {});
-        checked.map_err(|mismatch| mismatch.text)
+        checked.map_err(|error| error.to_string())
     }
 
     /// The texts are etcd 3.7.1's output for the same input.
@@ -318,7 +346,12 @@ mod tests {
 
     #[test]
     fn a_url_belongs_to_one_member() {
-        let check = |text| InitialCluster::parse(text).unwrap().check_duplicates();
+        let check = |text| {
+            InitialCluster::parse(text)
+                .unwrap()
+                .check_duplicates()
+                .map_err(|error| error.to_string())
+        };
         assert_eq!(check("a=http://a:1,b=http://b:1"), Ok(()));
         assert_eq!(
             check("b=http://a:1,a=http://a:1").unwrap_err(),

@@ -22,12 +22,10 @@ use super::sample::Description;
 use super::settings::{Origin, Setting, Settings};
 use super::sources::Sources;
 use super::table::OPTIONS;
-use super::unit::{self, Unit};
+use super::unit::{self, Unit, UnitError};
 use super::value::Kind;
 use super::{command_line, sample};
-use crate::diagnostic::Diagnostic;
-use crate::fix::Fix;
-use crate::problem::Problem;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 use etcd_platform::logging::{Level, Line};
 
 /// Reads `etcd discovery check …`: returns what the member would read, and warnings for standard
@@ -181,9 +179,9 @@ impl Check {
         }
         let mut unknown = given.problem();
         // Whether the drop-in fits cannot be told from a part of the settings.
-        if let Some(problem) = unknown.as_mut().filter(|_| is_hardened) {
-            problem.is_error = true;
-            problem.fix = Some("pass the member's real flags after --unit; if this remains the only error, the drop-in fits".into());
+        if is_hardened {
+            let fix = "pass the member's real flags after --unit; if this remains the only error, the drop-in fits";
+            unknown = unknown.map(|problem| problem.critical_if(true).with_fix(fix));
         }
         report.problems.splice(0..0, unknown);
         if let Some(unit) = given.unit.as_ref().filter(|_| is_hardened) {
@@ -249,7 +247,7 @@ fn examined(sources: &Sources<'_>, input: &Input, print: impl Fn(&Report) -> Str
     }
 }
 
-type UnitLoader = fn(&str, &Sources<'_>) -> Result<Unit, String>;
+type UnitLoader = fn(&str, &Sources<'_>) -> Result<Unit, UnitError>;
 
 /// What a member would read.
 struct MemberSources<'a> {
@@ -259,7 +257,11 @@ struct MemberSources<'a> {
 }
 
 impl<'a> MemberSources<'a> {
-    fn read(sources: &Sources<'a>, input: &MemberInput, load: UnitLoader) -> Result<Self, String> {
+    fn read(
+        sources: &Sources<'a>,
+        input: &MemberInput,
+        load: UnitLoader,
+    ) -> Result<Self, UnitError> {
         let mut given = Self {
             sources: Sources {
                 words: vec!["etcd".to_owned()],
@@ -314,10 +316,13 @@ impl<'a> MemberSources<'a> {
             .environment_files(sources)
             .pop()?;
         Some(
-            Diagnostic::warning(format!(
-                "the settings of etcd.service, in {}, were not read",
-                file.display()
-            ))
+            Diagnostic::warning(
+                Code::NotChecked,
+                format!(
+                    "the settings of etcd.service, in {}, were not read",
+                    file.display()
+                ),
+            )
             .with_fix(Fix::run(&["etcd", "config", "check", "--unit"])),
         )
     }
@@ -334,13 +339,17 @@ impl<'a> MemberSources<'a> {
         let unit = self.unit.as_ref()?;
         if let Some(what) = unit.unresolved(&self.sources.variables, |_| true) {
             return Some(
-                Diagnostic::warning(format!("{what}, so the member's settings may differ"))
-                    .with_fix("write the value itself in the unit"),
+                Diagnostic::warning(
+                    Code::NotChecked,
+                    format!("{what}, so the member's settings may differ"),
+                )
+                .with_fix("write the value itself in the unit"),
             );
         }
         let is_hidden = unit.flags(&self.sources.variables).is_none();
         is_hidden.then(|| {
             Diagnostic::warning(
+                Code::NotChecked,
                 "the unit starts etcd through a wrapper program, so etcd's flags are not checked",
             )
             .with_fix("pass etcd's flags after --unit")
@@ -372,6 +381,8 @@ pub(super) fn examine(sources: &Sources<'_>) -> (Report, Option<Config>) {
     for unread in std::mem::take(&mut raw.failures) {
         problems.push(unread.problem(&raw.settings));
     }
+    let mut warnings = warnings_in(&std::mem::take(&mut notes));
+    warnings.append(&mut raw.unintended);
     let (settings, config) = match raw.resolve(sources, &mut notes) {
         Ok(config) => (config.settings.clone(), Some(config)),
         Err(rejected) => {
@@ -380,14 +391,9 @@ pub(super) fn examine(sources: &Sources<'_>) -> (Report, Option<Config>) {
             (settings, None)
         }
     };
-    let config = config.filter(|_| !problems.iter().any(|problem| problem.is_error));
-    let warned = |line: &&Line| line.level >= Level::Warn;
-    problems.extend(
-        notes
-            .iter()
-            .filter(warned)
-            .map(|line| Problem::of_line(line).into()),
-    );
+    let config = config.filter(|_| !problems.iter().any(Diagnostic::is_critical));
+    problems.extend(warnings);
+    problems.extend(warnings_in(&notes));
     let report = Report {
         values: shown(&settings),
         problems,
@@ -400,6 +406,13 @@ pub(super) fn examine(sources: &Sources<'_>) -> (Report, Option<Config>) {
         ..Report::default()
     };
     (report, config)
+}
+
+fn warnings_in(notes: &[Line]) -> Vec<Diagnostic> {
+    let warnings = notes.iter().filter(|line| line.level >= Level::Warn);
+    warnings
+        .map(|line| Diagnostic::of_line(Code::IneffectiveSetting, line))
+        .collect()
 }
 
 /// Settings that are ignored: all others if there is a configuration file, and flags without
@@ -422,14 +435,14 @@ fn ignored(sources: &Sources<'_>, flags: &Settings) -> Vec<Diagnostic> {
                 "--{} is ignored: etcd no longer has this option",
                 option.name
             );
-            problems.push(Diagnostic::warning(text));
+            problems.push(Diagnostic::warning(Code::IneffectiveSetting, text));
         } else if !path.is_empty() && !holds {
             let text = format!(
                 "--{}={} is ignored: {beside}",
                 option.name,
                 option.shown(&row.value)
             );
-            problems.push(Diagnostic::warning(text));
+            problems.push(Diagnostic::warning(Code::IneffectiveSetting, text));
         }
     }
     if !path.is_empty() {
@@ -437,7 +450,10 @@ fn ignored(sources: &Sources<'_>, flags: &Settings) -> Vec<Diagnostic> {
         let ours =
             |name: &str| name.starts_with("ETCD_") && name != "ETCD_CONFIG_FILE" && !is_units(name);
         for (name, _) in sources.variables.iter().filter(|(name, _)| ours(name)) {
-            problems.push(Diagnostic::warning(format!("{name} is ignored: {beside}")));
+            problems.push(Diagnostic::warning(
+                Code::IneffectiveSetting,
+                format!("{name} is ignored: {beside}"),
+            ));
         }
     }
     problems

@@ -23,7 +23,9 @@
 //! Deliberately absent: includes, and variable expansion in values. Changes take effect at the next
 //! start; only the contents of certificate files are reloaded at run time.
 
+use etcd_platform::diagnostic::Diagnostic;
 use etcd_platform::logging::{self, Format, Line};
+use etcd_platform::systemd::exit_status;
 use failure::Misconfiguration;
 use gather::gather;
 
@@ -32,7 +34,6 @@ mod announce;
 mod audit;
 mod command_line;
 mod commands;
-mod diagnostic;
 pub mod diagnostics;
 mod edit;
 mod environment;
@@ -41,7 +42,6 @@ mod exit;
 mod failure;
 mod file;
 mod file_duplicates;
-mod fix;
 pub mod gates;
 mod gather;
 mod help;
@@ -51,7 +51,6 @@ mod legacy;
 mod model;
 pub mod options;
 mod peer_client;
-mod problem;
 mod process;
 mod provenance;
 pub mod replacement;
@@ -75,55 +74,25 @@ mod yaml;
 mod yaml_events;
 
 pub use advice::member_command;
-pub use diagnostic::{Diagnostic, IN_THE_JOURNAL};
 pub use edit::edit;
+pub use environment_file::{EnvironmentFileError, credential_variables, variables};
 pub use exit::{Done, EXIT_CONFIG, EXIT_FAILURE, EXIT_USAGE};
 pub use failure::log_rejected;
-pub use fix::{Fix, shell_word};
 pub use help::{COMPATIBLE_VERSION, COMPILER, RELEASE, release_text, version_text};
-pub use initial_cluster::{InitialCluster, Mismatch, same_addresses};
+pub use initial_cluster::{InitialCluster, InitialClusterError, Mismatch, same_addresses};
 pub use inspect::Check;
 use inspect::Inspected;
 pub use legacy::unusable_predecessor;
 pub use model::{Config, DiscoveryService, DiscoveryUrl, Tls};
 pub use peer_client::{bootstrap_http_options, peer_http_options};
-pub use problem::Problem;
 pub use process::{host_root, own_unit, unread_files_of_this_process};
 pub use sample::Description;
-pub use saved::SavedSettings;
+pub use saved::{SavedSettings, UnknownChanges};
 pub use secrets::{command_line, secret, without_password};
-pub use service::{SETTINGS_FILE, ServiceConfig};
+pub use service::{SETTINGS_FILE, ServiceConfig, ServiceError};
 pub use settings::Settings;
 pub use sources::Sources;
-pub use unit::Unit;
-
-/// The assignments in an `EnvironmentFile`, in order.
-pub fn variables(file: &[u8]) -> Result<Vec<(String, String)>, String> {
-    let parsed = environment_file::parse(file).map_err(|reason| reason.to_string())?;
-    Ok(parsed
-        .assignments
-        .into_iter()
-        .map(|it| (it.name, it.value))
-        .collect())
-}
-
-/// The assignments in a file of credentials, which systemd does not read. It may have a byte order
-/// mark and `export`.
-pub fn credential_variables(file: &[u8]) -> Result<Vec<(String, String)>, String> {
-    let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file);
-    let lines = file.split_inclusive(|it| *it == b'\n');
-    let plain: Vec<u8> = lines
-        .flat_map(|it| it.trim_ascii_start().strip_prefix(b"export ").unwrap_or(it))
-        .copied()
-        .collect();
-    match environment_file::parse(&plain)
-        .ok()
-        .and_then(|it| it.skipped.into_iter().next())
-    {
-        Some(skipped) => Err(format!("line {} is not NAME=value", skipped.line)),
-        None => variables(&plain),
-    }
-}
+pub use unit::{Unit, UnitError};
 
 /// What the process is to do.
 #[derive(Debug)]
@@ -204,7 +173,7 @@ fn start_member(sources: &Sources<'_>, before_validation: &dyn Fn(&mut Settings)
         }
         Err(reason) => {
             return Start::Done(Done {
-                status: failure::usage_problem(&reason, sources).status_of_exit(&[]),
+                status: exit_status(&failure::usage_problem(&reason, sources), &[]),
                 ..Done::failed(EXIT_USAGE, format!("{reason}\n{}", help::USAGE))
             });
         }
@@ -218,6 +187,8 @@ fn start_member(sources: &Sources<'_>, before_validation: &dyn Fn(&mut Settings)
         return Start::Done(Done::printed(version_text()));
     }
     let mut raw = gather(sources, flags, &mut notes);
+    let as_line = |it: &Diagnostic| it.add_advice_to(Line::warn(it.text.clone()));
+    notes.extend(raw.unintended.iter().map(as_line));
     before_validation(&mut raw.settings);
     match raw.resolve(sources, &mut notes) {
         Ok(config) => Start::Run(Box::new(Run { config, notes })),

@@ -56,7 +56,7 @@ pub(super) fn sources() -> Sources<'static> {
 
 /// The source address of the default route. Connecting a UDP socket makes the kernel choose it
 /// without sending a packet.
-fn default_host() -> Result<IpAddr, String> {
+fn default_host() -> Option<IpAddr> {
     let chosen = |bind: IpAddr, far: IpAddr| -> io::Result<IpAddr> {
         let socket = UdpSocket::bind((bind, 0))?;
         socket.connect((far, 9))?;
@@ -67,5 +67,5 @@ fn default_host() -> Result<IpAddr, String> {
     let far_v6 = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
     chosen(Ipv4Addr::UNSPECIFIED.into(), far_v4)
         .or_else(|_| chosen(Ipv6Addr::UNSPECIFIED.into(), far_v6))
-        .map_err(|_| "could not find default route".to_owned())
+        .ok()
 }

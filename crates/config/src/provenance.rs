@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::environment_file;
-use crate::problem::Problem;
 use crate::sources::{Sources, lookup};
+use etcd_platform::diagnostic::Diagnostic;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Provenance {
@@ -21,7 +21,7 @@ pub(crate) struct Provenance {
     pub(crate) unit: Option<String>,
     /// See [`Settings::data_record`](crate::Settings::data_record).
     pub(crate) data_record: Option<PathBuf>,
-    pub(crate) misread_lines: Vec<Problem>,
+    pub(crate) misread_lines: Vec<Diagnostic>,
 }
 
 /// The packaged units set this variable. It is no option, so it also applies with a YAML file.

@@ -12,7 +12,7 @@ use super::inspect::examine;
 use super::model::Config;
 use super::options::Opt;
 use super::process;
-use super::service::SETTINGS_FILE;
+use super::service::{Difference, SETTINGS_FILE, ServiceError};
 use super::settings::Origin;
 use super::sources::{Sources, lookup};
 use super::table::OPTIONS;
@@ -35,14 +35,8 @@ pub const DEBIAN_UNIT: &str = "[Service]\nUser=etcd\nPermissionsStartOnly=yes\nE
 /// The same for Fedora's, for when its package is not installed.
 pub const FEDORA_UNIT: &str = "[Service]\nUser=etcd\nWorkingDirectory=/var/lib/etcd/\nEnvironmentFile=-/etc/etcd/etcd.conf\n\
     ExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/bin/etcd\"";
-/// How the units up to 0.3.0 restrict the file system, and the settings that undo it.
-const FORMER_SANDBOX: &str = "[Service]\nProtectSystem=strict\nProtectHome=yes\nPrivateTmp=yes\nRemoveIPC=yes\n\
-    RuntimeDirectoryPreserve=no\nStateDirectory=etcd\nLogsDirectory=etcd\n";
-const RELAXED_SANDBOX: &str = "ProtectSystem=no\nProtectHome=no\nPrivateTmp=no\nRemoveIPC=no\nRuntimeDirectoryPreserve=yes\n\
-    StateDirectory=\n";
 const PROGRAM: &str = "/usr/bin/etcd";
-/// The first line of the drop-in. The postinst of 0.3.0 moves the data unless it finds the name of
-/// the variable outside of a `#` comment.
+/// The first line of the drop-in.
 const HEADER: &str = "; Written by the etcd package, which replaces it. It preserves required files, and settings such as ETCD_DATA_DIR.\n";
 /// Marks a drop-in of 0.7.0 or earlier, in which every environment file is optional.
 const EARLIER_HEADER: &str = "; Written by the etcd package, which replaces it. It preserves settings such as ETCD_DATA_DIR.\n";
@@ -85,10 +79,10 @@ pub struct Invocation {
 }
 
 impl Invocation {
-    pub fn of_process(pid: i32) -> Result<Self, String> {
+    pub fn of_process(pid: i32) -> Result<Self, ServiceError> {
         let entry = |name| format!("/proc/{pid}/{name}");
-        let failed = |error| format!("cannot read the settings of process {pid}: {error}");
-        let read = |name| -> Result<Vec<String>, String> {
+        let failed = |error| ServiceError::Process { pid, error };
+        let read = |name| -> Result<Vec<String>, ServiceError> {
             let bytes = std::fs::read(entry(name)).map_err(failed)?;
             Ok(String::from_utf8_lossy(&bytes)
                 .split_terminator('\0')
@@ -157,11 +151,6 @@ impl Installation {
         self.with(VENDOR_UNIT, PACKAGED)
     }
 
-    /// With the most restrictive unit that an earlier release may have.
-    pub fn with_earlier_unit(self) -> Self {
-        self.with(VENDOR_UNIT, [PACKAGED, FORMER_SANDBOX].concat())
-    }
-
     /// Whether the vendor unit was written for upstream etcd.
     pub fn is_upstream(&self) -> bool {
         self.read(Path::new(VENDOR_UNIT))
@@ -193,7 +182,7 @@ impl Installation {
         names
     }
 
-    pub fn service(&self, name: &str) -> Result<Service, String> {
+    pub fn service(&self, name: &str) -> Result<Service, ServiceError> {
         let list_directory = |path: &Path| self.list_directory(path);
         let sources = Sources {
             read_file: &|path| self.read(path),
@@ -233,7 +222,7 @@ impl Installation {
         name: &str,
         unit: &Unit,
         sources: &Sources<'_>,
-    ) -> Result<Vec<(PathBuf, bool)>, String> {
+    ) -> Result<Vec<(PathBuf, bool)>, ServiceError> {
         let cleared = self.clone().with(DROP_IN, format!("[Service]\n{NO_FILES}"));
         let list_directory = |path: &Path| cleared.list_directory(path);
         let later = Sources {
@@ -264,7 +253,7 @@ impl Installation {
 
     /// The configuration with which a running process was started. A YAML file is read as it is
     /// now.
-    pub fn config_of_process(&self, pid: i32) -> Result<Config, String> {
+    pub fn config_of_process(&self, pid: i32) -> Result<Config, ServiceError> {
         let started = Invocation::of_process(pid)?;
         self.config(started.flags, started.variables, &started.directory)
     }
@@ -275,7 +264,7 @@ impl Installation {
         flags: Vec<String>,
         variables: Vec<(String, String)>,
         directory: &Path,
-    ) -> Result<Config, String> {
+    ) -> Result<Config, ServiceError> {
         let (report, config) = examine(&Sources {
             words: [vec!["etcd".to_owned()], flags].concat(),
             variables,
@@ -283,8 +272,7 @@ impl Installation {
             read_file: &|path| self.read(&directory.join(path)),
             ..process::sources()
         });
-        let mut config = config
-            .ok_or_else(|| format!("the configuration is not valid: {}", report.errors_text()))?;
+        let mut config = config.ok_or_else(|| ServiceError::Invalid(report.into_errors()))?;
         config.resolve_from(directory);
         Ok(config)
     }
@@ -313,15 +301,6 @@ impl Service {
             .filter(|it| !is_known(it))
             .map(|it| format!("--{}", it.name))
             .collect()
-    }
-
-    /// Whether the data is where the units up to 0.3.0 can write it and keep it.
-    pub fn fits_earlier_sandbox(&self) -> bool {
-        self.config
-            .member
-            .canonical_dirs()
-            .iter()
-            .all(|it| self.unit.is_declared_writable(it))
     }
 
     fn working_directory(&self) -> &Path {
@@ -368,14 +347,6 @@ impl Service {
                 ("the use of a wrapper program", is_wrapped.to_string()),
             ])
             .collect()
-    }
-
-    /// Whether the sandbox lets the member write its data, and keeps it.
-    fn keeps_data(&self) -> bool {
-        let (unit, directories) = (&self.unit, self.config.member.canonical_dirs());
-        directories
-            .iter()
-            .all(|it| unit.can_write(it) && !unit.hides(it) && unit.discards(it).is_none())
     }
 
     /// Names the usual environment files that it reads, and this server's own.
@@ -467,7 +438,7 @@ fn quoted(word: &str) -> String {
 
 /// The contents of [`DROP_IN`] with which `etcd.service` is `old` in each of the installations;
 /// empty if none is needed. The error names what differs even with the best one.
-pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<String, String> {
+pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<String, ServiceError> {
     let next = installations.first().map(|it| it.clone().with(DROP_IN, ""));
     let program = next.and_then(|it| it.service("etcd").ok()?.program);
     let mut directives = old.directives(program.as_deref().unwrap_or(Path::new(PROGRAM)));
@@ -492,7 +463,7 @@ pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<Strin
     // Of equal sizes, prefer later directives: reading a file is better than copying a value from
     // it.
     subsets.sort_by_key(|it| (it.count_ones(), u32::MAX - it));
-    let mut closest: Option<Result<Vec<String>, String>> = None;
+    let mut closest: Option<Result<Vec<Difference>, ServiceError>> = None;
     for subset in subsets {
         let chosen = directives
             .iter()
@@ -508,14 +479,18 @@ pub fn carry_over(old: &Service, installations: &[Installation]) -> Result<Strin
                     &(lines + &execution_settings(old, &services, is_upstream)),
                 ));
             }
-            compared => compared.map(|(_, differences)| differences.concat()),
+            compared => {
+                compared.map(|(_, differences)| differences.into_iter().flatten().collect())
+            }
         };
         closest = closest
             .into_iter()
             .chain([differences])
             .min_by_key(|it| it.as_ref().map_or(usize::MAX, Vec::len));
     }
-    Err(closest.transpose()?.unwrap_or_default().join("; "))
+    Err(ServiceError::WouldChange(
+        closest.transpose()?.unwrap_or_default(),
+    ))
 }
 
 /// What the old unit provided besides the settings, as far as the member relies on it.
@@ -536,10 +511,6 @@ fn execution_settings(old: &Service, new: &[Service], is_upstream: bool) -> Stri
     let settings = [
         (starves_watchdog, "WatchdogSec=0\n"),
         (lacks_directories, MANAGED_DIRECTORIES),
-        (
-            !lacks_directories && old.keeps_data() && !new.iter().all(Service::keeps_data),
-            RELAXED_SANDBOX,
-        ),
         (old.unit.runs_hooks_as_root(), "PermissionsStartOnly=yes\n"),
         (
             loses("/run/etcd/"),
@@ -567,7 +538,10 @@ fn execution_settings(old: &Service, new: &[Service], is_upstream: bool) -> Stri
 }
 
 /// The service of an installation, and how it differs from `old`.
-fn compare(old: &Service, installation: Installation) -> Result<(Service, Vec<String>), String> {
+fn compare(
+    old: &Service,
+    installation: Installation,
+) -> Result<(Service, Vec<Difference>), ServiceError> {
     let new = installation.service("etcd")?;
     let newly_read = new
         .environment_files
@@ -590,18 +564,15 @@ fn compare(old: &Service, installation: Installation) -> Result<(Service, Vec<St
         .filter(|((old, new), unprepared)| {
             old != new && (new == unprepared || new.0.ends_with("-dir"))
         })
-        .map(|(((name, old), (_, new)), _)| format!("{name} would change from {old:?} to {new:?}"))
+        .map(|(((name, old), (_, new)), _)| Difference::Value { name, old, new })
         .collect();
     if !differences.is_empty() && !newly_read.is_empty() {
-        differences.push(format!(
-            "only the new unit reads {}",
-            newly_read.join(" and ")
-        ));
+        differences.push(Difference::NewFiles(newly_read));
     }
     let declared = new.unit.declared_files();
     let required = old.packaged_files.iter().filter(|it| it.1);
     let optional = required.filter(|it| !declared.contains(it));
-    differences.extend(optional.map(|it| format!("{} would become optional", it.0.display())));
+    differences.extend(optional.map(|it| Difference::OptionalFile(it.0.clone())));
     Ok((new, differences))
 }
 

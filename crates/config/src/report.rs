@@ -6,9 +6,7 @@ use serde_json::json;
 
 use super::exit::{EXIT_CONFIG, EXIT_USAGE};
 use super::options::Opt;
-use crate::diagnostic::Diagnostic;
-use crate::fix::Fix;
-use crate::problem::{Pitfall, ProblemKind};
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 
 /// The result of examining a configuration.
 #[derive(Debug, Default)]
@@ -33,17 +31,13 @@ pub(super) struct Shown {
 }
 
 impl Report {
-    /// One line for each error.
-    pub(super) fn errors_text(&self) -> String {
-        let errors = self.problems.iter().filter(|it| it.is_error);
-        errors
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join("\n")
+    pub(super) fn into_errors(mut self) -> Vec<Diagnostic> {
+        self.problems.retain(Diagnostic::is_critical);
+        self.problems
     }
 
     pub(super) fn exit_code(&self) -> u8 {
-        let failed = self.problems.iter().any(|problem| problem.is_error);
+        let failed = self.problems.iter().any(Diagnostic::is_critical);
         match (self.is_usage, failed) {
             (true, _) => EXIT_USAGE,
             (_, true) => EXIT_CONFIG,
@@ -54,9 +48,8 @@ impl Report {
     pub(super) fn problems_text(&self) -> String {
         let mut text = String::new();
         for problem in &self.problems {
-            let word = if problem.is_error { "error" } else { "warning" };
-            let _ = writeln!(text, "{word}: {}", problem.text);
-            if let Some(set_by) = &problem.set_by {
+            let _ = writeln!(text, "{}: {}", level(problem), problem.text);
+            if let Some(set_by) = problem.subject.set_by() {
                 let _ = writeln!(text, "  set by: {set_by}");
             }
             if let Some(fix) = &problem.fix {
@@ -66,19 +59,19 @@ impl Report {
         let errors = self
             .problems
             .iter()
-            .filter(|problem| problem.is_error)
+            .filter(|problem| problem.is_critical())
             .count();
         let warnings = self.problems.len() - errors;
-        let has_only = |kind| {
+        let has_only = |code| {
             self.problems
                 .iter()
-                .all(|it| !it.is_error || it.kind == kind)
+                .all(|it| !it.is_critical() || it.code == code)
         };
         let verdict = if errors == 0 {
             "a member would start with it"
-        } else if has_only(ProblemKind::AbandonedData) {
+        } else if has_only(Code::AbandonedData) {
             "a member would not have its keys after a restart"
-        } else if has_only(ProblemKind::Pitfall(Pitfall::PeerRejected)) {
+        } else if has_only(Code::PeerRejected) {
             "a member would not work with all of its peers"
         } else {
             "a member would not start with it"
@@ -93,18 +86,17 @@ impl Report {
 
     pub(super) fn problems_json(&self) -> serde_json::Value {
         let problems = self.problems.iter().map(|problem| {
-            let level = if problem.is_error { "error" } else { "warning" };
             let fix = problem.fix.as_ref();
             json!({
-                "level": level,
+                "level": level(problem),
                 "text": problem.text,
-                "set-by": problem.set_by,
+                "set-by": problem.subject.set_by(),
                 "fix": fix.map(Fix::to_string),
                 "condition": fix.and_then(Fix::condition),
                 "steps": fix.map(Fix::steps_json).unwrap_or_default(),
             })
         });
-        let starts = !self.problems.iter().any(|problem| problem.is_error);
+        let starts = !self.problems.iter().any(Diagnostic::is_critical);
         json!({"starts": starts, "problems": problems.collect::<Vec<_>>(), "read": self.read})
     }
 
@@ -118,7 +110,7 @@ impl Report {
                 writeln!(text, "{value}")
             };
         }
-        if self.problems.iter().any(|problem| problem.is_error) {
+        if self.problems.iter().any(Diagnostic::is_critical) {
             text.push('\n');
             text.push_str(&self.problems_text());
         }
@@ -136,5 +128,13 @@ impl Report {
             values.insert(shown.option.name.to_owned(), value);
         }
         json!({"values": values, "problems": self.problems_json()["problems"]})
+    }
+}
+
+fn level(problem: &Diagnostic) -> &'static str {
+    if problem.is_critical() {
+        "error"
+    } else {
+        "warning"
     }
 }

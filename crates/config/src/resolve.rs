@@ -87,7 +87,7 @@ pub(super) fn resolve(
     mut settings: Settings,
     path: Option<&str>,
     words: &[String],
-    default_host: &dyn Fn() -> Result<IpAddr, String>,
+    default_host: &dyn Fn() -> Option<IpAddr>,
     notes: &mut Vec<Line>,
 ) -> Result<Config, ConfigError> {
     let mut warnings = Vec::new();
@@ -127,12 +127,12 @@ pub(super) fn running(words: &[String]) -> Line {
 /// member.
 fn derive_advertised(
     settings: &mut Settings,
-    default_host: &dyn Fn() -> Result<IpAddr, String>,
+    default_host: &dyn Fn() -> Option<IpAddr>,
     notes: &mut Vec<Line>,
 ) {
     let host = default_host();
     let mut used = false;
-    if let Ok(host) = &host {
+    if let Some(host) = &host {
         used |= advertise(
             settings,
             "listen-peer-urls",
@@ -151,7 +151,7 @@ fn derive_advertised(
         settings.derive("initial-cluster", Value::Text(pairs.join(",")), how);
     }
     match &host {
-        Ok(host) => {
+        Some(host) => {
             used |= advertise(
                 settings,
                 "listen-client-urls",
@@ -163,9 +163,9 @@ fn derive_advertised(
                 notes.push(line.display("host", host));
             }
         }
-        Err(reason) => {
+        None => {
             let line = Line::info("failed to detect default host");
-            notes.push(line.with("error", reason.as_str()));
+            notes.push(line.with("error", "could not find default route"));
         }
     }
 }

@@ -5,28 +5,41 @@
 //! That may include values that only systemd or a wrapper script knows, which would look changed.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use crate::diagnostic::Diagnostic;
 use crate::inspect::examine;
-use crate::problem::Problem;
+use crate::process;
 use crate::settings::Settings;
 use crate::sources::Sources;
 use crate::table::OPTIONS;
-use crate::{process, unit};
+use crate::unit::{self, UnitError};
+use etcd_platform::diagnostic::{Code, Diagnostic, Subject};
+
+/// Why it cannot be told whether the settings have changed.
+#[derive(Debug, thiserror::Error)]
+pub enum UnknownChanges {
+    #[error(transparent)]
+    Unit(#[from] UnitError),
+    #[error("the member may not read {}", path.display())]
+    Forbidden { path: PathBuf },
+    #[error("not all settings come from files")]
+    NotFromFiles,
+    #[error("the unit starts etcd through a wrapper program")]
+    Wrapped,
+}
 
 pub struct SavedSettings {
-    settings: Result<Settings, Problem>,
+    settings: Result<Settings, Diagnostic>,
     /// Whether a wrapper program may add settings.
     is_wrapped: bool,
     is_enrolled: bool,
     /// They include edits that have no effect.
-    warnings: Vec<Problem>,
+    warnings: Vec<Diagnostic>,
 }
 
 impl SavedSettings {
-    /// Reads the files, and blocks meanwhile. The error says which of them cannot be read.
-    pub fn of_this_process() -> Result<Self, String> {
+    /// Reads the files, and blocks meanwhile.
+    pub fn of_this_process() -> Result<Self, UnknownChanges> {
         let mut sources = Sources {
             read_file: &read_unless_pipe,
             ..process::sources()
@@ -34,7 +47,7 @@ impl SavedSettings {
         let mut is_wrapped = false;
         if let Some(unit) = unit::of_this_member(&sources) {
             if let Some(path) = &unit.secret_file {
-                return Err(format!("the member may not read {}", path.display()));
+                return Err(UnknownChanges::Forbidden { path: path.clone() });
             }
             sources.variables = unit.environment(&sources)?;
             match unit.flags(&sources.variables) {
@@ -43,10 +56,10 @@ impl SavedSettings {
             }
         }
         let (report, config) = examine(&sources);
-        let problems = Vec::from_iter(report.problems.iter().map(Diagnostic::to_problem));
-        let quote = problems.iter().find(|problem| problem.is_open_quote());
-        let error = problems.iter().find(|problem| problem.is_error);
-        let error = error.map(|error| quote.unwrap_or(error).clone());
+        let problems = report.problems;
+        let tainting = problems.iter().find(|it| it.code.taints_other_texts());
+        let error = problems.iter().find(|problem| problem.is_critical());
+        let error = error.map(|error| tainting.unwrap_or(error).clone());
         let is_enrolled = config.as_ref().is_some_and(|config| config.is_enrolled());
         let settings = config.map_or_else(Settings::defaults, |config| config.settings);
         Ok(Self {
@@ -57,17 +70,18 @@ impl SavedSettings {
         })
     }
 
-    /// What has changed since the `earlier` reading. The error says why that is unknown.
-    pub fn changes_since(&self, earlier: &Self) -> Result<Option<Problem>, String> {
+    /// What has changed since the `earlier` reading.
+    pub fn changes_since(&self, earlier: &Self) -> Result<Option<Diagnostic>, UnknownChanges> {
         let (before, now) = match (&earlier.settings, &self.settings) {
             (Ok(before), Ok(now)) => (before, now),
-            (Err(_), _) => return Err("not all settings come from files".to_owned()),
+            (Err(_), _) => return Err(UnknownChanges::NotFromFiles),
             (_, Err(error)) => {
                 let text = format!(
                     "the settings have changed, and a restart would fail: {}",
                     error.text
                 );
-                return Ok(Some(Problem {
+                return Ok(Some(Diagnostic {
+                    code: Code::RestartNeeded,
                     text,
                     ..error.clone()
                 }));
@@ -81,21 +95,23 @@ impl SavedSettings {
         // `etcd cluster` updates these while the member runs.
         changed.retain(|option| !(self.is_enrolled && option.starts_with("initial-cluster")));
         if changed.is_empty() && self.is_wrapped {
-            return Err("the unit starts etcd through a wrapper program".to_owned());
+            return Err(UnknownChanges::Wrapped);
         }
         if changed.is_empty() {
-            let is_new = |new: &&Problem| earlier.warnings.iter().all(|old| old.text != new.text);
+            let is_new =
+                |new: &&Diagnostic| earlier.warnings.iter().all(|old| old.text != new.text);
             return Ok(self.warnings.iter().find(is_new).cloned());
         }
         let names = Vec::from_iter(changed.iter().map(|option| now.spelling(option)));
         let places = Vec::from_iter(changed.iter().filter_map(|option| now.set_by(option)));
-        Ok(Some(Problem {
+        let text = format!("changed settings need a restart: {}", names.join(", "));
+        let subject = Subject::Settings {
+            options: changed,
             set_by: (!places.is_empty()).then(|| places.join(", ")),
-            ..Problem::warning(format!(
-                "changed settings need a restart: {}",
-                names.join(", ")
-            ))
-        }))
+        };
+        Ok(Some(
+            Diagnostic::warning(Code::RestartNeeded, text).about(subject),
+        ))
     }
 }
 

@@ -1,16 +1,59 @@
 //! The configuration of `etcd.service` as its next start would read it, for the commands that
 //! manage the service.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::inspect::examine;
 use super::model::Config;
 use super::process;
 use super::sources::Sources;
-use super::unit::Unit;
+use super::unit::{Unit, UnitError, Unresolved};
+use etcd_platform::diagnostic::Diagnostic;
 
 /// The file that the manual tells operators to edit.
 pub const SETTINGS_FILE: &str = "/etc/etcd/config/etcd.conf";
+
+/// Why the configuration of a service or of its process is unknown, or cannot be kept.
+#[derive(Debug, thiserror::Error)]
+pub enum ServiceError {
+    #[error(transparent)]
+    Unit(#[from] UnitError),
+    #[error("{0}: write the value itself with systemctl edit etcd")]
+    Unresolved(Unresolved),
+    #[error(
+        "etcd.service starts etcd through a wrapper program, so its configuration is unknown: see systemctl cat etcd"
+    )]
+    Wrapped,
+    #[error("the configuration of etcd.service is not valid: {}", joined(.0, "\n"))]
+    InvalidService(Vec<Diagnostic>),
+    #[error("the configuration is not valid: {}", joined(.0, "\n"))]
+    Invalid(Vec<Diagnostic>),
+    #[error("cannot read the settings of process {pid}: {error}")]
+    Process { pid: i32, error: io::Error },
+    /// Another unit would run the member differently, even with the best drop-in.
+    #[error("{}", joined(.0, "; "))]
+    WouldChange(Vec<Difference>),
+}
+
+/// How the member of a new unit would differ from that of the old one.
+#[derive(Debug, thiserror::Error)]
+pub enum Difference {
+    #[error("{name} would change from {old:?} to {new:?}")]
+    Value {
+        name: &'static str,
+        old: String,
+        new: String,
+    },
+    #[error("only the new unit reads {}", .0.join(" and "))]
+    NewFiles(Vec<String>),
+    #[error("{} would become optional", .0.display())]
+    OptionalFile(PathBuf),
+}
+
+fn joined(items: &[impl ToString], separator: &str) -> String {
+    Vec::from_iter(items.iter().map(ToString::to_string)).join(separator)
+}
 
 pub struct ServiceConfig {
     pub config: Config,
@@ -21,30 +64,24 @@ pub struct ServiceConfig {
 impl ServiceConfig {
     /// Reads the unit and its files below `root`. `settings`: the contents to assume for
     /// [`SETTINGS_FILE`].
-    pub fn read(root: &Path, settings: Option<&[u8]>) -> Result<Self, String> {
+    pub fn read(root: &Path, settings: Option<&[u8]>) -> Result<Self, ServiceError> {
         with_unit(root, settings, Self::resolve)
     }
 
     /// The environment of the service, even if it is not a valid configuration.
-    pub fn variables(root: &Path, settings: &[u8]) -> Result<Vec<(String, String)>, String> {
+    pub fn variables(root: &Path, settings: &[u8]) -> Result<Vec<(String, String)>, ServiceError> {
         with_unit(root, Some(settings), |_, sources| Ok(sources.variables))
     }
 
-    fn resolve(unit: Unit, mut sources: Sources<'_>) -> Result<Self, String> {
+    fn resolve(unit: Unit, mut sources: Sources<'_>) -> Result<Self, ServiceError> {
         if let Some(what) = unit.unresolved(&sources.variables, identifies_member) {
-            return Err(format!(
-                "{what}: write the value itself with systemctl edit etcd"
-            ));
+            return Err(ServiceError::Unresolved(what));
         }
         let flags = unit.flags(&sources.variables);
-        let wrapped = "etcd.service starts etcd through a wrapper program, so its configuration is unknown: see systemctl cat etcd";
-        sources.words.extend(flags.ok_or(wrapped)?);
+        sources.words.extend(flags.ok_or(ServiceError::Wrapped)?);
         let (report, config) = examine(&sources);
         let Some(mut config) = config else {
-            return Err(format!(
-                "the configuration of etcd.service is not valid: {}",
-                report.errors_text()
-            ));
+            return Err(ServiceError::InvalidService(report.into_errors()));
         };
         let base = unit.working_directory.unwrap_or_else(|| PathBuf::from("/"));
         config.resolve_from(&base);
@@ -85,8 +122,8 @@ fn identifies_member(name: &str) -> bool {
 fn with_unit<T>(
     root: &Path,
     settings: Option<&[u8]>,
-    then: impl FnOnce(Unit, Sources<'_>) -> Result<T, String>,
-) -> Result<T, String> {
+    then: impl FnOnce(Unit, Sources<'_>) -> Result<T, ServiceError>,
+) -> Result<T, ServiceError> {
     let host = process::sources();
     let below = |path: &Path| root.join(path.strip_prefix("/").unwrap_or(path));
     let read_file = |path: &Path| match settings {

@@ -16,7 +16,7 @@ pub struct Sources<'a> {
     pub list_directory: &'a dyn Fn(&Path) -> Vec<String>,
     pub host_name: &'a dyn Fn() -> String,
     /// The address of this host on the default route.
-    pub default_host: &'a dyn Fn() -> Result<IpAddr, String>,
+    pub default_host: &'a dyn Fn() -> Option<IpAddr>,
 }
 
 /// The value of a variable; empty if unset.

@@ -210,7 +210,7 @@ fn every_option_has_an_effect_or_logs_that_it_has_none() {
         }
         let shown = settings.clone();
         let mut notes = Vec::new();
-        let host = || Err(String::new());
+        let host = || None;
         let config = resolve::resolve(settings, None, &[], &host, &mut notes);
         let notes: String = notes.iter().map(Line::to_string).collect();
         // Parts that all options change are removed.
@@ -253,7 +253,7 @@ fn the_unit_status_names_unprotected_urls() {
     };
     let open = unprotected(&["--client-cert-auth", "--trusted-ca-file=ca"]);
     assert_eq!(
-        open.unwrap(),
+        open.unwrap().text,
         "NO CLIENT AUTH at http://localhost:2379: write https:// in listen-client-urls and advertise-client-urls"
     );
     let urls = [
@@ -407,10 +407,7 @@ impl Surroundings {
                     .collect()
             },
             host_name: &|| "host7".to_owned(),
-            default_host: &|| {
-                self.host
-                    .ok_or_else(|| "could not find default route".to_owned())
-            },
+            default_host: &|| self.host,
         })
     }
 }
@@ -561,7 +558,7 @@ pub(crate) fn config_of(flags: &[impl AsRef<str>]) -> crate::Config {
         read_file: &|_| Err(std::io::ErrorKind::NotFound.into()),
         list_directory: &|_| Vec::new(),
         host_name: &|| "host".to_owned(),
-        default_host: &|| Err("none".to_owned()),
+        default_host: &|| None,
     };
     match start(&sources) {
         Start::Run(run) => run.config,

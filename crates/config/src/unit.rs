@@ -9,6 +9,7 @@
 //! [`Unit::unresolved`] reports what the files do not determine.
 
 mod credentials;
+mod error;
 mod hardening;
 mod lost;
 mod missing_paths;
@@ -20,6 +21,7 @@ use std::path::{Path, PathBuf};
 
 use super::environment_file;
 use super::sources::{Sources, lookup};
+pub use error::{UnitError, Unresolved};
 use syntax::{expand_variables, joined_lines, simple_command, split, split_prefixes, words};
 
 /// Where systemd looks for units; the first file of a name wins.
@@ -161,7 +163,7 @@ const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
 
 impl Unit {
     /// Reads a unit with its drop-ins. `name` may lack `.service`.
-    pub(super) fn load(name: &str, sources: &Sources<'_>) -> Result<Self, String> {
+    pub(super) fn load(name: &str, sources: &Sources<'_>) -> Result<Self, UnitError> {
         let is_path = name.contains('/') && name.contains('.');
         let name = if is_path || name.ends_with(".service") {
             name.to_owned()
@@ -188,11 +190,7 @@ impl Unit {
         let main = match main {
             Some(bytes) => bytes,
             None if name == "etcd.service" => PACKAGED.as_bytes().to_vec(),
-            None => {
-                return Err(format!(
-                    "there is no unit {name}: see systemctl list-unit-files"
-                ));
-            }
+            None => return Err(UnitError::NotFound { name }),
         };
         let mut unit = Self {
             stem: names.expand("%N"),
@@ -228,15 +226,18 @@ impl Unit {
 
     /// The packaged unit as it will be once the files of `replaced` have left
     /// `/etc/systemd/system`.
-    pub(super) fn load_replacement(replaced: &str, sources: &Sources<'_>) -> Result<Self, String> {
+    pub(super) fn load_replacement(
+        replaced: &str,
+        sources: &Sources<'_>,
+    ) -> Result<Self, UnitError> {
         let removed = format!(
             "/etc/systemd/system/{}.service",
             replaced.trim_end_matches(".service")
         );
         if (sources.read_file)(Path::new(&removed)).is_err() {
-            return Err(format!(
-                "cannot read {removed}: pass the name of your own unit, which must be in that directory"
-            ));
+            return Err(UnitError::NotOwn {
+                path: removed.into(),
+            });
         }
         let read_file = |path: &Path| {
             if path.to_string_lossy().starts_with(&removed) {
@@ -258,7 +259,7 @@ impl Unit {
                 .first()
                 .is_none_or(|path| !path.ends_with("etcd.service"))
         {
-            return Err("there is no packaged etcd.service: install the package, or run systemctl unmask etcd".to_owned());
+            return Err(UnitError::NotPackaged);
         }
         Ok(unit)
     }
@@ -456,15 +457,8 @@ impl Unit {
             || is_below(path, self.managed("STATE_DIRECTORY"))
     }
 
-    /// Whether a setting such as `ReadWritePaths=` names a path, which is not in a temporary
-    /// directory.
-    pub(super) fn is_declared_writable(&self, path: &Path) -> bool {
-        is_below(path, self.writable.iter().chain(&self.state_directories))
-            && !is_below(path, TEMPORARY.iter().chain(&["/run", "/dev"]))
-    }
-
     /// Whether a drop-in for the packaged unit relies on the `StateDirectory=` that it had up to
-    /// 0.3.0.
+    /// 0.3.0. An upgrade from such a release keeps the operator's drop-ins.
     pub(super) fn lacks_state_directory(&self) -> bool {
         let path = Path::new(lookup(&self.variables, "STATE_DIRECTORY"));
         path.is_absolute()
@@ -513,22 +507,18 @@ impl Unit {
     }
 
     /// Fails if this user knows less of the unit than systemd does.
-    pub(super) fn require_whole(&self) -> Result<(), String> {
-        self.secret_file.as_ref().map_or(Ok(()), |path| {
-            let path = path.display();
-            Err(format!(
-                "read {path}: permission denied: run this command as root"
-            ))
-        })
+    pub(super) fn require_whole(&self) -> Result<(), UnitError> {
+        let forbidden = self.secret_file.clone();
+        forbidden.map_or(Ok(()), |path| Err(UnitError::Forbidden { path }))
     }
 
-    /// Describes something that affects the member's settings, and whose value only systemd knows.
+    /// Something that affects the member's settings, and whose value only systemd knows.
     /// Of etcd's variables, only those count for whose name `matters` holds.
     pub(super) fn unresolved(
         &self,
         variables: &[(String, String)],
         matters: fn(&str) -> bool,
-    ) -> Option<String> {
+    ) -> Option<Unresolved> {
         let mut used: Vec<String> = self
             .files
             .iter()
@@ -561,12 +551,10 @@ impl Unit {
                 .any(|word| *word == alone || word.contains(&within));
             (is_argument || is_setting(name)) && !variables.iter().any(|it| it.0 == *name)
         });
-        let what = pattern
+        let expression = pattern
             .or(specifier.cloned())
             .or(variable.map(|name| format!("${name}")))?;
-        Some(format!(
-            "the unit uses {what}, which only systemd can resolve"
-        ))
+        Some(Unresolved { expression })
     }
 
     /// The paths and patterns of `EnvironmentFile=` in order, and whether each is required: by the
@@ -623,7 +611,7 @@ impl Unit {
     pub(super) fn environment(
         &self,
         sources: &Sources<'_>,
-    ) -> Result<Vec<(String, String)>, String> {
+    ) -> Result<Vec<(String, String)>, UnitError> {
         let mut variables = self.variables.clone();
         for (path, is_optional) in &self.files {
             for path in matching(path, sources) {
@@ -719,11 +707,15 @@ pub(super) fn add_file(
     path: &Path,
     variables: &mut Vec<(String, String)>,
     sources: &Sources<'_>,
-) -> Result<(), String> {
-    let failed = |reason: String| format!("read {}: {reason}", path.display());
-    let bytes = (sources.read_file)(path);
-    let bytes = bytes.map_err(|error| failed(etcd_base::go::os_error_text(&error)))?;
-    let parsed = environment_file::parse(&bytes).map_err(|reason| failed(reason.to_string()))?;
+) -> Result<(), UnitError> {
+    let bytes = (sources.read_file)(path).map_err(|error| UnitError::Read {
+        path: path.to_owned(),
+        error,
+    })?;
+    let parsed = environment_file::parse(&bytes).map_err(|error| UnitError::Parse {
+        path: path.to_owned(),
+        error,
+    })?;
     for assignment in parsed.assignments {
         set(variables, &assignment.name, &assignment.value);
     }

@@ -10,17 +10,14 @@
 use std::net::IpAddr;
 
 use crate::advice::member_command;
-use crate::diagnostic::Diagnostic;
-use crate::fix::Fix;
 use crate::initial_cluster::InitialCluster;
 use crate::model::Config;
-use crate::problem::ProblemKind;
 use crate::settings::Settings;
 use etcd_base::settings::Identity;
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership, cluster_id, member_id};
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 use etcd_platform::net::{Url, url};
-use etcd_platform::systemd::Urgency;
 
 /// The token of clusters that were given none.
 const DEFAULT_TOKEN: &str = "etcd-cluster";
@@ -168,27 +165,28 @@ impl Expected {
             ));
         let text = format!("{text}, but this member is a single-member cluster");
         Some(
-            self.contradiction(option, Urgency::Misdirected, text, fix)
-                .error_if(true),
+            self.contradiction(option, Code::WrongCluster, text, fix)
+                .critical_if(true),
         )
     }
 
     fn contradiction(
         &self,
         option: &'static str,
-        urgency: Urgency,
+        code: Code,
         text: String,
         fix: impl Into<Fix>,
     ) -> Diagnostic {
-        Diagnostic::of_kind(ProblemKind::Contradiction { option, urgency }, text, fix)
-            .about(&self.settings, &[option])
+        Diagnostic::warning(code, text)
+            .with_fix(fix)
+            .about(self.settings.subject(&[option]))
     }
 
     fn force_new_cluster(&self) -> Option<Diagnostic> {
         self.force_new_cluster.then(|| {
             self.contradiction(
                 "force-new-cluster",
-                Urgency::Misdirected,
+                Code::ForceNewCluster,
                 "--force-new-cluster is set, which is meant for one start".to_owned(),
                 format!(
                     "remove {} once the member has started; to make it act again, delete {}/forced",
@@ -226,7 +224,7 @@ impl Expected {
         };
         Some(self.contradiction(
             option,
-            Urgency::Misdirected,
+            Code::WrongCluster,
             problem,
             if self.is_enrolled {
                 "add members with etcd cluster invite and etcd cluster join; if the membership is as intended, correct the setting".into()
@@ -338,7 +336,7 @@ impl Expected {
         let has_default = member_id(&own.peer_urls, DEFAULT_TOKEN).0 == own.id;
         let is_initial_member = !self.join_existing && self.discovery.is_none();
         let differs = is_initial_member && self.token != DEFAULT_TOKEN;
-        (differs && is_as_bootstrapped && has_default).then(|| self.contradiction("initial-cluster-token", Urgency::Ineffective, format!(
+        (differs && is_as_bootstrapped && has_default).then(|| self.contradiction("initial-cluster-token", Code::SettingsContradictData, format!(
                 "this cluster was bootstrapped without a token, not with --initial-cluster-token={}",
                 self.token
             ), format!(
@@ -360,7 +358,7 @@ impl Expected {
         }
         Some(self.contradiction(
             "initial-advertise-peer-urls",
-            Urgency::Ineffective,
+            Code::SettingsContradictData,
             format!(
                 "the other members use {} for this member, not --initial-advertise-peer-urls={}",
                 own.peer_urls.join(","),
@@ -391,7 +389,7 @@ impl Expected {
         }
         Some(self.contradiction(
             "cluster-version-max",
-            Urgency::Ineffective,
+            Code::SettingsContradictData,
             format!(
                 "the cluster already has version {}, above --cluster-version-max=3.{limit}",
                 now.trim_end_matches(".0")
@@ -409,7 +407,7 @@ impl Expected {
         let other = others.find(|member| member.name == self.name)?;
         Some(self.contradiction(
             "name",
-            Urgency::Ineffective,
+            Code::SettingsContradictData,
             format!("member {:x} is also named {}", other.id, self.name),
             format!(
                 "give each member a unique {}",
@@ -472,7 +470,7 @@ mod tests {
         }
         let found = expected.diagnose(identity, members).into_iter();
         found
-            .map(|contradiction| contradiction.kind.label())
+            .map(|contradiction| contradiction.subject.options()[0])
             .collect()
     }
 

@@ -8,13 +8,11 @@
 //! | [`contradictions`] | The member's data |
 //! | [`quota`] | The size of that data |
 //!
-//! `etcd config check` prints each as a [`Diagnostic`](crate::Diagnostic). A running member logs
-//! them, and exports pitfalls and contradictions as metrics, from which `doctor` reads them.
+//! `etcd config check` prints each as a `Diagnostic`. A running member logs them, and
+//! exports pitfalls and contradictions as metrics, from which `doctor` reads them.
 
 pub mod contradictions;
 pub mod pitfalls;
 pub mod protection;
 pub mod quota;
 pub(crate) mod unintended;
-
-pub use crate::problem::{Pitfall, Problem, ProblemKind};

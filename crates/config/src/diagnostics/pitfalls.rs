@@ -3,22 +3,20 @@
 use std::path::{Path, PathBuf};
 
 use crate::advice::member_command;
-use crate::diagnostic::Diagnostic;
-use crate::fix::Fix;
 use crate::model::{Config, Tls};
-use crate::problem::{Pitfall, ProblemKind};
 use crate::process::host_root;
 use crate::settings::Settings;
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership};
 use etcd_pki::PkiStore;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 use etcd_platform::net::Url;
 use etcd_platform::tls::{self, Roots, ServerOptions};
 
 pub const LOST_SETTINGS: &str = "this host was set up with etcd cluster, but the member's settings no longer have its certificates";
 
-fn pitfall(kind: Pitfall, text: String, fix: impl Into<Fix>) -> Diagnostic {
-    Diagnostic::of_kind(ProblemKind::Pitfall(kind), text, fix)
+fn pitfall(code: Code, text: String, fix: impl Into<Fix>) -> Diagnostic {
+    Diagnostic::warning(code, text).with_fix(fix)
 }
 
 fn repair() -> Fix {
@@ -28,7 +26,7 @@ fn repair() -> Fix {
 /// The error of a member that [`is_locked_out`].
 pub fn lost_settings() -> Diagnostic {
     let fix = repair().remarking("keep configuration management from overwriting the settings");
-    Diagnostic::error(LOST_SETTINGS).with_fix(fix)
+    Diagnostic::critical(Code::SettingsLost, LOST_SETTINGS).with_fix(fix)
 }
 
 /// `stored`: this member's ID and the membership, if it has data. `unread`: files with settings
@@ -41,8 +39,8 @@ pub fn diagnose(
     let own = stored.and_then(|(id, membership)| membership.member(id));
     if own.is_some_and(|own| has_lost_tls_settings(config, own)) {
         return vec![Diagnostic {
-            kind: ProblemKind::Pitfall(Pitfall::PeerScheme),
-            ..lost_settings().error_if(false)
+            code: Code::PeerScheme,
+            ..lost_settings().critical_if(false)
         }];
     }
     let members = stored
@@ -139,8 +137,8 @@ fn rejected(
         );
         options.extend(lists);
     }
-    let problem = pitfall(Pitfall::CertificateRejected, text, fix);
-    (!reasons.is_empty()).then(|| problem.about(settings, &options))
+    let problem = pitfall(Code::CertificateRejected, text, fix);
+    (!reasons.is_empty()).then(|| problem.about(settings.subject(&options)))
 }
 
 fn client_certificate(config: &Config) -> Vec<Diagnostic> {
@@ -203,10 +201,7 @@ fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Diagnostic> {
 /// For a member whose clients need credentials. [`diagnose`] cannot know whether authentication is
 /// enabled.
 pub fn peer_port_without_authentication(config: &Config) -> Option<Diagnostic> {
-    let (url, kind) = (
-        config.unauthenticated_peer_url()?,
-        Pitfall::PeerPortUnauthenticated,
-    );
+    let url = config.unauthenticated_peer_url()?;
     let text = format!(
         "clients need credentials, but {url} accepts anyone; the peer port bypasses all permissions"
     );
@@ -214,7 +209,7 @@ pub fn peer_port_without_authentication(config: &Config) -> Option<Diagnostic> {
         "run etcd cluster secure, or {} and use only https:// peer URLs",
         set_peer_files(&config.settings)
     );
-    Some(pitfall(kind, text, fix))
+    Some(pitfall(Code::PeerPortUnauthenticated, text, fix))
 }
 
 fn set_peer_files(settings: &Settings) -> String {
@@ -242,7 +237,7 @@ fn open_peer_port(config: &Config) -> Option<Diagnostic> {
     let options = ["peer-trusted-ca-file", "peer-cert-allowed-cn"];
     let [ca, names] = options.map(|option| config.settings.spelling(option));
     let fix = format!("use a separate CA for {ca}, or list the members in {names}");
-    Some(pitfall(Pitfall::PeerPortOpen, text, fix).about(&config.settings, &options))
+    Some(pitfall(Code::PeerPortOpen, text, fix).about(config.settings.subject(&options)))
 }
 
 fn client_url_on_peer_port(config: &Config) -> Option<Diagnostic> {
@@ -283,11 +278,11 @@ fn client_url_on_peer_port(config: &Config) -> Option<Diagnostic> {
         .into()
     });
     let problem = pitfall(
-        Pitfall::ClientUrlOnPeerPort,
+        Code::ClientUrlOnPeerPort,
         text,
         fix.then(settings.restart()),
     );
-    Some(problem.about(settings, &["advertise-client-urls"]))
+    Some(problem.about(settings.subject(&["advertise-client-urls"])))
 }
 
 fn peer_scheme(config: &Config, own: &Member) -> Option<Diagnostic> {
@@ -324,7 +319,7 @@ fn peer_scheme(config: &Config, own: &Member) -> Option<Diagnostic> {
             .only("if the change is intended, and before the restart")
             .remarking("to enable TLS without losing quorum, use etcd cluster secure")
     };
-    Some(pitfall(Pitfall::PeerScheme, text, fix).about(settings, &["listen-peer-urls"]))
+    Some(pitfall(Code::PeerScheme, text, fix).about(settings.subject(&["listen-peer-urls"])))
 }
 
 fn tls_peers(config: &Config, others: &[&Member]) -> Option<Diagnostic> {
@@ -333,7 +328,7 @@ fn tls_peers(config: &Config, others: &[&Member]) -> Option<Diagnostic> {
     let needs_tls = |member: &&&Member| urls(&member.peer_urls).iter().all(Url::is_tls);
     let member = others.iter().find(needs_tls).filter(|_| !is_prepared)?;
     Some(pitfall(
-        Pitfall::PeerScheme,
+        Code::PeerScheme,
         format!(
             "{} requires TLS, but this member has no peer certificate or CA",
             member.peer_urls.join(",")
@@ -354,7 +349,7 @@ fn shared_client_urls(config: &Config, others: &[&Member]) -> Option<Diagnostic>
     })?;
     let option = "advertise-client-urls";
     let problem = pitfall(
-        Pitfall::SharedClientUrl,
+        Code::SharedClientUrl,
         format!(
             "member {} also advertises {url}, so clients and health checks cannot tell the two apart",
             other.name
@@ -364,13 +359,13 @@ fn shared_client_urls(config: &Config, others: &[&Member]) -> Option<Diagnostic>
             config.settings.spelling(option)
         ),
     );
-    Some(problem.about(&config.settings, &[option]))
+    Some(problem.about(config.settings.subject(&[option])))
 }
 
 fn unread_file(path: &Path) -> Diagnostic {
     let path = path.display();
     pitfall(
-        Pitfall::SettingsNotRead,
+        Code::SettingsNotRead,
         format!("{path} sets ETCD_* variables, but it is not an EnvironmentFile of the unit"),
         format!(
             "if you want them, add EnvironmentFile={path} with systemctl edit, and repeat etcd config check --unit before a restart"
@@ -463,7 +458,7 @@ mod tests {
             let found = diagnose(&config, Some((MemberId(1), &membership)), &[]);
             found
                 .iter()
-                .map(|it| format!("{}: {}", it.kind.label(), it.text))
+                .map(|it| format!("{}: {}", it.code, it.text))
                 .collect::<Vec<_>>()
         };
         let one_ca = "--peer-cert-file=@of-ca --peer-trusted-ca-file=@ca";

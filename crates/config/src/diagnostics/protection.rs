@@ -5,10 +5,9 @@
 //! error. The rest are warnings, because a URL shows that it has no TLS, and because members can
 //! only change to verified peer certificates together.
 
-use crate::diagnostic::Diagnostic;
-use crate::fix::Fix;
 use crate::model::{Config, Tls};
 use crate::settings::Settings;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 use etcd_platform::logging::Line;
 use etcd_platform::net::Url;
 
@@ -85,7 +84,7 @@ impl Config {
 
     /// What is open although options ask for certificates, for the status line:
     /// `NO CLIENT AUTH at http://0.0.0.0:2379: write https:// in …`.
-    pub fn unprotected(&self) -> Option<String> {
+    pub fn unprotected(&self) -> Option<Diagnostic> {
         let open = open_urls(self);
         let named = |what: &str, lacks_authentication: bool| {
             let these = open.iter();
@@ -96,7 +95,8 @@ impl Config {
         let texts = [named("NO CLIENT AUTH", true), named("NO TLS", false)];
         let texts: Vec<_> = texts.into_iter().flatten().collect();
         let fix = open.first()?.fix();
-        Some(format!("{}: {fix}", texts.join(", ")))
+        let text = format!("{}: {fix}", texts.join(", "));
+        Some(Diagnostic::warning(Code::Unprotected, text))
     }
 }
 
@@ -139,9 +139,9 @@ fn public_cas(side: &Side, tls: &Tls, config: &Config) -> Option<Diagnostic> {
          /etc/pki/tls/certs/ca-bundle.crt",
     );
     Some(
-        Diagnostic::error(text)
+        Diagnostic::critical(Code::Unprotected, text)
             .with_fix(fix)
-            .about(settings, &[option]),
+            .about(settings.subject(&[option])),
     )
 }
 
@@ -170,9 +170,9 @@ fn unverified_clients(config: &Config) -> Option<Diagnostic> {
     );
     let fix = Fix::from(fix).remarking(format!("to admit them on purpose, remove {given}"));
     Some(
-        Diagnostic::error(text)
+        Diagnostic::critical(Code::Unprotected, text)
             .with_fix(fix)
-            .about(settings, &[option]),
+            .about(settings.subject(&[option])),
     )
 }
 

@@ -1,8 +1,8 @@
 //! Compares the storage quota with the size of a member's data.
 
-use crate::diagnostic::Diagnostic;
 use crate::model::Config;
 use etcd_base::go::HumanBytes;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 
 const OPTION: &str = "quota-backend-bytes";
 /// The size that counts against the quota is 0.8 to 1.1 times that of the stored keys and values,
@@ -30,6 +30,8 @@ pub fn problem(config: &Config, content_bytes: u64, is_harmless: bool) -> Option
     let fix = config.settings.assign(OPTION, &enough.to_string()).explained(
         "compact the history, or raise the quota, which is in bytes and should be equal on all members; for example,",
     );
-    let problem = Diagnostic::warning(text).with_fix(fix).error_if(is_certain);
-    Some(problem.about(&config.settings, &[OPTION]))
+    let problem = Diagnostic::warning(Code::QuotaHigh, text)
+        .with_fix(fix)
+        .critical_if(is_certain);
+    Some(problem.about(config.settings.subject(&[OPTION])))
 }

@@ -6,17 +6,16 @@
 
 use std::path::Path;
 
-use crate::environment::FLAGS;
+use crate::environment::{FLAGS, keeping_data};
 use crate::environment_file::{self, Assignment, Parsed, Skipped};
 use crate::options::Opt;
-use crate::problem::CLOSE_QUOTE;
 use crate::secrets::concealed_words;
 use crate::settings::{Origin, Settings};
 use crate::sources::{Sources, lookup};
 use crate::table::OPTIONS;
 use crate::value::Value;
 use etcd_base::secrets::without_secrets;
-use etcd_platform::logging::Line;
+use etcd_platform::diagnostic::{Code, Diagnostic, Subject};
 
 /// Words in front of an assignment in scripts and units.
 const PREFIXES: [&str; 6] = [
@@ -29,7 +28,7 @@ const PREFIXES: [&str; 6] = [
 ];
 
 /// Warnings about lines of the environment files that set nothing.
-pub(crate) fn lost_lines(sources: &Sources<'_>, settings: &Settings) -> Vec<Line> {
+pub(crate) fn lost_lines(sources: &Sources<'_>, settings: &Settings) -> Vec<Diagnostic> {
     let mut lines = Vec::new();
     for path in &sources.environment_files {
         let Ok(bytes) = (sources.read_file)(path) else {
@@ -38,19 +37,29 @@ pub(crate) fn lost_lines(sources: &Sources<'_>, settings: &Settings) -> Vec<Line
         match environment_file::parse(&bytes) {
             Ok(parsed) => lines.extend(lost_in(path, &parsed, sources, settings)),
             Err(reason) => lines.push(
-                Line::warn(format!("the whole file is ignored: {reason}"))
-                    .display("set-by", path.display())
-                    .with("fix", "save it as UTF-8"),
+                Diagnostic::warning(
+                    Code::MisreadLine,
+                    format!("the whole file is ignored: {reason}"),
+                )
+                .about(Subject::place(path.display().to_string()))
+                .with_fix("save it as UTF-8"),
             ),
         }
     }
     lines
 }
 
-fn lost_in(path: &Path, parsed: &Parsed, sources: &Sources<'_>, settings: &Settings) -> Vec<Line> {
+fn lost_in(
+    path: &Path,
+    parsed: &Parsed,
+    sources: &Sources<'_>,
+    settings: &Settings,
+) -> Vec<Diagnostic> {
     let line = |number: usize, text: String, fix: String| {
-        let line = Line::warn(text).display("set-by", format_args!("{}:{number}", path.display()));
-        line.with("fix", fix)
+        let place = Subject::place(format!("{}:{number}", path.display()));
+        Diagnostic::warning(Code::MisreadLine, text)
+            .about(place)
+            .with_fix(fix)
     };
     let skipped = parsed.skipped.iter().filter_map(|skipped| {
         let (name, value) = parts(skipped);
@@ -61,7 +70,11 @@ fn lost_in(path: &Path, parsed: &Parsed, sources: &Sources<'_>, settings: &Setti
             return None;
         }
         let text = format!("{variable} is not set: systemd cannot parse this line");
-        Some(line(skipped.line, text, format!("write {shown}")))
+        Some(line(
+            skipped.line,
+            text,
+            keeping_data(&variable, format!("write {shown}")),
+        ))
     });
     let misnamed = parsed.assignments.iter().filter_map(|assignment| {
         let Assignment { name, value, .. } = assignment;
@@ -74,7 +87,11 @@ fn lost_in(path: &Path, parsed: &Parsed, sources: &Sources<'_>, settings: &Setti
             return None;
         }
         let text = format!("{variable} is not set: etcd does not know {name}");
-        Some(line(assignment.line, text, format!("write {shown}")))
+        Some(line(
+            assignment.line,
+            text,
+            keeping_data(&variable, format!("write {shown}")),
+        ))
     });
     let open = parsed
         .assignments
@@ -85,7 +102,11 @@ fn lost_in(path: &Path, parsed: &Parsed, sources: &Sources<'_>, settings: &Setti
             "the quote in the value of {} is not closed: the value includes the following lines",
             assignment.name
         );
-        line(assignment.line, text, CLOSE_QUOTE.to_owned())
+        let fix = keeping_data(&assignment.name, "close the quote".to_owned());
+        Diagnostic {
+            code: Code::OpenQuote,
+            ..line(assignment.line, text, fix)
+        }
     });
     let commented = parsed
         .assignments
@@ -96,11 +117,8 @@ fn lost_in(path: &Path, parsed: &Parsed, sources: &Sources<'_>, settings: &Setti
                 "the value of {} includes a trailing comment",
                 assignment.name
             );
-            line(
-                assignment.line,
-                text,
-                "move the comment to a line of its own".to_owned(),
-            )
+            let fix = "move the comment to a line of its own".to_owned();
+            line(assignment.line, text, keeping_data(&assignment.name, fix))
         });
     let comments = parsed.open_comments.iter().map(|number| {
         let text =
@@ -184,7 +202,7 @@ fn intended(value: &str) -> Option<String> {
 }
 
 /// Warnings about values that are taken literally, and should not be.
-pub(crate) fn odd_values(settings: &Settings) -> Vec<Line> {
+pub(crate) fn odd_values(settings: &Settings) -> Vec<Diagnostic> {
     let mut lines = Vec::new();
     for (option, row) in OPTIONS.iter().zip(settings.rows()) {
         let is_text = matches!(row.value, Value::Text(_) | Value::Texts(_) | Value::Urls(_));
@@ -194,12 +212,12 @@ pub(crate) fn odd_values(settings: &Settings) -> Vec<Line> {
         }
         let value = row.value.to_string();
         if let Some((text, fix)) = suspicious_value(option, &value, &row.origin) {
-            let line = Line::warn(text);
-            let line = match settings.set_by(option.name) {
-                Some(set_by) => line.with("set-by", set_by),
-                None => line,
+            let subject = Subject::Settings {
+                options: vec![option.name],
+                set_by: settings.set_by(option.name),
             };
-            lines.push(line.with("fix", fix));
+            let problem = Diagnostic::warning(Code::MisreadLine, text).about(subject);
+            lines.push(problem.with_fix(keeping_data(option.name, fix)));
         }
     }
     lines.extend(odd_retention(settings));
@@ -210,7 +228,7 @@ pub(crate) fn odd_values(settings: &Settings) -> Vec<Line> {
 const HOURS_ODD: u64 = 1000;
 
 /// A retention is a time or a number of revisions, depending on the mode.
-fn odd_retention(settings: &Settings) -> Option<Line> {
+fn odd_retention(settings: &Settings) -> Option<Diagnostic> {
     let retention = settings.text("auto-compaction-retention");
     let number = retention.parse::<u64>();
     let (text, fix) = match (settings.text("auto-compaction-mode"), number) {
@@ -227,7 +245,7 @@ fn odd_retention(settings: &Settings) -> Option<Line> {
         ),
         _ => return None,
     };
-    Some(Line::warn(text).with("fix", fix))
+    Some(Diagnostic::warning(Code::IneffectiveSetting, text).with_fix(fix))
 }
 
 fn suspicious_value(option: &Opt, value: &str, origin: &Origin) -> Option<(String, String)> {

@@ -18,7 +18,7 @@ fn host(path: &str, contents: &str) -> Installation {
 fn outcome(old: &Installation, new: &[Installation]) -> String {
     match carry_over(&old.service("etcd").unwrap(), new) {
         Ok(text) => text.lines().skip(2).collect::<Vec<_>>().join("|"),
-        Err(error) => error,
+        Err(error) => error.to_string(),
     }
 }
 
@@ -299,29 +299,6 @@ fn every_way_to_name_the_directory_survives_a_round_trip() {
 }
 
 #[test]
-fn the_sandbox_of_an_earlier_release_is_relaxed_only_if_the_data_needs_it() {
-    for (directory, is_relaxed) in [
-        ("/var/lib/etcd/a", false),
-        ("/srv/a", true),
-        ("/dev/shm/a", true),
-        ("/run/etcd", true),
-    ] {
-        let old = host(DEBIANS, &format!("ETCD_DATA_DIR={directory}")).with_own_unit();
-        let new = [old.clone().with_earlier_unit()];
-        let drop_in = carry_over(&old.service("etcd").unwrap(), &new).unwrap();
-        assert_eq!(!drop_in.is_empty(), is_relaxed, "{directory}");
-        assert!(
-            new[0]
-                .clone()
-                .with(DROP_IN, drop_in)
-                .service("etcd")
-                .unwrap()
-                .keeps_data()
-        );
-    }
-}
-
-#[test]
 fn a_wrapper_in_the_replaced_unit_is_not_guessed_at() {
     let old = host(VENDOR_UNIT, "[Service]\nUser=etcd\nExecStart=/opt/wrapper");
     assert!(outcome(&old, &[old.clone().with_own_unit()]).contains("wrapper"));
@@ -334,7 +311,8 @@ fn a_drop_in_that_relies_on_the_former_state_directory_keeps_it() {
         "DynamicUser=yes",
         "TemporaryFileSystem=/var",
     ] {
-        let old = host(OVERRIDE, &format!("[Service]\n{line}")).with_earlier_unit();
+        let former = [PACKAGED, "[Service]\nStateDirectory=etcd\n"].concat();
+        let old = host(OVERRIDE, &format!("[Service]\n{line}")).with(VENDOR_UNIT, former);
         assert!(
             outcome(&old, &[old.clone().with_own_unit()]).starts_with("StateDirectory=etcd|"),
             "{line}"

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{MANAGED_DIRECTORIES, Unit, split_prefixes};
-use crate::diagnostic::Diagnostic;
+use super::{MANAGED_DIRECTORIES, Unit, UnitError, split_prefixes};
 use crate::sources::Sources;
+use etcd_platform::diagnostic::{Code, Diagnostic};
 
 const NAME: &str = "50-hardening.conf";
 const DROP_IN: &str = include_str!("../../../../systemd/50-hardening.conf");
@@ -12,7 +12,7 @@ const DROP_IN: &str = include_str!("../../../../systemd/50-hardening.conf");
 const DIRECTORY: &str = "/lib/systemd/system/service.d";
 
 impl Unit {
-    pub(crate) fn load_hardened(name: &str, sources: &Sources<'_>) -> Result<Self, String> {
+    pub(crate) fn load_hardened(name: &str, sources: &Sources<'_>) -> Result<Self, UnitError> {
         let directory = Path::new(DIRECTORY);
         let read_file = |path: &Path| {
             if path == directory.join(NAME) {
@@ -93,7 +93,7 @@ impl Unit {
         [root, hooks]
             .into_iter()
             .flatten()
-            .map(|(text, fix)| Diagnostic::error(text).with_fix(fix))
+            .map(|(text, fix)| Diagnostic::critical(Code::UnitUnfit, text).with_fix(fix))
             .collect()
     }
 }

@@ -1,8 +1,8 @@
 //! What a unit gives a member besides etcd's options, and its replacement does not.
 
 use super::Unit;
-use crate::diagnostic::Diagnostic;
 use crate::sources::{Sources, lookup};
+use etcd_platform::diagnostic::{Code, Diagnostic};
 
 /// `systemctl edit` would write to the directory of a replaced `etcd.service`, which is removed.
 const DROP_IN: &str = "/usr/local/lib/systemd/system/etcd.service.d/local.conf";
@@ -16,7 +16,9 @@ impl Unit {
                 replaced.stem
             );
             let fix = format!("add it under [{section}] in {DROP_IN}");
-            Diagnostic::warning(text).with_fix(fix).error_if(is_error)
+            Diagnostic::warning(Code::MoveBlocked, text)
+                .with_fix(fix)
+                .critical_if(is_error)
         };
         let mut problems = Vec::new();
         for assignment @ (key, word) in &replaced.dependencies {

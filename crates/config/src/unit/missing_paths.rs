@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{MANAGED_DIRECTORIES, Unit};
-use crate::diagnostic::Diagnostic;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix};
 
 impl Unit {
     /// Only warnings, because the start of the unit may mount or create these paths.
@@ -20,11 +20,11 @@ impl Unit {
                 "ReadWritePaths= names {}, which does not exist, so systemd would not start the unit",
                 path.display()
             );
-            let fix = format!(
-                "create or mount it, or correct the path with systemctl edit {}",
-                self.stem
+            let fix = Fix::citing(
+                "create or mount it, or correct the path with {}",
+                &[&["systemctl", "edit", &self.stem]],
             );
-            Diagnostic::warning(text).with_fix(fix)
+            Diagnostic::warning(Code::UnitUnfit, text).with_fix(fix)
         };
         self.required
             .iter()

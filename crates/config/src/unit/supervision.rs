@@ -5,8 +5,8 @@ use std::path::Path;
 
 use super::Unit;
 use super::syntax::split_prefixes;
-use crate::diagnostic::Diagnostic;
 use crate::sources::Sources;
+use etcd_platform::diagnostic::{Code, Diagnostic, shell_command};
 
 /// Programs that do not pass systemd's watchdog on to the command that they run.
 const ISOLATING: [&str; 6] = [
@@ -52,10 +52,9 @@ impl Unit {
 
         let mut problems = Vec::new();
         let mut warn = |text: String, setting: &str| {
-            let stem = &self.stem;
-            let fix =
-                format!("add `{setting}` to the section [Service] with `systemctl edit {stem}`");
-            problems.push(Diagnostic::warning(text).with_fix(fix));
+            let edit = shell_command(&["systemctl", "edit", &self.stem]);
+            let fix = format!("add `{setting}` to the section [Service] with `{edit}`");
+            problems.push(Diagnostic::warning(Code::UnitUnfit, text).with_fix(fix));
         };
         let isolating = ISOLATING.into_iter().find(|name| runs(name)).map(Path::new);
         if self.has_watchdog

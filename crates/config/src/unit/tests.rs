@@ -194,7 +194,7 @@ fn a_replacement_must_wait_for_the_same_disks() {
     let lost = new.lost_from(&unit_of(old), &crate::process::sources());
     let lost = lost.iter().map(|it| {
         let what = it.text.split_once(" has ").unwrap().1.split_once(',');
-        (what.unwrap().0, it.is_error)
+        (what.unwrap().0, it.is_critical())
     });
     assert_eq!(
         Vec::from_iter(lost),

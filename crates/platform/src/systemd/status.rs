@@ -3,32 +3,63 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::diagnostic::{Diagnostic, Fix, Subject};
+
 /// A longer line is not read at a glance.
 pub const STATUS_WORDS_MAX: usize = 40;
+/// The next step of a status line that has no room for the fix.
+pub const IN_THE_JOURNAL: &str = "the journal has the details";
 
 pub fn word_count(text: &str) -> usize {
     text.split_whitespace().count()
 }
 
-/// Something that an administrator should change although the member works.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
-    pub urgency: Urgency,
-    /// What is wrong and what to do, in one line.
-    pub text: String,
+/// The cause and the next step of a problem. A fix is never cut: if it does not fit, `referral`
+/// says where to read it.
+pub fn summary(problem: &Diagnostic, words_max: usize, referral: &str) -> String {
+    let brief = Diagnostic {
+        fix: problem.fix.as_ref().map(Fix::brief),
+        ..problem.clone()
+    };
+    let placeless = brief.clone().about(Subject::ThisMember);
+    let fitting = [problem, &brief, &placeless].map(Diagnostic::to_string);
+    let fitting = fitting.into_iter().find(|it| word_count(it) <= words_max);
+    fitting.unwrap_or_else(|| {
+        let room = words_max.saturating_sub(word_count(referral));
+        format!("{}; {referral}", first_clauses(&problem.text, room))
+    })
 }
 
-/// What a finding can lead to; the worst comes last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Urgency {
-    /// A setting does not do what it says.
-    Ineffective,
-    /// Writes will be rejected.
-    Filling,
-    /// Writes go to the wrong cluster, or a cluster loses members.
-    Misdirected,
-    /// Unauthenticated clients can read and change everything, or eavesdrop.
-    Unprotected,
+/// As many whole clauses as fit, because an error of another layer may end with advice.
+fn first_clauses(text: &str, words_max: usize) -> String {
+    let words = Vec::from_iter(text.split_whitespace());
+    if words.len() <= words_max {
+        return text.to_owned();
+    }
+    let ends_clause = |word: &&str| word.ends_with([';', ':', '.']);
+    match words[..words_max].iter().rposition(ends_clause) {
+        Some(last) => {
+            let clauses = words[..=last].join(" ");
+            clauses[..clauses.len() - 1].to_owned()
+        }
+        None => words[..words_max].join(" ") + "…",
+    }
+}
+
+/// The status line for a failed start. If `failure` has neither a place nor a fix, a misread line
+/// of the settings may explain it.
+pub fn exit_status(failure: &Diagnostic, misread_lines: &[Diagnostic]) -> String {
+    let tainting = misread_lines.iter().find(|it| it.code.taints_other_texts());
+    let is_unexplained = failure.subject.set_by().is_none() && failure.fix.is_none();
+    let cause = match (tainting, misread_lines.first()) {
+        (Some(line), _) => line.clone(),
+        (None, Some(line)) if is_unexplained => Diagnostic {
+            text: format!("{}. This may be the cause: {}", failure.text, line.text),
+            ..line.clone()
+        },
+        _ => failure.clone(),
+    };
+    summary(&cause, STATUS_WORDS_MAX, IN_THE_JOURNAL)
 }
 
 /// Contents of the status line. Unknown parts are omitted.
@@ -60,17 +91,9 @@ pub struct StatusText {
 }
 
 impl StatusText {
-    /// Shows the most urgent finding, the first one of several.
-    pub fn show(&mut self, findings: impl IntoIterator<Item = Finding>) {
-        let findings = findings.into_iter();
-        let worst = findings.reduce(|worst, other| {
-            if other.urgency > worst.urgency {
-                other
-            } else {
-                worst
-            }
-        });
-        self.warning = worst.map(|finding| finding.text);
+    /// Shows as much of a problem as fits; see [`summary`].
+    pub fn show(&mut self, problem: &Diagnostic, referral: &str) {
+        self.warning = Some(summary(problem, self.words_left(), referral));
     }
 
     /// How many words a warning may have.
@@ -171,6 +194,7 @@ pub fn human_bytes(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::diagnostic::Code;
 
     #[test]
     fn the_status_line_omits_unknown_parts() {
@@ -222,29 +246,38 @@ mod tests {
     }
 
     #[test]
-    fn the_line_has_the_most_urgent_finding() {
-        let finding = |urgency, text: &str| Finding {
-            urgency,
-            text: text.to_owned(),
+    fn a_summary_drops_whole_parts_and_keeps_the_condition() {
+        let fix = Fix::run(&["rm", "a", "b"]).only("if unused");
+        let problem = Diagnostic::critical(Code::DiskFull, "it fails: no room")
+            .about(Subject::place("here"))
+            .with_fix(fix.explained("files take room;").remarking("or wait"));
+        for (words_max, expected) in [
+            (
+                18,
+                "it fails: no room; set by here; files take room; if unused, run `rm a b`; or wait",
+            ),
+            (
+                17,
+                "it fails: no room; set by here; if unused, run `rm a b`",
+            ),
+            (12, "it fails: no room; if unused, run `rm a b`"),
+            (9, "it fails: no room; see there"),
+            (5, "it fails; see there"),
+            (3, "it…; see there"),
+        ] {
+            assert_eq!(summary(&problem, words_max, "see there"), expected);
+        }
+    }
+
+    #[test]
+    fn the_code_of_a_misread_line_decides_whether_a_failure_is_shown() {
+        let failure = Diagnostic::critical(Code::InvalidSetting, "secret").with_fix("correct it");
+        let status = |code| {
+            let line = Diagnostic::warning(code, "line").with_fix("close the quote");
+            exit_status(&failure, &[line])
         };
-        let mut status = StatusText {
-            role: "leader".into(),
-            ..StatusText::default()
-        };
-        status.show([
-            finding(Urgency::Ineffective, "one"),
-            finding(Urgency::Misdirected, "two"),
-            finding(Urgency::Misdirected, "three"),
-            finding(Urgency::Ineffective, "four"),
-        ]);
-        assert_eq!(status.to_string(), "leader term 0 rev 0; WARNING: two");
-        status.show([
-            finding(Urgency::Unprotected, "five"),
-            finding(Urgency::Misdirected, "six"),
-        ]);
-        assert_eq!(status.to_string(), "leader term 0 rev 0; WARNING: five");
-        status.show([]);
-        assert_eq!(status.to_string(), "leader term 0 rev 0");
+        assert_eq!(status(Code::OpenQuote), "line; close the quote");
+        assert_eq!(status(Code::MisreadLine), "secret; correct it");
     }
 
     #[test]

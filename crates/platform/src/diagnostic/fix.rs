@@ -9,6 +9,8 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
+use super::shell::{shell_command, shell_word};
+
 /// Steps that are taken in order, on the member's host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fix {
@@ -19,7 +21,7 @@ pub struct Fix {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     Set {
         /// A flag, a variable or a YAML key.
         name: String,
@@ -34,21 +36,21 @@ pub(crate) enum Step {
         unit: Option<String>,
     },
     Sentence(String),
+    /// A sentence in which each `{}` stands for one of the commands.
+    Citing(&'static str, Vec<Vec<String>>),
 }
 
 impl Fix {
     /// A program and its arguments, which no shell expands.
     pub fn run(words: &[&str]) -> Self {
-        Self::of(Step::Run(
-            words.iter().map(|&word| word.to_owned()).collect(),
-        ))
+        Step::Run(owned(words)).into()
     }
 
-    pub(crate) fn of(step: Step) -> Self {
-        Self {
-            steps: vec![step],
-            ..Self::default()
-        }
+    /// A sentence that mentions commands which are not simply to be run in order, such as
+    /// alternatives or those with a placeholder. Each `{}` stands for one of them.
+    pub fn citing(sentence: &'static str, commands: &[&[&str]]) -> Self {
+        debug_assert_eq!(sentence.matches("{}").count(), commands.len(), "{sentence}");
+        Step::Citing(sentence, commands.iter().copied().map(owned).collect()).into()
     }
 
     /// Appends the steps of `next`. Both conditions apply to the result.
@@ -98,9 +100,10 @@ impl Fix {
     /// for.
     pub fn replace(&mut self, old: &str, new: &str) {
         let in_steps = self.steps.iter_mut().flat_map(|step| match step {
-            Step::Set { value: text, .. } | Step::Sentence(text) => std::slice::from_mut(text),
-            Step::Run(words) => words,
-            Step::Service { .. } => &mut [],
+            Step::Set { value: text, .. } | Step::Sentence(text) => vec![text],
+            Step::Run(words) => words.iter_mut().collect(),
+            Step::Citing(_, commands) => commands.iter_mut().flatten().collect(),
+            Step::Service { .. } => Vec::new(),
         });
         let others = [&mut self.explanation, &mut self.condition, &mut self.remark];
         for text in in_steps.chain(others.into_iter().flatten()) {
@@ -108,11 +111,11 @@ impl Fix {
         }
     }
 
-    pub(crate) fn condition(&self) -> Option<&str> {
+    pub fn condition(&self) -> Option<&str> {
         self.condition.as_deref()
     }
 
-    pub(crate) fn steps_json(&self) -> Vec<Value> {
+    pub fn steps_json(&self) -> Vec<Value> {
         let of_step = |step: &Step| match step {
             Step::Set {
                 name, value, file, ..
@@ -125,10 +128,16 @@ impl Fix {
                 verb,
                 unit: Some(unit),
             } => json!({"command": ["systemctl", verb, "--no-block", unit]}),
-            Step::Service { .. } | Step::Sentence(_) => json!({"sentence": step.to_string()}),
+            Step::Service { .. } | Step::Sentence(_) | Step::Citing(..) => {
+                json!({"sentence": step.to_string()})
+            }
         };
         self.steps.iter().map(of_step).collect()
     }
+}
+
+fn owned(words: &[&str]) -> Vec<String> {
+    words.iter().map(|&word| word.to_owned()).collect()
 }
 
 fn joined(first: Option<String>, second: Option<String>, separator: &str) -> Option<String> {
@@ -136,9 +145,18 @@ fn joined(first: Option<String>, second: Option<String>, separator: &str) -> Opt
     both.reduce(|first, second| first + separator + &second)
 }
 
+impl From<Step> for Fix {
+    fn from(step: Step) -> Self {
+        Self {
+            steps: vec![step],
+            ..Self::default()
+        }
+    }
+}
+
 impl From<String> for Fix {
     fn from(sentence: String) -> Self {
-        Self::of(Step::Sentence(sentence))
+        Step::Sentence(sentence).into()
     }
 }
 
@@ -196,33 +214,25 @@ impl fmt::Display for Step {
                 is_yaml,
             } => {
                 let separator = if *is_yaml { ": " } else { "=" };
-                write!(f, "set `{name}{separator}{}`", shell_word(value))?;
+                match value.as_str() {
+                    "" => write!(f, "set `{name}{separator}`")?,
+                    value => write!(f, "set `{name}{separator}{}`", shell_word(value))?,
+                }
                 match file {
                     Some(file) => write!(f, " in {}", file.display()),
                     None => Ok(()),
                 }
             }
-            Self::Run(words) => {
-                let quoted = words.iter().map(|word| match &**word {
-                    "" => "''".to_owned(),
-                    "!" => "!".to_owned(),
-                    word => shell_word(word),
-                });
-                f.write_str(&Vec::from_iter(quoted).join(" "))
-            }
+            Self::Run(words) => f.write_str(&shell_command(words)),
             Self::Service { verb, .. } => write!(f, "{verb} etcd"),
             Self::Sentence(text) => f.write_str(text),
+            Self::Citing(sentence, commands) => {
+                let mut commands = commands.iter().map(|words| shell_command(words));
+                sentence
+                    .split("{}")
+                    .try_for_each(|text| write!(f, "{text}{}", commands.next().unwrap_or_default()))
+            }
         }
-    }
-}
-
-/// Quotes a word for a shell, unless that is unnecessary.
-pub fn shell_word(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=:/.,+@%".contains(c);
-    if word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
     }
 }
 
@@ -246,5 +256,11 @@ mod tests {
             .output();
         let expected = String::from_iter(words.map(|word| format!("[{word}][end]")));
         assert_eq!(output.unwrap().stdout, expected.as_bytes());
+    }
+
+    #[test]
+    fn a_cited_command_is_quoted_and_cannot_add_a_placeholder() {
+        let fix = Fix::citing("run `{}`, or `{}`", &[&["a", "{} b"], &["c"]]);
+        assert_eq!(fix.to_string(), "run `a '{} b'`, or `c`");
     }
 }
