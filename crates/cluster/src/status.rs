@@ -11,8 +11,9 @@ use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::Backup;
 use etcd_cli::counted;
 use etcd_core::membership::Member;
-use etcd_doctor::{self as doctor, EndpointFacts, Facts, Finding, Severity, member_label};
+use etcd_doctor::{self as doctor, EndpointFacts, Facts, member_label};
 use etcd_member::node::BackupTable;
+use etcd_platform::diagnostic::{Code, Diagnostic, Severity};
 
 const COLUMNS: [&str; 10] = [
     "name",
@@ -110,10 +111,7 @@ pub(super) async fn run(host: &Host) -> Outcome {
         ));
     }
     for finding in problems(&facts, has_witness) {
-        host.report.note(format!(
-            "{}: {}; {}",
-            finding.subject, finding.problem, finding.fix
-        ));
+        host.report.note(finding.to_string());
     }
     Ok(())
 }
@@ -136,13 +134,13 @@ fn table<const N: usize>(
     host.report.field(name, objects.collect::<Vec<_>>());
 }
 
-fn problems(facts: &Facts, has_witness: bool) -> Vec<Finding> {
+fn problems(facts: &Facts, has_witness: bool) -> Vec<Diagnostic> {
     let mut findings = doctor::diagnose(facts);
     // Drop the findings that depend on client ports, because this command contacts none.
-    findings.retain(|it| !matches!(it.code, "advertised-unreachable" | "only-learners"));
-    findings.retain(|it| it.severity != Severity::Notice || it.code == "archiver-own-retention");
+    findings.retain(|it| !matches!(it.code, Code::AdvertisedUnreachable | Code::OnlyLearners));
+    findings.retain(|it| it.severity != Severity::Notice);
     if has_witness && facts.tolerated_failures().is_some() {
-        findings.retain(|it| it.code != "quorum-lost");
+        findings.retain(|it| it.code != Code::QuorumLost);
     }
     findings
 }
@@ -363,7 +361,7 @@ mod tests {
         };
         let is_lost = |facts: &Facts, has_witness| {
             let findings = problems(facts, has_witness);
-            findings.iter().any(|it| it.code == "quorum-lost")
+            findings.iter().any(|it| it.code == Code::QuorumLost)
         };
         assert!(!is_lost(&facts, true) && is_lost(&facts, false));
         facts.endpoints[0].is_upstream = false;

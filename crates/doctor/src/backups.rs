@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::facts::Facts;
-use super::finding::{Finding, Severity};
 use etcd_base::go::GoDuration;
 use etcd_base::pb::inspectpb::Backup;
 use etcd_core::auth::ENCRYPTION_ROLE;
 use etcd_core::backups::BackupTable;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Severity, Subject, shell_word};
 
 /// Limits for the age of a recovery point, as in `packaging/monitoring/etcd.rules.yml`.
 const CONTINUOUS_MILLISECONDS_MAX: u64 = 2 * 60 * 1000;
@@ -15,7 +15,7 @@ const SNAPSHOT_MILLISECONDS_MAX: u64 = 2 * 3600 * 1000;
 /// The timer verifies daily.
 const VERIFICATION_MILLISECONDS_MAX: u64 = 3 * 24 * 3600 * 1000;
 
-pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let mut table = BackupTable::default();
     table.merge(facts.endpoints.iter().flat_map(|it| it.backups.clone()));
     let mut findings: Vec<_> = table.active().filter_map(|it| judge(it, &table)).collect();
@@ -23,8 +23,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     findings.extend(table.active().filter_map(unverified));
     findings.extend(table.active().filter_map(|it| unencrypted(it, &table)));
     findings.extend(table.active().filter_map(verification));
-    findings.extend(table.active().filter_map(|it| own_retention(it, &table)));
-    findings.sort_by(|one, other| one.subject.cmp(&other.subject));
+    findings.sort_by_key(|finding| finding.subject.to_string());
     findings
 }
 
@@ -37,19 +36,22 @@ pub(super) fn subject(backup: &Backup) -> String {
     format!("{kind} backup on {}", escaped(&backup.archiver))
 }
 
-fn lost(backup: &Backup, facts: &Facts) -> Option<Finding> {
+fn lost(backup: &Backup, facts: &Facts) -> Option<Diagnostic> {
     let is_removed =
         !facts.members.is_empty() && facts.members.iter().all(|it| it.id != backup.member_id);
-    (backup.member_id != 0 && is_removed && !backup.is_running()).then(|| Finding {
-        severity: Severity::Notice,
-        code: "archiver-lost",
-        subject: subject(backup),
-        problem: "it last reported to a member that has since been removed or replaced".to_owned(),
-        fix: "a new host does not inherit backups: run `etcd cluster init --backup-to LOCATION` there, or enable etcd-backup.timer".to_owned(),
+    (backup.member_id != 0 && is_removed && !backup.is_running()).then(|| {
+        let problem = "it last reported to a member that has since been removed or replaced";
+        let fix = Fix::citing(
+            "a new host does not inherit backups: run `{}` there, or enable etcd-backup.timer",
+            &[&["etcd", "cluster", "init", "--backup-to", "LOCATION"]],
+        );
+        Diagnostic::notice(Code::ArchiverLost, problem)
+            .about(Subject::named(subject(backup)))
+            .with_fix(fix)
     })
 }
 
-fn unencrypted(backup: &Backup, table: &BackupTable) -> Option<Finding> {
+fn unencrypted(backup: &Backup, table: &BackupTable) -> Option<Diagnostic> {
     let encrypted = table.active().find(|it| it.is_encrypted() == Some(true))?;
     let (severity, state) = match backup.is_encrypted() {
         Some(true) => return None,
@@ -59,15 +61,24 @@ fn unencrypted(backup: &Backup, table: &BackupTable) -> Option<Finding> {
             "its reports do not say whether it is encrypted",
         ),
     };
-    backup.is_running().then(|| Finding {
-        severity,
-        code: "backup-unencrypted",
-        subject: subject(backup),
-        problem: format!("{state}, although the {} is", subject(encrypted)),
-        fix: format!(
-            "upgrade that host if necessary, and there run `etcd cluster init --backup-to ENCRYPTED-LOCATION` or set the keys in \
-             backup.conf; members refuse unencrypted archivers while the role {ENCRYPTION_ROLE} exists"
-        ),
+    backup.is_running().then(|| {
+        let problem = format!("{state}, although the {} is", subject(encrypted));
+        let fix = Fix::citing(
+            "upgrade that host if necessary, and there run `{}` or set the keys in backup.conf",
+            &[&[
+                "etcd",
+                "cluster",
+                "init",
+                "--backup-to",
+                "ENCRYPTED-LOCATION",
+            ]],
+        )
+        .remarking(format!(
+            "members refuse unencrypted archivers while the role {ENCRYPTION_ROLE} exists"
+        ));
+        Diagnostic::new(severity, Code::BackupUnencrypted, problem)
+            .about(Subject::named(subject(backup)))
+            .with_fix(fix)
     })
 }
 
@@ -85,57 +96,57 @@ pub(super) fn neighbours<'a>(
     })
 }
 
-fn own_retention(backup: &Backup, table: &BackupTable) -> Option<Finding> {
-    (!backup.follows_retention() && !backup.is_snapshot_only && backup.is_running()).then(|| Finding {
-        severity: neighbours(backup, table).next().map_or(Severity::Notice, |_| Severity::Warning),
-        code: "archiver-own-retention",
-        subject: subject(backup),
-        problem: "it or its member runs an earlier release, whose archiver prunes by its own settings and ignores the archive's retention".to_owned(),
-        fix: "upgrade that host, and until then give it the longest ETCD_BACKUP_KEEP_* of all hosts".to_owned(),
-    })
-}
-
-fn verification(backup: &Backup) -> Option<Finding> {
+fn verification(backup: &Backup) -> Option<Diagnostic> {
     let age = backup.verification_age_milliseconds()?;
     if let Some(error) = backup.verification_error() {
-        return Some(Finding {
-            severity: Severity::Critical,
-            code: "backup-verification-failed",
-            subject: subject(backup),
-            problem: format!("its verification failed {} ago: {}", span(age), escaped(error)),
-            fix: "on that host, see `journalctl -u etcd-archive-verify`, remove the cause, and run `systemctl start etcd-archive-verify`".to_owned(),
-        });
+        let problem = format!(
+            "its verification failed {} ago: {}",
+            span(age),
+            escaped(error)
+        );
+        let fix = Fix::citing(
+            "on that host, see `{}`, remove the cause, and run `{}`",
+            &[
+                &["journalctl", "-u", "etcd-archive-verify"],
+                &["systemctl", "start", "etcd-archive-verify"],
+            ],
+        );
+        let finding = Diagnostic::critical(Code::BackupVerificationFailed, problem)
+            .about(Subject::named(subject(backup)));
+        return Some(finding.with_fix(fix));
     }
-    (age > VERIFICATION_MILLISECONDS_MAX && backup.is_running()).then(|| Finding {
-        severity: Severity::Warning,
-        code: "backup-verification-overdue",
-        subject: subject(backup),
-        problem: format!("it was last verified {} ago", span(age)),
-        fix: "on that host, see `systemctl status etcd-archive-verify.timer etcd-archive-verify`"
-            .to_owned(),
+    (age > VERIFICATION_MILLISECONDS_MAX && backup.is_running()).then(|| {
+        let problem = format!("it was last verified {} ago", span(age));
+        let fix = Fix::citing(
+            "on that host, see `{}`",
+            &[&[
+                "systemctl",
+                "status",
+                "etcd-archive-verify.timer",
+                "etcd-archive-verify",
+            ]],
+        );
+        Diagnostic::warning(Code::BackupVerificationOverdue, problem)
+            .about(Subject::named(subject(backup)))
+            .with_fix(fix)
     })
 }
 
-fn unverified(backup: &Backup) -> Option<Finding> {
+fn unverified(backup: &Backup) -> Option<Diagnostic> {
     let (source, delay) = if backup.is_snapshot_only {
-        ("/var/lib/etcd-backup/FILE", "with the next snapshot")
+        ("--from=/var/lib/etcd-backup/FILE", "with the next snapshot")
     } else {
-        ("LOCATION", "within 5 minutes")
+        ("--from=LOCATION", "within 5 minutes")
     };
-    backup.is_recovery_key_unverified.then(|| Finding {
-        severity: Severity::Warning,
-        code: "backup-key-unverified",
-        subject: subject(backup),
-        problem: "it is encrypted, and has never been verified with one of its recovery keys; if they are lost together with the \
-                  hosts, so is the backup"
-            .to_owned(),
-        fix: format!(
-            "run `etcdutl backup verify --from={source} --identity=RECOVERY-KEY-FILE`; this warning then ends {delay}"
-        ),
-    })
+    backup.is_recovery_key_unverified.then(|| {let problem = "it is encrypted, and has never been \
+                                                              verified with one of its recovery keys; \
+                                                              if they are lost together with the \
+                                                              hosts, so is the backup";
+let fix = Fix::run(&["etcdutl", "backup", "verify", source, "--identity=RECOVERY-KEY-FILE"]).remarking(format!("this warning then ends {delay}"));
+Diagnostic::warning(Code::BackupKeyUnverified, problem).about(Subject::named(subject(backup))).with_fix(fix)})
 }
 
-fn judge(backup: &Backup, table: &BackupTable) -> Option<Finding> {
+fn judge(backup: &Backup, table: &BackupTable) -> Option<Diagnostic> {
     let age_max = if backup.is_snapshot_only {
         SNAPSHOT_MILLISECONDS_MAX
     } else {
@@ -151,43 +162,40 @@ fn judge(backup: &Backup, table: &BackupTable) -> Option<Finding> {
         .filter(|it| backup.is_snapshot_only || !it.is_snapshot_only);
     let is_failing = !backup.error.is_empty();
     let (severity, code) = if is_current(backup) {
-        is_failing.then_some((Severity::Warning, "backup-failing"))?
+        is_failing.then_some((Severity::Warning, Code::BackupFailing))?
     } else if !substitutes.any(is_current) {
-        (Severity::Critical, "backup-stale")
+        (Severity::Critical, Code::BackupStale)
     } else if backup.is_snapshot_only && !is_failing {
         // Such as a host that has changed to continuous backups.
-        (Severity::Notice, "archiver-stale")
+        (Severity::Notice, Code::ArchiverStale)
     } else {
-        (Severity::Warning, "archiver-stale")
+        (Severity::Warning, Code::ArchiverStale)
     };
-    let forget =
-        "if this backup was decommissioned, run `etcdctl snapshot report --forget --archiver";
-    // The command is meant to be pasted into a shell.
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:/@".contains(c);
-    let name = if backup.archiver.chars().all(is_plain) {
-        backup.archiver.as_str()
-    } else {
-        "NAME"
-    };
+    // The console shows what stands between backticks as a command, even inside of quotes.
+    let name = Some(backup.archiver.as_str()).filter(|name| shell_word(name) == *name);
+    let archiver = format!("--archiver={}", name.unwrap_or("NAME"));
+    let forget = Fix::run(&["etcdctl", "snapshot", "report", "--forget", &archiver])
+        .only("if this backup was decommissioned");
     let (subject, problem, first_step) = match backup.version {
         0 => (
-            "the cluster".to_owned(),
+            Subject::Cluster,
             "it was restored from an archive, and no archiver has reported since".to_owned(),
-            "start the archiver",
+            Fix::from("start the archiver"),
         ),
         _ => (
-            subject(backup),
-            problem(backup, code == "archiver-stale"),
-            "on that host, see `systemctl status etcd-backup` and `journalctl -u etcd-backup`",
+            Subject::named(subject(backup)),
+            problem(backup, code == Code::ArchiverStale),
+            Fix::citing(
+                "on that host, see `{}` and `{}`",
+                &[
+                    &["systemctl", "status", "etcd-backup"],
+                    &["journalctl", "-u", "etcd-backup"],
+                ],
+            ),
         ),
     };
-    Some(Finding {
-        severity,
-        code,
-        subject,
-        problem,
-        fix: format!("{first_step}; {forget}={name}`"),
-    })
+    let finding = Diagnostic::new(severity, code, problem).about(subject);
+    Some(finding.with_fix(first_step.remarking(forget.to_string())))
 }
 
 fn problem(backup: &Backup, has_substitute: bool) -> String {
@@ -237,10 +245,7 @@ mod tests {
             version: 1,
             report_age_milliseconds: seconds * 1000,
             recovery_point_age_milliseconds: Some(seconds * 1000),
-            details: Some(BackupDetails {
-                follows_retention: true,
-                ..BackupDetails::default()
-            }),
+            details: Some(BackupDetails::default()),
             ..Backup::default()
         }
     }
@@ -253,7 +258,7 @@ mod tests {
     }
 
     /// Each backup is known to another member.
-    fn found(backups: &[Backup]) -> Vec<Finding> {
+    fn found(backups: &[Backup]) -> Vec<Diagnostic> {
         let endpoints = backups.iter().map(|backup| EndpointFacts {
             backups: vec![backup.clone()],
             ..EndpointFacts::default()
@@ -284,7 +289,7 @@ mod tests {
             is_recovery_key_unverified: true,
             ..continuous("b", 5)
         };
-        let earlier = Backup {
+        let undetailed = Backup {
             details: None,
             ..continuous("b", 5)
         };
@@ -293,7 +298,7 @@ mod tests {
                 is_encrypted,
                 verification_age_milliseconds: Some(hours * 3_600_000),
                 verification_error: error.to_owned(),
-                follows_retention: true,
+
                 ..BackupDetails::default()
             }),
             ..continuous(archiver, 5)
@@ -313,12 +318,8 @@ mod tests {
                 "Warning backup-unencrypted continuous backup on b",
             ),
             (
-                vec![detailed("a", true, 0, ""), earlier.clone()],
-                "Notice backup-unencrypted continuous backup on bWarning archiver-own-retention continuous backup on b",
-            ),
-            (
-                vec![earlier],
-                "Notice archiver-own-retention continuous backup on b",
+                vec![detailed("a", true, 0, ""), undetailed],
+                "Notice backup-unencrypted continuous backup on b",
             ),
             (
                 vec![unverified],
@@ -363,12 +364,14 @@ mod tests {
         };
         let finding = found(&[backup]).remove(0);
         assert_eq!(
-            finding.problem,
+            finding.text,
             r#"its newest recovery point is 1h2m3s old; the archiver has not reported for 1h2m3s; its last error: PUT "é": \u{1b}[2J\n\u{202e}"#
         );
         assert!(
             finding
                 .fix
+                .unwrap()
+                .to_string()
                 .ends_with("`etcdctl snapshot report --forget --archiver=NAME`")
         );
     }

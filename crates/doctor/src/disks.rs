@@ -1,14 +1,14 @@
 //! The rules about disk corruption and disk space.
 
 use super::facts::{EndpointFacts, Facts, seconds_now};
-use super::finding::{Finding, Severity};
 use super::prometheus::Metrics;
 use etcd_base::go::HumanBytes;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 
 /// As in `packaging/monitoring/etcd.rules.yml`.
 const REPAIR_SECONDS: f64 = 86_400.0;
 
-pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let members = facts.member_metrics().into_iter();
     let findings = members.flat_map(|(endpoint, metrics)| {
         let found = [
@@ -16,10 +16,8 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
             repair(endpoint, metrics),
             space(metrics),
         ];
-        found.into_iter().flatten().map(|finding| Finding {
-            subject: endpoint.endpoint.clone(),
-            ..finding
-        })
+        let about_member = |finding: Diagnostic| finding.about(Subject::named(&endpoint.endpoint));
+        found.into_iter().flatten().map(about_member)
     });
     findings.collect()
 }
@@ -35,17 +33,7 @@ fn is_set(metrics: &Metrics, name: &str) -> bool {
     metrics.value(name).is_some_and(|value| value > 0.0)
 }
 
-fn finding(severity: Severity, code: &'static str, problem: String, fix: &str) -> Finding {
-    Finding {
-        severity,
-        code,
-        subject: String::new(),
-        problem,
-        fix: fix.to_owned(),
-    }
-}
-
-fn corruption(metrics: &Metrics) -> Option<Finding> {
+fn corruption(metrics: &Metrics) -> Option<Diagnostic> {
     let values = metrics.value("etcd_disk_damaged_values").unwrap_or(0.0);
     let has = |file| metrics.value_of("etcd_disk_damaged_files", "file", file) == Some(1.0);
     let problem = match (has("database"), has("wal")) {
@@ -54,11 +42,14 @@ fn corruption(metrics: &Metrics) -> Option<Finding> {
         _ if values > 0.0 => format!("values that are damaged on disk: {values}"),
         _ => return None,
     };
-    let fix = "`etcdctl scrub` names the damage; run `etcd cluster repair` on that host, and check its disk";
-    Some(finding(Severity::Critical, "disk-damaged", problem, fix))
+    let fix = Fix::citing(
+        "`{}` names the damage; run `{}` on that host, and check its disk",
+        &[&["etcdctl", "scrub"], &["etcd", "cluster", "repair"]],
+    );
+    Some(Diagnostic::critical(Code::DiskDamaged, problem).with_fix(fix))
 }
 
-fn repair(endpoint: &EndpointFacts, metrics: &Metrics) -> Option<Finding> {
+fn repair(endpoint: &EndpointFacts, metrics: &Metrics) -> Option<Diagnostic> {
     let now = seconds_now() + endpoint.clock_ahead_seconds.unwrap_or_default();
     let repairs = metrics.samples("etcd_disk_last_repair_timestamp_seconds");
     let recent = repairs.filter(|(_, at)| now - at < REPAIR_SECONDS);
@@ -70,28 +61,27 @@ fn repair(endpoint: &EndpointFacts, metrics: &Metrics) -> Option<Finding> {
         kinds.join(", ")
     );
     let fix = "check the disk and the kernel log; then remove the files named *.damaged-*";
-    (!kinds.is_empty()).then(|| finding(Severity::Warning, "disk-repaired", problem, fix))
+    (!kinds.is_empty()).then(|| Diagnostic::warning(Code::DiskRepaired, problem).with_fix(fix))
 }
 
-fn space(metrics: &Metrics) -> Option<Finding> {
+fn space(metrics: &Metrics) -> Option<Diagnostic> {
     let free = HumanBytes(metrics.value("etcd_disk_free_bytes")? as u64);
     let fix = "free space or enlarge the file system; or delete keys, compact and defragment";
     match (
         is_set(metrics, "etcd_disk_full"),
         is_set(metrics, "etcd_disk_space_low"),
     ) {
-        (true, _) => Some(finding(
-            Severity::Critical,
-            "disk-full",
-            format!("the disk is full: {free} free"),
-            fix,
-        )),
-        (_, true) => Some(finding(
-            Severity::Warning,
-            "disk-filling",
-            format!("the disk is filling up: {free} free"),
-            fix,
-        )),
+        (true, _) => Some(
+            Diagnostic::critical(Code::DiskFull, format!("the disk is full: {free} free"))
+                .with_fix(fix),
+        ),
+        (_, true) => Some(
+            Diagnostic::warning(
+                Code::DiskFilling,
+                format!("the disk is filling up: {free} free"),
+            )
+            .with_fix(fix),
+        ),
         _ => None,
     }
 }

@@ -8,7 +8,7 @@ use super::prometheus::Metrics;
 use etcd_base::go::HumanBytes;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::{Backup, UsageEntry};
-use etcd_client::Probe;
+use etcd_client::{Error, Probe};
 use etcd_platform::net::ConnectError;
 
 /// Usage of the quota that is worth a warning.
@@ -120,16 +120,18 @@ pub struct EndpointFacts {
     /// Whether it has no status because it runs upstream etcd, but has served a linearizable read
     /// on its peer port.
     pub is_upstream: bool,
+    /// Whether its report was set aside, because it comes from a drill.
+    pub is_in_drill: bool,
     /// Why the status could not be read.
-    pub error: Option<String>,
+    pub error: Option<Error>,
     /// Why the login failed.
-    pub login_error: Option<String>,
+    pub login_error: Option<Error>,
     /// Why no connection could be made.
     pub connection_error: Option<ConnectError>,
     /// Duration of a linearizable read.
     pub read_seconds: Option<f64>,
     /// Why the read failed.
-    pub read_error: Option<String>,
+    pub read_error: Option<Error>,
     /// How far its clock is ahead of the local one.
     pub clock_ahead_seconds: Option<f64>,
     pub metrics: Option<Metrics>,

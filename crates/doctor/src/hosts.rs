@@ -2,9 +2,9 @@
 //! and registries.
 
 use super::facts::{EndpointFacts, Facts};
-use super::finding::{Finding, Severity};
 use super::prometheus::Metrics;
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 
 const REGISTRY_VERSION: &str = "etcd_tls_registry_version";
 
@@ -38,7 +38,7 @@ impl Facts {
     /// The other members that a member cannot open connections to, and those that open none to it.
     /// `None`: it does not report them.
     pub fn broken_links(&self, id: u64) -> Option<[Vec<&pb::Member>; 2]> {
-        // Earlier releases and isolated members have no series.
+        // Upstream etcd and isolated members have no series.
         let metrics = self.metrics_of(id)?;
         metrics.value("etcd_network_peer_links")?;
         Some(["out", "in"].map(|direction| {
@@ -60,35 +60,41 @@ impl Facts {
     }
 }
 
-pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let mut findings = Vec::new();
     for member in &facts.members {
-        let mut warn = |code, problem, fix: &str| {
-            findings.push(Finding {
-                severity: Severity::Warning,
-                code,
-                subject: format!("member {} ({:x})", member.name, member.id),
-                problem,
-                fix: fix.to_owned(),
-            });
+        let mut warn = |code, problem, fix: Fix| {
+            findings.push(
+                Diagnostic::warning(code, problem)
+                    .about(Subject::named(format!(
+                        "member {} ({:x})",
+                        member.name, member.id
+                    )))
+                    .with_fix(fix),
+            );
         };
         if facts.registry_lag(member.id).is_some_and(|lag| lag > 0) {
             warn(
-                "registry-stale",
-                "its PKI registry lacks changes that other hosts have, so it may accept revoked certificates".to_owned(),
-                "hosts synchronize every 15 s; if this persists, run `etcd cluster repair` on that host",
+                Code::RegistryStale,
+                "its PKI registry lacks changes that other hosts have, so it may accept revoked \
+                 certificates"
+                    .to_owned(),
+                Fix::citing(
+                    "hosts synchronize every 15 s; if this persists, run `{}` on that host",
+                    &[&["etcd", "cluster", "repair"]],
+                ),
             );
         }
         let [outbound, inbound] = facts.broken_links(member.id).unwrap_or_default();
         // The other end of a broken outbound link reports it, or is down.
         for other in inbound.iter().filter(|it| !outbound.contains(it)) {
             warn(
-                "link-one-way",
+                Code::LinkOneWay,
                 format!(
                     "it can connect to {0}, but {0} cannot connect to it",
                     other.name
                 ),
-                "open its peer port in the firewall, and check its peer URL",
+                "open its peer port in the firewall, and check its peer URL".into(),
             );
         }
     }

@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::facts::{EndpointFacts, Facts};
-use super::finding::{Finding, Severity};
 use etcd_base::types::ClusterId;
-
-const IN_DRILL: &str = "it is in a drill";
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 
 impl Facts {
     /// Forgets what the endpoints of drills have reported, if production has responded too.
@@ -24,7 +22,7 @@ impl Facts {
                 *drill = EndpointFacts {
                     endpoint: drill.endpoint.clone(),
                     advertised_by: drill.member_id(),
-                    error: Some(IN_DRILL.to_owned()),
+                    is_in_drill: true,
                     ..EndpointFacts::default()
                 };
             }
@@ -40,7 +38,7 @@ impl Facts {
                 .iter()
                 .flat_map(|page| page.active_labels("etcd_server_drill", "member"));
             ids.extend(labels.flat_map(|label| u64::from_str_radix(&label, 16)));
-            if is_drill(endpoint) == Some(true) || endpoint.error.as_deref() == Some(IN_DRILL) {
+            if is_drill(endpoint) == Some(true) || endpoint.is_in_drill {
                 ids.extend(endpoint.member_id().or(endpoint.advertised_by));
             }
         }
@@ -78,19 +76,21 @@ fn is_drill(endpoint: &EndpointFacts) -> Option<bool> {
     Some(ClusterId(endpoint.status.as_ref()?.header?.cluster_id).is_drill())
 }
 
-pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let pages = facts.member_metrics().into_iter();
     let ids = BTreeSet::from_iter(
         pages.flat_map(|(_, it)| it.active_labels("etcd_server_learner_hash_mismatch", "member")),
     );
     ids.into_iter()
-        .map(|id| Finding {
-            severity: Severity::Critical,
-            code: "learner-corrupt",
-            subject: format!("member {id}"),
-            problem: "the learner's data differs from the leader's".to_owned(),
-            fix: "do not promote or recover it; run `etcd cluster repair --replace` on its host"
-                .to_owned(),
+        .map(|id| {
+            let problem = "the learner's data differs from the leader's";
+            let fix = Fix::citing(
+                "do not promote or recover it; run `{}` on its host",
+                &[&["etcd", "cluster", "repair", "--replace"]],
+            );
+            Diagnostic::critical(Code::LearnerCorrupt, problem)
+                .about(Subject::named(format!("member {id}")))
+                .with_fix(fix)
         })
         .collect()
 }

@@ -1,7 +1,8 @@
 //! Diagnosis of a cluster, for `etcdctl doctor` and the console.
 //!
-//! [`rules`] turns [`facts`] into findings without I/O, so each rule can be tested without a
-//! cluster. [`reported`] applies the rules to what members report about themselves.
+//! [`rules`] turns [`facts`] into findings, each a `Diagnostic`, without I/O, so each rule can be
+//! tested without a cluster. [`reported`] applies the rules to what members report about
+//! themselves.
 
 #![forbid(unsafe_code)]
 
@@ -9,7 +10,6 @@ mod backups;
 mod certificate;
 mod disks;
 mod facts;
-mod finding;
 mod hosts;
 mod keys;
 mod learners;
@@ -25,7 +25,6 @@ mod witness;
 
 pub use certificate::Certificate;
 pub use facts::{EndpointFacts, Facts, is_nearly_full, named_with_size, seconds_now};
-pub use finding::{Finding, Severity};
 pub use peers::peers_to_probe;
 pub use quorum::{StopVerdict, is_cut, judge_stop, member_label};
 pub use reported::{endpoint_facts, fsync_seconds, judge};

@@ -3,9 +3,9 @@
 //! pitfall.
 
 use super::facts::Facts;
-use super::finding::{Finding, Severity};
 use super::prometheus::Metrics;
 use etcd_client::Probe;
+use etcd_platform::diagnostic::{Code, Diagnostic, Subject};
 use etcd_platform::tls::{self, SignatureError, VerificationError};
 
 /// Whether a member runs this server; `None` if it has no metrics to tell by.
@@ -48,19 +48,20 @@ fn is_automatic(probe: &Probe) -> bool {
     certificate.is_some_and(|it| tls::is_issued_by(it, it))
 }
 
-pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
+pub(super) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let mut members = facts.members.iter();
     let is_verified_by_member = members.any(|it| is_ours(facts, it.id) == Some(true));
     let (mut findings, mut unverified) = (Vec::new(), Vec::new());
     for (id, url, probe) in facts.peers.iter().filter(|it| !is_automatic(&it.2)) {
         if let Some(reason) = probe.verification_error.as_ref().and_then(rejection) {
-            findings.push(Finding {
-                severity: Severity::Warning,
-                code: "peer-certificate",
-                subject: url.clone(),
-                problem: format!("members that run this server will reject the certificate of this peer port: {reason}"),
-                fix: "replace the certificate before you migrate a member".to_owned(),
-            });
+            let problem = format!(
+                "members that run this server will reject the certificate of this peer port: \
+                 {reason}"
+            );
+            let fix = "replace the certificate before you migrate a member";
+            let finding =
+                Diagnostic::warning(Code::PeerCertificate, problem).about(Subject::named(url));
+            findings.push(finding.with_fix(fix));
         } else if (probe.certificate.is_none() || probe.verification_error.is_some())
             && is_ours(facts, *id) == Some(false)
         {
@@ -68,13 +69,13 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
         }
     }
     if !unverified.is_empty() && !is_verified_by_member {
-        findings.push(Finding {
-            severity: Severity::Notice,
-            code: "peers-unverified",
-            subject: unverified.join(", "),
-            problem: "the peer certificates cannot be verified from here: that needs the peer CA and access to the peer ports".to_owned(),
-            fix: "before you migrate a member, run etcd config check with its settings on its host".to_owned(),
-        });
+        let problem = "the peer certificates cannot be verified from here: that needs the peer \
+                       CA and access to the peer ports";
+        let fix = "before you migrate a member, run etcd config check with its settings on its \
+                   host";
+        let finding = Diagnostic::notice(Code::PeersUnverified, problem)
+            .about(Subject::named(unverified.join(", ")));
+        findings.push(finding.with_fix(fix));
     }
     findings
 }
@@ -116,7 +117,7 @@ mod tests {
             };
             let peers = peers_to_probe(&facts).into_iter();
             facts.peers = peers.map(|(id, url)| (id, url, probe.clone())).collect();
-            Vec::from_iter(diagnose(&facts).iter().map(|it| it.code))
+            Vec::from_iter(diagnose(&facts).iter().map(|it| it.code.to_string()))
         };
         let ours = "etcd_server_build_info{release=\"1\"} 1\n";
         let unknown = || Some(VerificationError::UnknownAuthority(None));

@@ -3,19 +3,19 @@
 
 use super::certificate::Certificate;
 use super::facts::{EndpointFacts, Facts, named_with_size, seconds_now};
-use super::finding::Severity;
 use super::rules::diagnose;
 use crate::prometheus::Metrics;
 use etcd_base::pb::etcdserverpb as pb;
-use etcd_base::pb::inspectpb::{Finding, MemberReport, UsageEntry};
+use etcd_base::pb::inspectpb::{self, MemberReport, UsageEntry};
 use etcd_client::Probe;
 use etcd_core::membership::Member;
+use etcd_platform::diagnostic::Code;
 use etcd_platform::net::ConnectError;
 
 const EXPIRY: &str = "etcd_tls_certificate_expiry_timestamp_seconds";
 const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 /// Findings that the largest prefix explains.
-const ABOUT_SPACE: [&str; 2] = ["quota-high", "alarm-nospace"];
+const ABOUT_SPACE: [Code; 2] = [Code::QuotaHigh, Code::AlarmNospace];
 
 /// Findings about members and their reports, or why there is none. `largest` is the prefix that
 /// uses the most space, if that may be named.
@@ -23,7 +23,7 @@ pub fn judge(
     reports: &[(Member, Result<MemberReport, ConnectError>)],
     alarms: Vec<pb::AlarmMember>,
     largest: Option<&UsageEntry>,
-) -> Vec<Finding> {
+) -> Vec<inspectpb::Finding> {
     let facts = Facts {
         endpoints: reports.iter().map(endpoint_facts).collect(),
         members: reports.iter().map(|(member, _)| member.to_wire()).collect(),
@@ -32,22 +32,19 @@ pub fn judge(
         client_certificate: None,
         largest_prefix: largest.map(named_with_size),
     };
-    let findings = diagnose(&facts).into_iter().map(|found| Finding {
-        severity: match found.severity {
-            Severity::Critical => "critical",
-            Severity::Warning => "warning",
-            Severity::Notice => "notice",
-        }
-        .to_owned(),
-        code: found.code.to_owned(),
-        subject: found.subject,
-        problem: found.problem,
-        fix: found.fix,
-        prefix: largest
-            .filter(|_| ABOUT_SPACE.contains(&found.code))
-            .map(|largest| largest.name.clone())
-            .unwrap_or_default(),
-    });
+    let findings = diagnose(&facts)
+        .into_iter()
+        .map(|found| inspectpb::Finding {
+            severity: found.severity.name().to_owned(),
+            code: found.code.to_string(),
+            subject: found.subject.to_string(),
+            problem: found.text,
+            fix: found.fix.unwrap_or_default().to_string(),
+            prefix: largest
+                .filter(|_| ABOUT_SPACE.contains(&found.code))
+                .map(|largest| largest.name.clone())
+                .unwrap_or_default(),
+        });
     findings.collect()
 }
 
@@ -136,7 +133,7 @@ mod tests {
         }
     }
 
-    fn codes(findings: &[Finding]) -> Vec<&str> {
+    fn codes(findings: &[inspectpb::Finding]) -> Vec<&str> {
         findings.iter().map(|it| it.code.as_str()).collect()
     }
 

@@ -4,14 +4,14 @@
 use super::backups;
 use super::certificate::Certificate;
 use super::facts::{EndpointFacts, Facts, seconds_now};
-use super::finding::{Finding, Severity};
 use super::quorum::LAG_ENTRIES_MAX;
 use super::setup::{self, CERTIFICATE_DAYS_MIN};
 use etcd_base::go::HumanBytes;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::counted;
-use etcd_client::Endpoint;
+use etcd_client::{Endpoint, Error};
 use etcd_core::membership::{Votes, majority};
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Severity, Subject};
 use etcd_platform::net::{ConnectError, ConnectErrorKind};
 use etcd_platform::tls::{TlsFailure, VerificationError};
 
@@ -45,15 +45,21 @@ const NEWEST_MINOR: u64 = 7;
 const READ_SECONDS_MAX: f64 = 0.100;
 
 /// All findings, most severe first, except that a cause precedes its consequence.
-pub fn diagnose(facts: &Facts) -> Vec<Finding> {
-    let mut collector = FindingCollector::default();
+pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
+    let mut collector = FindingCollector {
+        subject: Subject::Cluster,
+        findings: Vec::new(),
+    };
     let drills = facts.drills();
     for id in &drills {
-        collector.subject = member_name(facts, *id);
+        collector.subject = Subject::Named(member_name(facts, *id));
         collector.warning(
-            "drill",
+            Code::Drill,
             "this standby is in a drill, and receives no writes from production",
-            "to end the drill, run `etcd cluster end-drill` on its host",
+            Fix::citing(
+                "to end the drill, run `{}` on its host",
+                &[&["etcd", "cluster", "end-drill"]],
+            ),
         );
     }
     for (index, endpoint) in facts.endpoints.iter().enumerate() {
@@ -64,7 +70,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
         {
             continue;
         }
-        collector.subject.clone_from(&endpoint.endpoint);
+        collector.subject = Subject::named(&endpoint.endpoint);
         connection(facts, endpoint, &mut collector);
         if let Some(id) = endpoint.member_id() {
             let mut earlier = facts.endpoints[..index].iter();
@@ -83,7 +89,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
         clock(endpoint, &mut collector);
     }
     if let Some((file, certificate)) = &facts.client_certificate {
-        collector.subject.clone_from(file);
+        collector.subject = Subject::named(file);
         let fix = "get a new client certificate and pass it with --cert and --key";
         validity(certificate, "the client certificate", fix, &mut collector);
     }
@@ -102,57 +108,43 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     collector.findings.extend(super::tenants::diagnose(facts));
     collector.findings.extend(super::witness::diagnose(facts));
     collector.findings.extend(super::upkeep::diagnose(facts));
-    let has_contradiction = collector
-        .findings
+    let mut findings = collector.findings;
+    let has_contradiction = findings
         .iter()
-        .any(|finding| finding.code == "settings-contradict-data");
+        .any(|it| it.code == Code::SettingsContradictData);
     // Lost quorum is the outage itself, and wrong settings are a cause. The rest are details.
-    let rank = |finding: &Finding| match finding.code {
-        "quorum-lost" => (Severity::Critical, 0),
-        "settings-contradict-data" | "client-url-on-peer-port" | "member-unstarted" => {
+    findings.sort_by_key(|finding| match finding.code {
+        Code::QuorumLost => (Severity::Critical, 0),
+        Code::SettingsContradictData | Code::ClientUrlOnPeerPort | Code::MemberUnstarted => {
             (Severity::Warning, 0)
         }
-        "different-clusters" if has_contradiction => (Severity::Warning, 1),
+        Code::DifferentClusters if has_contradiction => (Severity::Warning, 1),
         _ => (finding.severity, 2),
-    };
-    collector.findings.sort_by_key(rank);
-    collector.findings
+    });
+    findings
 }
 
 /// Collects findings about one subject after the other.
-#[derive(Default)]
 struct FindingCollector {
-    subject: String,
-    findings: Vec<Finding>,
+    subject: Subject,
+    findings: Vec<Diagnostic>,
 }
 
 impl FindingCollector {
-    fn critical(&mut self, code: &'static str, problem: impl Into<String>, fix: impl Into<String>) {
-        self.found(Severity::Critical, code, problem, fix);
+    fn critical(&mut self, code: Code, problem: impl Into<String>, fix: impl Into<Fix>) {
+        self.found(Diagnostic::critical(code, problem).with_fix(fix));
     }
 
-    fn warning(&mut self, code: &'static str, problem: impl Into<String>, fix: impl Into<String>) {
-        self.found(Severity::Warning, code, problem, fix);
+    fn warning(&mut self, code: Code, problem: impl Into<String>, fix: impl Into<Fix>) {
+        self.found(Diagnostic::warning(code, problem).with_fix(fix));
     }
 
-    fn notice(&mut self, code: &'static str, problem: impl Into<String>, fix: impl Into<String>) {
-        self.found(Severity::Notice, code, problem, fix);
+    fn notice(&mut self, code: Code, problem: impl Into<String>, fix: impl Into<Fix>) {
+        self.found(Diagnostic::notice(code, problem).with_fix(fix));
     }
 
-    fn found(
-        &mut self,
-        severity: Severity,
-        code: &'static str,
-        problem: impl Into<String>,
-        fix: impl Into<String>,
-    ) {
-        self.findings.push(Finding {
-            severity,
-            code,
-            subject: self.subject.clone(),
-            problem: problem.into(),
-            fix: fix.into(),
-        });
+    fn found(&mut self, finding: Diagnostic) {
+        self.findings.push(finding.about(self.subject.clone()));
     }
 }
 
@@ -162,11 +154,12 @@ fn only_learners(facts: &Facts, collector: &mut FindingCollector) {
         .filter_map(|it| it.status.as_ref())
         .peekable();
     if statuses.peek().is_some() && statuses.all(|status| status.is_learner) {
-        collector.subject = "the cluster".to_owned();
+        collector.subject = Subject::Cluster;
         collector.warning(
-            "only-learners",
+            Code::OnlyLearners,
             "only learners have responded, so leader, quorum and members were not examined",
-            "add a voting member to --endpoints. If all voters are lost, see \"Failover\" in /usr/share/doc/etcd-server/sites.md",
+            "add a voting member to --endpoints. If all voters are lost, see \"Failover\" in \
+             /usr/share/doc/etcd-server/sites.md",
         );
     }
 }
@@ -189,24 +182,24 @@ fn connection(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollect
     match facts.probe.speaks_tls {
         Some(true) if !facts.uses_tls => {
             return collector.critical(
-                "wrong-scheme",
+                Code::WrongScheme,
                 "the server requires TLS, but the endpoint does not use it",
                 format!("use https://{authority} and pass --cacert"),
             );
         }
         Some(false) if facts.uses_tls => {
             return collector.critical(
-                "wrong-scheme",
+                Code::WrongScheme,
                 "the server does not use TLS, but the endpoint does",
                 format!(
-                    "use http://{authority} without --cacert, --cert and --key, or configure the server with \
-                     certificates"
+                    "use http://{authority} without --cacert, --cert and --key, or configure the \
+                     server with certificates"
                 ),
             );
         }
         // A member that waits for a leader accepts connections, too.
         None if !facts.probe.is_silent => collector.critical(
-            "not-etcd",
+            Code::NotEtcd,
             "the server at this address speaks neither TLS nor HTTP",
             "correct the port: 2379 is for clients, 2380 for peers",
         ),
@@ -226,21 +219,25 @@ fn unreachable(
 ) {
     let (code, fix) = match why.kind {
         ConnectErrorKind::Refused => (
-            "endpoint-refused",
-            "nothing is listening: start etcd (`systemctl status etcd`), or correct the port",
+            Code::EndpointRefused,
+            Fix::citing(
+                "nothing is listening: start etcd (`{}`), or correct the port",
+                &[&["systemctl", "status", "etcd"]],
+            ),
         ),
         ConnectErrorKind::NoResponse => (
-            "endpoint-timeout",
+            Code::EndpointTimeout,
             "the host does not respond: correct the address, start the host, or open the port in \
-             the firewall",
+             the firewall"
+                .into(),
         ),
         ConnectErrorKind::UnknownHost => (
-            "endpoint-unknown-host",
-            "correct the host name or its DNS records",
+            Code::EndpointUnknownHost,
+            "correct the host name or its DNS records".into(),
         ),
         _ => (
-            "endpoint-unreachable",
-            "correct the address, or check the network between the two hosts",
+            Code::EndpointUnreachable,
+            "correct the address, or check the network between the two hosts".into(),
         ),
     };
     if facts.given {
@@ -251,14 +248,15 @@ fn unreachable(
         Some(id) => {
             let name = member_name(all, id);
             collector.warning(
-                "advertised-unreachable",
+                Code::AdvertisedUnreachable,
                 format!("{name} advertises this address, which cannot be reached from here: {why}"),
-                "set --advertise-client-urls to an address clients can reach, or open its port in the firewall",
+                "set --advertise-client-urls to an address clients can reach, or open its port \
+                 in the firewall",
             );
         }
         None => {
             let problem = format!("the member cannot be reached: {why}");
-            collector.critical("member-down", problem, fix);
+            collector.critical(Code::MemberDown, problem, fix);
         }
     }
 }
@@ -271,9 +269,10 @@ fn advertised_elsewhere(all: &Facts, facts: &EndpointFacts, collector: &mut Find
     if expected != actual {
         let [expected, actual] = [expected, actual].map(|id| member_name(all, id));
         collector.warning(
-            "advertised-elsewhere",
+            Code::AdvertisedElsewhere,
             format!("{expected} advertises this address, but {actual} responds there"),
-            "correct --advertise-client-urls of the member that does not listen there, and restart it",
+            "correct --advertise-client-urls of the member that does not listen there, and \
+             restart it",
         );
     }
 }
@@ -282,7 +281,7 @@ fn advertised_elsewhere(all: &Facts, facts: &EndpointFacts, collector: &mut Find
 fn same_member(first: &EndpointFacts, second: &EndpointFacts, collector: &mut FindingCollector) {
     if first.given && second.given {
         collector.notice(
-            "same-member",
+            Code::SameMember,
             format!("it points to the same member as {}", first.endpoint),
             "list each member once; otherwise the client cannot fail over when this one fails",
         );
@@ -292,8 +291,9 @@ fn same_member(first: &EndpointFacts, second: &EndpointFacts, collector: &mut Fi
 fn certificate(facts: &EndpointFacts, host: &str, collector: &mut FindingCollector) {
     let before = collector.findings.len();
     if let Some(certificate) = &facts.certificate {
-        let fix = "renew the server's certificate (--cert-file); etcd reloads it without a restart. After etcd cluster init or \
-                   join, see systemctl status etcd-pki; if the CA expires, run etcd cert rotate-ca";
+        let fix = "renew the server's certificate (--cert-file); etcd reloads it without a \
+                   restart. After etcd cluster init or join, see systemctl status etcd-pki; if \
+                   the CA expires, run etcd cert rotate-ca";
         validity(certificate, "the server's certificate", fix, collector);
     }
     let is_valid = collector.findings.len() == before;
@@ -304,13 +304,13 @@ fn certificate(facts: &EndpointFacts, host: &str, collector: &mut FindingCollect
         let certificate = facts.certificate.as_ref();
         let names = certificate.map_or(String::new(), |it| it.names.join(", "));
         collector.critical(
-            "certificate-name",
+            Code::CertificateName,
             format!("the server's certificate is for {names}, not for {host}"),
             format!("add {host} to its subject alternative names, or use one of those"),
         );
     } else {
         collector.critical(
-            "certificate-untrusted",
+            Code::CertificateUntrusted,
             format!("the server's certificate is not trusted: {why}"),
             "pass the CA that signed it with --cacert",
         );
@@ -322,10 +322,10 @@ fn validity(certificate: &Certificate, what: &str, fix: &str, collector: &mut Fi
     let (name, wait_seconds) = (&certificate.subject, certificate.seconds_until_valid);
     if certificate.seconds_left < 0 {
         let problem = format!("{what} ({name}) expired {} ago", counted(-days, "day"));
-        collector.critical("certificate-expired", problem, fix);
+        collector.critical(Code::CertificateExpired, problem, fix);
     } else if wait_seconds > 0 {
         collector.critical(
-            "certificate-not-yet-valid",
+            Code::CertificateNotYetValid,
             format!(
                 "{what} ({name}) only becomes valid in {}",
                 counted(wait_seconds, "second")
@@ -334,83 +334,114 @@ fn validity(certificate: &Certificate, what: &str, fix: &str, collector: &mut Fi
         );
     } else if days < CERTIFICATE_DAYS_MIN {
         let problem = format!("{what} ({name}) expires in {}", counted(days, "day"));
-        collector.warning("certificate-expires-soon", problem, fix);
+        collector.warning(Code::CertificateExpiresSoon, problem, fix);
     }
 }
 
 /// How the server responds to calls.
 fn respond(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector) {
-    let error = facts.error.as_deref().unwrap_or_default();
     let connection = facts.connection_error.as_ref();
     let rejected = ConnectErrorKind::Tls(TlsFailure::CertificateRejected);
     if let Some(connection) = connection.filter(|it| it.kind == rejected) {
         let (code, problem) = match &all.client_certificate {
             None => (
-                "client-certificate-missing",
+                Code::ClientCertificateMissing,
                 "the server requires a client certificate, but none is given".to_owned(),
             ),
             Some((file, _)) => (
-                "client-certificate-rejected",
+                Code::ClientCertificateRejected,
                 format!("the server rejects the certificate in {file}: {connection}"),
             ),
         };
         let is_accepted = |it: &EndpointFacts| it.connection_error.is_none() && it.error.is_none();
         let fix = if connection.text.contains("revoked") {
-            "get a new certificate; in a cluster of `etcd cluster`, repeat the application's `etcd cert issue` command"
+            Fix::citing(
+                "get a new certificate; in a cluster of `{}`, repeat the application's `{}` \
+                 command",
+                &[&["etcd", "cluster"], &["etcd", "cert", "issue"]],
+            )
         } else if all.client_certificate.is_some() && all.endpoints.iter().any(is_accepted) {
-            "other members accept this certificate, so compare this member's --trusted-ca-file and allowed names with theirs"
+            "other members accept this certificate, so compare this member's --trusted-ca-file \
+             and allowed names with theirs"
+                .into()
         } else {
-            "pass --cert and --key of a certificate signed by the CA in the server's --trusted-ca-file"
+            "pass --cert and --key of a certificate signed by the CA in the server's \
+             --trusted-ca-file"
+                .into()
         };
         collector.critical(code, problem, fix);
     } else if let Some(rejection) = rejection(facts) {
         collector.critical(
-            "credentials-rejected",
+            Code::CredentialsRejected,
             format!("the server rejects this user: {rejection}"),
-            "check --user, the password, and the user's roles with `etcdctl user get NAME --detail`",
+            Fix::citing(
+                "check --user, the password, and the user's roles with `{}`",
+                &[&["etcdctl", "user", "get", "NAME", "--detail"]],
+            ),
         );
-    } else if needs_user(error) || facts.read_error.as_deref().is_some_and(needs_user) {
+    } else if facts.error.iter().chain(&facts.read_error).any(needs_user) {
         collector.critical(
-            "credentials-needed",
+            Code::CredentialsNeeded,
             "authentication is enabled, but no user is given",
             "pass --user name[:password]",
         );
-    } else if !error.is_empty() && facts.probe.verification_error.is_none() {
+    } else if let Some(error) = &facts.error
+        && facts.probe.verification_error.is_none()
+    {
         let connection = connection.map_or("", |it| &it.text);
         collector.critical(
-            "no-answer",
+            Code::NoAnswer,
             format!("the server accepts connections but does not respond: {error} {connection}"),
-            "check its status and log (`systemctl status etcd`, `journalctl -u etcd`): it waits for a leader until a \
-             majority of the members is up, and a hanging disk blocks all responses",
+            Fix::citing(
+                "check its status and log (`{}`, `{}`): it waits for a leader until a majority \
+                 of the members is up, and a hanging disk blocks all responses",
+                &[
+                    &["systemctl", "status", "etcd"],
+                    &["journalctl", "-u", "etcd"],
+                ],
+            ),
         );
     }
 }
 
 /// The server's error if it knows the user but denies access. Lacking permission for some key is
 /// not a problem.
-fn rejection(facts: &EndpointFacts) -> Option<&str> {
-    let about_login = |e: &&str| e.starts_with("etcdserver: ") && e.contains("auth");
-    let error = facts.error.as_deref();
-    let error = error.filter(|e| about_login(e) || e.contains("permission denied"));
-    let read_error = facts.read_error.as_deref().filter(about_login);
-    facts.login_error.as_deref().or(error).or(read_error)
+fn rejection(facts: &EndpointFacts) -> Option<&Error> {
+    let is_about_login =
+        |error: &&Error| matches!(error, Error::Etcd { text, .. } if text.contains("auth"));
+    let error = facts
+        .error
+        .as_ref()
+        .filter(|error| is_about_login(error) || is_denied(error));
+    let read_error = facts.read_error.as_ref().filter(is_about_login);
+    facts.login_error.as_ref().or(error).or(read_error)
 }
 
-fn needs_user(error: &str) -> bool {
-    error.contains("user name is empty")
+/// Whether the server has responded with these words of etcd, whose calls differ in the prefix.
+fn says(error: &Error, words: &str) -> bool {
+    matches!(error, Error::Etcd { text, .. } | Error::Rpc { text, .. } if text.contains(words))
+}
+
+fn needs_user(error: &Error) -> bool {
+    says(error, "user name is empty")
+}
+
+fn is_denied(error: &Error) -> bool {
+    says(error, "permission denied")
 }
 
 /// Read errors that say nothing about the cluster.
-fn is_about_the_user(facts: &EndpointFacts, error: &str) -> bool {
-    needs_user(error) || error.contains("permission denied") || rejection(facts).is_some()
+fn is_about_the_user(facts: &EndpointFacts, error: &Error) -> bool {
+    needs_user(error) || is_denied(error) || rejection(facts).is_some()
 }
 
 fn member(facts: &EndpointFacts, status: &pb::StatusResponse, collector: &mut FindingCollector) {
     if status.leader == 0 {
         collector.critical(
-            "no-leader",
+            Code::NoLeader,
             "the member has no leader: writes and linearizable reads fail",
-            "start members until a majority is up, and check that they can reach each other's peer URLs",
+            "start members until a majority is up, and check that they can reach each other's \
+             peer URLs",
         );
     } else if let Some(error) = &facts.read_error
         && !is_about_the_user(facts, error)
@@ -418,7 +449,7 @@ fn member(facts: &EndpointFacts, status: &pb::StatusResponse, collector: &mut Fi
         && !status.is_learner
     {
         collector.critical(
-            "read-failed",
+            Code::ReadFailed,
             format!("a linearizable read failed: {error}"),
             "check that a majority of the members is up, and the network between them",
         );
@@ -426,7 +457,7 @@ fn member(facts: &EndpointFacts, status: &pb::StatusResponse, collector: &mut Fi
     let behind = status.raft_index.saturating_sub(status.raft_applied_index);
     if behind > LAG_ENTRIES_MAX {
         collector.warning(
-            "apply-lag",
+            Code::ApplyLag,
             format!("{behind} committed entries have not been applied yet"),
             "the member is overloaded: check for slow disks and expensive requests",
         );
@@ -434,9 +465,12 @@ fn member(facts: &EndpointFacts, status: &pb::StatusResponse, collector: &mut Fi
     let downgrade = status.downgrade_info.clone().unwrap_or_default();
     if downgrade.enabled {
         collector.notice(
-            "downgrade-active",
+            Code::DowngradeActive,
             format!("a downgrade to {} is in progress", downgrade.target_version),
-            "finish it by starting all members with that version, or run `etcdctl downgrade cancel`",
+            Fix::citing(
+                "finish it by starting all members with that version, or run `{}`",
+                &[&["etcdctl", "downgrade", "cancel"]],
+            ),
         );
     }
 }
@@ -450,31 +484,29 @@ fn space(
     let (size, used, quota) = (status.db_size, status.db_size_in_use, status.db_size_quota);
     if quota > 0 {
         let share = size as f64 / quota as f64;
-        let severity = if share >= QUOTA_SHARE_CRITICAL {
-            Severity::Critical
-        } else {
-            Severity::Warning
-        };
         if facts.is_nearly_full() {
             let largest = largest_prefix(all);
-            collector.found(
-                severity,
-                "quota-high",
-                format!(
-                    "the database uses {} of {} ({:.0} %); at 100 % writes are refused{}",
-                    HumanBytes(size as u64),
-                    HumanBytes(quota as u64),
-                    share * 100.0,
-                    largest
-                ),
-                "run `etcdctl compaction REVISION` and `etcdctl defrag`, delete unneeded keys, or raise \
-                 --quota-backend-bytes",
+            let problem = format!(
+                "the database uses {} of {} ({:.0} %); at 100 % writes are refused{}",
+                HumanBytes(size as u64),
+                HumanBytes(quota as u64),
+                share * 100.0,
+                largest
             );
+            let fix = Fix::citing(
+                "run `{}` and `{}`, delete unneeded keys, or raise --quota-backend-bytes",
+                &[
+                    &["etcdctl", "compaction", "REVISION"],
+                    &["etcdctl", "defrag"],
+                ],
+            );
+            let finding = Diagnostic::warning(Code::QuotaHigh, problem).with_fix(fix);
+            collector.found(finding.critical_if(share >= QUOTA_SHARE_CRITICAL));
         } else if let Some(days) = days_until_full(facts, size, quota)
             && days < QUOTA_DAYS_MIN
         {
             collector.warning(
-                "quota-forecast",
+                Code::QuotaForecast,
                 format!("at its current growth the database will be full in {days:.1} days"),
                 "set --auto-compaction-retention, or raise --quota-backend-bytes",
             );
@@ -484,9 +516,12 @@ fn space(
     if free > FREE_BYTES_MIN && free as f64 > size as f64 * FREE_SHARE_MAX {
         let [free, size] = [free, size].map(|bytes| HumanBytes(bytes as u64));
         collector.notice(
-            "fragmented",
+            Code::Fragmented,
             format!("{free} of {size} on disk are unused"),
-            "run `etcdctl defrag` to release them, one member at a time",
+            Fix::citing(
+                "run `{}` to release them, one member at a time",
+                &[&["etcdctl", "defrag"]],
+            ),
         );
     }
 }
@@ -521,10 +556,13 @@ fn settings(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector
     for option in options {
         if option == "cluster-version-max" {
             collector.warning(
-                "way-back-closed",
-                "the cluster has a newer version than its --cluster-version-max: rollback to the older version is \
-                 not possible",
-                "lower the version with `etcdctl downgrade enable`, or remove the option",
+                Code::WayBackClosed,
+                "the cluster has a newer version than its --cluster-version-max: rollback to the \
+                 older version is not possible",
+                Fix::citing(
+                    "lower the version with `{}`, or remove the option",
+                    &[&["etcdctl", "downgrade", "enable"]],
+                ),
             );
             continue;
         }
@@ -538,9 +576,12 @@ fn settings(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector
             _ => "it may be a member of the wrong cluster",
         };
         collector.warning(
-            "settings-contradict-data",
+            Code::SettingsContradictData,
             format!("its --{option} contradicts its data: {reason}"),
-            "`systemctl status etcd` on its machine shows the details and the fix",
+            Fix::citing(
+                "`{}` on its machine shows the details and the fix",
+                &[&["systemctl", "status", "etcd"]],
+            ),
         );
     }
 }
@@ -549,7 +590,7 @@ fn latency(facts: &EndpointFacts, collector: &mut FindingCollector) {
     let read_seconds = facts.read_seconds.unwrap_or_default();
     if read_seconds > READ_SECONDS_MAX {
         collector.warning(
-            "slow-read",
+            Code::SlowRead,
             format!("a linearizable read took {:.0} ms", read_seconds * 1000.0),
             "check the load, and the network to and between the members",
         );
@@ -570,23 +611,24 @@ fn latency(facts: &EndpointFacts, collector: &mut FindingCollector) {
     check(
         "etcd_disk_wal_fsync_duration_seconds",
         FSYNC_SECONDS_MAX,
-        "slow-fsync",
+        Code::SlowFsync,
         "WAL fsyncs",
         disk,
     );
     check(
         "etcd_disk_backend_commit_duration_seconds",
         COMMIT_SECONDS_MAX,
-        "slow-commit",
+        Code::SlowCommit,
         "backend commits",
         disk,
     );
     check(
         "etcd_network_peer_round_trip_time_seconds",
         ROUND_TRIP_SECONDS_MAX,
-        "slow-peers",
+        Code::SlowPeers,
         "peer round trips",
-        "reduce the network latency between the members, or raise --heartbeat-interval and --election-timeout",
+        "reduce the network latency between the members, or raise --heartbeat-interval and \
+         --election-timeout",
     );
 }
 
@@ -596,35 +638,59 @@ fn clock(facts: &EndpointFacts, collector: &mut FindingCollector) {
     if difference > CLOCK_SKEW_SECONDS_MAX {
         let direction = if ahead > 0.0 { "ahead of" } else { "behind" };
         collector.warning(
-            "clock-skew",
+            Code::ClockSkew,
             format!("its clock is {difference:.0} s {direction} this machine's"),
-            "enable time synchronisation on both (`timedatectl set-ntp true`)",
+            Fix::citing(
+                "enable time synchronisation on both (`{}`)",
+                &[&["timedatectl", "set-ntp", "true"]],
+            ),
         );
     }
 }
 
 fn alarms(facts: &Facts, collector: &mut FindingCollector) {
     let largest = largest_prefix(facts);
+    let replace: &[&str] = if facts.is_enrolled() {
+        &["etcd", "cluster", "repair", "--replace"]
+    } else {
+        &["etcdctl", "member", "replace", "NAME", "NAME"]
+    };
     for alarm in &facts.alarms {
-        collector.subject = member_name(facts, alarm.member_id);
+        collector.subject = Subject::Named(member_name(facts, alarm.member_id));
         match alarm.alarm() {
-            pb::AlarmType::Nospace if super::disks::is_full(facts, alarm.member_id) => collector.critical(
-                "alarm-nospace",
-                "no quorum of members has free disk space: the cluster refuses writes",
-                "free disk space, or delete keys and run `etcdctl compaction REVISION`; the alarm then clears by itself",
-            ),
+            pb::AlarmType::Nospace if super::disks::is_full(facts, alarm.member_id) => collector
+                .critical(
+                    Code::AlarmNospace,
+                    "no quorum of members has free disk space: the cluster refuses writes",
+                    Fix::citing(
+                        "free disk space, or delete keys and run `{}`; the alarm then clears by \
+                         itself",
+                        &[&["etcdctl", "compaction", "REVISION"]],
+                    ),
+                ),
             pb::AlarmType::Nospace => collector.critical(
-                "alarm-nospace",
+                Code::AlarmNospace,
                 format!("the storage quota is exceeded: the cluster refuses writes{largest}"),
-                "run `etcdctl compaction REVISION`, `etcdctl defrag --cluster`, then `etcdctl alarm disarm`",
+                Fix::citing(
+                    "run `{}`, `{}`, then `{}`",
+                    &[
+                        &["etcdctl", "compaction", "REVISION"],
+                        &["etcdctl", "defrag", "--cluster"],
+                        &["etcdctl", "alarm", "disarm"],
+                    ],
+                ),
             ),
             pb::AlarmType::Corrupt => collector.critical(
-                "alarm-corrupt",
+                Code::AlarmCorrupt,
                 "the member's data differs from the others'",
-                format!(
-                    "identify the inconsistent members: `etcdctl endpoint hashkv --cluster`. Replace the members that \
-                     differ from the majority, one at a time (`{}`), then run `etcdctl alarm disarm`",
-                    if facts.is_enrolled() { "etcd cluster repair --replace" } else { "etcdctl member replace NAME NAME" }
+                Fix::citing(
+                    "identify the inconsistent members: `{}`. Replace the members that differ \
+                     from the majority, one at a time (`{}`), then run `{}`",
+                    &[
+                        &["etcdctl", "endpoint", "hashkv", "--cluster"],
+                        replace,
+                        &["etcdctl", "alarm", "disarm"],
+                    ],
                 ),
             ),
             pb::AlarmType::None => {}
@@ -649,7 +715,7 @@ fn quorum(facts: &Facts, collector: &mut FindingCollector) {
     if all == 0 || facts.has_witness() && facts.has_leader() {
         return;
     }
-    collector.subject = "the cluster".to_owned();
+    collector.subject = Subject::Cluster;
     if spare.is_none() {
         let mut learners = facts.members.iter().filter(|member| member.is_learner);
         let (section, guide) = if up == 0 && learners.any(|learner| !learner.awaits_promotion) {
@@ -659,30 +725,37 @@ fn quorum(facts: &Facts, collector: &mut FindingCollector) {
         };
         // A member that continues without the others forms a second cluster if they still run.
         collector.critical(
-            "quorum-lost",
+            Code::QuorumLost,
             format!("only {up} of {all} voting members respond; {majority} are required"),
-            format!("start the others, and check that the members reach each other's peer URLs. Only if their machines are \
-             permanently lost: see \"{section}\" in /usr/share/doc/etcd-server/{guide}"),
+            format!(
+                "start the others, and check that the members reach each other's peer URLs. Only \
+                 if their machines are permanently lost: see \"{section}\" in \
+                 /usr/share/doc/etcd-server/{guide}"
+            ),
         );
     } else if spare == Some(0) && up < all {
         collector.warning(
-            "quorum-at-risk",
+            Code::QuorumAtRisk,
             format!(
                 "{up} of {all} voting members respond: the cluster tolerates no further failure"
             ),
-            format!(
-                "start the members that are down; if a machine is permanently lost: `{}`",
-                if facts.is_enrolled() {
-                    "etcd cluster join - <<< TOKEN --replace NAME"
-                } else {
-                    "etcdctl member replace"
-                }
-            ),
+            if facts.is_enrolled() {
+                Fix::citing(
+                    "start the members that are down; if a machine is permanently lost: `{} <<< \
+                     TOKEN --replace NAME`",
+                    &[&["etcd", "cluster", "join", "-"]],
+                )
+            } else {
+                Fix::citing(
+                    "start the members that are down; if a machine is permanently lost: `{}`",
+                    &[&["etcdctl", "member", "replace"]],
+                )
+            },
         );
     }
     if all.is_multiple_of(2) && !facts.has_witness() {
         collector.notice(
-            "even-members",
+            Code::EvenMembers,
             match all {
                 2 => "2 voting members tolerate no failure: if either is down, so is the cluster"
                     .to_owned(),
@@ -692,14 +765,17 @@ fn quorum(facts: &Facts, collector: &mut FindingCollector) {
                 ),
             },
             if all == 2 {
-                "add a member; without a third host: `etcd cluster witness add`"
+                Fix::citing(
+                    "add a member; without a third host: `{}`",
+                    &[&["etcd", "cluster", "witness", "add"]],
+                )
             } else {
-                "add a member"
+                "add a member".into()
             },
         );
     } else if all == 1 {
         collector.notice(
-            "single-member",
+            Code::SingleMember,
             "it has a single member: if its machine fails, the cluster is down",
             "add two members to tolerate one failure",
         );
@@ -716,35 +792,44 @@ fn members(facts: &Facts, collector: &mut FindingCollector) {
     let all_local = urls.all(|url| is_loopback(&url));
     for member in &facts.members {
         let id = member.id;
-        collector.subject = member_name(facts, id);
+        collector.subject = Subject::Named(member_name(facts, id));
         if member.name.is_empty() {
             let urls = member.peer_ur_ls.join(", ");
             collector.warning(
-                "member-unstarted",
+                Code::MemberUnstarted,
                 format!("it was added ({urls}) but never started"),
-                format!("start it, or run `etcdctl member remove {id:x}`"),
+                Fix::citing(
+                    "start it, or run `{}`",
+                    &[&["etcdctl", "member", "remove", &format!("{id:x}")]],
+                ),
             );
         } else if member.client_ur_ls.is_empty() && !member.is_learner && !facts.is_up(id) {
             collector.warning(
-                "member-unstarted",
+                Code::MemberUnstarted,
                 format!(
                     "it has never joined the cluster, which expects it at {}",
                     member.peer_ur_ls.join(", ")
                 ),
-                "`systemctl status etcd` on any member shows the reason and the fix",
+                Fix::citing(
+                    "`{}` on any member shows the reason and the fix",
+                    &[&["systemctl", "status", "etcd"]],
+                ),
             );
         } else if member.is_learner && !member.awaits_promotion {
             collector.notice(
-                "learner",
+                Code::Learner,
                 "it is a learner and does not vote",
-                format!("run `etcdctl member promote {id:x}` once it has caught up, unless it is a standby or a read replica"),
+                Fix::citing(
+                    "run `{}` once it has caught up, unless it is a standby or a read replica",
+                    &[&["etcdctl", "member", "promote", &format!("{id:x}")]],
+                ),
             );
         }
         if let Some(url) = member.client_ur_ls.iter().find(is_loopback)
             && !all_local
         {
             collector.warning(
-                "advertised-loopback",
+                Code::AdvertisedLoopback,
                 format!("it advertises {url}, which clients on other machines cannot use"),
                 "set --advertise-client-urls to an address other machines can reach",
             );
@@ -766,18 +851,18 @@ fn differences(facts: &Facts, collector: &mut FindingCollector) {
     let clusters =
         distinct(&|status| format!("{:x}", status.header.unwrap_or_default().cluster_id));
     if clusters.len() > 1 {
-        collector.subject = "the endpoints".to_owned();
+        collector.subject = Subject::named("the endpoints");
         return collector.critical(
-            "different-clusters",
+            Code::DifferentClusters,
             format!("they belong to different clusters: {}", clusters.join(", ")),
             "list endpoints of one cluster only",
         );
     }
-    collector.subject = "the members".to_owned();
+    collector.subject = Subject::named("the members");
     let versions = distinct(&|status| status.version.clone());
     if versions.len() > 1 {
         collector.warning(
-            "version-skew",
+            Code::VersionSkew,
             format!("they run different versions: {}", versions.join(", ")),
             "finish the upgrade: the cluster has the features of its oldest member only",
         );
@@ -786,18 +871,19 @@ fn differences(facts: &Facts, collector: &mut FindingCollector) {
     let leaders = distinct(&|status| format!("{:x} in term {}", status.leader, status.raft_term));
     if leaders.len() > 1 && statuses.iter().all(|(_, status)| status.leader != 0) {
         collector.warning(
-            "leader-disagreement",
+            Code::LeaderDisagreement,
             format!("they follow different leaders: {}", leaders.join(", ")),
-            "run the check again; if this persists, check the network between the members for a partition",
+            "run the check again; if this persists, check the network between the members for a \
+             partition",
         );
     }
     let ahead = statuses.iter().map(|(_, status)| status.raft_index).max();
     for (endpoint, status) in &statuses {
-        collector.subject = (*endpoint).clone();
+        collector.subject = Subject::named(*endpoint);
         let behind = ahead.unwrap_or_default().saturating_sub(status.raft_index);
         if behind > LAG_ENTRIES_MAX {
             collector.warning(
-                "member-behind",
+                Code::MemberBehind,
                 format!("it is {behind} entries behind"),
                 "check its disk and network; it may still be catching up after a start",
             );
@@ -824,11 +910,14 @@ fn downgrade(statuses: &[(&String, &pb::StatusResponse)], collector: &mut Findin
         return;
     }
     collector.notice(
-        "way-back-open",
-        format!("the cluster has version 3.{cluster}: a rolling rollback to etcd 3.{cluster} is still possible"),
+        Code::WayBackOpen,
         format!(
-            "to keep rollback possible, set --cluster-version-max=3.{cluster} on all upgraded members before \
-             upgrading the last one; to finalize the upgrade, remove the option"
+            "the cluster has version 3.{cluster}: a rolling rollback to etcd 3.{cluster} is \
+             still possible"
+        ),
+        format!(
+            "to keep rollback possible, set --cluster-version-max=3.{cluster} on all upgraded \
+             members before upgrading the last one; to finalize the upgrade, remove the option"
         ),
     );
 }

@@ -11,7 +11,7 @@ use etcd_client::Probe;
 
 thread_local! {
     /// The codes that the faults of the running test have caused.
-    static REPORTED: RefCell<BTreeSet<&'static str>> = const { RefCell::new(BTreeSet::new()) };
+    static REPORTED: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
 }
 
 fn healthy(endpoint: &str, member_id: u64) -> EndpointFacts {
@@ -110,10 +110,14 @@ fn seeded(codes: &[&str], fault: impl FnOnce(&mut Facts)) {
     let mut facts = cluster_of_three();
     fault(&mut facts);
     let findings = diagnose(&facts);
-    let found: Vec<_> = findings.iter().map(|finding| finding.code).collect();
+    let found: Vec<_> = findings
+        .iter()
+        .map(|finding| finding.code.to_string())
+        .collect();
     assert_eq!(found, codes, "{findings:#?}");
     REPORTED.with_borrow_mut(|reported| reported.extend(found));
-    assert!(findings.iter().all(|finding| !finding.fix.is_empty()));
+    let fix = |finding: &Diagnostic| finding.fix.as_ref().unwrap().to_string();
+    assert!(findings.iter().all(|finding| !fix(finding).is_empty()));
     // From here it can never be seen that nothing is left to lose.
     for destructive in [
         "force-new",
@@ -122,8 +126,8 @@ fn seeded(codes: &[&str], fault: impl FnOnce(&mut Facts)) {
         "delete its",
         "member remove",
     ] {
-        let advised = findings.iter().find(|it| it.fix.contains(destructive));
-        let is_safe = advised.is_none_or(|finding| finding.code == "member-unstarted");
+        let advised = findings.iter().find(|it| fix(it).contains(destructive));
+        let is_safe = advised.is_none_or(|finding| finding.code == Code::MemberUnstarted);
         assert!(is_safe, "{advised:?}");
     }
 }
@@ -193,27 +197,28 @@ fn faults_of_connections() {
         facts.endpoints[1].probe.speaks_tls = None;
         facts.endpoints[1].probe.is_silent = true;
         facts.endpoints[1].status = None;
-        facts.endpoints[1].error = Some("context deadline exceeded".to_owned());
+        facts.endpoints[1].error = Some(Error::DeadlineExceeded);
     });
     seeded(&["no-answer", "quorum-at-risk"], |facts| {
         facts.endpoints[1].status = None;
-        facts.endpoints[1].error = Some("context deadline exceeded".to_owned());
+        facts.endpoints[1].error = Some(Error::DeadlineExceeded);
     });
     seeded(&["credentials-needed", "quorum-at-risk"], |facts| {
         facts.endpoints[1].status = None;
-        facts.endpoints[1].error = Some("etcdserver: user name is empty".to_owned());
+        facts.endpoints[1].error = Some(Error::from_reason("etcdserver: user name is empty"));
     });
     seeded(&["credentials-needed"], |facts| {
-        facts.endpoints[1].read_error = Some("etcdserver: user name is empty".to_owned());
+        facts.endpoints[1].read_error = Some(Error::from_reason("etcdserver: user name is empty"));
     });
     seeded(&["credentials-rejected"], |facts| {
-        facts.endpoints[1].login_error =
-            Some("etcdserver: authentication failed, invalid user ID or password".to_owned());
-        facts.endpoints[1].read_error = Some("etcdserver: user name is empty".to_owned());
+        facts.endpoints[1].login_error = Some(Error::from_reason(
+            "etcdserver: authentication failed, invalid user ID or password",
+        ));
+        facts.endpoints[1].read_error = Some(Error::from_reason("etcdserver: user name is empty"));
     });
     // A user without permission for the key is still logged in.
     seeded(&[], |facts| {
-        facts.endpoints[1].read_error = Some("etcdserver: permission denied".to_owned());
+        facts.endpoints[1].read_error = Some(Error::from_reason("etcdserver: permission denied"));
     });
 }
 
@@ -244,7 +249,7 @@ fn faults_of_certificates() {
     let alerted = |facts: &mut Facts| {
         let endpoint = with_certificate(facts, certificate(400 * DAY_SECONDS));
         endpoint.status = None;
-        endpoint.error = Some("context deadline exceeded".to_owned());
+        endpoint.error = Some(Error::DeadlineExceeded);
         endpoint.connection_error = Some(ConnectError::new(
             ConnectErrorKind::Tls(TlsFailure::CertificateRejected),
             "remote error: tls: certificate required",
@@ -276,11 +281,12 @@ fn faults_of_members() {
     });
     seeded(&[], |facts| {
         status(facts, 2).is_learner = true;
-        facts.endpoints[2].read_error =
-            Some("etcdserver: rpc not supported for learner".to_owned());
+        facts.endpoints[2].read_error = Some(Error::from_reason(
+            "etcdserver: rpc not supported for learner",
+        ));
     });
     seeded(&["read-failed"], |facts| {
-        facts.endpoints[0].read_error = Some("etcdserver: request timed out".to_owned());
+        facts.endpoints[0].read_error = Some(Error::from_reason("etcdserver: request timed out"));
     });
     seeded(&["settings-contradict-data"], |facts| {
         let metric = "etcd_server_contradicted_settings";
@@ -303,7 +309,7 @@ fn faults_of_members() {
         facts.endpoints.push(EndpointFacts {
             endpoint: facts.members[2].peer_ur_ls.concat(),
             advertised_by: Some(3),
-            error: Some("context deadline exceeded".to_owned()),
+            error: Some(Error::DeadlineExceeded),
             ..EndpointFacts::default()
         });
     });
@@ -618,7 +624,7 @@ fn faults_of_backups() {
             recovery_point_age_milliseconds: Some(0),
             details: Some(BackupDetails {
                 is_encrypted: true,
-                follows_retention: true,
+
                 verification_age_milliseconds: Some(0),
                 ..BackupDetails::default()
             }),
@@ -644,9 +650,7 @@ fn faults_of_backups() {
     with("backup-key-unverified", |[it, _]| {
         it.is_recovery_key_unverified = true
     });
-    with("archiver-own-retention", |[it, _]| {
-        details(it).follows_retention = false
-    });
+
     let with_keys = |codes, keys: [&str; 2], metrics: &str| {
         let backups = ["a", "b"]
             .into_iter()
@@ -656,7 +660,6 @@ fn faults_of_backups() {
                 version: 1,
                 recovery_point_age_milliseconds: Some(0),
                 details: Some(BackupDetails {
-                    follows_retention: true,
                     keys: keys.to_owned(),
                     ..BackupDetails::default()
                 }),
@@ -695,7 +698,10 @@ fn the_listed_codes_are_those_that_faults_cause() {
     faults_of_urls_and_peers();
     faults_of_backups();
     let lines = include_str!("../../../tests/compat/probes/doctor.txt").lines();
-    let listed: BTreeSet<_> = lines.filter(|line| !line.starts_with('#')).collect();
+    let listed: BTreeSet<_> = lines
+        .filter(|line| !line.starts_with('#'))
+        .map(str::to_owned)
+        .collect();
     let reported = REPORTED.take();
     let differences: Vec<_> = listed.symmetric_difference(&reported).collect();
     assert!(

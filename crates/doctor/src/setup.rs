@@ -1,16 +1,17 @@
 //! Rules about how the members are set up: addresses, certificates and settings.
 
 use super::facts::{EndpointFacts, Facts, seconds_now};
-use super::finding::{Finding, Severity};
 use super::prometheus::Metrics;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::Endpoint;
-use etcd_config::diagnostics::Pitfall;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 
 /// Certificates should be renewed before fewer days are left.
 pub(super) const CERTIFICATE_DAYS_MIN: i64 = 30;
 
-pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+const CHECK: &str = "run etcd config check --unit on its host for the details";
+
+pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let mut findings = addresses(&facts.members);
     let mut seen = Vec::new();
     for endpoint in &facts.endpoints {
@@ -33,14 +34,15 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-fn warning(code: &'static str, subject: &str, problem: String, fix: &str) -> Finding {
-    Finding {
-        severity: Severity::Warning,
-        code,
-        subject: subject.to_owned(),
-        problem,
-        fix: fix.to_owned(),
-    }
+fn warning(
+    code: Code,
+    subject: &str,
+    problem: impl Into<String>,
+    fix: impl Into<Fix>,
+) -> Diagnostic {
+    Diagnostic::warning(code, problem)
+        .about(Subject::named(subject))
+        .with_fix(fix)
 }
 
 /// Whether an address is one at which the member serves other members.
@@ -52,14 +54,15 @@ pub fn is_peer_port(member: &pb::Member, url: &str) -> bool {
         .any(|peer| authority(peer) == authority(url))
 }
 
-fn addresses(members: &[pb::Member]) -> Vec<Finding> {
-    let fix = "set ETCD_ADVERTISE_CLIENT_URLS to the member's own address and client port, and restart it";
+fn addresses(members: &[pb::Member]) -> Vec<Diagnostic> {
+    let fix = "set ETCD_ADVERTISE_CLIENT_URLS to the member's own address and client port, and \
+               restart it";
     let mut findings = Vec::new();
     for (index, member) in members.iter().enumerate() {
         let (name, own) = (&member.name, &member.client_ur_ls);
         if let Some(url) = own.iter().find(|url| is_peer_port(member, url)) {
             let problem = format!("member {name} advertises its peer port, {url}, to clients");
-            findings.push(warning("client-url-on-peer-port", name, problem, fix));
+            findings.push(warning(Code::ClientUrlOnPeerPort, name, problem, fix));
         }
         for url in own {
             let sharing = |it: &&pb::Member| it.client_ur_ls.contains(url);
@@ -70,48 +73,74 @@ fn addresses(members: &[pb::Member]) -> Vec<Finding> {
                 .collect();
             if names.len() > 1 && !members[..index].iter().any(|it| sharing(&it)) {
                 let problem = format!(
-                    "members {} all advertise this client URL, so endpoint health --cluster can report a dead member as healthy",
+                    "members {} all advertise this client URL, so endpoint health --cluster can \
+                     report a dead member as healthy",
                     names.join(", ")
                 );
-                findings.push(warning("shared-client-url", url, problem, fix));
+                findings.push(warning(Code::SharedClientUrl, url, problem, fix));
             }
         }
     }
     findings
 }
 
-fn reported(endpoint: &str, metrics: &Metrics) -> Vec<Finding> {
+fn reported(endpoint: &str, metrics: &Metrics) -> Vec<Diagnostic> {
     let codes = metrics.active_labels("etcd_server_configuration_problems", "code");
-    let present = Pitfall::ALL
-        .into_iter()
-        .filter(|it| codes.iter().any(|code| code == it.code()));
-    let problems = present.filter_map(|it| {
-        Some(warning(
-            it.code(),
-            endpoint,
-            it.summary()?.to_owned(),
-            it.advice(),
-        ))
-    });
+    let problems = codes
+        .iter()
+        .filter_map(|name| pitfall(Code::named(name), endpoint));
     let usages = metrics.active_labels("etcd_tls_files_rejected", "usage");
     let rejected = usages.iter().map(|usage| {
         let problem = format!(
             "it failed to reload its {usage} certificate files and would not survive a restart"
         );
         let fix = "systemctl status etcd on its host names the file and the cause";
-        warning("certificate-reload-failed", endpoint, problem, fix)
+        warning(Code::CertificateReloadFailed, endpoint, problem, fix)
     });
     problems.chain(rejected).collect()
 }
 
-fn second_directory(endpoint: &EndpointFacts, metrics: &Metrics) -> Option<Finding> {
+/// A problem of which the member exports only the code.
+fn pitfall(code: Code, endpoint: &str) -> Option<Diagnostic> {
+    let problem = match code {
+        // Other rules know the details of these.
+        Code::ClientUrlOnPeerPort | Code::SharedClientUrl | Code::SecondDataDirectory => {
+            return None;
+        }
+        Code::CertificateRejected => "clients or other members will reject one of its certificates",
+        Code::PeerPortOpen => {
+            "its peer port accepts the certificates of applications, which bypasses all \
+             permissions"
+        }
+        Code::PeerPortUnauthenticated => {
+            "clients need credentials, but its peer port accepts anyone, which bypasses all \
+             permissions"
+        }
+        Code::PeerRejected => {
+            "it rejects the certificate or the names of a running peer, or the peer rejects its \
+             own"
+        }
+        Code::PeerScheme => "its peer TLS settings do not match the peer URLs in the membership",
+        Code::SettingsNotRead => {
+            "a file with ETCD_* settings is not an EnvironmentFile of its unit"
+        }
+        _ => "it reports a problem of its settings that this release cannot describe",
+    };
+    let fix = match code {
+        Code::PeerPortUnauthenticated => {
+            "run etcd cluster secure, or set --peer-cert-file, --peer-key-file and \
+             --peer-trusted-ca-file and use only https:// peer URLs"
+        }
+        _ => CHECK,
+    };
+    Some(warning(code, endpoint, problem, fix))
+}
+
+fn second_directory(endpoint: &EndpointFacts, metrics: &Metrics) -> Option<Diagnostic> {
     let (labels, _) = metrics
         .samples("etcd_server_second_data_directory")
         .find(|it| it.1 > 0.0)?;
-    let (header, kind) = (
-        endpoint.status.as_ref()?.header.as_ref()?,
-        Pitfall::SecondDataDirectory,
-    );
+    let header = endpoint.status.as_ref()?.header.as_ref()?;
     let problem = format!(
         "it serves cluster {:x} at revision {}, but its host also has {}, with {}",
         header.cluster_id,
@@ -120,10 +149,10 @@ fn second_directory(endpoint: &EndpointFacts, metrics: &Metrics) -> Option<Findi
         labels.get("contents")?
     );
     Some(warning(
-        kind.code(),
+        Code::SecondDataDirectory,
         &endpoint.endpoint,
         problem,
-        kind.advice(),
+        CHECK,
     ))
 }
 
@@ -133,18 +162,18 @@ fn not_deployed(metrics: &Metrics) -> impl Iterator<Item = String> {
     names.filter_map(|(name, certain)| (certain == "true").then_some(name))
 }
 
-fn superseded_certificates(metrics: &Metrics) -> impl Iterator<Item = Finding> {
-    not_deployed(metrics).map(|subject| Finding {
-        severity: Severity::Notice,
-        code: "certificate-not-deployed",
-        subject,
-        problem: "a client still presents a certificate that has been issued again".to_owned(),
-        fix: "deploy the new credentials to all instances of the application, and restart them"
-            .to_owned(),
+fn superseded_certificates(metrics: &Metrics) -> impl Iterator<Item = Diagnostic> {
+    not_deployed(metrics).map(|subject| {
+        let problem = "a client still presents a certificate that has been issued again";
+        let fix = "deploy the new credentials to all instances of the application, and restart \
+                   them";
+        Diagnostic::notice(Code::CertificateNotDeployed, problem)
+            .about(Subject::named(subject))
+            .with_fix(fix)
     })
 }
 
-fn application_certificates(metrics: &Metrics) -> impl Iterator<Item = Finding> {
+fn application_certificates(metrics: &Metrics) -> impl Iterator<Item = Diagnostic> {
     let samples = metrics.samples("etcd_tls_application_certificate_expiry_timestamp_seconds");
     samples.filter_map(|(labels, not_after)| {
         let (kind, name) = (labels.get("kind")?, labels.get("name")?);
@@ -155,11 +184,17 @@ fn application_certificates(metrics: &Metrics) -> impl Iterator<Item = Finding> 
             _ => "the application's certificate has expired".to_owned(),
         };
         let fix = if not_deployed(metrics).any(|it| it == *name) {
-            "deploy its new credentials, and restart it".to_owned()
+            "deploy its new credentials, and restart it".into()
         } else {
-            format!("on a member: etcd cert issue {name} --for {kind} --renew, or etcd cert revoke {name} if it is unused")
+            Fix::citing(
+                "on a member: {}, or {} if it is unused",
+                &[
+                    &["etcd", "cert", "issue", &name, "--for", &kind, "--renew"],
+                    &["etcd", "cert", "revoke", &name],
+                ],
+            )
         };
-        Some(warning("application-certificate", &name, problem, &fix))
+        Some(warning(Code::ApplicationCertificate, &name, problem, fix))
     })
 }
 
@@ -200,11 +235,7 @@ mod tests {
                 "client-url-on-peer-port e"
             ]
         );
-        assert!(
-            diagnose(&facts)[0]
-                .problem
-                .starts_with("members a, c, d all")
-        );
+        assert!(diagnose(&facts)[0].text.starts_with("members a, c, d all"));
     }
 
     #[test]
@@ -215,7 +246,9 @@ mod tests {
                 "etcd_tls_application_certificate_expiry_timestamp_seconds{{kind=\"pem\",name=\"{name}\"}} {at}\n"
             )
         };
-        let page = "etcd_server_configuration_problems{code=\"peer-port-open\"} 1\netcd_tls_files_rejected{usage=\"peer\"} 1\n";
+        let page = "etcd_server_configuration_problems{code=\"peer-port-open\"} 1\n\
+                    etcd_server_configuration_problems{code=\"of-next-year\"} 1\n\
+                    etcd_tls_files_rejected{usage=\"peer\"} 1\n";
         let page = [
             page,
             &expiry("old", -1.0),
@@ -234,6 +267,7 @@ mod tests {
         };
         let expected = [
             "peer-port-open e",
+            "of-next-year e",
             "certificate-reload-failed e",
             "application-certificate old",
             "application-certificate soon",

@@ -2,8 +2,8 @@
 //! do it unseen.
 
 use super::facts::{Facts, seconds_now};
-use super::finding::{Finding, Severity};
 use super::prometheus::Metrics;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 
 /// Upstream etcd lacks this metric, and knows nothing of backups.
 const AUTO_COMPACTION: &str = "etcd_server_auto_compaction_enabled";
@@ -11,19 +11,17 @@ const AUTO_COMPACTION: &str = "etcd_server_auto_compaction_enabled";
 const HISTORY_REVISIONS_MIN: f64 = 100.0;
 const COMPACTION_AGE_SECONDS_MAX: f64 = 7.0 * 86_400.0;
 
-pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+pub fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let mut members = facts.member_metrics();
     members
         .retain(|(endpoint, it)| endpoint.status.is_some() && it.value(AUTO_COMPACTION).is_some());
     let mut findings = Vec::new();
-    let mut notice = |code, problem: &str, fix: &str| {
-        findings.push(Finding {
-            severity: Severity::Notice,
-            code,
-            subject: "the cluster".to_owned(),
-            problem: problem.to_owned(),
-            fix: fix.to_owned(),
-        })
+    let mut notice = |code, problem: &str, fix: Fix| {
+        findings.push(
+            Diagnostic::notice(code, problem)
+                .about(Subject::Cluster)
+                .with_fix(fix),
+        )
     };
     if !members.is_empty()
         && members
@@ -32,9 +30,13 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
             .all(|it| it.is_forgotten)
     {
         notice(
-            "backup-none",
+            Code::BackupNone,
             "no backup is known",
-            "see /usr/share/doc/etcd-server/backup.md; hourly snapshots of your own can use `etcdctl snapshot report`",
+            Fix::citing(
+                "see /usr/share/doc/etcd-server/backup.md; hourly snapshots of your own can use \
+                 `{}`",
+                &[&["etcdctl", "snapshot", "report"]],
+            ),
         );
     }
     if members
@@ -43,9 +45,11 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
         && members.iter().any(|it| is_uncompacted(it.1) == Some(true))
     {
         notice(
-            "history-uncompacted",
+            Code::HistoryUncompacted,
             "nothing compacts its history, which grows until the quota stops all writes",
-            "set ETCD_AUTO_COMPACTION_RETENTION on all members, unless a client such as kube-apiserver compacts",
+            "set ETCD_AUTO_COMPACTION_RETENTION on all members, unless a client such as \
+             kube-apiserver compacts"
+                .into(),
         );
     }
     findings

@@ -1,10 +1,10 @@
 //! The rules for two members with a witness, from the metric `etcd_witness_state`.
 
 use super::facts::Facts;
-use super::finding::{Finding, Severity};
 use super::prometheus::Metrics;
 use etcd_base::pb::inspectpb::MemberReport;
 use etcd_core::membership::Member;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Severity, Subject};
 
 pub(super) const STATE: &str = "etcd_witness_state";
 
@@ -36,47 +36,54 @@ impl Facts {
     }
 }
 
-pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
+pub(super) fn diagnose(facts: &Facts) -> Vec<Diagnostic> {
     let mut findings = Vec::new();
     for (endpoint, metrics) in facts.member_metrics() {
-        let mut found = |severity, code, problem: &str, fix: &str| {
-            findings.push(Finding {
-                severity,
-                code,
-                subject: endpoint.endpoint.clone(),
-                problem: problem.to_owned(),
-                fix: fix.to_owned(),
-            });
+        let mut found = |severity, code, problem: &str, fix: Fix| {
+            findings.push(
+                Diagnostic::new(severity, code, problem)
+                    .about(Subject::named(&endpoint.endpoint))
+                    .with_fix(fix),
+            );
         };
         if is(metrics, "vote_rejected") {
             found(
                 Severity::Critical,
-                "witness-rejects",
+                Code::WitnessRejects,
                 "the witness does not vote for this member, which may lack committed entries",
-                "start the other member. Only if its data is permanently lost: `etcd cluster recover`",
+                Fix::citing(
+                    "start the other member. Only if its data is permanently lost: `{}`",
+                    &[&["etcd", "cluster", "recover"]],
+                ),
             );
         }
         if is(metrics, "single_copy") && facts.members.len() == 1 {
             found(
                 Severity::Warning,
-                "single-copy",
+                Code::SingleCopy,
                 "the only member depends on its witness",
-                "add a second member, or run `etcd cluster witness remove`",
+                Fix::citing(
+                    "add a second member, or run `{}`",
+                    &[&["etcd", "cluster", "witness", "remove"]],
+                ),
             );
         } else if is(metrics, "single_copy") {
             found(
                 Severity::Warning,
-                "single-copy",
+                Code::SingleCopy,
                 "new writes have a single copy: the other member is down or catching up",
-                "start the other member, or replace it; do not stop this one",
+                "start the other member, or replace it; do not stop this one".into(),
             );
         }
         if is(metrics, "unavailable") {
             found(
                 Severity::Warning,
-                "witness-unavailable",
+                Code::WitnessUnavailable,
                 "this member cannot use the witness, so it cannot take over",
-                "`systemctl status etcd` on its host names the cause",
+                Fix::citing(
+                    "`{}` on its host names the cause",
+                    &[&["systemctl", "status", "etcd"]],
+                ),
             );
         }
     }

@@ -180,14 +180,14 @@ async fn quiet_client(
     spec: &Spec,
     tls: Option<Arc<tls::Client>>,
     timeout: Duration,
-) -> Option<(Client, Option<String>)> {
+) -> Option<(Client, Option<Error>)> {
     let mut config = spec.clone().quiet().config().ok()?;
     config.tls = tls;
     config.dial_timeout = timeout;
     match Client::connect(config.clone()).await {
         Ok(client) => Some((client, None)),
         Err(error) => {
-            let rejected = matches!(error, Error::Etcd { .. }).then(|| error.to_string());
+            let rejected = matches!(error, Error::Etcd { .. }).then_some(error);
             config.credentials = Credentials::None;
             Some((Client::connect(config).await.ok()?, rejected))
         }
@@ -198,20 +198,20 @@ async fn ask_client(client: &Client, facts: &mut EndpointFacts, deadline: Deadli
     match client.status(pb::StatusRequest {}, deadline).await {
         Ok(status) => facts.status = Some(status),
         Err(error) => {
-            facts.error = Some(error.to_string());
+            facts.error = Some(error);
             facts.connection_error = client.last_connection_error();
             return;
         }
     }
-    // Before the read, which uses up the deadline if there is no leader. etcd and older releases
-    // lack the call.
+    // Before the read, which uses up the deadline if there is no leader. Upstream etcd lacks the
+    // call.
     if let Ok(response) = client.backups(BackupsRequest {}, deadline).await {
         facts.backups = response.backups;
     }
     let start = Instant::now();
     match client.get("health", deadline).await {
         Ok(_) => facts.read_seconds = Some(start.elapsed().as_secs_f64()),
-        Err(error) => facts.read_error = Some(error.to_string()),
+        Err(error) => facts.read_error = Some(error),
     }
 }
 

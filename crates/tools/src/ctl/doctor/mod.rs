@@ -10,8 +10,9 @@ use crate::print::{Display, Out, Printable, Printed};
 use etcd_cli::counted;
 use etcd_cli::exit::{Failure, reported};
 use etcd_cli::{Command, Invocation};
-use etcd_doctor::{Finding, Severity, diagnose};
-use serde::Serialize;
+use etcd_doctor::diagnose;
+use etcd_platform::diagnostic::{Diagnostic, Fix, Severity};
+use serde_json::json;
 use std::io::IsTerminal;
 
 pub(super) static COMMAND: Command = Command {
@@ -30,12 +31,11 @@ simple and json.",
     ..Command::NEW
 };
 
-#[derive(Serialize)]
 struct Report {
     healthy: bool,
     endpoints: Vec<String>,
     /// Most severe first.
-    findings: Vec<Finding>,
+    findings: Vec<Diagnostic>,
 }
 
 async fn run(mut invocation: Invocation) -> Result<(), Failure> {
@@ -71,24 +71,21 @@ impl Printable for Report {
     fn simple(&self, out: Out<'_>, _: &Display) -> Printed {
         let (bold, end) = bold();
         for finding in &self.findings {
-            let (severity, colour) = match finding.severity {
-                Severity::Critical => ("critical", "\x1b[31m"),
-                Severity::Warning => ("warning", "\x1b[33m"),
-                Severity::Notice => ("notice", "\x1b[36m"),
+            let colour = match finding.severity {
+                Severity::Critical => "\x1b[31m",
+                Severity::Warning => "\x1b[33m",
+                Severity::Notice => "\x1b[36m",
             };
             let colour = if end.is_empty() { "" } else { colour };
-            let Finding {
-                subject,
-                problem,
-                fix,
+            let Diagnostic {
                 code,
+                subject,
+                text,
                 ..
             } = finding;
-            writeln!(
-                out,
-                "{colour}{severity}{end} {bold}{subject}{end}: {problem}"
-            )?;
-            writeln!(out, "    fix: {fix} [{code}]")?;
+            let severity = finding.severity.name();
+            writeln!(out, "{colour}{severity}{end} {bold}{subject}{end}: {text}")?;
+            writeln!(out, "    fix: {} [{code}]", fix(finding))?;
         }
         let verdict = match (self.findings.len(), self.healthy) {
             (0, _) => "nothing to do",
@@ -101,6 +98,22 @@ impl Printable for Report {
     }
 
     fn json(&self, out: &mut String, _: bool) -> Printed {
-        push_value(out, self)
+        let findings = self.findings.iter().map(|finding| {
+            json!({
+                "severity": finding.severity.name(),
+                "code": finding.code.name(),
+                "subject": finding.subject.to_string(),
+                "problem": finding.text,
+                "fix": fix(finding),
+            })
+        });
+        let findings = Vec::from_iter(findings);
+        let report =
+            json!({"healthy": self.healthy, "endpoints": self.endpoints, "findings": findings});
+        push_value(out, &report)
     }
+}
+
+fn fix(finding: &Diagnostic) -> String {
+    finding.fix.as_ref().map(Fix::to_string).unwrap_or_default()
 }

@@ -9,28 +9,35 @@ use tokio::time::{sleep, timeout};
 use crate::global::Spec;
 use etcd_client::Endpoint;
 use etcd_config::{ServiceConfig, host_root};
-use etcd_doctor::{EndpointFacts, Finding, Severity};
+use etcd_doctor::EndpointFacts;
+use etcd_platform::diagnostic::{Code, Diagnostic, Fix, Subject};
 use etcd_platform::net::{HttpClient, HttpOptions};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Puts the causes that it finds before the other findings.
-pub(super) async fn explain(spec: &Spec, endpoints: &[EndpointFacts], findings: &mut Vec<Finding>) {
+pub(super) async fn explain(
+    spec: &Spec,
+    endpoints: &[EndpointFacts],
+    findings: &mut Vec<Diagnostic>,
+) {
     let mut silent = endpoints
         .iter()
         .filter(|facts| facts.given && facts.status.is_none());
     for facts in silent.clone() {
         let mut own = findings
             .iter_mut()
-            .filter(|finding| finding.subject == facts.endpoint);
-        if let Some(finding) = own.find(|finding| finding.code == "no-answer")
+            .filter(|finding| finding.subject == Subject::named(&facts.endpoint));
+        if let Some(finding) = own.find(|finding| finding.code == Code::NoAnswer)
             && Box::pin(is_peer_port(spec, &facts.endpoint)).await == Some(true)
         {
-            finding.problem =
-                "this is the peer port of a member, which serves no clients".to_owned();
-            finding.fix = "use the client port, by default 2379; if the member advertises this URL, correct its \
-                           ETCD_ADVERTISE_CLIENT_URLS".to_owned();
+            finding.text = "this is the peer port of a member, which serves no clients".to_owned();
+            finding.fix = Some(
+                "use the client port, by default 2379; if the member advertises this URL, \
+                 correct its ETCD_ADVERTISE_CLIENT_URLS"
+                    .into(),
+            );
         }
     }
     if silent.any(|facts| is_of_local_service(&facts.endpoint)) {
@@ -84,7 +91,7 @@ fn is_of_local_service(endpoint: &str) -> bool {
 }
 
 /// The diagnosis of a member that has not started is only in the status line of its unit.
-async fn local_service() -> Option<Finding> {
+async fn local_service() -> Option<Diagnostic> {
     let mut command = Command::new("systemctl");
     command.args([
         "show",
@@ -107,11 +114,11 @@ async fn local_service() -> Option<Finding> {
             _ => return None,
         }
     };
-    Some(Finding {
-        severity: Severity::Critical,
-        code: "service-not-ready",
-        subject: "etcd.service on this host".to_owned(),
-        problem: status,
-        fix: "follow this advice; `journalctl -u etcd -p warning` has the details".to_owned(),
-    })
+    let fix = Fix::citing(
+        "follow this advice; `{}` has the details",
+        &[&["journalctl", "-u", "etcd", "-p", "warning"]],
+    );
+    let finding = Diagnostic::critical(Code::ServiceNotReady, status)
+        .about(Subject::named("etcd.service on this host"));
+    Some(finding.with_fix(fix))
 }
