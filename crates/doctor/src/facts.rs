@@ -11,6 +11,8 @@ use etcd_base::pb::inspectpb::{Backup, UsageEntry};
 use etcd_client::{Error, Probe};
 use etcd_platform::net::ConnectError;
 
+pub(super) const DAY_SECONDS: i64 = 24 * 3600;
+
 /// Usage of the quota that is worth a warning.
 const QUOTA_PERCENT_WARNING: u64 = 80;
 

@@ -8,6 +8,7 @@
 
 mod backups;
 mod certificate;
+mod collector;
 mod disks;
 mod facts;
 mod hosts;
@@ -19,6 +20,7 @@ mod quorum;
 mod reported;
 mod rules;
 mod setup;
+mod storage;
 mod tenants;
 mod upkeep;
 mod witness;

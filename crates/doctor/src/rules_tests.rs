@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::facts::seconds_now;
 use crate::prometheus::Metrics;
 use etcd_base::pb::archivepb::BackupDetails;
 use etcd_base::pb::inspectpb::Backup;
