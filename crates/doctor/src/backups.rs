@@ -138,12 +138,16 @@ fn unverified(backup: &Backup) -> Option<Diagnostic> {
     } else {
         ("--from=LOCATION", "within 5 minutes")
     };
-    backup.is_recovery_key_unverified.then(|| {let problem = "it is encrypted, and has never been \
-                                                              verified with one of its recovery keys; \
-                                                              if they are lost together with the \
-                                                              hosts, so is the backup";
-let fix = Fix::run(&["etcdutl", "backup", "verify", source, "--identity=RECOVERY-KEY-FILE"]).remarking(format!("this warning then ends {delay}"));
-Diagnostic::warning(Code::BackupKeyUnverified, problem).about(Subject::named(subject(backup))).with_fix(fix)})
+    let problem = "it is encrypted, and has never been verified with one of its recovery keys; if \
+                   they are lost together with the hosts, so is the backup";
+    let identity = "--identity=RECOVERY-KEY-FILE";
+    let fix = Fix::run(&["etcdutl", "backup", "verify", source, identity])
+        .remarking(format!("this warning then ends {delay}"));
+    let finding = Diagnostic::warning(Code::BackupKeyUnverified, problem)
+        .about(Subject::named(subject(backup)));
+    backup
+        .is_recovery_key_unverified
+        .then(|| finding.with_fix(fix))
 }
 
 fn judge(backup: &Backup, table: &BackupTable) -> Option<Diagnostic> {
