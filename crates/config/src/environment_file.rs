@@ -312,4 +312,30 @@ mod tests {
         assert_eq!(marked.skipped[0].name, "\u{feff}A");
         assert!(marked.assignments[0].is_open && marked.assignments[0].value == "2\nC=3\n");
     }
+
+    #[test]
+    fn credentials_are_read_however_they_were_saved() {
+        let text = "\u{feff}A=1\r\nexport B=2\r\n";
+        let utf16 = |unit: fn(u16) -> [u8; 2]| Vec::from_iter(text.encode_utf16().flat_map(unit));
+        let expected = [("A", "1"), ("B", "2")].map(|(name, value)| (name.into(), value.into()));
+        for file in [
+            text.as_bytes(),
+            &utf16(u16::to_le_bytes),
+            &utf16(u16::to_be_bytes),
+            b"A=1\rexport B=2",
+            b"# gr\xfc\xdfe\nA=1\nB=2",
+        ] {
+            assert_eq!(credential_variables(file).unwrap(), expected, "{file:?}");
+        }
+        for (file, error) in [
+            (
+                &b"A=1\nB=\xfc"[..],
+                EnvironmentFileError::LineEncoding { line: 2 },
+            ),
+            (b"A\0=\x001\0", EnvironmentFileError::Encoding),
+            (b"A=1\nB: 2", EnvironmentFileError::NoAssignment { line: 2 }),
+        ] {
+            assert_eq!(credential_variables(file), Err(error));
+        }
+    }
 }

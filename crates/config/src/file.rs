@@ -253,9 +253,9 @@ impl File<'_> {
     /// Applies a Go field of TLS that has no option. Returns whether it did.
     fn tls_field(&mut self, path: &str, node: &YamlNode) -> bool {
         let settings = &mut *self.settings;
-        // etcd rejects the fields beside `cipher-suites`; earlier releases applied the latter.
+        // etcd rejects the fields beside `cipher-suites`; 0.7.0 applies the latter.
         let has_suites = !settings.texts("cipher-suites").is_empty();
-        // A list that leaves no TLS version must not prevent a start: earlier releases ignored it.
+        // A list that leaves no TLS version must not prevent a start: 0.7.0 starts with it.
         let has_tls13 = settings.text("tls-max-version") != "TLS1.2";
         let suites = go_suites(node)
             .filter(|ids| has_tls13 || ids.iter().any(|id| suite_name(*id).is_some()));
@@ -340,8 +340,8 @@ impl File<'_> {
             node => value_of(at, path, &resolved, &so_far)
                 .or_else(|error| match self.keys.find(path) {
                     Some(key) if key.is_inline => Err(error),
-                    // Earlier releases accepted `{password: 0123}` as a string, which etcd does
-                    // not. Behind an alias, it is not known whether there are quotes.
+                    // 0.7.0 accepts `{password: 0123}` as a string, which etcd does not. Behind an
+                    // alias, it is not known whether there are quotes.
                     _ => value_of(at, path, &node, &so_far),
                 })
                 .map_err(|error| self.reject(error, path))?,

@@ -1,7 +1,7 @@
 //! Flattens the configuration file, and decides what becomes of duplicate keys.
 //!
 //! etcd reads only the last copy of a key or section. Here an earlier copy applies too, because
-//! released versions apply it and dropping it could turn TLS off. But it must neither prevent a
+//! the manual says so, and dropping it could turn TLS off. But it must neither prevent a
 //! start nor weaken what etcd reads.
 
 use super::yaml::YamlNode;

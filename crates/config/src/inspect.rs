@@ -172,6 +172,9 @@ impl Check {
         if let Some(unit) = &given.unit {
             report
                 .problems
+                .extend(unit.misread_drop_ins.iter().cloned());
+            report
+                .problems
                 .extend(unit.supervision_problems(&given.sources));
         } else if let Some(problem) = given.unchecked_service(config.as_ref()) {
             report.problems.insert(0, problem);

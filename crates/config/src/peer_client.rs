@@ -59,7 +59,7 @@ fn http_options(
         trusted_ca_file: options.trusted_ca_file.clone(),
         certificate,
         server_name: server_name.or_else(|| config.settings.peer_server_name.clone()),
-        // Earlier releases required it in every run, so certificates may have no other name.
+        // 0.7.0 accepts this name in every run, so certificates may have no other.
         alternative_name: certified_domain(config),
         insecure_skip_verify: is_self_signed || skips_verification,
         allowed_common_names: options.allowed_cns.clone(),

@@ -9,6 +9,7 @@
 //! [`Unit::unresolved`] reports what the files do not determine.
 
 mod credentials;
+mod encoding;
 mod error;
 mod hardening;
 mod lost;
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 use super::environment_file;
 use super::sources::{Sources, lookup};
 pub use error::{UnitError, Unresolved};
+use etcd_platform::diagnostic::Diagnostic;
 use syntax::{expand_variables, joined_lines, simple_command, split, split_prefixes, words};
 
 /// Where systemd looks for units; the first file of a name wins.
@@ -76,6 +78,9 @@ pub struct Unit {
     kill_mode: String,
     /// Whether the unit file is empty, or a link to `/dev/null`.
     is_masked: bool,
+    /// Whether the unit file has a setting that is not in UTF-8.
+    is_malformed: bool,
+    pub(super) misread_drop_ins: Vec<Diagnostic>,
     /// Whether `AmbientCapabilities=` has [`BIND_CAPABILITY`], if it is set.
     ambient_set_binds: Option<bool>,
     /// The same for `CapabilityBoundingSet=`.
@@ -198,11 +203,10 @@ impl Unit {
             paths: Vec::from_iter(path),
             ..Self::default()
         };
-        unit.read(&String::from_utf8_lossy(&main), &names);
+        unit.is_malformed = unit.read_bytes(&main, &names).is_some();
         for path in drop_ins(&names, sources) {
             if let Some(bytes) = read(path.clone()) {
-                unit.read(&String::from_utf8_lossy(&bytes), &names);
-                unit.paths.push(path);
+                unit.read_drop_in(&path, &bytes, &names);
             }
         }
         let files = unit.files.iter();
@@ -423,6 +427,8 @@ impl Unit {
     pub fn load_error(&self) -> Option<(&'static str, &'static str)> {
         if self.is_masked {
             Some(("it is masked", "run systemctl unmask on it"))
+        } else if self.is_malformed {
+            Some(("its file is not in UTF-8", "save it as UTF-8"))
         } else if self.command.is_empty() {
             Some(("it has no ExecStart=", "set one in the section [Service]"))
         } else if self.has_several_commands && self.service_type != "oneshot" {

@@ -8,6 +8,7 @@
 //! * Duplicate keys stay in the order of the file, and are applied in it: the last value wins, but
 //!   repeated sections add up.
 
+use encoding_rs::UTF_8;
 use serde::de::{
     Deserialize, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
@@ -164,7 +165,7 @@ impl KeyIndex {
     }
 
     /// Like [`Self::resolve`], with the rarer forms of numbers, such as `0900` and `-010`. Options
-    /// that take a string must not use it: earlier releases accepted these as strings.
+    /// that take a string must not use it: 0.7.0 accepts these as strings.
     pub(super) fn resolve_number(&self, path: &str, node: YamlNode) -> YamlNode {
         let node = self.resolve(path, node);
         let digits = match &node {
@@ -196,29 +197,20 @@ impl fmt::Display for YamlError {
     }
 }
 
-/// The text of a file in UTF-8, or in UTF-16 with a byte order mark.
+/// The text of a file in UTF-8, or in UTF-16 with a byte order mark. As in etcd, not even a
+/// comment may have another encoding.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, YamlError> {
-    let pairs = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes
-            .chunks(2)
-            .map(|pair| unit([pair[0], *pair.get(1).unwrap_or(&0)]));
-        String::from_utf16_lossy(&units.collect::<Vec<_>>())
-    };
-    let bytes = match bytes {
-        [0xff, 0xfe, text @ ..] => return Ok(pairs(text, u16::from_le_bytes)),
-        [0xfe, 0xff, text @ ..] => return Ok(pairs(text, u16::from_be_bytes)),
-        [0xef, 0xbb, 0xbf, text @ ..] => text,
-        text => text,
-    };
-    std::str::from_utf8(bytes)
-        .map(str::to_owned)
-        .map_err(|error| {
-            let before = &bytes[..error.valid_up_to()];
-            YamlError {
-                line: Some(1 + before.iter().filter(|byte| **byte == b'\n').count()),
-                reason: "invalid leading UTF-8 octet".to_owned(),
-            }
-        })
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    if !is_malformed {
+        return Ok(text.into_owned());
+    }
+    let at = text
+        .lines()
+        .position(|line| line.contains(char::REPLACEMENT_CHARACTER));
+    Err(YamlError {
+        line: at.map(|at| at + 1),
+        reason: "invalid leading UTF-8 octet".to_owned(),
+    })
 }
 
 /// Whether a text that [`parse`] has accepted has further documents that are not empty.
@@ -442,5 +434,22 @@ mod tests {
             error,
             "line 2: mapping values are not allowed in this context"
         );
+    }
+
+    #[test]
+    fn other_encodings_and_line_ends_give_the_same_tree() {
+        let expected = parse("a: é\nb: 2\n").unwrap();
+        for end in ["\n", "\r\n", "\r"] {
+            let text = format!("\u{feff}a: é{end}b: 2{end}");
+            let utf16 =
+                |unit: fn(u16) -> [u8; 2]| Vec::from_iter(text.encode_utf16().flat_map(unit));
+            for file in [
+                text.as_bytes(),
+                &utf16(u16::to_le_bytes),
+                &utf16(u16::to_be_bytes),
+            ] {
+                assert_eq!(parse(&decode(file).unwrap()).unwrap(), expected, "{file:?}");
+            }
+        }
     }
 }

@@ -4,16 +4,21 @@ use std::path::PathBuf;
 
 use crate::sources::lookup;
 
+/// A line ends in LF, CR LF or CR.
+pub(super) fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().flat_map(|line| line.split('\r'))
+}
+
+pub(super) fn is_comment(line: &str) -> bool {
+    line.trim_start().starts_with(['#', ';'])
+}
+
 /// The lines of a unit file without comments; a backslash at the end joins a line with the next.
 pub(super) fn joined_lines(text: &str) -> Vec<String> {
     let mut joined = Vec::new();
     let mut open = String::new();
-    for line in text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(str::trim_end)
-    {
-        if line.trim_start().starts_with(['#', ';']) {
+    for line in lines(text).map(str::trim_end) {
+        if is_comment(line) {
             continue;
         }
         let backslashes = line.len() - line.trim_end_matches('\\').len();

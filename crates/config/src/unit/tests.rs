@@ -207,3 +207,30 @@ fn a_replacement_must_wait_for_the_same_disks() {
         ]
     );
 }
+
+/// `systemd-analyze verify` gives the same results.
+#[test]
+fn a_file_is_read_up_to_the_first_setting_that_is_not_utf8() {
+    let text = "[Service]\nUser=a\nGroup=b\n";
+    let utf16 = format!("\u{feff}{text}");
+    let utf16 = Vec::from_iter(utf16.encode_utf16().flat_map(u16::to_le_bytes));
+    for (bytes, expected, stop) in [
+        (format!("\u{feff}{text}").into_bytes(), "a:b", None),
+        (text.replace('\n', "\r\n").into_bytes(), "a:b", None),
+        (text.replace('\n', "\r").into_bytes(), "a:b", None),
+        ([b"# gr\xfc\xdfe\n", text.as_bytes()].concat(), "a:b", None),
+        (
+            b"[Service]\r\nUser=a\r\nEnvironment=A=\xfc\r\nGroup=b".to_vec(),
+            "a:",
+            Some(3),
+        ),
+        (utf16, ":", Some(1)),
+    ] {
+        let mut unit = Unit::default();
+        assert_eq!(
+            unit.read_bytes(&bytes, &Names::of("etcd.service", "")),
+            stop
+        );
+        assert_eq!(format!("{}:{}", unit.user, unit.group), expected);
+    }
+}
